@@ -97,13 +97,13 @@ def programs(work: pathlib.Path) -> pathlib.Path:
 
 
 def components(folder: pathlib.Path) -> None:
-    """Every crate that the debug information names is listed."""
+    """Every crate whose sources the program names, for its panics, is listed."""
     listed = {f"{part['name']}-{part['version']}" for part in json.loads(one("*.cdx.json").read_text())["components"]}
-    names = run("objdump", "--dwarf=decodedline", folder / "mmapd.debug")
+    names = run("strings", folder / "mmapd")
     found = set(re.findall(r"/registry/src/[^/]+/([^/]+)/", names))
-    need(len(found) > 50, f"the debug information names {len(found)} crates")
+    need(len(found) > 50, f"the program names {len(found)} crates")
     need(found <= listed, f"not in the list of components: {found - listed}")
-    print(f"{len(listed)} components, {len(found)} of them in the debug information")
+    print(f"{len(listed)} components, {len(found)} of them named in the program")
 
 
 def image(work: pathlib.Path) -> None:
