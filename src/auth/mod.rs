@@ -59,6 +59,10 @@ pub enum Verb {
 }
 
 impl Verb {
+    /// The verbs that a role can grant.
+    pub const OF_CLIENTS: [Self; 6] =
+        [Self::Read, Self::Write, Self::Lease, Self::Lock, Self::Observe, Self::Operate];
+
     /// The name in the token file.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -306,6 +310,18 @@ impl Directory {
             }
         };
         rights.ok_or(Denied::Unauthenticated)
+    }
+
+    /// What the caller may do as a client: nothing if it is no longer known.
+    #[must_use]
+    pub fn granted(&self, caller: &Caller, now_ms: u64) -> Vec<Right> {
+        match self.rights_of(caller, now_ms) {
+            Ok(Rights::These(rights)) => rights.to_vec(),
+            Ok(Rights::All | Rights::OfNode) => {
+                vec![Right { verbs: Verb::OF_CLIENTS.to_vec(), span: KeyRange::prefix(&[]) }]
+            }
+            Err(_) => Vec::new(),
+        }
     }
 
     /// The owner of the caller's token or certificate. `None`: the caller may change what belongs to

@@ -59,7 +59,7 @@ impl Declared {
     pub(super) fn route(self, router: Router<Edge>, edge: &Edge) -> Router<Edge> {
         let (_, paths, methods) = self.routes;
         let path = paths.paths.keys().next().expect("`routes!` takes a handler");
-        let methods = methods.layer(RouteLayer::of(edge, path, self.needs_permit));
+        let methods = methods.layer(RouteLayer::of(edge, path, self.needs_permit, self.is_data));
         let Some(parent) = NAMES.iter().find_map(|name| path.strip_suffix(name)) else {
             return router.route(path, methods);
         };

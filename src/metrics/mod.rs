@@ -11,6 +11,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod load;
 mod requests;
 
 use std::sync::OnceLock;

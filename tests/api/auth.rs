@@ -56,7 +56,7 @@ fn with_access(access: Access) -> Server {
     Server::start(Config { access, ..Config::default() })
 }
 
-fn guarded() -> Server {
+pub(crate) fn guarded() -> Server {
     with_access(access(&tokens(), SECRET))
 }
 

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use http::Server;
 use mmapd::config::Config;
 
-/// Enough that counting them in the past takes longer than a probe.
+/// Enough that searching them in the past takes longer than a probe.
 const KEYS: usize = 20_000;
 
 /// A server with [`KEYS`] keys in two folders, and a revision since which all of them have changed.
@@ -57,7 +57,7 @@ fn is_answered(stream: &TcpStream) -> bool {
 fn a_long_read_ends_in_time_or_says_so_and_delays_no_probe() {
     let (server, past) = filled();
     // A count has no part of an answer.
-    let count = format!("/v1/keys?count_only&consistency=stale&revision={past}");
+    let count = format!("/v1/keys?count_only&contains=/&consistency=stale&revision={past}");
     let late = server.ask("GET", &format!("{count}&timeout=1ms"));
     let text = String::from_utf8_lossy(&late.body).into_owned();
     assert_eq!(late.status(), 503, "{text}");

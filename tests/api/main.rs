@@ -8,6 +8,7 @@ mod abuse;
 mod answers;
 mod audit;
 mod auth;
+mod browse;
 mod cli;
 mod client;
 mod dumps;

@@ -21,6 +21,7 @@ mod load;
 mod lost_databases;
 mod members;
 mod net;
+mod overview;
 mod readers;
 mod remedies;
 mod snapshots;

@@ -48,7 +48,7 @@ mod txn;
 mod types;
 mod watch;
 
-pub use api::answers::{ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role, Waiter};
+pub use api::answers::{ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role};
 pub use batch::{Batch, BatchResult, Done, If};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};
 pub use error::{Error, Outcome, Problem};
@@ -56,7 +56,7 @@ pub use guard::LockGuard;
 pub use history::{Change, DatedHistory, History, Past};
 pub use keys::{Delete, Get, Meta, Put, Raw, Touch, Value};
 pub use leases::{Lease, LeaseInfo, Leases};
-pub use locks::{Lock, LockInfo, LockOptions, Locks};
+pub use locks::{Lock, LockInfo, LockOptions, Locks, Waiter};
 pub use names::Names;
 pub use programs::{Program, Programs, Running, Upgrade};
 pub use ranges::{Erase, Items, Line, Lines, List, Page};

@@ -11,7 +11,7 @@ use super::keys::none_if_missing;
 use super::path;
 use super::transport::{Call, Client, Kind};
 use super::types::bytes_of;
-use api::answers::{self, LockHeld, LockPage, Waiter};
+use api::answers::{self, LockHeld, LockPage};
 use api::requests::LockRequest;
 
 /// The default time to live of the lease that holds a lock.
@@ -62,11 +62,24 @@ pub struct LockInfo {
     pub waiting: Vec<Waiter>,
 }
 
+/// A client that waits for a lock.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Waiter {
+    /// The revision at which the client joined the queue.
+    pub ticket: u64,
+    /// The lease of the waiting client. Its place in the queue ends with it.
+    pub lease: u64,
+    /// The description that the client gave.
+    pub owner: String,
+}
+
 impl TryFrom<answers::LockInfo> for LockInfo {
     type Error = Error;
 
     fn try_from(answer: answers::LockInfo) -> Result<Self, Error> {
         let answers::LockInfo { revision, holder, queue, waiting } = answer;
+        let waiter = |answers::Waiter { ticket, lease, owner, .. }| Waiter { ticket, lease, owner };
+        let waiting = waiting.into_iter().map(waiter).collect();
         Ok(Self { revision, holder: holder.try_into()?, queue, waiting })
     }
 }

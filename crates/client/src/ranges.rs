@@ -37,7 +37,7 @@ impl TryFrom<answers::Page> for Page {
     type Error = Error;
 
     fn try_from(answer: answers::Page) -> Result<Self, Error> {
-        let answers::Page { revision, items, prefixes, count, more, next } = answer;
+        let answers::Page { revision, items, prefixes, count, more, next, .. } = answer;
         let items = items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
         Ok(Self { revision, items, prefixes, count, more, next })
     }

@@ -35,9 +35,15 @@ impl ChangedKeys {
 
     /// The known keys of a range, in its direction.
     pub(super) fn within(&self, range: &Range) -> impl Iterator<Item = &[u8]> {
-        let (mut keys, reverse) = (self.keys.iter(), range.reverse);
+        // One bound only, because a set panics if the start is behind the end.
+        let bounds = if range.reverse {
+            (Bound::Unbounded, range.end.as_ref().map(Vec::as_slice))
+        } else {
+            (range.start.as_ref().map(Vec::as_slice), Bound::Unbounded)
+        };
+        let (mut keys, reverse) = (self.keys.range::<[u8], _>(bounds), range.reverse);
         let next = move || if reverse { keys.next_back() } else { keys.next() };
-        std::iter::from_fn(next).map(|key| &key[..]).filter(|key| range.contains(key))
+        std::iter::from_fn(next).map(|key| &key[..]).take_while(|key| range.contains(key))
     }
 
     /// Splits `range` where the known keys end. Reads the history if none of it is known.

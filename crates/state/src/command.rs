@@ -219,6 +219,12 @@ impl KeyRange {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 
+    /// The part of the range behind `key`, where the next page of a listing begins.
+    #[must_use]
+    pub fn after(&self, key: &[u8]) -> Self {
+        self.common(&Self { start: [key, &[0]].concat().into(), end: None })
+    }
+
     pub(super) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let end = self.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         (Bound::Included(&self.start[..]), end)
@@ -231,7 +237,8 @@ impl KeyRange {
     }
 
     /// The keys that are in both ranges.
-    pub(super) fn common(&self, other: &Self) -> Self {
+    #[must_use]
+    pub fn common(&self, other: &Self) -> Self {
         let ends = self.end.iter().chain(&other.end);
         Self { start: (&self.start).max(&other.start).clone(), end: ends.min().cloned() }
     }

@@ -333,47 +333,31 @@ impl Deletions {
         parts.any(|(part, _)| *part == Part::Lease(id))
     }
 
-    /// Counts the keys of a range that are still in the tree but deleted.
-    fn left_in(&self, source: &mut impl Source, range: &KeyRange) -> Result<u64, StoreError> {
-        let mut count = 0;
-        for (nth, deletion) in self.0.iter().enumerate() {
-            for (part_nth, (part, left)) in deletion.parts.iter().enumerate() {
-                let all = KeyRange::prefix(b"");
-                let is_inside = match part {
-                    Part::Range(part) => range.includes(part),
-                    Part::Lease(_) => range.includes(&all),
-                };
-                if is_inside {
-                    count += left;
-                } else if part.count(source, &all)? == *left {
-                    // It has still to remove every key that it covers.
-                    count += part.count(source, range)?;
-                } else {
-                    // Some keys are newer, or an earlier deletion removes them. Only their records
-                    // tell which.
-                    let unfinished = Unfinished { place: (nth, part_nth), part: part.clone() };
-                    unfinished.visit(self, source, range, &mut |_, _| {
-                        count += 1;
-                        true
-                    })?;
-                }
-            }
-        }
-        Ok(count)
-    }
-
     /// Counts the keys of a range, without deleted ones.
     pub(super) fn count(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
     ) -> Result<u64, StoreError> {
+        self.count_at(source, range, u64::MAX)
+    }
+
+    /// Counts the keys of a range that are in the tree, without those deleted up to `revision`.
+    pub(super) fn count_at(
+        &self,
+        source: &mut impl Source,
+        range: &KeyRange,
+        revision: u64,
+    ) -> Result<u64, StoreError> {
         if range.is_empty() {
             return Ok(0);
         }
-        let all = source.count_pairs(Tree::Kv, range.bounds())?;
-        let left = if self.is_empty() { 0 } else { self.left_in(source, range)? };
-        Ok(all.saturating_sub(left))
+        let mut count = source.count_pairs(Tree::Kv, range.bounds())?;
+        let earlier = self.after(0).take_while(|(at, _)| *at <= revision);
+        for part in earlier.flat_map(|(_, parts)| parts) {
+            count = count.saturating_sub(part.left_in(self, source, range)?);
+        }
+        Ok(count)
     }
 }
 
@@ -387,6 +371,35 @@ pub(super) struct Unfinished {
 impl Unfinished {
     pub(super) fn reason(&self) -> Reason {
         self.part.reason()
+    }
+
+    /// Counts the keys of a range that are still to be removed.
+    pub(super) fn left_in(
+        &self,
+        deletions: &Deletions,
+        source: &mut impl Source,
+        range: &KeyRange,
+    ) -> Result<u64, StoreError> {
+        let (_, left) = deletions.0[self.place.0].parts[self.place.1];
+        let all = KeyRange::prefix(b"");
+        let is_inside = match &self.part {
+            Part::Range(part) => range.includes(part),
+            Part::Lease(_) => range.includes(&all),
+        };
+        if is_inside {
+            return Ok(left);
+        }
+        if self.part.count(source, &all)? == left {
+            // It has still to remove every key that it covers.
+            return self.part.count(source, range);
+        }
+        // Some keys are newer, or an earlier deletion removes them. Only their records tell which.
+        let mut count = 0;
+        self.visit(deletions, source, range, &mut |_, _| {
+            count += 1;
+            true
+        })?;
+        Ok(count)
     }
 
     /// Calls `visit` with each record within `range` that is still to be removed, in order, until it

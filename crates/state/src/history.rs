@@ -694,7 +694,7 @@ impl<'a> History<'a> {
         Ok(())
     }
 
-    fn scan_from(&self, first: EventId) -> store::Scan<'a> {
+    pub(super) fn scan_from(&self, first: EventId) -> store::Scan<'a> {
         let start = event_key(first);
         self.snapshot.scan(Tree::History, Bound::Included(&start), Bound::Unbounded, false)
     }

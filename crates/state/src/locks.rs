@@ -9,11 +9,18 @@
 //! | `l`, name | the [`Claim`] of the holder |
 //! | `q`, length of the name (u16), name, ticket | the [`Claim`] of a client in the queue |
 //! | `o`, lease, name | the ticket of the lease's claim |
+//!
+//! A claim is its ticket, its token and its lease (u64, little-endian), and then its owner. Since
+//! rules 4 the byte [`TIMED`] and a time (u64) come before the owner.
 
 use super::command::{Applied, Fence};
 use super::leases::corrupt;
 use super::state::{State, tree_key};
+use raft::types::Rules;
 use store::{StoreError, Tree};
+
+/// Marks a claim that has a time. No owner begins so, because UTF-8 has no such byte.
+const TIMED: u8 = 0xff;
 
 /// The holder of a lock, or a client in its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,23 +33,35 @@ pub struct Claim {
     pub lease: u64,
     /// A description of the client, for people.
     pub owner: String,
+    /// Since when the client holds the lock, or else waits for it, by the replicated clock. `None`:
+    /// that began before rules 4.
+    pub since_ms: Option<u64>,
 }
 
 impl Claim {
     fn encode(&self) -> Vec<u8> {
         let numbers = [self.ticket, self.token, self.lease].map(u64::to_le_bytes);
-        [numbers.as_flattened(), self.owner.as_bytes()].concat()
+        let time = self.since_ms.map(|ms| [&[TIMED][..], &ms.to_le_bytes()].concat());
+        [numbers.as_flattened(), &time.unwrap_or_default(), self.owner.as_bytes()].concat()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (ticket, rest) = bytes.split_first_chunk::<8>()?;
         let (token, rest) = rest.split_first_chunk::<8>()?;
-        let (lease, owner) = rest.split_first_chunk::<8>()?;
+        let (lease, rest) = rest.split_first_chunk::<8>()?;
+        let (since_ms, owner) = match rest.strip_prefix(&[TIMED]) {
+            Some(rest) => {
+                let (time, owner) = rest.split_first_chunk::<8>()?;
+                (Some(u64::from_le_bytes(*time)), owner)
+            }
+            None => (None, rest),
+        };
         Some(Self {
             ticket: u64::from_le_bytes(*ticket),
             token: u64::from_le_bytes(*token),
             lease: u64::from_le_bytes(*lease),
             owner: String::from_utf8(owner.to_vec()).ok()?,
+            since_ms,
         })
     }
 }
@@ -76,6 +95,11 @@ impl State<'_, '_> {
     fn claim(&mut self, stored_key: &[u8]) -> Result<Option<Claim>, StoreError> {
         let Some(bytes) = self.txn.get(Tree::Meta, stored_key)? else { return Ok(None) };
         Claim::decode(&bytes).map(Some).ok_or_else(|| corrupt("lock"))
+    }
+
+    /// The time of a claim that begins with this entry.
+    fn claim_time(&self) -> Option<u64> {
+        (self.txn.state().rules >= Rules(4)).then_some(self.now_ms)
     }
 
     /// Is the lock held with the token of this fence? The error is the current token.
@@ -123,7 +147,8 @@ impl State<'_, '_> {
             return Ok(Applied::LeaseExists { id: ticket });
         };
         let token = if held.is_some() { 0 } else { ticket };
-        let claim = Claim { ticket, token, lease, owner: owner.to_owned() };
+        let claim =
+            Claim { ticket, token, lease, owner: owner.to_owned(), since_ms: self.claim_time() };
         let at = if token == 0 { waiting_key(name, ticket) } else { lock_key(name) };
         self.set(Tree::Meta, &at, &claim.encode(), None)?;
         self.set(Tree::Meta, &lease_lock_key(lease, name), &ticket.to_le_bytes(), None)?;
@@ -160,7 +185,7 @@ impl State<'_, '_> {
             return self.unset(Tree::Meta, &lock, &claim.encode());
         };
         let next = Claim::decode(&waiting).ok_or_else(|| corrupt("lock"))?;
-        let next = Claim { token: self.revision, ..next };
+        let next = Claim { token: self.revision, since_ms: self.claim_time(), ..next };
         self.unset(Tree::Meta, &at, &waiting)?;
         self.set(Tree::Meta, &lock, &next.encode(), Some(&claim.encode()))
     }

@@ -21,7 +21,7 @@ use store::{Snapshot, StoreError, Tree};
 /// drop it at the end of the request.
 #[derive(Clone, Debug)]
 pub struct View {
-    snapshot: Arc<Snapshot>,
+    pub(super) snapshot: Arc<Snapshot>,
     time_ms: u64,
 }
 
@@ -527,20 +527,23 @@ impl View {
         Ok(None)
     }
 
-    /// Returns up to `most` held locks with names above `after`, in order.
+    /// Returns the first `most` held locks whose names are in a range.
     ///
     /// # Errors
     /// Errors of the store, such as damaged pages.
-    pub fn locks(&self, after: &[u8], most: usize) -> Result<Vec<(Bytes, Claim)>, StoreError> {
-        let low = locks::lock_key(after);
+    pub fn locks(&self, names: &KeyRange, most: usize) -> Result<Vec<(Bytes, Claim)>, StoreError> {
+        let low = locks::lock_key(&names.start);
         let end = prefix_bounds(b"l").1;
-        let bounds = (Bound::Excluded(&low[..]), end.as_ref().map(Vec::as_slice));
+        let bounds = (Bound::Included(&low[..]), end.as_ref().map(Vec::as_slice));
         let mut scan = self.snapshot.scan(Tree::Meta, bounds.0, bounds.1, false);
         let mut found = Vec::new();
         while found.len() < most
             && let Some((stored_key, bytes)) = scan.next()?
         {
             let name = Bytes::copy_from_slice(stored_key.get(1..).unwrap_or_default());
+            if !names.contains(&name) {
+                break;
+            }
             let claim = Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"))?;
             found.push((name, claim));
         }

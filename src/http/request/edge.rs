@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -22,6 +22,7 @@ use crate::auth::Caller;
 use crate::config::Config;
 use crate::http::connection::Remote;
 use crate::logs::Trace;
+use crate::metrics::load::Load;
 use crate::node::{Consistency, Handle};
 use state::View;
 
@@ -53,6 +54,7 @@ pub(crate) struct Shared {
     /// Limits the bytes of bodies and answers in flight.
     pub(crate) byte_budget: Arc<ByteBudget>,
     pub(crate) long_reads: LongReads,
+    pub(crate) load: Load,
 }
 
 impl Deref for Edge {
@@ -74,6 +76,7 @@ impl Edge {
             in_flight: Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS))),
             forwarded: Arc::new(Semaphore::new(FORWARDED_PERMITS as usize)),
             long_reads: LongReads::new(),
+            load: Load::new(Instant::now()),
         };
         Self {
             shared: Arc::new(shared),

@@ -33,9 +33,6 @@ use api::answers::Problem;
 
 /// The longest request id that is taken over from a client.
 const REQUEST_ID_MAX: usize = 128;
-/// A caller with one of these permissions learns the revision from each response anyway.
-const REVISION_VERBS: [Verb; 6] =
-    [Verb::Read, Verb::Write, Verb::Lease, Verb::Lock, Verb::Observe, Verb::Operate];
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static(crate::logs::REQUEST_ID);
 const NODE: HeaderName = HeaderName::from_static("mmapd-node");
 const TERM: HeaderName = HeaderName::from_static("mmapd-term");
@@ -59,22 +56,24 @@ struct Route {
     name: Option<String>,
     series: RouteSeries,
     needs_permit: NeedsPermit,
+    /// Its requests count as load.
+    is_data: bool,
 }
 
 impl RouteLayer {
     /// A layer for routes that are not measured.
     pub(crate) fn any(edge: &Edge) -> Self {
-        Self::new(edge, None, |_| false)
+        Self::new(edge, None, |_| false, false)
     }
 
     /// A layer that counts and times requests under this name.
-    pub(crate) fn of(edge: &Edge, name: &str, needs_permit: NeedsPermit) -> Self {
-        Self::new(edge, Some(name.to_owned()), needs_permit)
+    pub(crate) fn of(edge: &Edge, name: &str, needs_permit: NeedsPermit, is_data: bool) -> Self {
+        Self::new(edge, Some(name.to_owned()), needs_permit, is_data)
     }
 
-    fn new(edge: &Edge, name: Option<String>, needs_permit: NeedsPermit) -> Self {
+    fn new(edge: &Edge, name: Option<String>, needs_permit: NeedsPermit, is_data: bool) -> Self {
         let edge = edge.clone();
-        Self(Arc::new(Route { edge, name, series: RouteSeries::default(), needs_permit }))
+        Self(Arc::new(Route { edge, name, series: RouteSeries::default(), needs_permit, is_data }))
     }
 }
 
@@ -139,7 +138,7 @@ impl Route {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let viewed = Viewed::default();
         let may_learn = |caller: &Caller| {
-            edge.config.access.now().allows_any(caller, &REVISION_VERBS, wall_ms())
+            edge.config.access.now().allows_any(caller, &Verb::OF_CLIENTS, wall_ms())
         };
         let mut learns_revision = None;
         let mut response = match self.authenticate(&request, &log) {
@@ -218,6 +217,7 @@ impl Route {
         let Some(name) = &self.name else { return handler(request).await };
         let start = Instant::now();
         let series = self.series.of(name, request.method());
+        let is_read = request.method().is_safe();
         let response = match self.admit(&mut request) {
             Ok(None) => handler(request).await,
             Ok(Some(permit)) => {
@@ -231,8 +231,12 @@ impl Route {
             Err(error) => error.into_response(),
         };
         let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
-        let took = start.elapsed().saturating_sub(waited);
-        series.record(response.status().as_u16(), took.as_secs_f64());
+        let (now, status) = (Instant::now(), response.status().as_u16());
+        let took = (now - start).saturating_sub(waited);
+        series.record(status, took.as_secs_f64());
+        if self.is_data {
+            self.edge.load.record(now, is_read, status, took);
+        }
         response
     }
 

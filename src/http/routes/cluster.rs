@@ -3,6 +3,8 @@
 use axum::Json;
 use axum::extract::Request;
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 use utoipa_axum::routes;
 
 use super::handover;
@@ -10,13 +12,14 @@ use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::node::{MemberStatus, NodeId, RELAYED, RoleName, WaitsFor};
-use api::answers::{ClusterBody, Leader, Member, Replaced, Role, StatusBody};
+use api::answers::{ClusterBody, ClusterStatus, Leader, Member, Replaced, Role, StatusBody};
 use state::RULES;
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
         Declared::other(routes!(status)),
         Declared::other(routes!(cluster)),
+        Declared::other(routes!(statuses)),
         Declared::other(routes!(leader, handover::hand_over)),
     ]
 }
@@ -42,8 +45,35 @@ impl From<RoleName> for Role {
 pub(crate) async fn status(edge: Edge, request: Request) -> Result<Json<StatusBody>, ApiError> {
     edge.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
+    Ok(Json(own_status(&edge)))
+}
+
+/// Status of all members
+///
+/// The node asks each member for its `/v1/status`, and waits for one election time-out at most.
+#[utoipa::path(
+    get, path = "/v1/cluster/status", operation_id = "getClusterStatus", tag = "cluster",
+    responses(
+        (status = 200, body = ClusterStatus, description = "what the members say of themselves"),
+    ),
+)]
+pub(crate) async fn statuses(
+    edge: Edge,
+    request: Request,
+) -> Result<Json<ClusterStatus>, ApiError> {
+    edge.allow(&[Need::all(Verb::Observe)])?;
+    query::<()>(request.uri())?;
+    let own = own_status(&edge);
+    let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
+    let (mut members, missing) = edge.ask_others("/v1/status", |_| true, is_from).await;
+    members.push(own);
+    members.sort_by_key(|member| member.id);
+    Ok(Json(ClusterStatus { members, missing }))
+}
+
+fn own_status(edge: &Edge) -> StatusBody {
     let status = edge.handle.status();
-    Ok(Json(StatusBody {
+    StatusBody {
         id: edge.handle.id(),
         cluster_id: status.cluster_id.clone(),
         role: status.role.into(),
@@ -64,7 +94,7 @@ pub(crate) async fn status(edge: Edge, request: Request) -> Result<Json<StatusBo
         rules: status.rules,
         knows_rules: RULES.0,
         uptime_seconds: status.uptime_ms / 1000,
-    }))
+    }
 }
 
 impl From<&crate::node::Replaced> for Replaced {
@@ -74,6 +104,34 @@ impl From<&crate::node::Replaced> for Replaced {
 }
 
 impl Edge {
+    /// Gets `path` from the other members that are wanted, from all at once. Returns their answers,
+    /// and the ids of those without one. `is_from` notices another node at a member's address.
+    pub(crate) async fn ask_others<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        is_wanted: impl Fn(u64) -> bool,
+        is_from: impl Fn(&T, u64) -> bool,
+    ) -> (Vec<T>, Vec<u64>) {
+        let (status, timeout) = (self.handle.status(), self.config.raft.election_timeout);
+        let mut asked = JoinSet::new();
+        for member in status.members.iter().filter(|it| !it.is_self && is_wanted(it.id)) {
+            let (id, handle, path) = (member.id, self.handle.clone(), path.to_owned());
+            asked.spawn(async move {
+                (id, handle.relay(NodeId(id), "GET", &path, Bytes::new(), timeout).await)
+            });
+        }
+        let (mut answers, mut missing) = (Vec::new(), Vec::new());
+        while let Some(Ok((id, answer))) = asked.join_next().await {
+            let answer = answer.ok().and_then(|it| serde_json::from_slice(&it.body).ok());
+            match answer.filter(|answer| is_from(answer, id)) {
+                Some(answer) => answers.push(answer),
+                None => missing.push(id),
+            }
+        }
+        missing.sort_unstable();
+        (answers, missing)
+    }
+
     /// The alarms of the node, and those about its service.
     pub(crate) fn alarms(&self) -> Vec<String> {
         let status = self.handle.status();

@@ -1,11 +1,10 @@
-//! `GET /v1/history/{key}`: the changes of a key, as far as the history has them.
+//! `/v1/history`: the changes of a key or of a range of keys, as far as the history has them.
 
 use std::borrow::Cow;
 
-use axum::Json;
 use axum::extract::Request;
-use axum::response::{IntoResponse, Response};
-use tokio::time::Instant;
+use axum::response::Response;
+use bytes::Bytes;
 use utoipa_axum::routes;
 
 use super::keys::envelope::{content_type, shown_lease, shown_time};
@@ -14,12 +13,12 @@ use crate::http::request::extract;
 use crate::http::request::parameters::{Reading, parameters, query};
 use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::http::routes::keys::KeyInPath;
-use api::answers::{ChangeKind, Past, PastChange, Reason};
+use api::answers::{ChangeKind, Past, PastChange, PastRevision, Reason, RevisionPage};
 use api::encoding::{encode, encode_key};
-use state::{Change, KeyRange, Kind, View};
+use state::{Change, KeyRange, Kind, RevisionSummary, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::data(routes!(history))]
+    vec![Declared::data(routes!(history)), Declared::data(routes!(revisions))]
 }
 
 /// The path of a key's history begins with this.
@@ -31,6 +30,14 @@ const LIMIT: u64 = 100;
 /// values.
 const PAGE_BYTES: usize = 2 << 20;
 
+fn shown_reason(reason: state::Reason) -> Reason {
+    match reason {
+        state::Reason::Request => Reason::Request,
+        state::Reason::Ttl => Reason::Ttl,
+        state::Reason::Lease => Reason::Lease,
+    }
+}
+
 fn shown(change: &Change) -> PastChange {
     let record = change.record.as_ref();
     let (value, encoding) = record.map(|record| encode(&record.value)).unzip();
@@ -40,11 +47,7 @@ fn shown(change: &Change) -> PastChange {
             Kind::Delete => ChangeKind::Delete,
         },
         revision: change.revision,
-        reason: match change.reason {
-            state::Reason::Request => Reason::Request,
-            state::Reason::Ttl => Reason::Ttl,
-            state::Reason::Lease => Reason::Lease,
-        },
+        reason: shown_reason(change.reason),
         at: shown_time(change.wall_ms),
         lease: shown_lease(change.lease()),
         value: value.map(Cow::into_owned),
@@ -93,19 +96,14 @@ pub(crate) async fn history(edge: Edge, request: Request) -> Result<Response, Ap
         return Err(ApiError::BadRequest("limit and before are at least 1".into()));
     }
     edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
-    if let Some(redirect) = edge.redirect(reading.redirect, uri)? {
-        return Ok(redirect);
-    }
     let limit = limit.unwrap_or(LIMIT).min(edge.config.limits.list_items.into());
-    let until = Instant::now() + edge.timeout(reading.timeout)?;
-    let view = edge.view(&reading).await?;
-    let (mut share, value_max) = (edge.share(), edge.config.limits.value);
-    let read_page = move || {
+    let value_max = edge.config.limits.value;
+    edge.read_page(uri, &reading, move |view, share| {
         // The first value may be larger than a page.
         share.reserve(value_max.max(PAGE_BYTES as u64))?;
-        Ok(share.hold(Json(page(&view, &key, before, limit)?).into_response()))
-    };
-    edge.long_read(until, read_page).await
+        page(view, &key, before, limit)
+    })
+    .await
 }
 
 fn page(view: &View, key: &[u8], before: Option<u64>, limit: u64) -> Result<Past, ApiError> {
@@ -132,4 +130,57 @@ fn page(view: &View, key: &[u8], before: Option<u64>, limit: u64) -> Result<Past
         next_before,
         oldest_revision: oldest,
     })
+}
+
+parameters! {
+    RevisionsParameters {
+        /// only keys with this prefix
+        #[param(value_type = Option<String>)]
+        prefix: Option<Bytes>,
+        /// only revisions after this one, and the oldest first; for the next page, the last one of this page
+        after: Option<u64>,
+    }
+}
+
+/// List revisions
+///
+/// Returns the revisions that changed a key with the prefix, newest first. `/v1/diff` has their
+/// keys and values.
+#[utoipa::path(
+    get, path = "/v1/history", operation_id = "listRevisions", tag = "keys",
+    params(RevisionsParameters, HistoryParameters, Reading),
+    responses(
+        (status = 200, body = RevisionPage, description = "a page; empty if the history has no such revision"),
+        (status = 410, description = "`compacted`: `after` is older than `oldest_revision`"),
+        (status = 422, description = "`unprocessable`"),
+    ),
+)]
+pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, ApiError> {
+    let uri = request.uri();
+    let ((RevisionsParameters { prefix, after }, HistoryParameters { limit, before }), reading) =
+        query::<(_, Reading)>(uri)?;
+    let limit = edge.page_limit(limit.or(Some(LIMIT)))?;
+    let range = KeyRange::prefix(&prefix.unwrap_or_default());
+    edge.allow(&[Need::new(Verb::Read, range.clone())])?;
+    edge.read_page(uri, &reading, move |view, share| {
+        after.map_or(Ok(()), |after| view.kept(after))?;
+        let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
+        let found = view.revisions(&range, between, after.is_none(), limit + 1)?;
+        let keys = found.iter().flat_map(|summary| &summary.example);
+        share.reserve(keys.map(|(key, _)| key.len() as u64).sum())?;
+        let more = found.len() > limit;
+        let items: Vec<_> = found.into_iter().take(limit).filter_map(shown_revision).collect();
+        let next_before =
+            items.last().filter(|_| more && after.is_none()).map(|last| last.revision);
+        let (revision, oldest_revision) = (view.revision(), view.compact_revision());
+        Ok(RevisionPage { revision, items, more, next_before, oldest_revision })
+    })
+    .await
+}
+
+fn shown_revision(summary: RevisionSummary) -> Option<PastRevision> {
+    let RevisionSummary { revision, wall_ms, puts, deletes, example } = summary;
+    let (key, reason) = example?;
+    let ((key, key_b64), reason) = (encode_key(&key), shown_reason(reason));
+    Some(PastRevision { revision, at: shown_time(wall_ms), puts, deletes, key, key_b64, reason })
 }

@@ -355,14 +355,4 @@ impl Edge {
         };
         self.long_read(until, check).await
     }
-
-    /// The size of a page that the client asks for, within `limits.list_items`.
-    pub(crate) fn page_limit(&self, given: Option<u64>) -> Result<usize, ApiError> {
-        let most = u64::from(self.config.limits.list_items);
-        let limit = given.unwrap_or(most);
-        if limit == 0 {
-            return Err(ApiError::BadRequest("query parameter \"limit\" is at least 1".into()));
-        }
-        Ok(usize::try_from(limit.min(most)).unwrap_or(usize::MAX - 1))
-    }
 }

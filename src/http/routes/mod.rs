@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod cluster;
+mod diff;
 mod event_source;
 pub(crate) mod founding;
 pub(crate) mod handover;
@@ -11,17 +12,20 @@ pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod legacy;
+mod load;
 pub(crate) mod locks;
 pub(crate) mod log_filter;
 pub(crate) mod members;
 mod operator;
 pub(crate) mod ops;
+mod pages;
 mod pieces;
 mod pinned_view;
 pub(crate) mod raft;
 pub(crate) mod txn;
 pub(crate) mod waiting;
 pub(crate) mod watch;
+mod whoami;
 mod write;
 
 use super::declared::Declared;
@@ -32,17 +36,20 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
     let all = [
         keys::routes(),
         history::routes(),
+        diff::routes(),
         batch::routes(),
         watch::routes(),
         txn::routes(),
         leases::routes(),
         locks::routes(),
         cluster::routes(),
+        load::routes(),
         founding::routes(),
         members::routes(),
         admin::routes(),
         log_filter::routes(),
         backup::routes(),
+        whoami::routes(),
         ops::probes(),
         ops::routes(),
         ui::routes(),

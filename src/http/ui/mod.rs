@@ -87,7 +87,7 @@ fn is_in(tag: &str, given: &HeaderValue) -> bool {
 
 /// Redirects `/ui/` to `/ui`.
 pub(crate) fn slash(edge: &Edge) -> Router<Edge> {
-    let layer = RouteLayer::of(edge, "/ui", |_| false);
+    let layer = RouteLayer::of(edge, "/ui", |_| false, false);
     Router::new().route("/ui/", get(page_without_slash).layer(layer))
 }
 

@@ -172,7 +172,13 @@ fn without_times(text: &str) -> String {
         out.push_str("at\":\"2026-01-01T00:00:00.000Z");
         out.push_str(part.split_once('Z').map_or("", |(_, rest)| rest));
     }
-    out
+    let mut parts: Vec<&str> = out.split('"').collect();
+    for at in 2..parts.len() {
+        if ["held_for", "waited"].contains(&parts[at - 2]) {
+            parts[at] = "*";
+        }
+    }
+    parts.join("\"")
 }
 
 fn content<'a>(line: &'a str, kind: &str) -> &'a str {
@@ -269,9 +275,11 @@ impl Player {
         // On every answer.
         let usual = ["date", "cross-origin-resource-policy"];
         let headers = reply.headers.iter().filter(|(name, _)| !usual.contains(&name.as_str()));
+        // A problem has the id within, and a lock its age.
+        let length_varies = (id != "\0" && reply.status() >= 400)
+            || String::from_utf8_lossy(&reply.body).contains("\"held_for\"");
         for (name, value) in headers {
-            // The length of a problem depends on that of the id within.
-            let fixed = !(name == "content-length" && id != "\0" && reply.status() >= 400);
+            let fixed = !(name == "content-length" && length_varies);
             let ours = name == "mmapd-node" && *value == self.stage.id().to_string();
             let value = match (ours, fixed) {
                 (true, _) => "1".into(),

@@ -66,6 +66,16 @@ pub struct StatusBody {
     pub uptime_seconds: u64,
 }
 
+/// What each member says of itself.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"members": [], "missing": [3]})))]
+pub struct ClusterStatus {
+    /// The members that answered, in the order of their ids.
+    pub members: Vec<StatusBody>,
+    /// The ids of the others.
+    pub missing: Vec<u64>,
+}
+
 /// Committed entries that one member still has, while the others have replaced them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

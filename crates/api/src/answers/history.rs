@@ -1,7 +1,8 @@
-//! The past of a key.
+//! The past of a key, and of a range of keys.
 
 use serde::{Deserialize, Serialize};
 
+use super::Envelope;
 use crate::encoding::Encoding;
 
 /// One page of the history of a key.
@@ -99,4 +100,80 @@ pub enum Reason {
     Ttl,
     /// The lease of the key ended.
     Lease,
+}
+
+/// One page of the revisions that changed a range of keys.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
+    "revision": 12, "more": false, "next_before": null, "oldest_revision": 3,
+    "items": [{"revision": 9, "at": "2026-12-23T20:14:09.123Z", "puts": 1, "deletes": 0, "key": "color", "reason": "request"}]
+})))]
+pub struct RevisionPage {
+    /// The revision at which the history was read.
+    pub revision: u64,
+    /// The revisions, newest first; with `after`, oldest first.
+    pub items: Vec<PastRevision>,
+    /// Whether there are more pages.
+    pub more: bool,
+    /// The value of `before` for the next page.
+    pub next_before: Option<u64>,
+    /// The history has all changes after this revision, and none before.
+    pub oldest_revision: u64,
+}
+
+/// What one revision did to a range of keys.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct PastRevision {
+    /// The revision.
+    pub revision: u64,
+    /// When it happened, by the clock of a node. Absent if version 0.1.0 did it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    /// How many keys it wrote.
+    pub puts: u64,
+    /// How many keys it deleted.
+    pub deletes: u64,
+    /// One of these keys, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// One of these keys in base64, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_b64: Option<String>,
+    /// Why that key changed.
+    pub reason: Reason,
+}
+
+/// One page of the keys that differ between two revisions.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
+    "from": 6, "to": 12, "more": false, "next": null,
+    "items": [{"to": {
+        "key": "color", "value": "blue", "encoding": "utf-8", "content_type": "text/plain",
+        "size": 4, "create_revision": 7, "mod_revision": 9, "version": 2, "lease": null, "ttl": null
+    }}]
+})))]
+pub struct DiffPage {
+    /// The first revision.
+    pub from: u64,
+    /// The second revision. Give it as `to` for the next page.
+    pub to: u64,
+    /// The keys in order. A page may have none and still be followed by another.
+    pub items: Vec<Difference>,
+    /// Whether there are more pages.
+    pub more: bool,
+    /// The value of `after` for the next page, already percent-encoded.
+    pub next: Option<String>,
+}
+
+/// A key at two revisions. It exists at one of them at least.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Difference {
+    /// The key at the first revision; absent if it did not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<Envelope>,
+    /// The key at the second revision; absent if it did not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<Envelope>,
 }

@@ -132,6 +132,9 @@ pub struct Page {
     pub items: Vec<Envelope>,
     /// The groups of keys, each up to and including the delimiter.
     pub prefixes: Vec<String>,
+    /// With `counts`: the same groups, each with the number of its keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups: Option<Vec<Group>>,
     /// The number of items and prefixes in this page; with `count_only` the number of keys in the
     /// range.
     pub count: u64,
@@ -139,6 +142,20 @@ pub struct Page {
     pub more: bool,
     /// The cursor for the next page.
     pub next: Option<String>,
+}
+
+/// The keys that share a prefix.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Group {
+    /// The prefix, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// The prefix in base64, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefix_b64: Option<String>,
+    /// The number of keys with this prefix.
+    pub keys: u64,
 }
 
 /// One line of a listing. The last line has `end` or `error`.

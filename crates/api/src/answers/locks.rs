@@ -22,6 +22,16 @@ pub struct LockHeld {
     pub lease: u64,
     /// The description that the holder gave.
     pub owner: String,
+    /// How long the holder has had the lock. Absent in the answer that gives the lock, and if
+    /// version 0.1.0 gave it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_for: Option<String>,
+    /// In a listing with `waiting`: the number of waiting clients; counting stops at 1000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<u64>,
+    /// In a listing with `waiting`: the first ten of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<Vec<Waiter>>,
 }
 
 /// A client that waits for a lock.
@@ -34,6 +44,9 @@ pub struct Waiter {
     pub lease: u64,
     /// The description that the client gave.
     pub owner: String,
+    /// How long the client has waited. Absent if it joined the queue with version 0.1.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waited: Option<String>,
 }
 
 /// A lock with its queue.

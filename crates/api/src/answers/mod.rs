@@ -4,10 +4,12 @@
 //! It makes them from these. Fields that version 0.1.0 did not send have a default.
 
 mod batch;
+mod caller;
 mod cluster;
 mod history;
 mod keys;
 mod leases;
+mod load;
 mod locks;
 mod operations;
 mod problem;
@@ -15,10 +17,14 @@ mod txn;
 mod watch;
 
 pub use batch::{BatchAnswer, BatchRefused};
-pub use cluster::{ClusterBody, Leader, Member, Replaced, Role, StatusBody};
-pub use history::{ChangeKind, Past, PastChange, Reason};
-pub use keys::{Deleted, Envelope, Erased, ListLine, Page, Touched, Written};
+pub use caller::{CallerBody, CallerRight};
+pub use cluster::{ClusterBody, ClusterStatus, Leader, Member, Replaced, Role, StatusBody};
+pub use history::{
+    ChangeKind, DiffPage, Difference, Past, PastChange, PastRevision, Reason, RevisionPage,
+};
+pub use keys::{Deleted, Envelope, Erased, Group, ListLine, Page, Touched, Written};
 pub use leases::{AttachedKey, KeptAlive, LeaseEnded, LeaseInfo, LeaseMade, LeasePage, MaybeAlive};
+pub use load::{Latency, LoadBody, LoadSample};
 pub use locks::{LockHeld, LockInfo, LockPage, LockReleased, Waiter};
 pub use operations::{Compaction, Finding, Links, LogBody, ScrubBody};
 pub use problem::{Outcome, Problem};

@@ -45,6 +45,8 @@ pub(super) struct Model {
     /// The state machine may remove keys later than it deletes them. What it numbers and orders
     /// within a revision then depends on that, so the model has no numbers.
     pub(super) defers: bool,
+    /// The rules give claims a time.
+    pub(super) times_claims: bool,
     pub(super) now_ms: u64,
     /// The time of day in the current request.
     wall_ms: u64,
@@ -448,6 +450,7 @@ impl Model {
         for first in self.locks.values_mut().map(|queue| &mut queue[0]) {
             if first.token == 0 {
                 first.token = index;
+                first.since_ms = self.times_claims.then_some(self.now_ms);
             }
         }
     }
@@ -478,8 +481,13 @@ impl Model {
         }
         let lease = if lease == 0 { self.grant(id, ttl_ms).id } else { lease };
         let token = claims.is_empty().then_some(index);
-        let claim =
-            Claim { ticket: index, token: token.unwrap_or(0), lease, owner: owner.to_owned() };
+        let claim = Claim {
+            ticket: index,
+            token: token.unwrap_or(0),
+            lease,
+            owner: owner.to_owned(),
+            since_ms: self.times_claims.then_some(self.now_ms),
+        };
         self.locks.entry(name.clone()).or_default().push(claim);
         Applied::Locked { ticket: index, token, lease }
     }

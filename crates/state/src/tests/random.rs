@@ -305,7 +305,7 @@ fn seen_changes(model: &Model, mut changes: Vec<Change>) -> Vec<Change> {
     changes
 }
 
-fn sorted(mut items: Vec<(Bytes, OwnedRecord)>, reverse: bool) -> Vec<(Bytes, OwnedRecord)> {
+fn sorted<T>(mut items: Vec<T>, reverse: bool) -> Vec<T> {
     if reverse {
         items.reverse();
     }
@@ -364,11 +364,38 @@ fn check_range(draw: &mut Draw<'_>, view: &View, at: Option<u64>, keys: &Keys) {
     let all = all.map(|(key, record)| (key.clone(), record.clone())).collect();
     let mut wanted = sorted(all, range.reverse);
     wanted.truncate(most);
-    if at.is_none() {
-        let within = keys.keys().filter(|key| is_within(key, &range)).count();
-        assert_eq!(view.count(&range.keys()).unwrap(), within as u64, "{range:?}");
+    let within = keys.keys().filter(|key| is_within(key, &range)).count() as u64;
+    match at {
+        None => assert_eq!(view.count(&range.keys()).unwrap(), within, "{range:?}"),
+        Some(revision) => {
+            let below = KeyRange { start: Bytes::new(), end: Some(range.keys().start) };
+            let before = keys.keys().filter(|key| below.contains(key)).count() as u64;
+            let counts = view.counts_at(&[below, range.keys()], revision).unwrap();
+            assert_eq!(counts, [before, within], "{range:?} at {revision}");
+            check_summaries(view, &range.keys(), (revision, revision + 3 * part as u64), most);
+        }
     }
     assert!(found == wanted, "range {range:?} at {at:?}:\n{found:?}\nand should be\n{wanted:?}");
+}
+
+/// The summaries of a range agree with the single changes, which are compared with the model.
+fn check_summaries(view: &View, range: &KeyRange, (from, to): (u64, u64), most: usize) {
+    let mut changes = view.changes(from, usize::MAX, usize::MAX).unwrap();
+    changes.retain(|change| range.contains(&change.key) && change.revision <= to);
+    let keys: BTreeSet<_> = changes.iter().map(|change| &change.key).collect();
+    let found = view.changed_between(range, (from, to), most).unwrap();
+    assert!(found.iter().eq(keys.into_iter().take(most)), "{range:?} {from}..{to}: {found:?}");
+
+    let reverse = most.is_multiple_of(2);
+    let wanted = sorted(changes.chunk_by(|a, b| a.revision == b.revision).collect(), reverse);
+    let found = view.revisions(range, (from, to), reverse, most).unwrap();
+    assert_eq!(found.len(), wanted.len().min(most), "{range:?} up to {to}");
+    for (found, wanted) in found.into_iter().zip(wanted) {
+        let count = |kind| wanted.iter().filter(|change| change.kind == kind).count() as u64;
+        assert_eq!((found.revision, found.wall_ms), (wanted[0].revision, wanted[0].wall_ms));
+        assert_eq!((found.puts, found.deletes), (count(Kind::Put), count(Kind::Delete)));
+        assert!(wanted.iter().any(|it| found.example == Some((it.key.clone(), it.reason))));
+    }
 }
 
 /// Reads the history from a random revision.
@@ -467,7 +494,7 @@ fn check_leases_and_locks(draw: &mut Draw<'_>, view: &View) {
     assert_eq!(view.lease(unknown).unwrap(), None);
     let holders: Vec<(Bytes, Claim)> =
         model.locks.iter().map(|(name, queue)| (name.clone(), queue[0].clone())).collect();
-    assert_eq!(view.locks(b"", usize::MAX).unwrap(), holders);
+    assert_eq!(view.locks(&KeyRange::prefix(b""), usize::MAX).unwrap(), holders);
     for name in &draw.names.locks {
         let queue = model.locks.get(name).map(Vec::as_slice);
         let wanted = queue.and_then(<[_]>::split_first);
@@ -545,6 +572,7 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
     let (mut machine, mut alone) = (Machine::with_rules(rules), Machine::with_rules(rules));
     let mut model = Model::default();
     model.defers = rules >= Rules(3);
+    model.times_claims = rules >= Rules(4);
     let mut time_ms = 1000;
     for _ in 0..batches {
         let mut entries = Vec::new();

@@ -105,7 +105,9 @@ impl Lines {
         {
             return Ok(view);
         }
-        if self.count > 0 && self.edge.handle.is_draining() {
+        // A search may go on for long without a line.
+        let is_long = self.count > 0 || self.wanted.search.is_some();
+        if is_long && self.edge.handle.is_draining() {
             return Err(ApiError::Draining("this node is shutting down".into()));
         }
         if let Some(view) = self.pinned.view() {

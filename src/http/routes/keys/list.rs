@@ -1,5 +1,7 @@
 //! `GET /v1/keys`: lists a range of keys page by page. All pages show the same revision.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::Request;
 use axum::http::header;
@@ -12,12 +14,14 @@ use super::listing::{CHANGED_BYTES, ListEntry, ListParameters, Listing};
 use crate::http::connection::InFlightPermit;
 use crate::http::request::parameters::{Reading, query};
 use crate::http::request::{ApiError, ByteShare, Edge, Need, Verb};
-use api::answers::{Envelope, ListLine, Page};
+use api::answers::{Envelope, Group, ListLine, Page};
 use api::encoding::encode_key;
-use state::{ChangedKeys, Item, View};
+use state::{ChangedKeys, Item, KeyRange, View};
 
 /// Bytes of keys and values in one page. The first item may be larger.
-const PAGE_BYTES: usize = 1 << 20;
+pub(crate) const PAGE_BYTES: usize = 1 << 20;
+/// How long the node searches for one page. Other long reads wait meanwhile.
+const SEARCH_TIME: Duration = Duration::from_millis(250);
 
 /// List keys
 ///
@@ -45,6 +49,9 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
     let (head, _) = request.into_parts();
     let (own, reading) = query::<(ListParameters, Reading)>(&head.uri)?;
     let wanted = Listing::read(own)?;
+    if wanted.counts_groups && lines::wanted(&head.headers) {
+        return Err(ApiError::Unprocessable("counts goes with pages, not with lines".into()));
+    }
     edge.allow(&[Need::new(Verb::Read, wanted.span.clone())])?;
     if let Some(redirect) = edge.redirect(reading.redirect, &head.uri)? {
         return Ok(redirect);
@@ -64,7 +71,7 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
     }
     if wanted.count_only {
         let (items, prefixes) = (Vec::new(), Vec::new());
-        let page = Page { revision, items, prefixes, count, more: false, next: None };
+        let page = Page { revision, items, prefixes, groups: None, count, more: false, next: None };
         return Ok((vary, Json(page)).into_response());
     }
     let most = u64::from(edge.config.limits.list_items);
@@ -74,6 +81,7 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
         // The other half of the time is for the way to the client.
         let now = Instant::now();
         let until = now + until.saturating_duration_since(now) / 2;
+        let until = if wanted.search.is_some() { until.min(now + SEARCH_TIME) } else { until };
         Ok((page(&view, &wanted, revision, until, limit, &mut share)?, share))
     };
     let (page, share) = edge.long_read(until, read_page).await?;
@@ -125,7 +133,7 @@ fn page(
 ) -> Result<Page, ApiError> {
     let mut refused = None;
     let (mut items, mut prefixes) = (Vec::new(), Vec::new());
-    let (mut bytes, mut count) = (0, 0);
+    let (mut bytes, mut count, mut ranges) = (0, 0, Vec::new());
     let mut changed = ChangedKeys::with_room(usize::MAX);
     let resume = wanted.walk(view, revision, &mut changed, until, |found| {
         if count >= limit || bytes >= PAGE_BYTES {
@@ -143,6 +151,7 @@ fn page(
             ListEntry::Group(group) => {
                 let (text, base64) = encode_key(group);
                 prefixes.push(text.or(base64).unwrap_or_default());
+                ranges.extend(wanted.counts_groups.then(|| KeyRange::prefix(group)));
             }
         }
         true
@@ -151,7 +160,25 @@ fn page(
         return Err(error);
     }
     let next = resume.map(|resume| wanted.cursor(resume, revision));
-    Ok(Page { revision, items, prefixes, count, more: next.is_some(), next })
+    let groups =
+        wanted.counts_groups.then(|| groups(view, wanted, &ranges, revision)).transpose()?;
+    Ok(Page { revision, items, prefixes, groups, count, more: next.is_some(), next })
+}
+
+/// Counts the keys of each group.
+fn groups(
+    view: &View,
+    wanted: &Listing,
+    ranges: &[KeyRange],
+    revision: u64,
+) -> Result<Vec<Group>, ApiError> {
+    // The caller may have no right to keys beyond the range that it asked for.
+    let within: Vec<KeyRange> = ranges.iter().map(|range| range.common(&wanted.span)).collect();
+    let group = |(range, keys): (&KeyRange, u64)| {
+        let (prefix, prefix_b64) = encode_key(&range.start);
+        Group { prefix, prefix_b64, keys }
+    };
+    Ok(ranges.iter().zip(view.counts_at(&within, revision)?).map(group).collect())
 }
 
 /// The approximate size of an item in the response, in bytes.

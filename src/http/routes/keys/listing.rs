@@ -10,6 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::search::Search;
 use crate::http::request::parameters::{Reading, parameters};
 use crate::http::request::{ApiError, Edge, SLICE};
 use crate::node::Consistency;
@@ -43,6 +44,13 @@ parameters! {
         cursor: Option<String>,
         /// list the range as of this revision; takes time in proportion to the number of later changes
         revision: Option<u64>,
+        /// add `groups` to a page: the number of keys in each group of `delimiter`
+        counts: Option<bool>,
+        /// only keys that have this text, in upper or lower case; a page may be empty and still have `next`
+        #[param(value_type = Option<String>)]
+        contains: Option<Bytes>,
+        /// look for `contains` in the values too
+        in_values: Option<bool>,
     }
 }
 
@@ -63,6 +71,8 @@ pub(crate) struct Listing {
     pub(crate) limit: Option<u64>,
     pub(crate) keys_only: bool,
     pub(crate) count_only: bool,
+    pub(crate) counts_groups: bool,
+    pub(crate) search: Option<Search>,
     /// The revision that the client asked for.
     revision: Option<u64>,
     /// The revision of the first page, from the cursor.
@@ -113,11 +123,29 @@ impl Listing {
         }
         let (keys_only, count_only) =
             (given.keys_only == Some(true), given.count_only == Some(true));
-        Ok(Self { span, range, prefix, delimiter, limit, keys_only, count_only, revision, pinned })
+        let counts_groups = given.counts == Some(true);
+        let text = given.contains.filter(|text| !text.is_empty());
+        let search = text.map(|text| Search::new(&text, given.in_values == Some(true)));
+        if counts_groups && search.is_some() {
+            return Err(ApiError::Unprocessable("counts does not go with contains".into()));
+        }
+        Ok(Self {
+            span,
+            range,
+            prefix,
+            delimiter,
+            limit,
+            keys_only,
+            count_only,
+            counts_groups,
+            search,
+            revision,
+            pinned,
+        })
     }
 
     /// Calls `take` with each entry as of `revision` until it returns false or the time is over,
-    /// but with one entry at least. Returns where to continue in that case. All walks of a listing
+    /// but looks at one key at least. Returns where to continue in that case. All walks of a listing
     /// share `changed`.
     pub(crate) fn walk(
         &self,
@@ -129,9 +157,7 @@ impl Listing {
     ) -> Result<Option<Resume>, StoreError> {
         let mut last = Resume { key: Vec::new(), group: false };
         let (mut more, mut range) = (false, self.range.clone());
-        // In the current state, a search for the end of a group costs less than reading its keys.
-        // In a past one, each search would undo all later changes again.
-        let can_search = revision >= view.revision();
+        let mut buffer = Vec::new();
         loop {
             let mut is_in_group = false;
             view.scan_at(&range, revision, changed, |item| {
@@ -141,10 +167,13 @@ impl Listing {
                     return false;
                 }
                 if last.group && group == Some(&last.key) {
-                    is_in_group = can_search;
-                    return !can_search;
+                    // A new scan from the end of the group costs less than reading its keys.
+                    is_in_group = true;
+                    return false;
                 }
-                if !take(group.map_or(ListEntry::Item(item), ListEntry::Group)) {
+                let is_wanted = self.search.as_ref().is_none_or(|it| it.finds(&item, &mut buffer));
+                let group = group.filter(|_| is_wanted);
+                if is_wanted && !take(group.map_or(ListEntry::Item(item), ListEntry::Group)) {
                     more = true;
                     return false;
                 }
@@ -168,14 +197,14 @@ impl Listing {
         revision: u64,
         changed: &mut ChangedKeys,
     ) -> Result<(u64, bool), StoreError> {
-        if revision >= view.revision() {
-            return Ok((view.count(&self.range.keys())?, true));
-        }
-        let (mut count, mut last) = (0, None);
+        let Some(search) = &self.search else {
+            return Ok((view.counts_at(&[self.range.keys()], revision)?[0], true));
+        };
+        let (mut count, mut last, mut buffer) = (0, None, Vec::new());
         // The slice begins with the first key, so that each call gets further.
         let mut until = None;
         view.scan_at(&self.range, revision, changed, |item| {
-            count += 1;
+            count += u64::from(search.finds(&item, &mut buffer));
             let now = Instant::now();
             let is_over = now >= *until.get_or_insert(now + SLICE);
             last = is_over.then(|| item.key.to_vec());

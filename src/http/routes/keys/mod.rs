@@ -7,6 +7,7 @@ pub(crate) mod list;
 mod listing;
 mod range;
 pub(crate) mod read;
+mod search;
 mod value;
 mod wait;
 

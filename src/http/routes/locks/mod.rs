@@ -18,8 +18,10 @@ use utoipa_axum::routes;
 use crate::http::connection::DisconnectSignal;
 use crate::http::declared::Declared;
 use crate::http::request::extract;
+use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Forwarding, Reading, name_in_path, parameters, query};
 use crate::http::request::{ApiError, Edge, Need, Verb, json_body};
+use crate::http::routes::pages::percent_encode;
 use crate::http::routes::write::lease_ttl_ms;
 use crate::http::routes::write::{WriteHeaders, WriteResult};
 use api::answers::{LockHeld, LockInfo, LockPage, LockReleased, Waiter};
@@ -40,11 +42,32 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 const BODY_MAX: u64 = 64 << 10;
 /// The most waiting clients that are listed and counted.
 const WAITERS_MAX: usize = 1000;
+/// How many waiting clients a listing shows for each lock.
+const WAITERS_LISTED: usize = 10;
 
 fn lock_held(name: &[u8], claim: Claim) -> LockHeld {
     let (name, name_b64) = encode_key(name);
-    let Claim { ticket, token, lease, owner } = claim;
-    LockHeld { name, name_b64, token, ticket, lease, owner }
+    let Claim { ticket, token, lease, owner, .. } = claim;
+    let (held_for, queue, waiting) = (None, None, None);
+    LockHeld { name, name_b64, token, ticket, lease, owner, held_for, queue, waiting }
+}
+
+fn age(view: &View, claim: &Claim) -> Option<String> {
+    let ms = view.time_ms().saturating_sub(claim.since_ms?);
+    Some(show_duration(Duration::from_millis(ms)))
+}
+
+fn holder(view: &View, name: &[u8], claim: Claim) -> LockHeld {
+    LockHeld { held_for: age(view, &claim), ..lock_held(name, claim) }
+}
+
+fn waiter(view: &View, claim: Claim) -> Waiter {
+    Waiter {
+        waited: age(view, &claim),
+        ticket: claim.ticket,
+        lease: claim.lease,
+        owner: claim.owner,
+    }
 }
 
 /// The lock at the end of a path.
@@ -155,8 +178,11 @@ pub(crate) async fn take(edge: Edge, request: Request) -> Result<Response, ApiEr
     let done = edge.request_lock(&head.headers, timeout, &name, &options).await?;
     drop(permit);
     let disconnect = head.extensions.remove::<DisconnectSignal>();
+    let waiting = Instant::now();
     let claim = edge.claim_for(&name, options, &done.applied, disconnect).await;
-    Ok(done.answer(|_| Ok(Json(lock_held(&name, claim?)).into_response())))
+    let mut response = done.answer(|_| Ok(Json(lock_held(&name, claim?)).into_response()));
+    response.extensions_mut().insert(Waited(waiting.elapsed()));
+    Ok(response)
 }
 
 impl Edge {
@@ -210,7 +236,9 @@ impl Edge {
             return Err(ApiError::of(applied.clone()));
         };
         match (token, options.wait) {
-            (Some(token), _) => Ok(Claim { ticket, token, lease, owner: options.owner }),
+            (Some(token), _) => {
+                Ok(Claim { ticket, token, lease, owner: options.owner, since_ms: None })
+            }
             // Another request with the same lease is waiting.
             (None, None) => Err(self.conflict(name, None)),
             (None, Some(wait)) => {
@@ -314,12 +342,8 @@ pub(crate) async fn look(edge: Edge, request: Request) -> Result<Response, ApiEr
     let Some(lock) = view.lock(&name, WAITERS_MAX)? else {
         return Err(ApiError::NotFound("nobody holds this lock".into()));
     };
-    let waiter = |claim: Claim| {
-        let Claim { ticket, lease, owner, .. } = claim;
-        Waiter { ticket, lease, owner }
-    };
-    let waiting: Vec<Waiter> = lock.waiting.into_iter().map(waiter).collect();
-    let holder = lock_held(&name, lock.holder);
+    let waiting: Vec<Waiter> = lock.waiting.into_iter().map(|it| waiter(&view, it)).collect();
+    let holder = holder(&view, &name, lock.holder);
     let queue = waiting.len() as u64;
     Ok(Json(LockInfo { revision: view.revision(), holder, queue, waiting }).into_response())
 }
@@ -331,6 +355,11 @@ parameters! {
         /// only names after this one: `next` of the previous page
         #[param(value_type = Option<String>)]
         after: Option<Bytes>,
+        /// only names with this prefix
+        #[param(value_type = Option<String>)]
+        prefix: Option<Bytes>,
+        /// add the queue of each lock
+        waiting: Option<bool>,
     }
 }
 
@@ -349,23 +378,32 @@ parameters! {
 )]
 pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
-    let (LocksParameters { limit, after }, reading) = query::<(_, Reading)>(uri)?;
-    let (limit, after) = (edge.page_limit(limit)?, after.unwrap_or_default());
-    edge.allow(&[Need::all(Verb::Lock)])?;
-    if let Some(redirect) = edge.redirect(reading.redirect, uri)? {
-        return Ok(redirect);
-    }
-    let until = Instant::now() + edge.timeout(reading.timeout)?;
-    let view = edge.view(&reading).await?;
-    let read_page = move || {
-        let mut found = view.locks(&after, limit + 1)?;
+    let (LocksParameters { limit, after, prefix, waiting }, reading) = query::<(_, Reading)>(uri)?;
+    let limit = edge.page_limit(limit)?;
+    let names = KeyRange::prefix(&prefix.unwrap_or_default());
+    let rest = names.after(&after.unwrap_or_default());
+    edge.allow(&[Need::new(Verb::Lock, names)])?;
+    edge.read_page(uri, &reading, move |view, share| {
+        let mut found = view.locks(&rest, limit + 1)?;
         let more = found.len() > limit;
         found.truncate(limit);
         let next = found.last().filter(|_| more).map(|(name, _)| percent_encode(name));
-        let locks = found.into_iter().map(|(name, claim)| lock_held(&name, claim)).collect();
+        let mut locks = Vec::new();
+        for (name, claim) in found {
+            let mut held = holder(view, &name, claim);
+            if waiting == Some(true)
+                && let Some(mut lock) = view.lock(&name, WAITERS_MAX)?
+            {
+                held.queue = Some(lock.waiting.len() as u64);
+                lock.waiting.truncate(WAITERS_LISTED);
+                share.reserve(lock.waiting.iter().map(|it| it.owner.len() as u64).sum())?;
+                held.waiting = Some(lock.waiting.into_iter().map(|it| waiter(view, it)).collect());
+            }
+            locks.push(held);
+        }
         Ok(LockPage { revision: view.revision(), locks, more, next })
-    };
-    Ok(Json(edge.long_read(until, read_page).await?).into_response())
+    })
+    .await
 }
 
 parameters! {
@@ -439,20 +477,6 @@ fn lock_name(uri: &Uri) -> Result<Bytes, ApiError> {
         return Err(ApiError::KeyTooLarge { limit, actual });
     }
     Ok(name.into())
-}
-
-/// Encodes a name for a query.
-fn percent_encode(name: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in name {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => {
-                text.push(char::from(*byte));
-            }
-            byte => text.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    text
 }
 
 #[cfg(test)]

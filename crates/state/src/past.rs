@@ -1,0 +1,156 @@
+//! Questions about the past of a range of keys. Each reads the events of the history once, so its
+//! cost does not depend on the number of keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::command::KeyRange;
+use super::history::{self, Before, History, Kind, Reason, end_of, event_key};
+use super::record::Record;
+use super::view::View;
+use store::{StoreError, Tree};
+
+/// What one revision did to a range of keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RevisionSummary {
+    /// The revision.
+    pub revision: u64,
+    /// See [`Change::wall_ms`](super::Change::wall_ms).
+    pub wall_ms: u64,
+    /// How many keys it wrote.
+    pub puts: u64,
+    /// How many keys it deleted.
+    pub deletes: u64,
+    /// One of these keys, with the cause of its change.
+    pub example: Option<(Bytes, Reason)>,
+}
+
+impl View {
+    /// The number of keys in each range after `revision`. The ranges are in order and do not
+    /// overlap. The caller has checked the revision with [`View::kept`].
+    ///
+    /// # Errors
+    /// Errors of the store, such as damaged pages.
+    pub fn counts_at(&self, ranges: &[KeyRange], revision: u64) -> Result<Vec<u64>, StoreError> {
+        let history = History::new(&self.snapshot)?;
+        let stored = |range| history.deletions().count_at(&mut &*self.snapshot, range, revision);
+        let mut counts = ranges.iter().map(stored).collect::<Result<Vec<_>, _>>()?;
+        history.each_after(revision, |_, event| {
+            let next = ranges.partition_point(|range| &range.start[..] <= event.key);
+            let Some(at) = next.checked_sub(1).filter(|at| ranges[*at].contains(event.key)) else {
+                return Ok(());
+            };
+            // The oldest event is undone first, so a count may be below zero in between.
+            counts[at] = counts[at].wrapping_add_signed(match (event.kind, event.before) {
+                (Kind::Delete, _) => 1,
+                (Kind::Put, Before::Nothing | Before::Deleted(_)) => -1,
+                (Kind::Put, Before::Stored(_) | Before::Moved { .. }) => 0,
+            });
+            Ok(())
+        })?;
+        Ok(counts)
+    }
+
+    /// The first `most` keys of a range that were written or deleted after the revision `from`, up
+    /// to and including `to`. The caller has checked `from` with [`View::kept`].
+    ///
+    /// # Errors
+    /// Errors of the store, such as damaged pages.
+    pub fn changed_between(
+        &self,
+        range: &KeyRange,
+        (from, to): (u64, u64),
+        most: usize,
+    ) -> Result<BTreeSet<Bytes>, StoreError> {
+        let mut keys = BTreeSet::<Bytes>::new();
+        // Returns whether the key is among the first ones so far.
+        let mut offer = |key: &[u8]| {
+            let is_early = keys.len() < most || keys.last().is_some_and(|last| key <= &last[..]);
+            if is_early && !keys.contains(key) {
+                keys.insert(Bytes::copy_from_slice(key));
+                if keys.len() > most {
+                    keys.pop_last();
+                }
+            }
+            is_early
+        };
+        let history = History::new(&self.snapshot)?;
+        let mut events = history.scan_from((from.saturating_add(1), 0));
+        while let Some((id, stored)) = events.next()? {
+            let ((revision, _), event) = history::decode(id, stored)?;
+            if revision > to {
+                break;
+            }
+            if range.contains(event.key) {
+                offer(event.key);
+            }
+        }
+        let deletions = history.deletions();
+        let unfinished = deletions.after(from).take_while(|(revision, _)| *revision <= to);
+        for part in unfinished.flat_map(|(_, parts)| parts) {
+            part.visit(deletions, &mut &*self.snapshot, range, &mut |key, _| offer(key))?;
+        }
+        Ok(keys)
+    }
+
+    /// The revisions after `from`, up to and including `to`, that changed a range: the oldest `most`
+    /// in order, or the newest in `reverse` order.
+    ///
+    /// # Errors
+    /// Errors of the store, such as damaged pages.
+    pub fn revisions(
+        &self,
+        range: &KeyRange,
+        (from, to): (u64, u64),
+        reverse: bool,
+        most: usize,
+    ) -> Result<Vec<RevisionSummary>, StoreError> {
+        let (history, from) = (History::new(&self.snapshot)?, from.max(self.compact_revision()));
+        let mut found = BTreeMap::<u64, RevisionSummary>::new();
+        let [start, end] = [from, to.max(from)].map(|revision| event_key(end_of(revision)));
+        let mut events = self.snapshot.scan(
+            Tree::History,
+            Bound::Excluded(&start),
+            Bound::Included(&end),
+            reverse,
+        );
+        while let Some((id, stored)) = events.next()? {
+            let ((revision, _), event) = history::decode(id, stored)?;
+            if found.len() >= most && !found.contains_key(&revision) {
+                break;
+            }
+            if !range.contains(event.key) {
+                continue;
+            }
+            let summary = found.entry(revision).or_default();
+            if summary.example.is_none() {
+                summary.example = Some((Bytes::copy_from_slice(event.key), event.reason));
+                let written = history.at(event.key, revision)?;
+                summary.wall_ms = written.map_or(event.wall_ms, |record| record.wall_ms);
+            }
+            match event.kind {
+                Kind::Put => summary.puts += 1,
+                Kind::Delete => summary.deletes += 1,
+            }
+        }
+        let (deletions, source) = (history.deletions(), &mut &*self.snapshot);
+        for (revision, parts) in deletions.after(from).take_while(|(at, _)| *at <= to) {
+            for part in parts {
+                let left = part.left_in(deletions, source, range)?;
+                let mut first = |key: &[u8], _: Record<'_>| {
+                    let summary = found.entry(revision).or_default();
+                    summary.example = Some((Bytes::copy_from_slice(key), part.reason()));
+                    summary.wall_ms = deletions.wall_ms(revision);
+                    summary.deletes += left;
+                    false
+                };
+                part.visit(deletions, source, range, &mut first)?;
+            }
+        }
+        let next = || if reverse { found.pop_last() } else { found.pop_first() };
+        let first = std::iter::from_fn(next).take(most);
+        Ok(first.map(|(revision, summary)| RevisionSummary { revision, ..summary }).collect())
+    }
+}

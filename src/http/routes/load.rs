@@ -1,0 +1,92 @@
+//! `GET /v1/cluster/load`: the requests of the last hour, of one member or of all together.
+
+use std::time::{Duration, Instant};
+
+use axum::Json;
+use axum::extract::Request;
+use utoipa_axum::routes;
+
+use crate::http::declared::Declared;
+use crate::http::request::parameters::{parameters, query};
+use crate::http::request::{ApiError, Edge, Need, Verb};
+use crate::metrics::load::{Buckets, KEPT_SECONDS, Sample};
+use crate::node::RELAYED;
+use api::answers::{Latency, LoadBody, LoadSample};
+
+pub(crate) fn routes() -> Vec<Declared> {
+    vec![Declared::other(routes!(load))]
+}
+
+/// The most samples of one answer.
+const SAMPLES_MAX: u64 = 180;
+
+parameters! {
+    LoadParameters {
+        /// how far to look back: from `1s` to `1h`, which is the default
+        #[param(value_type = Option<String>)]
+        last: Option<Duration>,
+        /// only the requests that this member answered
+        node: Option<u64>,
+        /// add the histograms of the durations
+        buckets: Option<bool>,
+    }
+}
+
+/// Requests of the last hour
+///
+/// Returns up to 180 samples with the number and the duration of requests for keys, leases and
+/// locks. Each node keeps its own figures in memory. The node that is asked adds those of the others.
+#[utoipa::path(
+    get, path = "/v1/cluster/load", operation_id = "getLoad", tag = "cluster",
+    params(LoadParameters),
+    responses(
+        (status = 200, body = LoadBody, description = "the figures of the members that answered"),
+        (status = 404, description = "`not-found`: there is no such member"),
+    ),
+)]
+pub(crate) async fn load(edge: Edge, request: Request) -> Result<Json<LoadBody>, ApiError> {
+    edge.allow(&[Need::all(Verb::Observe)])?;
+    let LoadParameters { last, node, buckets } = query(request.uri())?;
+    let last = last.map_or(KEPT_SECONDS, |last| last.as_secs());
+    if !(1..=KEPT_SECONDS).contains(&last) {
+        return Err(ApiError::BadRequest("query parameter \"last\" lies between 1s and 1h".into()));
+    }
+    let (own, step) = (edge.handle.id(), last.div_ceil(SAMPLES_MAX));
+    let node = if request.headers().contains_key(RELAYED) { Some(own) } else { node };
+    let is_wanted = |id| node.is_none_or(|node| node == id);
+    // The newest comes first. Nodes line up by the age of their samples, whatever their clocks say.
+    let (mut sums, mut nodes) = (Vec::new(), Vec::new());
+    if is_wanted(own) {
+        sums.extend(edge.load.samples(Instant::now(), step, last / step).into_iter().rev());
+        nodes.push(own);
+    }
+    let path = format!("/v1/cluster/load?last={last}s&buckets=true");
+    let (others, missing) =
+        edge.ask_others(&path, is_wanted, |it: &LoadBody, id| it.nodes == [id]).await;
+    for other in others {
+        sums.resize(sums.len().max(other.samples.len()), Sample::default());
+        for (sum, one) in sums.iter_mut().zip(other.samples.into_iter().rev()) {
+            sum.reads.add(&one.reads.buckets.unwrap_or_default());
+            sum.writes.add(&one.writes.buckets.unwrap_or_default());
+            sum.errors = sum.errors.saturating_add(one.errors);
+        }
+        nodes.extend(other.nodes);
+    }
+    if nodes.is_empty() && missing.is_empty() {
+        return Err(ApiError::NotFound("there is no such member".into()));
+    }
+    nodes.sort_unstable();
+    let latency = |of: &Buckets| Latency {
+        count: of.count(),
+        p50_ms: of.quantile_ms(0.5),
+        p99_ms: of.quantile_ms(0.99),
+        buckets: (buckets == Some(true)).then(|| of.0.to_vec()),
+    };
+    let shown = |sum: &Sample| LoadSample {
+        reads: latency(&sum.reads),
+        writes: latency(&sum.writes),
+        errors: sum.errors,
+    };
+    let samples = sums.iter().rev().map(shown).collect();
+    Ok(Json(LoadBody { step_seconds: step, nodes, missing, samples }))
+}

@@ -1,0 +1,56 @@
+//! What the routes share that answer page by page.
+
+use axum::Json;
+use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::http::request::parameters::Reading;
+use crate::http::request::{ApiError, ByteShare, Edge};
+use state::View;
+
+impl Edge {
+    /// The size of a page that the client asks for, within `limits.list_items`.
+    pub(crate) fn page_limit(&self, given: Option<u64>) -> Result<usize, ApiError> {
+        let most = u64::from(self.config.limits.list_items);
+        let limit = given.unwrap_or(most);
+        if limit == 0 {
+            return Err(ApiError::BadRequest("query parameter \"limit\" is at least 1".into()));
+        }
+        Ok(usize::try_from(limit.min(most)).unwrap_or(usize::MAX - 1))
+    }
+
+    /// Answers with the page that `read` makes as a long read, or with a redirect to the leader.
+    pub(crate) async fn read_page<P: Serialize>(
+        &self,
+        uri: &Uri,
+        reading: &Reading,
+        read: impl FnOnce(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        if let Some(redirect) = self.redirect(reading.redirect, uri)? {
+            return Ok(redirect);
+        }
+        let until = Instant::now() + self.timeout(reading.timeout)?;
+        let (view, mut share) = (self.view(reading).await?, self.share());
+        let answer = move || {
+            let page = read(&view, &mut share)?;
+            Ok(share.hold(Json(page).into_response()))
+        };
+        self.long_read(until, answer).await
+    }
+}
+
+/// Encodes a key or a name for the query of the next page.
+pub(crate) fn percent_encode(name: &[u8]) -> String {
+    let mut text = String::new();
+    for byte in name {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => {
+                text.push(char::from(*byte));
+            }
+            byte => text.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    text
+}

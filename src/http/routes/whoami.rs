@@ -1,0 +1,47 @@
+//! `GET /v1/whoami`: the name and the rights of the caller.
+
+use axum::Json;
+use axum::extract::Request;
+use utoipa_axum::routes;
+
+use super::keys::envelope::shown_time;
+use crate::auth::{Caller, Right};
+use crate::http::declared::Declared;
+use crate::http::request::parameters::query;
+use crate::http::request::{ApiError, Edge};
+use crate::node::wall_ms;
+use api::answers::{CallerBody, CallerRight};
+use api::encoding::encode_key;
+use state::KeyRange;
+
+pub(crate) fn routes() -> Vec<Declared> {
+    vec![Declared::other(routes!(whoami))]
+}
+
+/// What may I do?
+///
+/// Returns the name and the rights of the caller's token or certificate. It needs no right.
+#[utoipa::path(
+    get, path = "/v1/whoami", operation_id = "whoami", tag = "operations",
+    responses(
+        (status = 200, body = CallerBody, description = "the caller"),
+    ),
+)]
+pub(crate) async fn whoami(edge: Edge, request: Request) -> Result<Json<CallerBody>, ApiError> {
+    edge.allow(&[])?;
+    query::<()>(request.uri())?;
+    let (directory, caller) = (edge.config.access.now(), &edge.origin.caller);
+    Ok(Json(CallerBody {
+        name: (!matches!(caller, Caller::Anonymous)).then(|| caller.name().to_owned()),
+        expires_at: directory.expiry_of(caller).and_then(shown_time),
+        rights: directory.granted(caller, wall_ms()).iter().map(shown).collect(),
+    }))
+}
+
+fn shown(Right { verbs, span }: &Right) -> CallerRight {
+    let verbs = verbs.iter().map(|verb| verb.as_str().to_owned()).collect();
+    let (start, none) = (encode_key(&span.start), (None, None));
+    let ((key, key_b64), (prefix, prefix_b64)) =
+        if *span == KeyRange::key(&span.start) { (start, none) } else { (none, start) };
+    CallerRight { verbs, key, key_b64, prefix, prefix_b64 }
+}
