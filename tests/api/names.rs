@@ -1,13 +1,11 @@
-//! The key that is given is the key that is used, whatever its bytes are: by the client, by
-//! `mmapctl` and by the dashboard.
+//! The key that is given is the key that is used, whatever its bytes are: by the client and by
+//! `mmapctl`.
 
 use crate::support;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
@@ -146,38 +144,4 @@ fn mmapctl_uses_the_key_that_it_is_given() {
         ctl(&[b"txn", &[b"put '", name, b"' x"].concat()]);
         assert!(run(client.get(name).into_future()).is_some(), "{name:?}");
     }
-}
-
-/// The modules of the dashboard ask for paths that a browser leaves alone. `node` has the same
-/// rules for URLs. The test is left out where there is no `node`.
-#[test]
-fn the_dashboard_uses_the_key_that_it_is_given() {
-    if Command::new("node").arg("--version").output().is_err() {
-        eprintln!("no node: the paths of the dashboard are not tested");
-        return;
-    }
-    let dir = tempfile::tempdir().expect("a folder");
-    let pages = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http/ui");
-    for file in ["api.js", "bytes.js"] {
-        fs::copy(pages.join(file), dir.path().join(file)).expect("a copy");
-    }
-    fs::write(dir.path().join("package.json"), r#"{"type":"module"}"#).expect("a file");
-    let script = r"
-        import { historyPath, keyPath } from './api.js';
-        const [url, ...keys] = process.argv.slice(2);
-        for (const hex of keys) {
-          const key = Uint8Array.from(Buffer.from(hex, 'hex'));
-          const put = await fetch(url + keyPath(key, 'prev=true'), { method: 'PUT', body: key });
-          const past = await fetch(url + historyPath(key, 'limit=1'));
-          if (put.status !== 201 || past.status !== 200) throw new Error(hex);
-        }";
-    fs::write(dir.path().join("test.js"), script).expect("a file");
-    let (_server, url, client) = alone();
-    let names = names(100);
-    let hex =
-        |name: &Bytes| name.iter().fold(String::new(), |hex, byte| format!("{hex}{byte:02x}"));
-    let mut node = Command::new("node");
-    node.arg(dir.path().join("test.js")).arg(&url).args(names.keys().map(hex));
-    output(node);
-    assert_eq!(run(stored(&client)), names);
 }

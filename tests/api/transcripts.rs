@@ -274,6 +274,7 @@ fn the_dashboard_loads_only_its_own_files() {
             "html" => "text/html; charset=utf-8",
             "js" => "text/javascript; charset=utf-8",
             "css" => "text/css; charset=utf-8",
+            "txt" => "text/plain; charset=utf-8",
             _ => "image/svg+xml",
         };
         assert_eq!(reply.header("content-type"), Some(kind), "{path}");
@@ -293,13 +294,29 @@ fn the_dashboard_loads_only_its_own_files() {
         connection.send(again.as_bytes());
         let known = connection.reply(false).expect("an answer");
         assert_eq!((known.status(), known.header("etag")), (304, Some(tag.as_str())), "{path}");
+        for (codings, is_packed) in
+            [("br, GZIP;q=0.5", reply.body.len() > 1024), ("gzip;q=0", false)]
+        {
+            let head =
+                format!("GET {path} HTTP/1.1\r\nHost: x\r\nAccept-Encoding: {codings}\r\n\r\n");
+            connection.send(head.as_bytes());
+            let other = connection.reply(false).expect("an answer");
+            assert_eq!(other.header("content-encoding"), is_packed.then_some("gzip"), "{path}");
+            if is_packed {
+                let unpacked =
+                    std::io::read_to_string(flate2::read::GzDecoder::new(&other.body[..]));
+                assert!(unpacked.expect("gzip").as_bytes() == reply.body, "{path}");
+                assert_ne!(other.header("etag"), Some(tag.as_str()), "{path}");
+            }
+        }
         let text = String::from_utf8(reply.body).expect("text");
-        let named = text.split("\"/ui/").skip(1).chain(text.split("from \"./").skip(1));
+        let named = text.split("\"/ui/").skip(1).chain(text.split("\"./").skip(1));
         todo.extend(
             named.map(|rest| format!("/ui/{}", rest.split('"').next().unwrap_or_default())),
         );
     }
-    assert!(seen.len() > 10, "{seen:?}");
+    assert_eq!(seen.len(), dashboard::FILES.len(), "every file is used: {seen:?}");
+    assert!(seen.contains("/ui/app.js"), "this build has no dashboard: install Node.js and npm");
 }
 
 /// The size of the database is looked at now and then, so it is not said which write is the

@@ -12,7 +12,8 @@ const UNSAFE_FILE: &str = "crates/store/src/disk/map.rs";
 const UNSAFE_BLOCKS: usize = 15;
 
 /// Files outside of the store that may touch the file system.
-const FILES_OUTSIDE_STORE: &[&str] = &["src/config", "src/cli", "crates/ctl"];
+const FILES_OUTSIDE_STORE: &[&str] =
+    &["src/config", "src/cli", "crates/ctl", "crates/dashboard/build.rs"];
 
 /// What the protocol does without, so that it answers the same twice and lives a year in a second.
 const IMPURE: &[&str] = &["std::time", "std::thread", "std::fs", "std::net", "std::env", "std::io"];

@@ -1,13 +1,23 @@
-//! Weighs the types in `Accept` (RFC 9110, 12.5.1).
+//! Weighs the entries of `Accept` and `Accept-Encoding` (RFC 9110, 12.5).
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderName, header};
 
 /// The weight of a type without `q`, in thousandths.
 const FULL: u16 = 1000;
 
 /// The media ranges that the client accepts, with their weights, in order.
 fn ranges(headers: &HeaderMap) -> impl Iterator<Item = (&str, u16)> {
-    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    weighted(headers, header::ACCEPT)
+}
+
+/// Whether the client names gzip as a coding that it accepts.
+pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
+    let mut codings = weighted(headers, header::ACCEPT_ENCODING);
+    codings.any(|(coding, weight)| coding.eq_ignore_ascii_case("gzip") && weight > 0)
+}
+
+fn weighted(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = (&str, u16)> {
+    let accepted = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     accepted.flat_map(|accept| accept.split(',')).map(|range| {
         let mut parts = range.split(';').map(str::trim);
         let kind = parts.next().unwrap_or_default();

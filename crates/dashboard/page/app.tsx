@@ -1,0 +1,131 @@
+// The frame of the page: its navigation, its banners, and the view that the URL names.
+
+import { render, type VNode } from "preact";
+import { useEffect } from "preact/hooks";
+import { caller, may, signingIn, signOut, token } from "./api/session";
+import { ClusterView } from "./cluster/ClusterView";
+import { Health } from "./cluster/Health";
+import { follow, isCutOff, silentSince } from "./cluster/pulse";
+import { clock } from "./format";
+import { KeysView } from "./keys/KeysView";
+import { LoadView } from "./load/LoadView";
+import { LeasesView } from "./locks/LeasesView";
+import { LocksView } from "./locks/LocksView";
+import { Confirm, question } from "./parts/Confirm";
+import { Button, Empty, message } from "./parts/controls";
+import { Icon } from "./parts/Icon";
+import { route } from "./route";
+import { SignIn } from "./SignIn";
+
+const VIEWS = [
+  { name: "keys", title: "Keys", icon: "key", right: "read", View: KeysView },
+  { name: "cluster", title: "Cluster", icon: "cluster", right: "observe", View: ClusterView },
+  { name: "load", title: "Load", icon: "load", right: "observe", View: LoadView },
+  { name: "locks", title: "Locks", icon: "lock", right: "lock", View: LocksView },
+  { name: "leases", title: "Leases", icon: "lease", right: "lease", View: LeasesView },
+] as const;
+
+function Banner(): VNode | null {
+  if (silentSince.value) {
+    return (
+      <p class="banner" role="alert">
+        <strong>The node does not answer.</strong> What you see is from before {clock(silentSince.value)}. The page
+        keeps trying.
+      </p>
+    );
+  }
+  if (!isCutOff.value) return null;
+  return (
+    <p class="banner" role="alert">
+      <strong>This node has no leader, or is behind.</strong> You see its own copy of the keys, which may be old.
+    </p>
+  );
+}
+
+function Account(): VNode | null {
+  const { name, expires_at } = caller.value ?? {};
+  if (token.value) {
+    return (
+      <>
+        <span class="muted" title={expires_at ? `The token expires: ${clock(expires_at)}` : undefined}>
+          {name}
+        </span>
+        <Button kind="quiet" onClick={signOut}>
+          Sign out
+        </Button>
+      </>
+    );
+  }
+  return may("operate") ? null : (
+    <Button
+      kind="quiet"
+      onClick={() => {
+        signingIn.value = "wanted";
+      }}
+    >
+      Sign in
+    </Button>
+  );
+}
+
+function Content({ view }: { view: (typeof VIEWS)[number] }): VNode {
+  useEffect(follow, []);
+  if (!caller.value) return <p class="loading">Loading…</p>;
+  return (
+    <>
+      {may(view.right) ? (
+        <view.View />
+      ) : (
+        <Empty icon="lock">
+          This view needs a token with the right <code>{view.right}</code>.
+        </Empty>
+      )}
+      {question.value && <Confirm asked={question.value} />}
+    </>
+  );
+}
+
+function App(): VNode {
+  const view = VIEWS.find(({ name }) => name === route.value.view) ?? VIEWS[0];
+  const isInside = !signingIn.value && caller.value;
+  useEffect(() => {
+    document.title = `${view.title} · mmapd`;
+  }, [view]);
+  return (
+    <>
+      <header class="top">
+        <Button kind="skip" onClick={() => document.querySelector("main")?.focus()}>
+          Skip to content
+        </Button>
+        <span class="brand">
+          <img src="/ui/icon.svg" alt="" width="26" height="26" /> mmapd
+        </span>
+        <nav aria-label="Views">
+          {VIEWS.map(({ name, title, icon }) => (
+            <a key={name} href={`#/${name}`} aria-current={name === view.name && "page"}>
+              <Icon name={icon} />
+              {title}
+            </a>
+          ))}
+        </nav>
+        <span class="grow" />
+        {isInside && <Health />}
+        {isInside && <Account />}
+      </header>
+      <Banner />
+      <main tabIndex={-1} class={silentSince.value ? "old" : undefined}>
+        <h1 class="unseen">{view.title}</h1>
+        {signingIn.value ? <SignIn /> : <Content view={view} />}
+      </main>
+      <footer>
+        <a href="/docs/">API</a>
+        <a href="/ui/licences.txt">Licences</a>
+      </footer>
+      <div class="toast" role="status">
+        {message.value && <p>{message.value}</p>}
+      </div>
+    </>
+  );
+}
+
+render(<App />, document.getElementById("app") as HTMLElement);

@@ -1,0 +1,55 @@
+// Numbers and times for people.
+
+type Maybe = number | null | undefined;
+
+const NONE = "–";
+const grouped = new Intl.NumberFormat("en");
+const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+export const count = (number: Maybe): string => (number == null ? NONE : grouped.format(number));
+
+export const plural = (number: number, noun: string): string => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
+export const perSecond = (rate: Maybe): string => (rate == null ? NONE : `${short.format(rate)}/s`);
+
+export function size(bytes: Maybe): string {
+  if (bytes == null) return NONE;
+  if (bytes < 1024) return `${bytes} B`;
+  const unit = Math.min(4, Math.floor(Math.log2(bytes) / 10));
+  return `${short.format(bytes / 1024 ** unit)} ${" KMGT"[unit]}iB`;
+}
+
+/** A measured time with three digits. */
+export function latency(ms: Maybe): string {
+  if (ms == null) return NONE;
+  return ms < 1000 ? `${short.format(ms)} ms` : `${short.format(ms / 1000)} s`;
+}
+
+/** A longer time in whole units. */
+export function duration(ms: Maybe): string {
+  if (ms == null) return NONE;
+  if (ms < 1000) return `${Math.round(ms)} ms`;
+  const seconds = Math.floor(ms / 1000);
+  const two = (large: string, ofLarge: number, small: string, ofSmall: number): string => {
+    const rest = Math.floor((seconds % ofLarge) / ofSmall);
+    return `${Math.floor(seconds / ofLarge)} ${large}${rest ? ` ${rest} ${small}` : ""}`;
+  };
+  if (seconds < 60) return `${seconds} s`;
+  if (seconds < 3600) return two("min", 60, "s", 1);
+  return seconds < 86_400 ? two("h", 3600, "min", 60) : two("d", 86_400, "h", 3600);
+}
+
+/** Reads a duration of the API, such as "3599950ms". */
+export function millis(text?: string | null): number | null {
+  const [, number, unit = ""] = /^(\d+)(\w+)$/.exec(text ?? "") ?? [];
+  return UNITS_MS[unit] ? Number(number) * UNITS_MS[unit] : null;
+}
+
+/** The time of day, with the date unless it is today. */
+export function clock(time?: string | number | null): string {
+  if (time == null) return NONE;
+  const date = new Date(time);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return date.toLocaleString("en-GB", { dateStyle: isToday ? undefined : "medium", timeStyle: "medium" });
+}

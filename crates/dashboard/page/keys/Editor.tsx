@@ -1,0 +1,231 @@
+// Writes a key so that nothing is lost. A draft replaces only the version that it began with. If another client was
+// faster, the user sees both versions and chooses.
+
+import type { VNode } from "preact";
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { type Api, explain, isUnknown, once, statusOf } from "../api/http";
+import { current } from "../api/keys";
+import { write } from "../api/session";
+import { type Bytes, type Notation, showKey, toText } from "../bytes";
+import { count } from "../format";
+import { Code } from "../parts/Code";
+import { confirm } from "../parts/Confirm";
+import { announce, Button, Check, CopyCurl, Field, Select } from "../parts/controls";
+import { Diff } from "../past/Diff";
+import { go } from "../route";
+import { canFormat, formatJson, jsonError, languageOf, type Value } from "../values";
+import { type Draft, draftOf, drafts, isUnsaved, keyIn, NEW, saving, setDraft, typed, typeIn, valueIn } from "./drafts";
+import { folder, linkTo } from "./place";
+
+type Versions = { stored?: Api["Envelope"]; mine: Value };
+
+function Conflict({ stored, mine, onInsist, onTake }: Versions & { onInsist: () => void; onTake: () => void }): VNode {
+  const heading = useRef<HTMLHeadingElement>(null);
+  // Not a button, because a second Enter would press it.
+  useLayoutEffect(() => heading.current?.focus(), []);
+  return (
+    <section class="notice stack" aria-label="Conflict">
+      <h3 ref={heading} tabIndex={-1}>
+        Not saved:{" "}
+        {stored ? `this key is now at revision ${count(stored.mod_revision)}` : "this key was deleted meanwhile"}
+      </h3>
+      <div class="change">
+        <div class="row">
+          <span class="tag bad">− stored now</span>
+          <span class="tag good">+ yours</span>
+        </div>
+        <Diff from={stored} to={mine} />
+      </div>
+      <div class="row">
+        <Button kind="danger" onClick={onInsist}>
+          {stored ? "Save mine over it" : "Create it again with mine"}
+        </Button>
+        {stored && <Button onClick={onTake}>Take the stored one</Button>}
+      </div>
+    </section>
+  );
+}
+
+function asValue(draft: Draft): Value {
+  const [bytes, content_type] = [valueIn(draft), typeIn(draft)];
+  const text = toText(bytes);
+  return text === null ? { value: btoa(bytes), encoding: "base64", content_type } : { value: text, content_type };
+}
+
+export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
+  const form = useRef<HTMLFormElement>(null);
+  const [state, setState] = useState<{ isBusy?: boolean; error?: string; conflict?: Versions }>({});
+  const [setAside, putAside] = useState<Draft | null>(null);
+  const change = (changes: Partial<Draft>): void =>
+    setDraft(id, { ...draft, ...changes, isChanged: true, sent: undefined });
+  const language = draft.as === "text" ? languageOf(draft.name.text, typeIn(draft), draft.base?.value ?? "") : "text";
+  const invalid = useMemo(() => language === "json" && jsonError(draft.text), [language, draft.text]);
+  useLayoutEffect(() => {
+    if (id === NEW) form.current?.querySelector("input")?.focus();
+  }, [id]);
+  useEffect(() => () => void (isUnsaved(id) || setDraft(id, null)), [id]);
+
+  const close = (link: string): void => {
+    form.current?.closest("section")?.focus();
+    // The user may have gone on to another key while this one was saved.
+    if (form.current) go(link);
+    setDraft(id, null);
+  };
+  const cancel = (): void => {
+    const run = (): void => close(linkTo(id === NEW ? { folder: folder() } : { key: id }));
+    if (!draft.isChanged) run();
+    else
+      confirm({
+        title: "Discard your changes?",
+        text: "What you have typed is not saved.",
+        action: "Discard",
+        calls: [],
+        done: "",
+        run,
+      });
+  };
+  const failed = async (error: unknown): Promise<typeof state> => {
+    if (statusOf(error) === 412) return { conflict: { stored: await current(keyIn(draft)), mine: asValue(draft) } };
+    if (!isUnknown(error)) throw error;
+    return { error: `It is not known whether it was saved. ${explain(error)} Save again: it cannot happen twice.` };
+  };
+  const save = async (wanted: Draft): Promise<void> => {
+    if (state.isBusy) return;
+    setState({ isBusy: true });
+    try {
+      const sent = wanted.sent ?? once(saving(wanted));
+      setDraft(id, { ...wanted, sent, isChanged: true });
+      await write(sent);
+      announce(`${showKey(keyIn(wanted))} is saved.`);
+      const now = drafts.peek().get(id);
+      if (now?.sent === sent) close(linkTo({ key: keyIn(wanted) }));
+      else setState({ error: "It is saved, but without what you have typed since." });
+    } catch (error) {
+      setState(await failed(error).catch((cause) => ({ error: `Not saved. ${explain(cause)}` })));
+    }
+  };
+  const convert = (as: Notation): void => {
+    try {
+      const next = typed(valueIn(draft), as);
+      if (next.as !== as) throw new Error("These bytes are not UTF-8, or they mix kinds of line ends.");
+      change(next);
+      setState({});
+    } catch (error) {
+      setState({ error: explain(error) });
+    }
+  };
+  const take = (): void => {
+    putAside(draft);
+    change({ ...draftOf(id, state.conflict?.stored), name: draft.name });
+    setState({});
+  };
+  const rename = (name: Partial<Draft["name"]>): void => {
+    change({ name: { ...draft.name, ...name }, base: undefined });
+    setState({ isBusy: state.isBusy });
+  };
+
+  return (
+    <form
+      ref={form}
+      class="stack"
+      onSubmit={(event) => {
+        event.preventDefault();
+        if (!invalid) void save(draft);
+      }}
+    >
+      {id === NEW && (
+        <div class="row bottom">
+          <Field label="Key" value={draft.name.text} onInput={(text) => rename({ text })} />
+          <Select<Notation>
+            label="Key as"
+            value={draft.name.as}
+            options={["text", "hex"]}
+            onChange={(as) => rename({ as })}
+          />
+        </div>
+      )}
+      <Code
+        label="Your version"
+        text={draft.text}
+        language={language}
+        onInput={(text) => change({ text })}
+        hasFocus={id !== NEW}
+      />
+      <div class="row">
+        <p class={invalid ? "grow small bad" : "grow small muted"} role="status">
+          {language === "json" && (invalid ? `Not JSON: ${invalid} ` : "Valid JSON. ")}
+          {draft.hasCrlf && "Lines end in CRLF."}
+        </p>
+        {language === "json" && (
+          <>
+            <Check checked={draft.isCompact} onChange={(isCompact) => change({ isCompact })}>
+              Save without white space
+            </Check>
+            <Button disabled={!canFormat(draft.text)} onClick={() => change({ text: formatJson(draft.text) })}>
+              Format
+            </Button>
+          </>
+        )}
+        <Select<Notation> label="Value as" value={draft.as} options={["text", "hex", "base64"]} onChange={convert} />
+      </div>
+      <div class="row">
+        <Field
+          label="Content type"
+          value={draft.type}
+          placeholder={typeIn(draft)}
+          onInput={(type) => change({ type })}
+        />
+        <Field
+          label="Time to live"
+          value={draft.ttl}
+          placeholder={draft.base?.lease ? `as long as lease ${draft.base.lease}` : "none, or 30s, 5m, 1h"}
+          onInput={(ttl) => change({ ttl })}
+        />
+      </div>
+      {state.error && (
+        <p class="notice bad" role="alert">
+          {state.error}
+        </p>
+      )}
+      <div class="row">
+        <button type="submit" class="primary" aria-disabled={Boolean(invalid) || state.isBusy}>
+          {state.isBusy ? "Saving…" : "Save"}
+        </button>
+        {invalid && (
+          <Button kind="danger" onClick={() => save(draft)}>
+            Save anyway
+          </Button>
+        )}
+        <Button onClick={cancel}>Cancel</Button>
+        {setAside && (
+          <Button
+            onClick={() => {
+              change({ ...setAside, name: draft.name, base: draft.base });
+              putAside(null);
+            }}
+          >
+            Bring my version back
+          </Button>
+        )}
+        <span class="grow" />
+        <CopyCurl of={() => [saving(draft)]} />
+      </div>
+      {state.conflict && (
+        <Conflict
+          {...state.conflict}
+          onTake={take}
+          onInsist={() => save({ ...draft, base: state.conflict?.stored, sent: undefined })}
+        />
+      )}
+    </form>
+  );
+}
+
+export function NewKey({ prefix }: { prefix: Bytes }): VNode {
+  return (
+    <>
+      <h2 class="title">New key</h2>
+      <Editor id={NEW} draft={drafts.value.get(NEW) ?? draftOf(prefix)} />
+    </>
+  );
+}

@@ -1,0 +1,88 @@
+// Asks before the page changes something, and shows the request that it will send.
+
+import { signal } from "@preact/signals";
+import type { VNode } from "preact";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { curl } from "../api/curl";
+import { type Call, explain, isUnknown, statusOf } from "../api/http";
+import { write } from "../api/session";
+import { announce, Button, CopyCurl } from "./controls";
+
+type Question = {
+  title: string;
+  text: string;
+  action: string;
+  calls: Call[];
+  /** The message after success. */
+  done: string;
+  /** Does the work, if it is more than sending the calls. */
+  run?: () => Promise<void> | void;
+};
+
+const SHOWN = 420;
+
+export const question = signal<Question | null>(null);
+
+export function confirm(asked: Question): void {
+  question.value = asked;
+}
+
+function failure(error: unknown): string {
+  if (statusOf(error) === 412) return "Nothing was done, because another client has changed the key meanwhile.";
+  return `${isUnknown(error) ? "It is not known whether it happened. " : ""}${explain(error)}`;
+}
+
+export function Confirm({ asked }: { asked: Question }): VNode {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const [state, setState] = useState({ isBusy: false, error: "" });
+  const command = useMemo(() => asked.calls[0] && curl(asked.calls[0]), [asked]);
+  useLayoutEffect(() => {
+    dialog.current?.showModal();
+    // The question must not come back after the next sign-in.
+    return () => {
+      question.value = null;
+    };
+  }, []);
+
+  const proceed = async (): Promise<void> => {
+    setState({ isBusy: true, error: "" });
+    try {
+      await (asked.run ? asked.run() : Promise.all(asked.calls.map(write)));
+      dialog.current?.close();
+      announce(asked.done);
+    } catch (error) {
+      setState({ isBusy: false, error: failure(error) });
+      if (!dialog.current?.open) announce(failure(error));
+    }
+  };
+  return (
+    <dialog
+      ref={dialog}
+      aria-labelledby="question"
+      aria-describedby="consequence"
+      onCancel={(event) => state.isBusy && event.preventDefault()}
+      onClose={() => {
+        question.value = null;
+      }}
+    >
+      <h2 id="question">{asked.title}</h2>
+      <p id="consequence">{asked.text}</p>
+      {command && <pre class="command">{command.length > SHOWN ? `${command.slice(0, SHOWN)}…` : command}</pre>}
+      {state.error && (
+        <p class="notice bad" role="alert">
+          {state.error}
+        </p>
+      )}
+      <div class="row">
+        <Button disabled={state.isBusy} onClick={() => dialog.current?.close()}>
+          Cancel
+        </Button>
+        <span class="grow" />
+        {command && <CopyCurl of={() => asked.calls} />}
+        <Button kind="primary" disabled={state.isBusy} onClick={proceed}>
+          {state.isBusy ? "Working…" : asked.action}
+        </Button>
+      </div>
+    </dialog>
+  );
+}

@@ -1,0 +1,27 @@
+import type { VNode } from "preact";
+
+const PATHS = {
+  right: "M6 3.5 10.5 8 6 12.5",
+  left: "M10 3.5 5.5 8l4.5 4.5",
+  folder: "M1.75 4.25a1 1 0 0 1 1-1H6L7.5 5h5.75a1 1 0 0 1 1 1v6a1 1 0 0 1-1 1H2.75a1 1 0 0 1-1-1z",
+  key: "M7.2 8.8a3 3 0 1 1-4.2 4.2 3 3 0 0 1 4.2-4.2l6.3-6.3M11 5l2 2",
+  cluster: "M6 2h4v4H6zM1.5 10h4v4h-4zM10.5 10h4v4h-4zM7 6l-3 4M9 6l3 4M5.5 12h5",
+  load: "M1.5 9h3l2-6 3 10 2-4h3",
+  lock: "M3 7h10v7H3zM5.5 7V4.5a2.5 2.5 0 0 1 5 0V7",
+  lease: "M3.5 2h9M3.5 14h9M5 2v3l6 6v3M11 2v3l-6 6v3",
+  past: "M2.2 9.5A6 6 0 1 0 2.8 5M2.3 2v3.3h3.3M8 5v3.3l2.2 1.4",
+  terminal: "M2.5 4l4 4-4 4M8.5 12.5h5",
+  plus: "M8 3v10M3 8h10",
+  check: "M3 8.5 6.5 12 13 4.5",
+  alert: "M8 2l6.5 11.5h-13zM8 6.5v3M8 11.5v.1",
+};
+
+export type IconName = keyof typeof PATHS;
+
+export function Icon({ name }: { name: IconName }): VNode {
+  return (
+    <svg class={`icon icon-${name}`} viewBox="0 0 16 16" aria-hidden="true">
+      <path d={PATHS[name]} />
+    </svg>
+  );
+}

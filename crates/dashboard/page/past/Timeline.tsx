@@ -1,0 +1,48 @@
+// The revisions that changed a folder, newest first.
+
+import type { VNode } from "preact";
+import { type Api, url } from "../api/http";
+import { useQuery } from "../api/query";
+import { type Bytes, keyOf, showKey } from "../bytes";
+import { clock, count } from "../format";
+import { linkTo } from "../keys/place";
+import { Empty, More, Pending } from "../parts/controls";
+
+const CAUSES = { request: "deleted", ttl: "expired", lease: "lease ended" };
+
+export function ChangeTag({ isPut, reason }: { isPut: boolean; reason: Api["PastReason"] }): VNode {
+  return <span class={isPut ? "tag good" : "tag bad"}>{isPut ? "written" : CAUSES[reason]}</span>;
+}
+
+export function Timeline({ prefix, before }: { prefix: Bytes; before?: number }): VNode {
+  const answer = useQuery<Api["RevisionPage"]>(url("/v1/history", { prefix, before, limit: 15 }));
+  const { data } = answer;
+  if (!data) return <Pending of={answer} />;
+  if (!data.items.length)
+    return (
+      <Empty icon="past">
+        {data.oldest_revision ? "The history has no change of these keys." : "Nothing has been written here yet."}
+      </Empty>
+    );
+  return (
+    <div class="lines">
+      {data.items.map((item) => (
+        <a key={item.revision} class="line" href={linkTo({ folder: prefix, revision: item.revision, tab: "step" })}>
+          <span class="revision">{count(item.revision)}</span>
+          <span class="grow">
+            <code>{showKey(keyOf(item))}</code>
+            {item.puts + item.deletes > 1 && <span class="muted"> and {count(item.puts + item.deletes - 1)} more</span>}
+          </span>
+          {item.puts > 0 && <ChangeTag isPut reason={item.reason} />}
+          {item.deletes > 0 && <ChangeTag isPut={false} reason={item.reason} />}
+          <time>{clock(item.at)}</time>
+        </a>
+      ))}
+      {data.next_before && (
+        <More>
+          <Timeline prefix={prefix} before={data.next_before} />
+        </More>
+      )}
+    </div>
+  );
+}

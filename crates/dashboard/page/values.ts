@@ -1,0 +1,79 @@
+// What a value is, and how people read it best.
+
+import { type Bytes, fromText, hexDump, toHex, visible } from "./bytes";
+
+export type Value = { value?: string | null; encoding?: string | null; content_type?: string | null };
+export type Language = "json" | "yaml" | "toml" | "xml" | "properties" | "text";
+
+/** Longer JSON is shown as it is stored. */
+const FORMATTED_MAX = 1 << 20;
+/** Deeper JSON is not indented further, so that the text cannot grow with the square of its length. */
+const DEPTH_MAX = 16;
+/** So many bytes are shown as hex. */
+export const DUMP_MAX = 64 << 10;
+const STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/.source;
+
+export const isBinary = (item: Value): boolean => item.encoding === "base64";
+
+export const bytesOf = (item: Value): Bytes => (isBinary(item) ? atob : fromText)(item.value ?? "");
+
+/** Why a text is not JSON, or null. */
+export function jsonError(text: string): string | null {
+  if (text.startsWith("\ufeff")) return "It begins with a byte order mark.";
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return (error as Error).message;
+  }
+}
+
+export const canFormat = (text: string): boolean => text.length <= FORMATTED_MAX && jsonError(text) === null;
+
+/** Changes only white space. `JSON.stringify` would round large numbers, and reorder and drop fields. */
+export function compactJson(json: string): string {
+  return json.replace(new RegExp(`(${STRING})|\\s+`, "g"), "$1");
+}
+
+export function formatJson(json: string): string {
+  let depth = 0;
+  const newLine = (step: number): string => {
+    depth += step;
+    return `\n${"  ".repeat(Math.min(depth, DEPTH_MAX))}`;
+  };
+  return compactJson(json).replace(new RegExp(`${STRING}|\\{}|\\[]|[{}[\\],:]`, "g"), (token) => {
+    if (token === "{" || token === "[") return token + newLine(1);
+    if (token === "}" || token === "]") return newLine(-1) + token;
+    if (token === ",") return token + newLine(0);
+    return token === ":" ? ": " : token;
+  });
+}
+
+/** `curl -d` calls every value a form, which a stored value hardly is. */
+export function typeOf(item: Value): string {
+  if (!/^application\/x-www-form-urlencoded\b/i.test(item.content_type ?? "")) return item.content_type ?? "";
+  if (isBinary(item)) return "application/octet-stream";
+  return jsonError(item.value ?? "") === null ? "application/json" : "text/plain; charset=utf-8";
+}
+
+/** The content type decides, then the end of the key, then the text. */
+export function languageOf(key: Bytes, type: string, text: string): Language {
+  const named = /[/+](?:x-)?(json|yaml|toml|xml)\s*(?:;|$)/i.exec(type) ?? /\.(json|ya?ml|toml|xml)$/i.exec(key);
+  if (named?.[1]) return named[1].toLowerCase().replace("yml", "yaml") as Language;
+  if (/\.(ini|env|conf|properties)$/i.test(key)) return "properties";
+  return /^\s*[{[]/.test(text) && canFormat(text) ? "json" : "text";
+}
+
+/** A value in lines: formatted JSON, text, or hex. */
+export function readable(item: Value): string {
+  if (isBinary(item)) return hexDump(bytesOf(item).slice(0, DUMP_MAX));
+  const text = item.value ?? "";
+  return canFormat(text) ? formatJson(text) : text;
+}
+
+/** The beginning of a value on one line. */
+export function preview(item: Value): string {
+  const start = item.value?.slice(0, 120) ?? "";
+  const text = isBinary(item) ? `0x${toHex(atob(start))}` : visible(start.replace(/\s+/g, " "));
+  return start === (item.value ?? "") ? text : `${text}…`;
+}
