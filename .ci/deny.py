@@ -2,7 +2,8 @@
 
 All packages of the four lock files have a licence that is allowed, come from crates.io, are not
 denied and require no `*`. Twice the same crate is looked for in what is shipped alone: what the
-tests, .ci/difftest, .ci/fuzz and .ci/schemata use is not in the program.
+tests, .ci/difftest, .ci/fuzz and .ci/schemata use is not in the program. The npm packages that
+the dashboard is built from have an allowed licence too.
 
 Of `cargo deny check licenses bans sources`, which takes minutes to build where no built one can be
 had, this does that much, with the same file. It believes the licence that a package names and
@@ -97,6 +98,12 @@ def duplicates(rules, metadata):
         yield f"{name} {version}: .ci/deny.toml skips what is not there"
 
 
+def of_dashboard(allowed: set[str]) -> list[str]:
+    packages = json.loads(Path("crates/dashboard/package-lock.json").read_text())["packages"]
+    return [f"crates/dashboard: {path}: {package['license']} is not allowed" for path, package in packages.items()
+            if path and not package.get("dev") and not allows(package["license"], allowed)]
+
+
 def metadata_of(folder):
     # What is built for other systems is nothing that this one ships or tests.
     command = ["cargo", "metadata", "--format-version", "1", "--locked", "--manifest-path",
@@ -119,7 +126,7 @@ def main():
     wrong = {"name": "a", "version": "1.0.0", "license": "MIT", "source": "git+https://a", "publish": None,
              "dependencies": [{"name": "b", "req": "*"}, {"name": "c", "req": "*", "path": "/c"}]}
     assert len(list(about_each(rules, {"packages": [wrong]}))) == 2, "a source, and a requirement"
-    found = []
+    found = of_dashboard(set(rules["licenses"]["allow"]))
     for folder in LOCKED:
         metadata = metadata_of(folder)
         several = duplicates(rules, metadata) if folder == "." else []

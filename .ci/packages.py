@@ -102,6 +102,7 @@ def components(folder: pathlib.Path) -> None:
     names = run("strings", folder / "mmapd")
     found = set(re.findall(r"/registry/src/[^/]+/([^/]+)/", names))
     need(len(found) > 50, f"the program names {len(found)} crates")
+    need(any(name.startswith("preact-") for name in listed), "the libraries of the dashboard are not listed")
     need(found <= listed, f"not in the list of components: {found - listed}")
     print(f"{len(listed)} components, {len(found)} of them named in the program")
 

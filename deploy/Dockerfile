@@ -10,6 +10,7 @@
 # Linked with glibc and not with musl: this is the program that the tests run.
 
 FROM rust:1.95-slim-bookworm AS build
+RUN apt-get update && apt-get install -y --no-install-recommends nodejs npm
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
 # Cargo.toml names the benchmarks, so cargo wants to see it.
@@ -19,7 +20,7 @@ COPY src src
 ARG MMAPD_COMMIT=unknown
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    MMAPD_COMMIT="$MMAPD_COMMIT" cargo build --locked --profile dist --bins \
+    MMAPD_COMMIT="$MMAPD_COMMIT" REQUIRE_DASHBOARD=1 cargo build --locked --profile dist --bins \
     && install -D -t /out target/dist/mmapd target/dist/mmapctl \
     && install -d -m 0700 /out/data
 

@@ -13,7 +13,7 @@
 | `SHA256SUMS`      | of all of these                                                        |
 
 The programs are static, so they need nothing of the system. The same commit, toolchain and folder
-make the same bytes. Needs cargo, binutils, dpkg and the static C library (Debian: libc6-dev).
+make the same bytes. Needs cargo, npm, binutils, dpkg and the static C library (Debian: libc6-dev).
 """
 
 import argparse
@@ -97,10 +97,14 @@ def pack(content: bytes) -> bytes:
     return gzip.compress(content, mtime=0)
 
 
-def build(profile: str, commit: str, folder: pathlib.Path) -> None:
-    """Puts the programs into the folder, and what they were stripped of into OUT."""
+def build(profile: str, commit: str, folder: pathlib.Path) -> str:
+    """Puts the programs into the folder, and what they were stripped of into OUT.
+
+    Returns the licences of the libraries in the dashboard.
+    """
     made = ROOT / "target" / ("debug" if profile == "dev" else profile)
-    env = {**os.environ, "MMAPD_COMMIT": commit, "CARGO_TARGET_DIR": str(ROOT / "target"), "CARGO_INCREMENTAL": "0"}
+    env = {**os.environ, "MMAPD_COMMIT": commit, "CARGO_TARGET_DIR": str(ROOT / "target"), "CARGO_INCREMENTAL": "0",
+           "REQUIRE_DASHBOARD": "1"}
     for name in PROGRAMS:
         # Cargo puts it where the one with shared libraries is, which tests may still need.
         shared, kept = made / name, folder / f"{name}.kept"
@@ -108,8 +112,9 @@ def build(profile: str, commit: str, folder: pathlib.Path) -> None:
             shared.rename(kept)
         try:
             # After `--` stands what counts for the last crate alone: the others are not built again.
-            run("cargo", "rustc", "--profile", profile, "--locked", "--bin", name, "--",
-                "-C", "target-feature=+crt-static", "-C", "strip=none", env=env)
+            said = run("cargo", "rustc", "--profile", profile, "--locked", "--bin", name,
+                       "--message-format", "json-render-diagnostics", "--",
+                       "-C", "target-feature=+crt-static", "-C", "strip=none", env=env)
             # A copy, because cargo uses the file again.
             shutil.copy(shared, folder / name)
         finally:
@@ -119,6 +124,9 @@ def build(profile: str, commit: str, folder: pathlib.Path) -> None:
         run("objcopy", "--only-keep-debug", "--compress-debug-sections", folder / name, debug)
         run("strip", "--strip-all", folder / name)
         run("objcopy", f"--add-gnu-debuglink={debug}", folder / name)
+    [bundled] = [message["out_dir"] for message in map(json.loads, said.splitlines())
+                 if "out_dir" in message and "#mmapd-dashboard@" in message["package_id"]]
+    return pathlib.Path(bundled, "files/licences.txt").read_text()
 
 
 # The crates that are linked in
@@ -140,7 +148,7 @@ def crates() -> list[dict[str, Any]]:
     return [crate for crate in known if (crate["name"], f"v{crate['version']}") in linked]
 
 
-def components(release: Release, linked: list[dict[str, Any]]) -> str:
+def components(release: Release, linked: list[dict[str, Any]], bundled: str) -> str:
     lock = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
     sums = {(crate["name"], crate["version"]): crate.get("checksum") for crate in lock}
     found: list[dict[str, Any]] = []
@@ -154,6 +162,9 @@ def components(release: Release, linked: list[dict[str, Any]]) -> str:
         if checksum:
             component["hashes"] = [{"alg": "SHA-256", "content": checksum}]
         found.append(component)
+    found += [{"type": "library", "name": name, "version": version,
+               "purl": f"pkg:npm/{name.replace('@', '%40')}@{version}", "licenses": [{"expression": licence}]}
+              for name, version, licence in re.findall(r"(?m)^=== (\S+) (\S+) \((.*)\)$", bundled)]
     # The two libraries that come with the toolchain.
     libc = (os.confstr("CS_GNU_LIBC_VERSION") or "").removeprefix("glibc ")
     found += [{"type": "library", "name": "std", "version": toolchain("release"), "licenses": [{"expression": "MIT OR Apache-2.0"}]},
@@ -338,10 +349,10 @@ def main() -> None:
     release = Release(about["version"], commit, int(time), author, run("dpkg", "--print-architecture").strip(), about)
     with tempfile.TemporaryDirectory(dir=OUT.parent) as name:
         folder = pathlib.Path(name)
-        build(profile, release.commit, folder)
+        bundled = build(profile, release.commit, folder)
         linked = crates()
-        (OUT / f"mmapd-{release.version}.cdx.json").write_text(components(release, linked))
-        third_party = notices(linked)
+        (OUT / f"mmapd-{release.version}.cdx.json").write_text(components(release, linked, bundled))
+        third_party = f"{notices(linked)}\n{bundled}"
         for make in (tarball, image, deb):
             make(release, folder, third_party)
     sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(OUT.iterdir())]
