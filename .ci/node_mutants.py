@@ -72,7 +72,7 @@ class Test:
 def cargo(*args: str, cwd: Path = COPY) -> str:
     """Runs cargo, and returns what it prints. `check` may fail: that is looked at."""
     # With all mutants in it, the program takes the compiler four times as long.
-    quick = {"CARGO_PROFILE_RELEASE_OPT_LEVEL": "1", "CARGO_PROFILE_RELEASE_DEBUG": "false"}
+    quick = {"CARGO_PROFILE_RELEASE_OPT_LEVEL": "1", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "256"}
     env = {**os.environ, **quick, "CARGO_TARGET_DIR": str(WORK / "target"), "CARGO_INCREMENTAL": "1"}
     done = subprocess.run(["cargo", *args], cwd=cwd, env=env, stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode and args[0] != "check":
