@@ -116,6 +116,23 @@ scenario("seven tabs share one stream, also behind a load balancer", async (open
   await until(streams, 0);
 });
 
+scenario("a browser without shared workers watches, and one without the clipboard API copies", async (open) => {
+  const older = () => {
+    globalThis.clipboard = navigator.clipboard;
+    delete Navigator.prototype.clipboard;
+    delete globalThis.SharedWorker;
+  };
+  const page = await open(first, "keys?folder=alone/&tab=watch", (page) => page.addInitScript(older));
+  await shows(page, "[role=status]", "Watching");
+  await first.put("alone/key", "seen");
+  await shows(page, ".line", "seen");
+  await press(page, "Copy as curl");
+  await until(
+    () => page.evaluate(() => globalThis.clipboard.readText()),
+    `curl -sSN '${first.base}/v1/watch?prefix=alone/'`,
+  );
+});
+
 scenario("locks show who holds and who waits, and leases their keys", async (open) => {
   await first.post("/v1/leases", { id: 7, ttl: "10m" });
   await first.put("services/web?lease=7", "up");

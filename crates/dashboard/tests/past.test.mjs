@@ -121,3 +121,9 @@ scenario("a large folder comes back in parts, also by curl, without keys that en
     assert.deepEqual(left, ["big/session"]);
   }
 });
+
+scenario("a change at the end of a long line is seen", async (open) => {
+  for (const end of ["old", "new"]) await node.put("line", "x".repeat(1_000_000) + end);
+  const page = await open(node, "keys?key=line&tab=history");
+  await until(() => texts(page, "del, ins"), ["old", "new"]);
+});

@@ -9,14 +9,17 @@ import { isBinary, readable, type Value } from "../values";
 
 const CONTEXT = 2;
 const LINES_MAX = 300;
-const WIDTH_MAX = 2000;
+/** A longer line is compared in pieces, so that a change at its end is seen. */
+const PIECES = /.{1,500}/gsu;
 /** The search for the shortest difference takes time with the square of its length. */
 const EDITS_MAX = 1000;
 
 type Line = [tag: "ins" | "del" | "span" | "em", text: string];
 
 function compare(from: string | undefined, to: string | undefined): Line[] {
-  const [before = [], after = []] = [from, to].map((text) => text?.split("\n"));
+  const [before = [], after = []] = [from, to].map((text) =>
+    text?.split("\n").flatMap((line) => line.match(PIECES) ?? line),
+  );
   const whole = [
     { value: before, removed: true, added: false },
     { value: after, removed: false, added: true },
@@ -51,10 +54,7 @@ export function Diff({ from, to }: { from?: Value | null; to?: Value | null }): 
   return (
     <div class="diff">
       {lines.map(([Tag, text], at) => (
-        <Tag key={at}>
-          {visible(text.slice(0, WIDTH_MAX).replaceAll("\t", "    ").replace(/\r$/, "␍"))}
-          {text.length > WIDTH_MAX && "…"}
-        </Tag>
+        <Tag key={at}>{visible(text.replaceAll("\t", "    ").replace(/\r$/, "␍"))}</Tag>
       ))}
     </div>
   );

@@ -29,7 +29,7 @@ export function Timeline({ prefix, before }: { prefix: Bytes; before?: number })
       {data.items.map((item) => (
         <a key={item.revision} class="line" href={linkTo({ folder: prefix, revision: item.revision, tab: "step" })}>
           <span class="revision">{count(item.revision)}</span>
-          <span class="grow">
+          <span class="grow clipped">
             <code>{showKey(keyOf(item))}</code>
             {item.puts + item.deletes > 1 && <span class="muted"> and {count(item.puts + item.deletes - 1)} more</span>}
           </span>

@@ -2,7 +2,7 @@
 
 import { type Api, type Call, explain, isUnknown, named, once, onlyAt, post, statusOf, url } from "../api/http";
 import { current } from "../api/keys";
-import { read, write } from "../api/session";
+import { ask, write } from "../api/session";
 import { type Bytes, fromPercent, keyOf, showKey } from "../bytes";
 import { count, plural, size } from "../format";
 import { confirm } from "../parts/Confirm";
@@ -56,7 +56,8 @@ async function differences(prefix: Bytes, from: number): Promise<Difference[]> {
   const all: Difference[] = [];
   let bytes = 0;
   for (let path: string | null = url("/v1/diff", { prefix, from }); path; ) {
-    const page: Api["DiffPage"] = await read(path);
+    // Not from the node's own copy, which may lack changes.
+    const page: Api["DiffPage"] = JSON.parse((await ask({ path }))[0]);
     all.push(...page.items);
     for (const one of page.items) bytes += (one.from?.size ?? 0) + (one.to?.size ?? 0);
     if (all.length > MOST.keys || bytes > MOST.bytes) {
