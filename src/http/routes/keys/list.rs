@@ -1,7 +1,5 @@
 //! `GET /v1/keys`: lists a range of keys page by page. All pages show the same revision.
 
-use std::time::Duration;
-
 use axum::Json;
 use axum::extract::Request;
 use axum::http::header;
@@ -20,8 +18,6 @@ use state::{ChangedKeys, Item, KeyRange, View};
 
 /// Bytes of keys and values in one page. The first item may be larger.
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
-/// How long the node searches for one page. Other long reads wait meanwhile.
-const SEARCH_TIME: Duration = Duration::from_millis(250);
 
 /// List keys
 ///
@@ -81,7 +77,6 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
         // The other half of the time is for the way to the client.
         let now = Instant::now();
         let until = now + until.saturating_duration_since(now) / 2;
-        let until = if wanted.search.is_some() { until.min(now + SEARCH_TIME) } else { until };
         Ok((page(&view, &wanted, revision, until, limit, &mut share)?, share))
     };
     let (page, share) = edge.long_read(until, read_page).await?;

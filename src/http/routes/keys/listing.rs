@@ -4,6 +4,7 @@
 //! revision, as long as the history knows it.
 
 use std::ops::Bound;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -57,6 +58,8 @@ parameters! {
 /// Memory for the keys that have changed since the revision of a listing, while its client or other
 /// reads have their turn. With less of it, the history is read more often.
 pub(crate) const CHANGED_BYTES: usize = 512 << 10;
+/// How long the node searches for one page. Other long reads wait meanwhile.
+const SEARCH_TIME: Duration = Duration::from_millis(250);
 
 /// A parsed request for a listing.
 #[derive(Clone, Debug)]
@@ -152,7 +155,7 @@ impl Listing {
         view: &View,
         revision: u64,
         changed: &mut ChangedKeys,
-        until: Instant,
+        mut until: Instant,
         mut take: impl FnMut(ListEntry<'_>) -> bool,
     ) -> Result<Option<Resume>, StoreError> {
         let mut last = Resume { key: Vec::new(), group: false };
@@ -162,6 +165,10 @@ impl Listing {
             let mut is_in_group = false;
             view.scan_at(&range, revision, changed, |item| {
                 let (key, group) = (item.key, self.group_of(item.key));
+                // The time begins with the first key, because the history may be read before it.
+                if last.key.is_empty() && self.search.is_some() {
+                    until = until.min(Instant::now() + SEARCH_TIME);
+                }
                 if !last.key.is_empty() && Instant::now() >= until {
                     more = true;
                     return false;
