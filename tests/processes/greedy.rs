@@ -84,6 +84,13 @@ fn requests(revision: u64) -> Vec<Greedy> {
         get("count", "/v1/keys?count_only=true"),
         get("folders", "/v1/keys?prefix=many/&delimiter=/"),
         get("count in the past", &format!("/v1/keys?count_only=true&revision={}", revision - 50)),
+        get(
+            "counted past folders",
+            &format!("/v1/keys?prefix=many/&delimiter=/&counts&revision={}", revision - 50),
+        ),
+        get("search all values", "/v1/keys?contains=xxy&in_values&count_only"),
+        get("search the history", "/v1/history?prefix=none"),
+        get("compare revisions", &format!("/v1/diff?keys_only&from={}", revision - 50)),
         get("a page of long values", "/v1/keys?prefix=long/"),
         get("a long value", "/v1/keys/long/1"),
         lines("all keys", "/v1/keys?keys_only=true"),

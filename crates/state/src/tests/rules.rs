@@ -640,3 +640,22 @@ fn an_invalid_entry_changes_nothing() {
     txn.commit().unwrap();
     assert_eq!((machine.digest(), machine.view().time_ms()), (0, 9), "only the time goes on");
 }
+
+#[test]
+fn a_lock_from_before_rules_4_passes_on_and_leaves_nothing_behind() {
+    let mut machine = Machine::with_rules(Rules(3));
+    let (empty, first) = (machine.digest(), machine.next());
+    machine.run(lock(b"a", 0, true));
+    machine.run(lock(b"a", 0, true));
+    let mut txn = machine.db.begin();
+    txn.state_mut().rules = Rules(4);
+    txn.commit().unwrap();
+    machine.reopen();
+    let since = |machine: &Machine| machine.view().lock(b"a", 0).unwrap().unwrap().holder.since_ms;
+    assert_eq!(since(&machine), None);
+    machine.time_ms += 7;
+    machine.run(unlock(b"a", first));
+    assert_eq!(since(&machine), Some(machine.time_ms));
+    machine.run(unlock(b"a", first + 1));
+    assert_eq!(machine.digest(), empty);
+}
