@@ -9,8 +9,11 @@
 #
 # Linked with glibc and not with musl: this is the program that the tests run.
 
+FROM node:22-bookworm-slim AS node
+
 FROM rust:1.95-slim-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends nodejs npm
+# Node.js and npm bundle the dashboard.
+COPY --from=node /usr/local /usr/local
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
 # Cargo.toml names the benchmarks, so cargo wants to see it.
