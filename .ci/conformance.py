@@ -21,7 +21,8 @@ def first_line(ctx, response):
 
 
 UNITS = {"ms": 1, "s": 1000, "": 1000}
-FLAGS = ("all", "count_only", "keys", "keys_only", "prev", "redirect", "verbose")
+FLAGS = ("all", "buckets", "count_only", "counts", "in_values", "keys", "keys_only", "prev", "redirect", "verbose",
+         "waiting")
 
 
 @schemathesis.hook

@@ -114,6 +114,7 @@ fn revisions_are_listed_and_compared_in_both_directions() {
     }
     assert_eq!(json!(paged), since["items"]);
     assert_eq!(server.ask("GET", "/v1/diff?from=999").status(), 422);
+    assert_eq!(server.ask("GET", "/v1/history?before=0").status(), 400);
 }
 
 #[test]

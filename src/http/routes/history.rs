@@ -159,6 +159,9 @@ pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, 
     let uri = request.uri();
     let ((RevisionsParameters { prefix, after }, HistoryParameters { limit, before }), reading) =
         query::<(_, Reading)>(uri)?;
+    if before == Some(0) {
+        return Err(ApiError::BadRequest("query parameter \"before\" is at least 1".into()));
+    }
     let limit = edge.page_limit(limit.or(Some(LIMIT)))?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
     edge.allow(&[Need::new(Verb::Read, range.clone())])?;
