@@ -69,6 +69,16 @@ parameters! {
     }
 }
 
+impl HistoryParameters {
+    /// The size of the page, and `before`.
+    fn checked(self, edge: &Edge) -> Result<(usize, Option<u64>), ApiError> {
+        if self.limit == Some(0) || self.before == Some(0) {
+            return Err(ApiError::BadRequest("limit and before are at least 1".into()));
+        }
+        Ok((edge.page_limit(self.limit.or(Some(LIMIT)))?, self.before))
+    }
+}
+
 /// Read the past of a key
 ///
 /// Returns the writes and deletes of a key, newest first, including deletes by a time to live or a
@@ -91,12 +101,9 @@ parameters! {
 pub(crate) async fn history(edge: Edge, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let key = extract::key(uri, PREFIX)?;
-    let (HistoryParameters { limit, before }, reading) = query::<(_, Reading)>(uri)?;
-    if limit == Some(0) || before == Some(0) {
-        return Err(ApiError::BadRequest("limit and before are at least 1".into()));
-    }
+    let (paging, reading) = query::<(HistoryParameters, Reading)>(uri)?;
+    let (limit, before) = paging.checked(&edge)?;
     edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
-    let limit = limit.unwrap_or(LIMIT).min(edge.config.limits.list_items.into());
     let value_max = edge.config.limits.value;
     edge.read_page(uri, &reading, move |view, share| {
         // The first value may be larger than a page.
@@ -106,12 +113,11 @@ pub(crate) async fn history(edge: Edge, request: Request) -> Result<Response, Ap
     .await
 }
 
-fn page(view: &View, key: &[u8], before: Option<u64>, limit: u64) -> Result<Past, ApiError> {
+fn page(view: &View, key: &[u8], before: Option<u64>, most: usize) -> Result<Past, ApiError> {
     let oldest = view.compact_revision();
     if before.is_some_and(|before| before <= oldest) {
         return Err(ApiError::Compacted { oldest });
     }
-    let most = usize::try_from(limit).unwrap_or(usize::MAX);
     let changes = |before: Option<u64>, most: usize| {
         view.history(key, before.unwrap_or(u64::MAX), most, PAGE_BYTES)
     };
@@ -157,12 +163,9 @@ parameters! {
 )]
 pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
-    let ((RevisionsParameters { prefix, after }, HistoryParameters { limit, before }), reading) =
-        query::<(_, Reading)>(uri)?;
-    if before == Some(0) {
-        return Err(ApiError::BadRequest("query parameter \"before\" is at least 1".into()));
-    }
-    let limit = edge.page_limit(limit.or(Some(LIMIT)))?;
+    let ((RevisionsParameters { prefix, after }, paging), reading) =
+        query::<((_, HistoryParameters), Reading)>(uri)?;
+    let (limit, before) = paging.checked(&edge)?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
     edge.allow(&[Need::new(Verb::Read, range.clone())])?;
     edge.read_page(uri, &reading, move |view, share| {
