@@ -34,6 +34,9 @@ impl View {
     /// # Errors
     /// Errors of the store, such as damaged pages.
     pub fn counts_at(&self, ranges: &[KeyRange], revision: u64) -> Result<Vec<u64>, StoreError> {
+        if ranges.is_empty() {
+            return Ok(Vec::new());
+        }
         let history = History::new(&self.snapshot)?;
         let stored = |range| history.deletions().count_at(&mut &*self.snapshot, range, revision);
         let mut counts = ranges.iter().map(stored).collect::<Result<Vec<_>, _>>()?;
