@@ -58,7 +58,11 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
   const [setAside, putAside] = useState<Draft | null>(null);
   const change = (changes: Partial<Draft>): void =>
     setDraft(id, { ...draft, ...changes, isChanged: true, sent: undefined });
-  const language = draft.as === "text" ? languageOf(draft.name.text, typeIn(draft), draft.base?.value ?? "") : "text";
+  const contentType = typeIn(draft);
+  const language = useMemo(
+    () => (draft.as === "text" ? languageOf(draft.name.text, contentType, draft.base?.value ?? "") : "text"),
+    [draft.as, draft.name, contentType, draft.base],
+  );
   const invalid = useMemo(() => language === "json" && jsonError(draft.text), [language, draft.text]);
   useLayoutEffect(() => {
     if (id === NEW) form.current?.querySelector("input")?.focus();
@@ -169,12 +173,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
         <Select<Notation> label="Value as" value={draft.as} options={["text", "hex", "base64"]} onChange={convert} />
       </div>
       <div class="row">
-        <Field
-          label="Content type"
-          value={draft.type}
-          placeholder={typeIn(draft)}
-          onInput={(type) => change({ type })}
-        />
+        <Field label="Content type" value={draft.type} placeholder={contentType} onInput={(type) => change({ type })} />
         <Field
           label="Time to live"
           value={draft.ttl}

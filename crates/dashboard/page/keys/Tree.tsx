@@ -27,12 +27,14 @@ function setOpen(prefixes: Bytes[], isOpen: boolean): void {
   opened.value = new Map([...opened.peek(), ...prefixes.map((prefix) => [prefix, isOpen] as const)]);
 }
 
-function listPath(prefix: Bytes): string {
+function listPath(prefix: Bytes, cursor?: string | null): string {
   const contains = param("search");
   const form = contains
     ? { contains, in_values: Boolean(param("values")) }
     : { delimiter: delimiter() || null, counts: true };
-  return url("/v1/keys", { prefix, ...form, keys_only: true, revision: revision() });
+  // A cursor has its revision, which may be behind that of the slider.
+  const start = cursor ? { cursor } : { revision: revision() };
+  return url("/v1/keys", { prefix, ...form, keys_only: true, ...start });
 }
 
 function Name({ of }: { of: Bytes }): VNode {
@@ -125,8 +127,7 @@ function Page({
     (document.activeElement?.previousElementSibling as HTMLElement | null)?.focus();
     setWantsMore(true);
   };
-  // A cursor has its revision, which may be behind that of the slider.
-  const next = url(listPath(prefix).replace(/&revision=\d+/, ""), { cursor: data.next });
+  const next = listPath(prefix, data.next);
   return (
     <>
       {data.groups?.map((group) => {
