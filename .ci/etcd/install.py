@@ -1,0 +1,101 @@
+"""Other projects' programs and tests, installed by package name and kept below target/etcd."""
+
+import fcntl
+import hashlib
+import json
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+CACHE = Path(__file__).resolve().parents[2] / "target/etcd"
+
+
+def run(*command: str | Path, cwd: Path | None = None) -> str:
+    """What the command printed. Quiet unless it fails."""
+    done = subprocess.run(command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise RuntimeError(f"{' '.join(map(str, command))} failed:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def cached(name: str, make: Callable[[Path], None]) -> Path:
+    """The folder of that name, which `make` fills once, also when scripts run at the same time."""
+    folder = CACHE / name
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    with open(f"{folder}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / ".complete").exists():
+            print(f"installing {name}", file=sys.stderr, flush=True)
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            make(folder)
+            (folder / ".complete").touch()
+    return folder
+
+
+def debian(*packages: str) -> Path:
+    """The root of these packages' files, without what they depend on. Only unpacked, so no service starts."""
+
+    def make(folder: Path) -> None:
+        try:
+            run("apt-get", "download", *packages, cwd=folder)
+        except RuntimeError:
+            # A new machine has no lists of packages, or old ones.
+            run("apt-get", "update")
+            run("apt-get", "download", *packages, cwd=folder)
+        for archive in folder.glob("*.deb"):
+            run("dpkg", "-x", archive, folder)
+            archive.unlink()
+
+    return cached(f"debian/{'+'.join(packages)}", make)
+
+
+def etcd() -> Path:
+    return debian("etcd-server") / "usr/bin/etcd"
+
+
+def etcdctl() -> Path:
+    return debian("etcd-client") / "usr/bin/etcdctl"
+
+
+def venv(name: str, *requirements: str) -> Path:
+    """The bin folder of a virtual environment. Other requirements make another one."""
+
+    def make(folder: Path) -> None:
+        run(sys.executable, "-m", "venv", folder)
+        run(folder / "bin/pip", "install", *requirements)
+
+    digest = hashlib.sha256(" ".join([sys.version, *requirements]).encode()).hexdigest()[:8]
+    return cached(f"venv/{name}-{digest}", make) / "bin"
+
+
+def pypi_source(name: str, version: str) -> Path:
+    """A source package, unpacked: it has the tests that a wheel leaves out."""
+
+    def make(folder: Path) -> None:
+        run(sys.executable, "-m", "pip", "download", "--no-deps", "--use-pep517", "--no-binary", name,
+            f"{name}=={version}", cwd=folder)
+        [archive] = folder.glob("*.tar.gz")
+        run("tar", "-xf", archive, "--strip-components=1", "--no-same-owner", cwd=folder)
+        archive.unlink()
+
+    return cached(f"pypi/{name}-{version}", make)
+
+
+def crate_source(name: str, version: str) -> Path:
+    """A copy of a crate's source package, ready to be built by itself."""
+
+    def make(folder: Path) -> None:
+        # Cargo fetches only what something depends on.
+        (folder / "Cargo.toml").write_text(
+            '[package]\nname = "fetch"\nedition = "2021"\n[lib]\npath = "none.rs"\n'
+            f'[workspace]\n[dependencies]\n{name} = "={version}"\n')
+        packages = json.loads(run("cargo", "metadata", "--format-version=1", cwd=folder))["packages"]
+        [manifest] = [Path(one["manifest_path"]) for one in packages if one["name"] == name]
+        shutil.copytree(manifest.parent, folder, dirs_exist_ok=True)
+        # Else cargo takes it for a stray member of this repository's workspace.
+        (folder / "Cargo.toml").write_text(manifest.read_text() + "\n[workspace]\n")
+
+    return cached(f"crates/{name}-{version}", make)

@@ -1,0 +1,198 @@
+"""Clusters of etcd and of mmapd on loopback, which are used alike. Nodes count from 0.
+
+    with Mmapd(binary, nodes=3) as store:    # or Etcd(install.etcd(), nodes=3)
+        store.post("/v3/kv/put", {"key": b"a", "value": b"1"})
+        store.kill(store.leader())
+"""
+
+import base64
+import http.client
+import json
+import os
+import random
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+import urllib.request
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+import install
+
+T = TypeVar("T")
+LOGS = install.CACHE / "logs"
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+# Below the ports of outgoing connections, one of which could else take the port of a killed node.
+PORTS = iter(random.sample(range(20000, 32000), 12000))
+
+
+def wait_for(condition: Callable[[], T | None], what: str, seconds: float = 60) -> T:
+    """Until the condition returns something true, which is returned. A failed request counts as "not yet"."""
+    end = time.monotonic() + seconds
+    while True:
+        failure = None
+        try:
+            if got := condition():
+                return got
+        except (OSError, http.client.HTTPException) as error:
+            failure = error
+        if time.monotonic() > end:
+            raise TimeoutError(f"after {seconds} s not yet: {what}") from failure
+        time.sleep(0.05)
+
+
+def is_free(port: int) -> bool:
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+        return True
+
+
+def free_port() -> int:
+    """Never the same one twice."""
+    return next(filter(is_free, PORTS))
+
+
+def environment() -> dict[str, str]:
+    """Ours, without what could lead a store or a client to another server."""
+    return {name: value for name, value in os.environ.items()
+            if not name.startswith(("ETCD", "MMAPD_")) and not name.lower().endswith("_proxy")}
+
+
+def get(url: str, seconds: float = 5) -> bytes:
+    with DIRECT.open(url, timeout=seconds) as answer:
+        return bytes(answer.read())
+
+
+def post(url: str, body: Mapping[str, Any], seconds: float = 5) -> Any:
+    """A call of the JSON gateway. Bytes are sent as base64; the answer is left as it is. Raises OSError."""
+    data = json.dumps(body, default=lambda raw: base64.b64encode(raw).decode()).encode()
+    request = urllib.request.Request(url, data, {"Content-Type": "application/json"})
+    with DIRECT.open(request, timeout=seconds) as answer:
+        return json.load(answer)
+
+
+class Store(ABC):
+    name: str
+    # Answers 200 when the node serves.
+    ready_path: str
+
+    def __init__(self, binary: str | Path, nodes: int = 1, *, first_port: int | None = None,
+                 settings: Mapping[str, str] | None = None, logs: Path | None = None) -> None:
+        """`settings` are variables of the environment. Logs are removed with the data, unless `logs` names a folder."""
+        self.binary = Path(binary).resolve()
+        self.ports = [first_port + node if first_port else free_port() for node in range(nodes)]
+        self.urls = [f"http://127.0.0.1:{port}" for port in self.ports]
+        self.settings = settings or {}
+        self.folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-"))
+        self.logs = logs or self.folder
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def __enter__(self) -> Self:
+        try:
+            self.logs.mkdir(parents=True, exist_ok=True)
+            for node in range(len(self.urls)):
+                self.log(node).unlink(missing_ok=True)
+                self.start(node)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for node in list(self.processes):
+            self.kill(node)
+        shutil.rmtree(self.folder)
+
+    def log(self, node: int) -> Path:
+        return self.logs / f"{self.name}-{node}.log"
+
+    def start(self, node: int) -> None:
+        """The start of the last missing node waits until all are ready; fewer may not be able to serve."""
+        if not is_free(self.ports[node]):
+            raise RuntimeError(f"somebody else listens at {self.urls[node]}")
+        with self.log(node).open("ab") as log:
+            self.processes[node] = subprocess.Popen(
+                [self.binary, *self.arguments(node)], cwd=self.folder, env={**environment(), **self.settings},
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        if len(self.processes) == len(self.urls):
+            self.wait_until_ready()
+
+    def kill(self, node: int) -> None:
+        process = self.processes.pop(node)
+        process.kill()
+        process.wait()
+
+    def check_alive(self) -> None:
+        for node, process in self.processes.items():
+            if process.poll() is not None:
+                raise RuntimeError(f"node {node} of {self.name} ended:\n{self.log(node).read_text()[-2000:]}")
+
+    def wait_until_ready(self) -> None:
+        """Until every running node serves."""
+
+        def ready() -> bool:
+            self.check_alive()
+            for node in self.processes:
+                get(self.urls[node] + self.ready_path)
+            return True
+
+        wait_for(ready, f"{self.name} is ready")
+
+    def leader(self) -> int:
+        """Waits until exactly one running node says that it leads."""
+
+        def alone() -> list[int]:
+            leaders = [node for node in list(self.processes) if self.leads(node)]
+            return leaders if len(leaders) == 1 else []
+
+        return wait_for(alone, f"{self.name} has a leader")[0]
+
+    def post(self, path: str, body: Mapping[str, Any], node: int | None = None) -> Any:
+        """To that node, or to the first that runs."""
+        return post(self.urls[min(self.processes) if node is None else node] + path, body)
+
+    @abstractmethod
+    def arguments(self, node: int) -> list[str]: ...
+
+    @abstractmethod
+    def leads(self, node: int) -> bool: ...
+
+
+class Etcd(Store):
+    name = "etcd"
+    ready_path = "/health"
+
+    def __enter__(self) -> Self:
+        self.peers = [f"http://127.0.0.1:{free_port()}" for _ in self.urls]
+        return super().__enter__()
+
+    def arguments(self, node: int) -> list[str]:
+        cluster = ",".join(f"n{n}={url}" for n, url in enumerate(self.peers))
+        return [f"--name=n{node}", f"--data-dir={node}", "--logger=zap", f"--initial-cluster={cluster}",
+                f"--listen-client-urls={self.urls[node]}", f"--advertise-client-urls={self.urls[node]}",
+                f"--listen-peer-urls={self.peers[node]}", f"--initial-advertise-peer-urls={self.peers[node]}"]
+
+    def leads(self, node: int) -> bool:
+        status = self.post("/v3/maintenance/status", {}, node)
+        return bool(status.get("leader") == status["header"]["member_id"])
+
+
+class Mmapd(Store):
+    name = "mmapd"
+    ready_path = "/readyz"
+
+    def arguments(self, node: int) -> list[str]:
+        peers = [f"--peer={n}={url}" for n, url in enumerate(self.urls, 1)]
+        return [f"--id={node + 1}", f"--listen=127.0.0.1:{self.ports[node]}", f"--db={node}/db", f"--log={node}/log",
+                *(peers if len(peers) > 1 else [])]
+
+    def leads(self, node: int) -> bool:
+        return bool(json.loads(get(f"{self.urls[node]}/v1/status"))["role"] == "leader")
