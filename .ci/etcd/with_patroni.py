@@ -1,0 +1,277 @@
+"""Patroni keeps three PostgreSQL servers through failures, on three nodes of etcd and then of mmapd.
+
+Needs Debian's postgresql. Logs are left in target/etcd/logs/patroni.
+"""
+
+import argparse
+import json
+import os
+import pwd
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import traceback
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import install
+from stores import LOGS, Etcd, Mmapd, Store, free_port, wait_for
+
+PATRONI = "4.1.5"
+PSYCOPG = "2.9.13"
+# The shortest lease that Patroni allows.
+TTL = 20
+PATIENCE = 180
+# PostgreSQL refuses to run as root.
+USER = pwd.getpwnam("nobody") if os.getuid() == 0 else None
+
+
+def postgresql() -> Path:
+    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
+    if not found:
+        sys.exit("PostgreSQL is missing: apt-get install postgresql")
+    return found[-1].parent
+
+
+def make_venv(folder: Path) -> None:
+    # Our own Python may lie in a home that the other user cannot enter.
+    install.run("/usr/bin/python3", "-m", "venv", "--without-pip", folder)
+    install.run(sys.executable, "-m", "pip", "--python", folder / "bin/python", "install",
+                f"patroni[etcd3]=={PATRONI}", f"psycopg2-binary=={PSYCOPG}")
+
+
+class Server:
+    """One Patroni and its PostgreSQL."""
+
+    def __init__(self, name: str, folder: Path, store: Store) -> None:
+        self.name = name
+        self.folder = folder
+        self.port = free_port()
+        self.data = folder / name
+        self.config = folder / f"{name}.yml"
+        self.log = store.logs / f"{name}.log"
+        self.environment = {"PATH": f"{postgresql()}:{os.defpath}", "HOME": str(folder), "LANG": "C.UTF-8"}
+        self.process: subprocess.Popen[bytes] | None = None
+        rest, database = f"127.0.0.1:{free_port()}", f"127.0.0.1:{self.port}"
+        self.config.write_text(json.dumps({
+            "scope": "demo",
+            "name": name,
+            "etcd3": {"hosts": [url.removeprefix("http://") for url in store.urls]},
+            "restapi": {"listen": rest, "connect_address": rest},
+            "bootstrap": {
+                "dcs": {"ttl": TTL, "loop_wait": 2, "retry_timeout": 8, "postgresql": {"use_pg_rewind": True}},
+                "initdb": ["no-sync"],
+            },
+            "postgresql": {
+                "listen": database,
+                "connect_address": database,
+                "data_dir": str(self.data),
+                "pgpass": str(folder / f"{name}.pgpass"),
+                "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
+                "pg_hba": ["host all,replication all 127.0.0.1/32 trust"],
+                "basebackup": [{"checkpoint": "fast"}, "no-sync"],
+                "parameters": {"unix_socket_directories": "", "shared_buffers": "16MB", "fsync": "off"},
+            },
+            # A watchdog would restart the machine when Patroni is killed.
+            "watchdog": {"mode": "off"},
+        }))
+
+    def spawn(self, program: str, *arguments: str | Path) -> subprocess.Popen[bytes]:
+        programs = self.folder / "venv/bin"
+        user: dict[str, Any] = {"user": USER.pw_uid, "group": USER.pw_gid, "extra_groups": []} if USER else {}
+        with self.log.open("ab") as log:
+            return subprocess.Popen([programs / "python", programs / program, *arguments], cwd=self.folder,
+                                    env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                                    start_new_session=True, **user)
+
+    def start(self) -> None:
+        self.process = self.spawn("patroni", self.config)
+
+    def postmaster(self) -> int | None:
+        with suppress(OSError, ValueError):
+            pid = int((self.data / "postmaster.pid").read_text().partition("\n")[0])
+            # The file outlives a killed server, whose number may be another's by now.
+            if bytes(self.data) in Path(f"/proc/{pid}/cmdline").read_bytes():
+                return pid
+        return None
+
+    def kill(self, signal_to_postgresql: signal.Signals) -> None:
+        if self.process:
+            os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+            self.process = None
+        # It has a session of its own. Its children end when they miss it.
+        if pid := self.postmaster():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal_to_postgresql)
+            wait_for(lambda: not self.postmaster(), f"{self.name} has ended")
+
+    def sql(self, query: str) -> str | None:
+        """None if the server is away or refuses."""
+        address = f"host=127.0.0.1 port={self.port} user=postgres connect_timeout=10"
+        done = subprocess.run(["psql", "-XAtc", query, address], env=self.environment, capture_output=True, text=True,
+                              timeout=PATIENCE, check=False)
+        return None if done.returncode else done.stdout.strip()
+
+    def role(self) -> str | None:
+        return self.sql("select case when pg_is_in_recovery() then 'replica' else 'primary' end")
+
+
+class Monitor(threading.Thread):
+    """Asks the servers themselves, since Patroni only repeats what the store says."""
+
+    def __init__(self, servers: list[Server]) -> None:
+        super().__init__()
+        self.servers = servers
+        self.roles: dict[Server, str | None] = {}
+        self.rounds = 0
+        self.stopped = threading.Event()
+
+    def run(self) -> None:
+        while not self.stopped.wait(0.2):
+            self.roles = {server: server.role() for server in self.servers}
+            self.rounds += 1
+            primaries = [server for server in self.servers if self.roles[server] == "primary"]
+            # The first is asked again, since it may have handed over between two questions.
+            if len(primaries) > 1 and primaries[0].role() == "primary":
+                raise AssertionError(f"two primaries: {[server.name for server in primaries]}")
+
+    def having(self, role: str) -> list[Server]:
+        assert self.is_alive(), "the monitor failed, see above"
+        return [server for server, its in self.roles.items() if its == role]
+
+    def stop(self) -> None:
+        self.stopped.set()
+        self.join()
+
+
+def scenario(store: Store, servers: list[Server], monitor: Monitor) -> Iterator[str]:
+    """Yields the name of each step when it is done."""
+    rows = 0
+
+    def new_primary(among: list[Server]) -> Server:
+        return wait_for(lambda: set(among) & set(monitor.having("primary")), "a new primary", PATIENCE).pop()
+
+    def replicate(primary: Server) -> None:
+        """New rows and all earlier ones reach every running server."""
+        nonlocal rows
+        running = [server for server in servers if server.process]
+        wait_for(lambda: set(monitor.having("replica")) == set(running) - {primary}, "the others follow", PATIENCE)
+        assert primary.sql(f"insert into numbers select generate_series({rows + 1}, {rows + 100})"), "a write failed"
+        rows += 100
+        wait_for(lambda: all(server.sql("select count(*) from numbers") == str(rows) for server in running),
+                 f"every server has {rows} rows", PATIENCE)
+
+    def lock() -> Any:
+        return wait_for(lambda: store.post("/v3/kv/range", {"key": b"/service/demo/leader"}), "a read")["kvs"]
+
+    for server in servers:
+        server.start()
+    first = new_primary(servers)
+    wait_for(lambda: first.sql("create table if not exists numbers (n int primary key)"), "a table")
+    replicate(first)
+    yield "bootstrap"
+
+    first.kill(signal.SIGKILL)
+    primary = new_primary([server for server in servers if server is not first])
+    replicate(primary)
+    yield "failover"
+
+    first.start()
+    replicate(primary)
+    yield "return as a replica"
+
+    before = lock(), primary.sql("select pg_postmaster_start_time()")
+    leader = store.leader()
+    store.kill(leader)
+    store.leader()
+    # Only after a whole lease is it known that renewals count with the new leader.
+    end = time.monotonic() + TTL + 5
+    wait_for(lambda: primary not in monitor.having("primary") or time.monotonic() > end, "a lease has passed")
+    # To step down, PostgreSQL has to start again.
+    after = lock(), primary.sql("select pg_postmaster_start_time()")
+    assert after == before, f"the primary did not stay: {before} became {after}"
+    replicate(primary)
+    store.start(leader)
+    yield "store's leader killed"
+
+    # The leader is spared: it is the one that might go on renewing leases.
+    followers = set(store.processes) - {store.leader()}
+    for node in followers:
+        store.kill(node)
+    wait_for(lambda: monitor.having("replica") == servers, "the primary steps down", PATIENCE)
+    yield "majority lost"
+
+    for node in followers:
+        store.start(node)
+    primary = new_primary(servers)
+    replicate(primary)
+    yield "recovery"
+
+    candidate = monitor.having("replica")[0]
+    key = f"/service/demo/members/{candidate.name}".encode()
+    wait_for(lambda: store.post("/v3/kv/range", {"key": key}).get("kvs"), "the candidate is a member again")
+    with primary.spawn("patronictl", "-c", primary.config, "switchover", "--force", "--leader", primary.name,
+                       "--candidate", candidate.name) as patronictl:
+        try:
+            assert patronictl.wait(PATIENCE) == 0, "patronictl failed"
+        finally:
+            patronictl.kill()
+    replicate(new_primary([candidate]))
+    assert monitor.having("primary") == [candidate]
+    yield "switchover"
+
+
+def run(store: Store, venv: Path) -> None:
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="patroni-")))
+        # The other user may not be able to enter the repository.
+        shutil.copytree(venv, folder / "venv", symlinks=True)
+        servers = [Server(f"pg{n}", folder, store) for n in range(3)]
+        if USER:
+            install.run("chown", "-hR", str(USER.pw_uid), folder)
+        for server in servers:
+            # With this signal PostgreSQL gives back its shared memory.
+            stack.callback(server.kill, signal.SIGQUIT)
+        monitor = Monitor(servers)
+        monitor.start()
+        stack.callback(monitor.stop)
+        began = time.monotonic()
+        for step in scenario(store, servers, monitor):
+            store.check_alive()
+            print(f"{step} {time.monotonic() - began:.1f} s", end=", ", flush=True)
+            began = time.monotonic()
+        print(f"never two primaries in {monitor.rounds} polls")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mmapd", type=Path)
+    parser.add_argument("--only", choices=["etcd", "mmapd"])
+    arguments = parser.parse_args()
+    # So that the servers are ended too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    venv = install.cached(f"venv/patroni-{PATRONI}-{PSYCOPG}", make_venv)
+    failed = False
+    for name in [arguments.only] if arguments.only else ["etcd", "mmapd"]:
+        logs = LOGS / "patroni" / name
+        shutil.rmtree(logs, ignore_errors=True)
+        store = Etcd(install.etcd(), 3, logs=logs) if name == "etcd" else Mmapd(arguments.mmapd, 3, logs=logs)
+        print(f"Patroni {PATRONI} on {name}", end=": ", flush=True)
+        try:
+            with store:
+                run(store, venv)
+        except (AssertionError, OSError, RuntimeError):
+            print(f"FAILED, see {logs}\n{traceback.format_exc()}")
+            failed = True
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
