@@ -16,7 +16,7 @@ def run(*command: str | Path, cwd: Path | None = None) -> str:
     """What the command printed. Quiet unless it fails."""
     done = subprocess.run(command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise RuntimeError(f"{' '.join(map(str, command))} failed:\n{done.stdout}{done.stderr}")
+        raise RuntimeError(f"{' '.join(map(str, command))} failed:\n{done.stdout[-2000:]}{done.stderr}")
     return done.stdout
 
 
