@@ -145,6 +145,11 @@ pub struct Storage {
     /// The leader's value counts.
     #[serde(with = "units::size")]
     pub history_bytes: u64,
+    /// Younger changes are kept beyond `storage.history`, as far as `storage.history_bytes` allows.
+    ///
+    /// The leader's value counts. `0s`: only the number and the size count.
+    #[serde(with = "units::duration")]
+    pub history_age: Duration,
     /// How long the outcome of a request with an `Idempotency-Key` is kept, at most 366d.
     ///
     /// The leader's value counts.
@@ -662,6 +667,7 @@ impl Default for Storage {
             log_retain: 64 << 20,
             history: 100_000,
             history_bytes: 64 << 20,
+            history_age: Duration::from_mins(10),
             idempotency_window: Duration::from_hours(24),
             idempotency_bytes: 64 << 20,
             scrub_interval: Duration::from_hours(24),

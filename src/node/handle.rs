@@ -311,16 +311,18 @@ impl Handle {
         self.stale_view().revision().max(self.shared.leader_revision.load(Ordering::Relaxed))
     }
 
-    /// Refuses writes that grow the database, if it has reached its quota.
+    /// Refuses writes that grow the database, if it has reached its quota. While an operator's
+    /// alarm is raised, the quota is 0.
     ///
     /// # Errors
     /// `Full`.
     pub fn within_quota(&self) -> Result<(), WriteError> {
         // The history does not count: it has limits of its own, and a delete must make room at
         // once.
-        let past = self.stale_view().past_bytes();
-        let actual = self.shared.status.borrow().db_live_bytes.saturating_sub(past);
-        let limit = self.shared.quota;
+        let view = self.stale_view();
+        let actual = self.shared.status.borrow().db_live_bytes.saturating_sub(view.past_bytes());
+        let is_stopped = view.alarms().is_ok_and(|raised| !raised.is_empty());
+        let limit = if is_stopped { 0 } else { self.shared.quota };
         if actual >= limit { Err(WriteError::Full { limit, actual }) } else { Ok(()) }
     }
 
@@ -435,12 +437,18 @@ impl Handle {
     /// Waits until this replica has applied entry `revision`. Returns `false` if that takes longer
     /// than `timeout`.
     pub async fn reached(&self, revision: u64, timeout: Duration) -> bool {
-        if self.stale_view().applied().0 >= revision {
-            return true;
+        self.until(timeout, |view| view.applied().0 >= revision).await
+    }
+
+    /// Waits until this replica is like this. Returns `false` if that takes longer than `timeout`.
+    pub async fn until(&self, timeout: Duration, is: impl Fn(&View) -> bool) -> bool {
+        let (deadline, mut applied) = (Instant::now() + timeout, self.applied());
+        while !is(&self.stale_view()) {
+            if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
+                return false;
+            }
         }
-        let mut applied = self.applied();
-        let reached = applied.wait_for(|applied| *applied >= revision);
-        matches!(tokio::time::timeout(timeout, reached).await, Ok(Ok(_)))
+        true
     }
 
     /// Follows the index of the newest applied entry.

@@ -98,7 +98,9 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         mark_ticks: u64::try_from(50_u128.div_ceil(tick)).map_or(2, |ticks| ticks.max(2)),
         log_retain_bytes: config.storage.log_retain,
         digest_entries: DIGEST_ENTRIES,
+        history_age_us: u64::try_from(config.storage.history_age.as_micros()).unwrap_or(u64::MAX),
         tidy: Sweep {
+            young: None,
             expire: true,
             history_events: config.storage.history,
             history_bytes: config.storage.history_bytes,

@@ -121,6 +121,7 @@ fn revisions_are_listed_and_compared_in_both_directions() {
 fn a_forgotten_revision_is_not_compared() {
     let mut config = Config::default();
     config.storage.history = 2;
+    config.storage.history_age = std::time::Duration::ZERO;
     let server = Server::start(config);
     let then = put(&server, &[("a", "0")]).as_u64().expect("a number");
     wait("the history is cut", || {

@@ -484,6 +484,7 @@ fn watches_tell_what_was_asked_for() {
 fn a_watch_of_what_is_forgotten_is_refused() {
     let mut config = Config::default();
     config.storage.history = 10;
+    config.storage.history_age = Duration::ZERO;
     let server = Server::start(config);
     let client = Client::new([format!("http://{}", server.address)]).expect("a URL");
     run(async {

@@ -420,6 +420,7 @@ fn outlive(server: &Server, revision: &Json) {
 fn a_listing_is_complete_although_every_key_changes_and_the_history_ends() {
     let mut config = Config::default();
     config.storage.history = 200;
+    config.storage.history_age = Duration::ZERO;
     let server = filled(config);
     let revision = server.json("/v1/keys?limit=1&keys_only")["revision"].clone();
     let mut stream = Stream::open(&server, "GET /v1/keys").begin();
@@ -455,6 +456,7 @@ fn a_listing_beyond_the_limit_is_complete_as_long_as_the_history_has_it() {
 fn a_listing_whose_revision_is_gone_says_so() {
     let mut config = Config::default();
     config.storage.history = 200;
+    config.storage.history_age = Duration::ZERO;
     config.limits.pinned_bytes = 0;
     let server = filled(config);
     let page = server.json("/v1/keys?limit=1&keys_only");

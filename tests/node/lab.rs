@@ -267,7 +267,9 @@ impl Lab {
             mark_ticks: 2,
             log_retain_bytes: if tiny { 4 << 10 } else { u64::MAX >> 4 },
             digest_entries: 1 << 40,
+            history_age_us: 0,
             tidy: Sweep {
+                young: None,
                 expire: true,
                 history_events: u64::MAX,
                 history_bytes: u64::MAX,

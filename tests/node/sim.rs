@@ -31,8 +31,8 @@ use mmapd::node::{
     OpenOptions, Outgoing, Shipment, open,
 };
 use state::{
-    Applied, Command, Conditions, Content, Idempotency, KeyRange, Lifetime, Op, RULES, Request,
-    Sweep, Tags, Txn, Written, fingerprint,
+    Applied, Command, Conditions, Content, Idempotency, Keep, KeyRange, Lifetime, Op, RULES,
+    Request, Sweep, Tags, Txn, Written, fingerprint,
 };
 
 use raft::message::{Envelope, Message};

@@ -128,7 +128,9 @@ impl Alone {
             mark_ticks: 2,
             log_retain_bytes: 16 << 10,
             digest_entries: 4096,
+            history_age_us: 0,
             tidy: Sweep {
+                young: None,
                 expire: true,
                 history_events: 64,
                 history_bytes: 64 << 10,

@@ -16,7 +16,7 @@ use crate::sse::{Message, open, watch};
 use bytes::Bytes;
 use mmapd::config::Config;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
-use state::{Command, Content, KeyRange, Lifetime, Op, Txn};
+use state::{Command, Content, Keep, KeyRange, Lifetime, Op, Txn};
 use support::http::Server;
 use support::process::{Client, Cluster, Node, Reply, pause, wait};
 
@@ -82,6 +82,7 @@ fn all_of_one_transaction_is_in_one_message() {
         lifetime: Lifetime::Endless,
     };
     let put = |key: &'static str, value| Op::Put {
+        keep: Keep::NOTHING,
         key: Bytes::from_static(key.as_bytes()),
         content: content(value),
         prev: false,
@@ -114,6 +115,7 @@ fn what_ends_with_a_lease_says_so() {
     let mut all = watch(server.address, "", None);
     let content = |lifetime| Content { value: Bytes::new(), content_type: String::new(), lifetime };
     let put = |key: &'static str, lifetime| Op::Put {
+        keep: Keep::NOTHING,
         key: Bytes::from_static(key.as_bytes()),
         content: content(lifetime),
         prev: false,

@@ -35,3 +35,12 @@ pub fn encode_key(key: &[u8]) -> (Option<String>, Option<String>) {
         (text, Encoding::Base64) => (None, Some(text.into_owned())),
     }
 }
+
+/// The largest whole number that JavaScript reads exactly.
+pub const EXACT_MAX: u64 = (1 << 53) - 1;
+
+/// The id of a lease as text, if some readers of JSON would round the number.
+#[must_use]
+pub fn id_text(id: u64) -> Option<String> {
+    (id > EXACT_MAX).then(|| id.to_string())
+}

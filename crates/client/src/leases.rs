@@ -87,7 +87,7 @@ impl TryFrom<LeasePage> for Leases {
     type Error = Error;
 
     fn try_from(answer: LeasePage) -> Result<Self, Error> {
-        let LeasePage { revision, leases, more, next } = answer;
+        let LeasePage { revision, leases, more, next, .. } = answer;
         let leases = leases.into_iter().map(LeaseInfo::try_from).collect::<Result<_, _>>()?;
         Ok(Self { revision, leases, more, next })
     }

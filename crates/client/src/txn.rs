@@ -106,7 +106,13 @@ impl Op {
         let (key, key_b64) = encode_key(key.as_ref());
         let (value, encoding) = encode(value.as_ref());
         let (value, encoding) = (value.into_owned(), encoding.into());
-        Self::of(&TxnStep::Put(PutStep { key, key_b64, value, encoding, ..PutStep::default() }))
+        Self::of(&TxnStep::Put(PutStep {
+            key,
+            key_b64,
+            value: Some(value),
+            encoding,
+            ..PutStep::default()
+        }))
     }
 
     /// Deletes a key.
@@ -257,7 +263,7 @@ impl TryFrom<StepResult> for OpResult {
             StepResult::Get(StepItems { items, more }) => {
                 Self::Get { items: entries(items)?, more }
             }
-            StepResult::Lease(LeaseMade { id, ttl }) => {
+            StepResult::Lease(LeaseMade { id, ttl, .. }) => {
                 Self::Lease(Lease { id, ttl: Some(duration_of(&ttl)?) })
             }
         })

@@ -47,7 +47,7 @@ const KINDS: [(Kind, &str); 7] = [
 #[derive(Debug)]
 pub struct Indexes<'a> {
     snapshot: &'a Snapshot,
-    /// The first event in the history. The events before it were removed.
+    /// The first event that can be read. Those before it were removed, or wait for that.
     first: EventId,
     /// For each [`Kind`]: the hashes of the existing pairs minus those of the expected ones.
     sums: [u128; KINDS.len()],
@@ -70,9 +70,10 @@ impl<'a> Indexes<'a> {
         // If the page cannot be read, the caller's own scan reports it.
         let first =
             first.ok().flatten().and_then(|(stored_key, _)| history::parse_event_key(stored_key));
+        let compacted = history::end_of(snapshot.state().compact_revision);
         Self {
             snapshot,
-            first: first.unwrap_or((u64::MAX, u32::MAX)),
+            first: first.unwrap_or((u64::MAX, u32::MAX)).max(compacted),
             sums: [0; KINDS.len()],
             leases: BTreeSet::new(),
             history_bytes: 0,
@@ -172,12 +173,16 @@ impl<'a> Indexes<'a> {
 
     /// Notes that an event must exist because something follows it.
     fn add_expected_event(&mut self, key: &[u8], at: EventId, kind: history::Kind) {
-        self.add_expected(Kind::Events, Tree::History, key, &event_summary(at, kind));
+        if at.0 > self.snapshot.state().compact_revision {
+            self.add_expected(Kind::Events, Tree::History, key, &event_summary(at, kind));
+        }
     }
 
     fn event(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
         let (at, event) = (history::parse_event_key(key)?, Event::decode(value)?);
-        self.add_actual(Kind::Events, Tree::History, event.key, &event_summary(at, event.kind));
+        if at >= self.first {
+            self.add_actual(Kind::Events, Tree::History, event.key, &event_summary(at, event.kind));
+        }
         let back = event.back().ok().filter(|back| *back < at)?;
         if back >= self.first {
             let kind = match event.before {
@@ -257,6 +262,7 @@ impl<'a> Indexes<'a> {
                 self.claim(rest.get(..usize::from(u16::from_be_bytes(*len)))?, value)?;
             }
             b'o' => self.add_actual(Kind::Locks, Tree::Meta, key, value),
+            b'A' if rest.is_empty() && value.len().is_multiple_of(size_of::<u64>()) => {}
             b'D' if is_deletion(key, value) => {}
             _ => return None,
         }

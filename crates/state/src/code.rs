@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::command::KEY_MAX;
+use super::command::{KEY_MAX, NESTING_MAX};
 use super::record::{OwnedRecord, Record};
 
 /// A value with a binary encoding.
@@ -19,9 +19,22 @@ pub(super) trait Code: Sized {
 pub(super) struct Input<'a> {
     pub(super) all: &'a Bytes,
     pub(super) at: usize,
+    depth: usize,
 }
 
-impl Input<'_> {
+impl<'a> Input<'a> {
+    pub(super) fn new(all: &'a Bytes) -> Self {
+        Self { all, at: 0, depth: 1 }
+    }
+
+    /// Parses a part of a transaction that is within another one.
+    pub(super) fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        self.depth += 1;
+        let value = if self.depth <= NESTING_MAX { parse(self) } else { None };
+        self.depth -= 1;
+        value
+    }
+
     pub(super) fn raw(&mut self, len: usize) -> Option<Bytes> {
         let end = self.at.checked_add(len)?;
         if end > self.all.len() {
@@ -54,7 +67,7 @@ impl Input<'_> {
 
 /// Decodes a value that must take up all of `bytes`.
 pub(super) fn whole<T: Code>(bytes: &Bytes) -> Option<T> {
-    let mut input = Input { all: bytes, at: 0 };
+    let mut input = Input::new(bytes);
     let value = T::parse(&mut input)?;
     (input.at == bytes.len()).then_some(value)
 }

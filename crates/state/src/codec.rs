@@ -4,10 +4,11 @@ use bytes::Bytes;
 
 use super::code::{Code, Input, put_bytes};
 use super::command::{
-    CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, Fence, Idempotency, KEY_MAX, KeyRange,
-    LOCK_NAME_MAX, Lifetime, ONCE_MAX, OWNER_MAX, Op, Relation, Request, Subject, Sweep, Tags, Txn,
-    Write,
+    CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, Fence, Idempotency, KEY_MAX, Keep,
+    KeyRange, LOCK_NAME_MAX, Lifetime, ONCE_MAX, OWNER_MAX, Op, Relation, Request, Subject, Sweep,
+    Tags, Txn, Write,
 };
+use super::query::{Order, Query};
 
 impl Code for Tags {
     fn put(&self, out: &mut Vec<u8>) {
@@ -123,7 +124,13 @@ impl Code for Relation {
 
 impl Code for Compare {
     fn put(&self, out: &mut Vec<u8>) {
-        self.key.put(out);
+        // An empty key says that a range follows.
+        if let Some(key) = self.span.only_key() {
+            key.put(out);
+        } else {
+            put_bytes(&[], out);
+            self.span.put(out);
+        }
         let mut number = |kind: u8, relation: &Relation, number: &u64| {
             out.push(kind);
             relation.put(out);
@@ -133,6 +140,7 @@ impl Code for Compare {
             Subject::Version(relation, version) => number(1, relation, version),
             Subject::CreateRevision(relation, revision) => number(2, relation, revision),
             Subject::ModRevision(relation, revision) => number(3, relation, revision),
+            Subject::Lease(relation, id) => number(6, relation, id),
             Subject::Exists(exists) => {
                 out.push(4);
                 exists.put(out);
@@ -145,24 +153,69 @@ impl Code for Compare {
         }
     }
     fn parse(input: &mut Input<'_>) -> Option<Self> {
-        let key = input.key()?;
+        let span = match &input.bytes_of(0..=KEY_MAX)?[..] {
+            [] => KeyRange::parse(input).filter(|span| span.only_key().is_none())?,
+            key => KeyRange::key(key),
+        };
         let what = match input.byte()? {
             1 => Subject::Version(Relation::parse(input)?, u64::parse(input)?),
             2 => Subject::CreateRevision(Relation::parse(input)?, u64::parse(input)?),
             3 => Subject::ModRevision(Relation::parse(input)?, u64::parse(input)?),
             4 => Subject::Exists(bool::parse(input)?),
             5 => Subject::Value(Relation::parse(input)?, Bytes::parse(input)?),
+            6 => Subject::Lease(Relation::parse(input)?, u64::parse(input)?),
             _ => return None,
         };
-        Some(Self { key, what })
+        Some(Self { span, what })
     }
 }
+
+impl Code for Query {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.span.put(out);
+        self.limit.put(out);
+        out.push(self.order as u8);
+        (self.descending, self.keys_only).put(out);
+        for revisions in [&self.created, &self.modified] {
+            revisions.clone().into_inner().put(out);
+        }
+    }
+    fn parse(input: &mut Input<'_>) -> Option<Self> {
+        Some(Self {
+            span: KeyRange::parse(input)?,
+            limit: u64::parse(input)?,
+            order: *Order::ALL.get(usize::from(input.byte()?))?,
+            descending: bool::parse(input)?,
+            keys_only: bool::parse(input)?,
+            created: u64::parse(input)?..=u64::parse(input)?,
+            modified: u64::parse(input)?..=u64::parse(input)?,
+        })
+    }
+}
+
+/// The kind of the command says whether the answer must be whole.
+impl Code for Txn {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.compares.put(out);
+        self.then.put(out);
+        self.otherwise.put(out);
+    }
+    fn parse(input: &mut Input<'_>) -> Option<Self> {
+        let (compares, then) = (Vec::parse(input)?, Vec::parse(input)?);
+        Some(Self { compares, then, otherwise: Vec::parse(input)?, whole: false })
+    }
+}
+
+/// Added to the kind of a step that writes.
+const KEEP_VALUE: u8 = 16;
+const KEEP_LIFETIME: u8 = 32;
 
 impl Code for Op {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Put { key, content, prev } => {
-                out.push(1);
+            Self::Put { key, content, keep, prev } => {
+                let Keep { value, lifetime } = *keep;
+                out.push(1 + u8::from(value) * KEEP_VALUE + u8::from(lifetime) * KEEP_LIFETIME);
                 key.put(out);
                 content.put(out);
                 prev.put(out);
@@ -181,11 +234,20 @@ impl Code for Op {
                 out.push(4);
                 ttl_ms.put(out);
             }
+            Self::Query(query) => {
+                out.push(5);
+                query.put(out);
+            }
+            Self::Txn(txn) => {
+                out.push(6);
+                txn.put(out);
+            }
         }
     }
     fn parse(input: &mut Input<'_>) -> Option<Self> {
         Some(match input.byte()? {
-            1 => Self::Put {
+            kind if kind & !(KEEP_VALUE | KEEP_LIFETIME) == 1 => Self::Put {
+                keep: Keep { value: kind & KEEP_VALUE != 0, lifetime: kind & KEEP_LIFETIME != 0 },
                 key: input.key()?,
                 content: Content::parse(input)?,
                 prev: bool::parse(input)?,
@@ -193,6 +255,8 @@ impl Code for Op {
             2 => Self::Delete { span: KeyRange::parse(input)?, prev: bool::parse(input)? },
             3 => Self::Get { span: KeyRange::parse(input)?, limit: u64::parse(input)? },
             4 => Self::Grant { ttl_ms: u64::parse(input)? },
+            5 => Self::Query(Box::new(Query::parse(input)?)),
+            6 => Self::Txn(input.nested(Txn::parse)?),
             _ => return None,
         })
     }
@@ -216,6 +280,7 @@ impl Code for Sweep {
             expire: bool::parse(input)?,
             history_events: u64::parse(input)?,
             history_bytes: u64::parse(input)?,
+            young: None,
             once_ms: u64::parse(input)?,
             once_count: u64::parse(input)?,
             once_bytes: u64::parse(input)?,
@@ -235,6 +300,10 @@ const UNLOCK: u8 = 9;
 const TXN: u8 = 10;
 const BATCH: u8 = 11;
 const SWEEP: u8 = 12;
+const WHOLE_TXN: u8 = 13;
+const SWEEP_OF_OLD: u8 = 14;
+const COMPACT: u8 = 15;
+const ALARM: u8 = 16;
 
 impl Code for Command {
     fn put(&self, out: &mut Vec<u8>) {
@@ -293,18 +362,29 @@ impl Code for Command {
                 ticket.put(out);
             }
             Self::Txn(txn) => {
-                out.push(TXN);
-                txn.compares.put(out);
-                txn.then.put(out);
-                txn.otherwise.put(out);
+                out.push(if txn.whole { WHOLE_TXN } else { TXN });
+                txn.put(out);
             }
             Self::Batch(writes) => {
                 out.push(BATCH);
                 writes.put(out);
             }
             Self::Sweep(sweep) => {
-                out.push(SWEEP);
+                if let Some(young) = sweep.young {
+                    out.push(SWEEP_OF_OLD);
+                    young.put(out);
+                } else {
+                    out.push(SWEEP);
+                }
                 sweep.put(out);
+            }
+            Self::Compact { revision } => {
+                out.push(COMPACT);
+                revision.put(out);
+            }
+            Self::Alarm { member, raised } => {
+                out.push(ALARM);
+                (*member, *raised).put(out);
             }
         }
     }
@@ -345,13 +425,16 @@ impl Code for Command {
                 name: input.bytes_of(1..=LOCK_NAME_MAX)?,
                 ticket: u64::parse(input)?,
             },
-            TXN => Self::Txn(Txn {
-                compares: Vec::parse(input)?,
-                then: Vec::parse(input)?,
-                otherwise: Vec::parse(input)?,
-            }),
+            TXN => Self::Txn(Txn::parse(input)?),
+            WHOLE_TXN => Self::Txn(Txn { whole: true, ..Txn::parse(input)? }),
             BATCH => Self::Batch(Vec::parse(input)?),
             SWEEP => Self::Sweep(Sweep::parse(input)?),
+            SWEEP_OF_OLD => {
+                let young = Some(u64::parse(input)?);
+                Self::Sweep(Sweep { young, ..Sweep::parse(input)? })
+            }
+            COMPACT => Self::Compact { revision: u64::parse(input)? },
+            ALARM => Self::Alarm { member: u64::parse(input)?, raised: bool::parse(input)? },
             _ => return None,
         })
     }
@@ -404,7 +487,7 @@ impl Request {
     /// Decodes a payload. Keys and values share its memory. `None`: it is not a valid request.
     #[must_use]
     pub fn decode(payload: &Bytes) -> Option<Self> {
-        let mut input = Input { all: payload, at: 0 };
+        let mut input = Input::new(payload);
         let (mut wall_ms, mut owner, mut once, mut fence) = (0, None, None, None);
         if payload.first() == Some(&WALL) {
             input.at += 1;
@@ -448,7 +531,7 @@ mod tests {
             if_none_match: Some(Tags::Any),
         };
         let span = KeyRange::prefix(b"tmp/");
-        let compare = |what| Compare { key: key.clone(), what };
+        let compare = |what| Compare { span: KeyRange::key(&key), what };
         vec![
             Command::Put {
                 key: key.clone(),
@@ -482,11 +565,29 @@ mod tests {
                 ],
                 then: vec![
                     Op::Grant { ttl_ms: 9 },
-                    Op::Put { key: key.clone(), content: content(), prev: true },
+                    Op::Put {
+                        key: key.clone(),
+                        content: content(),
+                        keep: Keep::NOTHING,
+                        prev: true,
+                    },
                     Op::Delete { span: span.clone(), prev: false },
                 ],
-                otherwise: vec![Op::Get { span, limit: 7 }],
+                otherwise: vec![Op::Get { span: span.clone(), limit: 7 }],
+                whole: false,
             }),
+            Command::Txn(Txn {
+                compares: vec![Compare {
+                    span: span.clone(),
+                    what: Subject::Lease(Relation::Eq, 1),
+                }],
+                then: vec![Op::Query(Box::new(Query { order: Order::Value, ..Query::all(span) }))],
+                otherwise: vec![Op::Txn(Txn::default())],
+                whole: true,
+            }),
+            Command::Compact { revision: 3 },
+            Command::Alarm { member: 2, raised: true },
+            Command::Sweep(Sweep { young: Some(8), ..Sweep::default() }),
             Command::Batch(vec![
                 Write { key: key.clone(), put: Some(content()), conditions },
                 Write { key, put: None, conditions: Conditions::default() },

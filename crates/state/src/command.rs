@@ -5,7 +5,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::query::{Found, Query};
 use super::record::OwnedRecord;
+use raft::types::Rules;
 
 /// Largest key in bytes.
 pub const KEY_MAX: usize = 4096;
@@ -22,6 +24,8 @@ pub const TTL_MAX_MS: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
 /// Most keys that one command may delete, and most steps that it may have. A larger command would
 /// delay the node's heartbeats.
 pub const DELETE_MAX: u64 = 100_000;
+/// How many transactions can be within each other, including the outermost.
+pub const NESTING_MAX: usize = 32;
 
 /// A command with the circumstances under which it is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,6 +166,18 @@ pub enum Command {
     Batch(Vec<Write>),
     /// Remove expired and surplus data. Only the leader proposes this.
     Sweep(Sweep),
+    /// Give up the changes up to and including a revision. The next sweeps remove them.
+    Compact {
+        /// The oldest revision whose state can still be read afterwards.
+        revision: u64,
+    },
+    /// Raise or clear an operator's alarm: see `alarms.rs`.
+    Alarm {
+        /// The member that the operator names.
+        member: u64,
+        /// Raise it.
+        raised: bool,
+    },
 }
 
 /// One write of a batch: a [`Command::Put`] or [`Command::Delete`] with its own outcome.
@@ -199,8 +215,15 @@ impl KeyRange {
     /// The range that contains only `key`.
     #[must_use]
     pub fn key(key: &[u8]) -> Self {
-        let end = [key, &[0]].concat();
-        Self { start: Bytes::copy_from_slice(key), end: Some(end.into()) }
+        let end = Bytes::from([key, &[0]].concat());
+        Self { start: end.slice(..key.len()), end: Some(end) }
+    }
+
+    /// The reverse of [`KeyRange::key`], if that is a possible key.
+    #[must_use]
+    pub fn only_key(&self) -> Option<&Bytes> {
+        let is_one = self.end.as_ref()?.strip_suffix(&[0])? == self.start;
+        (is_one && (1..=KEY_MAX).contains(&self.start.len())).then_some(&self.start)
     }
 
     /// All keys that begin with `prefix`.
@@ -259,15 +282,18 @@ pub struct Txn {
     pub then: Vec<Op>,
     /// The steps if a comparison does not hold.
     pub otherwise: Vec<Op>,
+    /// Refuse the transaction if its answer is too large, instead of leaving out values. Only that
+    /// of the outermost transaction counts.
+    pub whole: bool,
 }
 
-/// A comparison with the state of a key before the transaction.
+/// A comparison with the state before the outermost transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
-    /// The key.
-    pub key: Bytes,
-    /// What is compared. A missing key has version 0 and revisions 0. It has no value, so no
-    /// comparison of its value holds.
+    /// It must hold for each key of this range. A range without keys counts as one missing key.
+    pub span: KeyRange,
+    /// What is compared. Version, revisions and lease of a missing key are 0. It has no value, so
+    /// no comparison of its value holds.
     pub what: Subject,
 }
 
@@ -284,6 +310,8 @@ pub enum Subject {
     CreateRevision(Relation, u64),
     /// The revision that last wrote it.
     ModRevision(Relation, u64),
+    /// The id of its lease, or 0, as a signed number.
+    Lease(Relation, u64),
 }
 
 /// How the stored value (left) must relate to the given one (right).
@@ -321,6 +349,8 @@ pub enum Op {
         key: Bytes,
         /// What to write.
         content: Content,
+        /// What stays as it is, whatever `content` says.
+        keep: Keep,
         /// Return the previous value.
         prev: bool,
     },
@@ -343,6 +373,62 @@ pub enum Op {
         /// How long the lease lasts after its last renewal, in milliseconds.
         ttl_ms: u64,
     },
+    /// Read and count keys. The result is never cut off: see [`Applied::TooLarge`].
+    Query(Box<Query>),
+    /// A transaction within this one.
+    Txn(Txn),
+}
+
+/// The parts of a key that a write does not change. If there is one, the key must exist.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Keep {
+    /// The value and its content type.
+    pub value: bool,
+    /// The lease, or the time at which the key expires.
+    pub lifetime: bool,
+}
+
+impl Keep {
+    /// The write replaces everything.
+    pub const NOTHING: Self = Self { value: false, lifetime: false };
+}
+
+impl Txn {
+    /// The steps for this result of the comparisons.
+    #[must_use]
+    pub fn branch(&self, succeeded: bool) -> &[Op] {
+        if succeeded { &self.then } else { &self.otherwise }
+    }
+
+    /// Is one of the steps like this, in any branch and at any depth?
+    fn any_step(&self, is: fn(&Op) -> bool) -> bool {
+        let within = |op: &Op| matches!(op, Op::Txn(inner) if inner.any_step(is));
+        self.then.iter().chain(&self.otherwise).any(|op| is(op) || within(op))
+    }
+
+    /// Do all branches only read?
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        !self.any_step(|op| matches!(op, Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. }))
+    }
+
+    /// The most steps that can run.
+    fn steps(&self) -> usize {
+        let steps = |op: &Op| if let Op::Txn(inner) = op { 1 + inner.steps() } else { 1 };
+        self.then.iter().map(steps).sum::<usize>().max(self.otherwise.iter().map(steps).sum())
+    }
+
+    /// Has it only parts that the first rules know?
+    pub(super) fn is_plain(&self) -> bool {
+        let is_plain =
+            |it: &Compare| it.span.only_key().is_some() && !matches!(it.what, Subject::Lease(..));
+        let is_newer = |op: &Op| match op {
+            Op::Put { keep, .. } => *keep != Keep::NOTHING,
+            Op::Query(_) | Op::Txn(_) => true,
+            Op::Delete { .. } | Op::Get { .. } | Op::Grant { .. } => false,
+        };
+        !self.whole && self.compares.iter().all(is_plain) && !self.any_step(is_newer)
+    }
 }
 
 /// Which data to remove. The leader copies these limits from its settings, so the settings of other
@@ -355,6 +441,8 @@ pub struct Sweep {
     pub history_events: u64,
     /// Most bytes of events to keep.
     pub history_bytes: u64,
+    /// The events from this revision on are too young to be removed for their number.
+    pub young: Option<u64>,
     /// How long to keep the outcomes of requests with an idempotency key, in milliseconds.
     pub once_ms: u64,
     /// Most outcomes to keep.
@@ -366,7 +454,7 @@ pub struct Sweep {
 impl Command {
     pub(super) fn steps(&self) -> u64 {
         let steps = match self {
-            Self::Txn(txn) => txn.then.len().max(txn.otherwise.len()),
+            Self::Txn(txn) => txn.steps(),
             Self::Batch(writes) => writes.len(),
             Self::KeepAlive { ids } => ids.len(),
             Self::Put { .. }
@@ -377,9 +465,20 @@ impl Command {
             | Self::Revoke { .. }
             | Self::Lock { .. }
             | Self::Unlock { .. }
-            | Self::Sweep(_) => 1,
+            | Self::Sweep(_)
+            | Self::Compact { .. }
+            | Self::Alarm { .. } => 1,
         };
         steps as u64
+    }
+
+    /// The oldest rules that know this command.
+    #[must_use]
+    pub fn rules(&self) -> Rules {
+        let is_newer = matches!(self, Self::Txn(txn) if !txn.is_plain())
+            || matches!(self, Self::Sweep(sweep) if sweep.young.is_some())
+            || matches!(self, Self::Compact { .. } | Self::Alarm { .. });
+        if is_newer { Rules(5) } else { Rules::FIRST }
     }
 
     /// Can it make the database larger? A full database refuses only such commands.
@@ -387,10 +486,7 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Grant { .. } | Self::Lock { .. } => true,
-            Self::Txn(txn) => {
-                let grows = |op: &Op| matches!(op, Op::Put { .. } | Op::Grant { .. });
-                txn.then.iter().chain(&txn.otherwise).any(grows)
-            }
+            Self::Txn(txn) => txn.any_step(|op| matches!(op, Op::Put { .. } | Op::Grant { .. })),
             Self::Batch(writes) => writes.iter().any(|write| write.put.is_some()),
             Self::Delete { .. }
             | Self::DeleteRange { .. }
@@ -398,7 +494,9 @@ impl Command {
             | Self::KeepAlive { .. }
             | Self::Revoke { .. }
             | Self::Unlock { .. }
-            | Self::Sweep(_) => false,
+            | Self::Sweep(_)
+            | Self::Compact { .. }
+            | Self::Alarm { .. } => false,
         }
     }
 }
@@ -519,6 +617,14 @@ pub enum Applied {
         /// Another sweep may find more.
         more: bool,
     },
+    /// The alarm is as the command says.
+    Alarmed {
+        /// It was not before.
+        changed: bool,
+    },
+    /// The transaction would read more than [`DELETE_MAX`] keys, or its answer would have more than
+    /// [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
+    TooLarge,
     /// A condition did not hold. Nothing changed.
     ConditionFailed {
         /// The key's modification revision; `None`: the key does not exist.
@@ -606,6 +712,15 @@ pub enum OpResult {
     },
     /// A lease was created.
     Granted(Granted),
+    /// Keys were read and counted.
+    Found(Found),
+    /// A transaction within this one was applied.
+    Txn {
+        /// Did all its comparisons hold?
+        succeeded: bool,
+        /// One result for each step.
+        results: Vec<OpResult>,
+    },
 }
 
 #[cfg(test)]

@@ -712,6 +712,7 @@ impl<'a> History<'a> {
         if let (_, Some(record)) = self.newest(key)?
             && let Some(place) = self.deletions.find(key, &record)
             && at == end_of(self.deletions.revision(place))
+            && at.0 > self.snapshot.state().compact_revision
         {
             if most == 0 {
                 return Ok((changes, true));

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::command::{Applied, Idempotency, OpResult};
 use super::leases::corrupt;
+use super::query::Found;
 use super::state::{State, tree_key};
 use store::db::VALUE_MAX;
 use store::{StoreError, Tree};
@@ -86,19 +87,22 @@ fn strip_values(outcome: &Applied) -> Applied {
     } else if let Applied::Deleted { prev, .. } = &mut outcome {
         *prev = None;
     } else if let Applied::Txn { results, .. } = &mut outcome {
-        for result in results {
-            match result {
-                OpResult::Put(written) => written.prev = None,
-                OpResult::Deleted { prev, .. } => prev.clear(),
-                OpResult::Got { items, more } => {
-                    *more |= !items.is_empty();
-                    items.clear();
-                }
-                OpResult::Granted(_) => {}
-            }
-        }
+        results.iter_mut().for_each(strip_result);
     }
     outcome
+}
+
+fn strip_result(result: &mut OpResult) {
+    match result {
+        OpResult::Put(written) => written.prev = None,
+        OpResult::Deleted { prev, .. } => prev.clear(),
+        OpResult::Got { items, more } | OpResult::Found(Found { items, more, .. }) => {
+            *more |= !items.is_empty();
+            items.clear();
+        }
+        OpResult::Granted(_) => {}
+        OpResult::Txn { results, .. } => results.iter_mut().for_each(strip_result),
+    }
 }
 
 /// Outcomes of one owner, in the order in which they are forgotten.

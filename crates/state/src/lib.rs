@@ -12,6 +12,7 @@
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
 
 mod agree;
+mod alarms;
 mod changed_keys;
 mod code;
 mod codec;
@@ -21,13 +22,17 @@ mod history;
 mod idempotency;
 mod leases;
 mod locks;
+mod meter;
 mod outcome;
 mod past;
+mod query;
+mod range_set;
 mod record;
 mod rules;
 mod state;
 mod sweep;
 mod txn;
+mod txn_check;
 mod view;
 
 #[cfg(test)]
@@ -37,18 +42,22 @@ pub use agree::Indexes;
 pub use changed_keys::ChangedKeys;
 pub use command::{
     Applied, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, DELETE_MAX, Fence, Granted,
-    Idempotency, KEY_MAX, KeyRange, LOCK_NAME_MAX, Lifetime, ONCE_MAX, OWNER_MAX, Op, OpResult,
-    Relation, Request, Subject, Sweep, TTL_MAX_MS, Tags, Txn, Write, Written,
+    Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime, NESTING_MAX, ONCE_MAX,
+    OWNER_MAX, Op, OpResult, Relation, Request, Subject, Sweep, TTL_MAX_MS, Tags, Txn, Write,
+    Written,
 };
 pub use deletions::Deletions;
 pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind, Reason};
 pub use leases::Lease;
 pub use locks::Claim;
+pub use meter::{Cost, Meter, Stopped};
 pub use past::RevisionSummary;
+pub use query::{Found, Order, Query};
 pub use record::{OwnedRecord, Record};
 pub use rules::{RULES, fingerprint};
 pub use sweep::is_due;
-pub use txn::{ANSWER_MAX, BadTxn, read};
+pub use txn::{ANSWER_MAX, WHOLE_MAX, read};
+pub use txn_check::BadTxn;
 pub use view::{Item, LeaseView, LockView, Range, View, keys};
 
 use bytes::Bytes;
@@ -91,7 +100,9 @@ pub fn follow(txn: &mut store::Txn<'_>, entry: &Entry) -> Result<Option<Applied>
 pub fn apply(txn: &mut store::Txn<'_>, entry: &Entry) -> Result<Applied, StoreError> {
     let state = txn.state_mut();
     state.time_ms = state.time_ms.max(entry.time_ms);
-    let Some(request) = Request::decode(&entry.payload) else { return Ok(Applied::Unknown) };
+    // An older program cannot decode what needs newer rules, and all nodes must decide alike.
+    let request = Request::decode(&entry.payload).filter(|it| it.command.rules() <= state.rules);
+    let Some(request) = request else { return Ok(Applied::Unknown) };
     let mut state = State::new(txn, entry.id.index.0, &request)?;
     if let Some(idempotency) = &request.once
         && let Some(outcome) = state.stored_outcome(idempotency)?
@@ -139,6 +150,8 @@ impl State<'_, '_> {
                 Ok(Applied::Batch { outcomes: outcomes.collect::<Result<_, _>>()? })
             }
             Command::Sweep(sweep) => self.sweep(sweep),
+            Command::Compact { revision } => Ok(self.compact(*revision)),
+            Command::Alarm { member, raised } => self.alarm(*member, *raised),
         }
     }
 
@@ -156,7 +169,7 @@ impl State<'_, '_> {
         if let Some(refused) = self.check_lease(content.lifetime)? {
             return Ok(refused);
         }
-        self.write(key, content, current.as_ref(), prev).map(Applied::Put)
+        self.write(key, content, Keep::NOTHING, current.as_ref(), prev).map(Applied::Put)
     }
 
     fn delete(

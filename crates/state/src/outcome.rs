@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::code::{Code, Input, whole};
 use super::command::{Applied, Granted, OpResult, Written};
+use super::query::Found;
 
 impl Code for Written {
     fn put(&self, out: &mut Vec<u8>) {
@@ -56,6 +57,16 @@ impl Code for OpResult {
                 out.push(4);
                 granted.put(out);
             }
+            Self::Found(Found { items, count, more }) => {
+                out.push(5);
+                items.put(out);
+                (*count, *more).put(out);
+            }
+            Self::Txn { succeeded, results } => {
+                out.push(6);
+                succeeded.put(out);
+                results.put(out);
+            }
         }
     }
     fn parse(input: &mut Input<'_>) -> Option<Self> {
@@ -64,6 +75,11 @@ impl Code for OpResult {
             2 => Self::Deleted { deleted: u64::parse(input)?, prev: Vec::parse(input)? },
             3 => Self::Got { items: Vec::parse(input)?, more: bool::parse(input)? },
             4 => Self::Granted(Granted::parse(input)?),
+            5 => {
+                let (items, count) = (Vec::parse(input)?, u64::parse(input)?);
+                Self::Found(Found { items, count, more: bool::parse(input)? })
+            }
+            6 => Self::Txn { succeeded: bool::parse(input)?, results: input.nested(Vec::parse)? },
             _ => return None,
         })
     }
@@ -160,6 +176,11 @@ impl Applied {
                 out.push(23);
                 rest.put(out);
             }
+            Self::TooLarge => out.push(24),
+            Self::Alarmed { changed } => {
+                out.push(25);
+                changed.put(out);
+            }
         }
     }
 
@@ -210,6 +231,8 @@ impl Applied {
             21 => Self::TooMany { actual: u64::parse(input)? },
             22 => Self::Replayed(Box::new(Self::parse(input, deeper)?)),
             23 => Self::WithoutValues(Box::new(Self::parse(input, deeper)?)),
+            24 => Self::TooLarge,
+            25 => Self::Alarmed { changed: bool::parse(input)? },
             _ => return None,
         })
     }
@@ -272,6 +295,14 @@ mod tests {
                 results: vec![
                     OpResult::Put(written),
                     OpResult::Deleted { deleted: 1, prev: vec![item.clone()] },
+                    OpResult::Txn {
+                        succeeded: true,
+                        results: vec![OpResult::Found(Found {
+                            items: vec![item.clone()],
+                            count: 2,
+                            more: true,
+                        })],
+                    },
                     OpResult::Got { items: vec![item], more: true },
                     OpResult::Granted(granted),
                 ],
@@ -285,6 +316,8 @@ mod tests {
             Applied::OtherRequest,
             Applied::TooMany { actual: 100_001 },
             Applied::Unknown,
+            Applied::TooLarge,
+            Applied::Alarmed { changed: true },
         ];
         let batch = Applied::Batch { outcomes: all.clone() };
         let stored_outcome = Applied::Replayed(Box::new(batch.clone()));

@@ -14,6 +14,7 @@
 //! | 2 | 0.2.0 | nodes also compare the state outside of the trees |
 //! | 3 | 0.2.0 | large deletions take several entries (`deletions.rs`), long values move to the history, and records have the time of day |
 //! | 4 | 0.2.0 | the holder of a lock and the clients in its queue have the time since when |
+//! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -21,7 +22,7 @@ use raft::types::Rules;
 use store::DbState;
 
 /// The newest rules that this program knows.
-pub const RULES: Rules = Rules(4);
+pub const RULES: Rules = Rules(5);
 
 /// A hash of everything that all nodes have in common after the same entry.
 #[must_use]

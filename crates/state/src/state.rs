@@ -19,6 +19,7 @@
 //! | `Meta` | `K`, lease, key attached to it | nothing |
 //! | `Meta` | `l`, `q`, `o` ... | locks: see `locks.rs` |
 //! | `Meta` | `D`, revision | an unfinished deletion: see `deletions.rs` |
+//! | `Meta` | `A` | the alarms of operators: see `alarms.rs` |
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 
@@ -26,7 +27,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::command::{Content, Lifetime, Request, Written};
+use super::command::{Content, Keep, Lifetime, Request, Written};
 use super::deletions::{Deletions, Room};
 use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
 use super::leases::{self, corrupt};
@@ -201,14 +202,20 @@ impl<'t, 'd> State<'t, 'd> {
         &mut self,
         key: &[u8],
         content: &Content,
+        keep: Keep,
         current: Option<&Current>,
         prev: bool,
     ) -> Result<Written, StoreError> {
         let old = current.map(|current| current.record(key)).transpose()?;
-        let before =
-            current.filter(|_| prev).map(|current| self.whole(key, current)).transpose()?;
+        let before = current.filter(|_| prev || keep.value);
+        let before = before.map(|current| self.whole(key, current)).transpose()?;
+        let (value, content_type) = match &before {
+            Some(before) if keep.value => (&before.value, &before.content_type),
+            Some(_) | None => (&content.value, &content.content_type),
+        };
         let revision = self.revision;
         let (lease, expiry_ms) = match content.lifetime {
+            _ if keep.lifetime => old.map_or((0, 0), |old| (old.lease, old.expiry_ms)),
             Lifetime::Endless => (0, 0),
             Lifetime::Ttl(ms) => (0, self.now_ms.saturating_add(ms)),
             Lifetime::Lease(id) => (id, 0),
@@ -222,8 +229,8 @@ impl<'t, 'd> State<'t, 'd> {
             lease,
             expiry_ms,
             wall_ms: self.wall_ms,
-            content_type: &content.content_type,
-            value: &content.value,
+            content_type,
+            value,
         };
         if let Some(old) = old {
             self.detach(key, old.lease, old.expiry_ms)?;
@@ -250,13 +257,19 @@ impl<'t, 'd> State<'t, 'd> {
         // The record has the time.
         self.event(at, 0, (Kind::Put, Reason::Request), key, before_event)?;
         self.events += 1;
+        let ttl_ms = match content.lifetime {
+            Lifetime::Ttl(ms) if !keep.lifetime => ms,
+            Lifetime::Ttl(_) | Lifetime::Endless | Lifetime::Lease(_) | Lifetime::NewLease => {
+                expiry_ms.saturating_sub(self.now_ms).max(u64::from(expiry_ms != 0))
+            }
+        };
         Ok(Written {
             revision,
             create_revision: record.create_revision,
             version: record.version,
             lease,
-            ttl_ms: if let Lifetime::Ttl(ms) = content.lifetime { ms } else { 0 },
-            prev: before,
+            ttl_ms,
+            prev: before.filter(|_| prev),
         })
     }
 

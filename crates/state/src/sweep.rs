@@ -11,7 +11,9 @@ use super::deletions::Room;
 use super::history::{self, Before, Kind, Reason};
 use super::leases::corrupt;
 use super::state::State;
-use store::{Snapshot, StoreError, Tree};
+use super::view::View;
+use raft::types::Rules;
+use store::{DbState, Snapshot, StoreError, Tree};
 
 /// How many pairs of each kind one entry removes.
 pub(super) const BUDGET: usize = if cfg!(test) { 16 } else { 1024 };
@@ -28,10 +30,17 @@ impl State<'_, '_> {
         // Otherwise keys would not expire while many others are being removed.
         self.room = Room::default();
         more |= sweep.expire && if self.defers() { self.expire_some()? } else { self.expire()? };
-        more |= self.trim_history(sweep.history_events, sweep.history_bytes)?;
+        more |= self.trim_history(sweep)?;
         let before = self.now_ms.saturating_sub(sweep.once_ms);
         more |= self.forget_outcomes(before, sweep.once_count, sweep.once_bytes, BUDGET)?;
         Ok(Applied::Tidied { more })
+    }
+
+    /// Applies [`Command::Compact`](super::Command::Compact).
+    pub(super) fn compact(&mut self, revision: u64) -> Applied {
+        let state = self.txn.state_mut();
+        state.compact_revision = state.compact_revision.max(revision.min(state.revision));
+        Applied::Tidied { more: true }
     }
 
     /// Deletes what has expired, as far as there is room. Returns whether there is more.
@@ -96,26 +105,23 @@ impl State<'_, '_> {
         Ok(more)
     }
 
-    /// Removes the oldest events until `events` and `bytes` are left. Returns whether there are
-    /// more to remove.
-    fn trim_history(&mut self, events: u64, bytes: u64) -> Result<bool, StoreError> {
-        let mut left = if self.defers() { BYTES } else { u64::MAX };
-        for _ in 0..BUDGET {
-            if left == 0 || !self.history_exceeds(events, bytes) {
-                break;
-            }
+    /// Removes the oldest events, as long as they are surplus. Returns whether there are more to
+    /// remove.
+    fn trim_history(&mut self, sweep: &Sweep) -> Result<bool, StoreError> {
+        let (mut events, mut bytes) = (BUDGET, if self.defers() { BYTES } else { u64::MAX });
+        loop {
+            let end = surplus_end(self.txn.state(), self.txn.entries(Tree::History), sweep);
+            let end = history::event_key((end, 0));
             // One at a time, because each may be long.
-            let all = (Bound::Unbounded, Bound::Unbounded);
-            let Some((stored_key, value)) = self.txn.collect(Tree::History, all, 1)?.pop() else {
-                break;
-            };
-            left = left.saturating_sub(self.drop_event(&stored_key, &value)?);
+            let surplus = (Bound::Unbounded, Bound::Excluded(&end[..]));
+            let first = self.txn.collect(Tree::History, surplus, 1)?.pop();
+            let Some((stored_key, value)) = first else { return Ok(false) };
+            if events == 0 || bytes == 0 {
+                return Ok(true);
+            }
+            events -= 1;
+            bytes = bytes.saturating_sub(self.drop_event(&stored_key, &value)?);
         }
-        Ok(self.history_exceeds(events, bytes))
-    }
-
-    fn history_exceeds(&self, events: u64, bytes: u64) -> bool {
-        exceeds(self.txn.entries(Tree::History), self.txn.state().history_bytes, events, bytes)
     }
 
     /// Removes an event. Returns its weight.
@@ -140,8 +146,33 @@ impl State<'_, '_> {
     }
 }
 
-fn exceeds(count: u64, bytes: u64, max_count: u64, max_bytes: u64) -> bool {
-    count > max_count || bytes > max_bytes
+/// The oldest of so many `events` has to go if its revision is below this one.
+fn surplus_end(state: &DbState, events: u64, sweep: &Sweep) -> u64 {
+    if state.history_bytes > sweep.history_bytes {
+        return u64::MAX;
+    }
+    let old = if events > sweep.history_events { sweep.young.unwrap_or(u64::MAX) } else { 0 };
+    if state.rules >= Rules(5) { old.max(state.compact_revision + 1) } else { old }
+}
+
+fn has_event_before(snapshot: &Snapshot, revision: u64) -> Result<bool, StoreError> {
+    if revision <= 1 {
+        return Ok(false);
+    }
+    let end = history::event_key((revision, 0));
+    let mut events = snapshot.scan(Tree::History, Bound::Unbounded, Bound::Excluded(&end), false);
+    Ok(events.next()?.is_some())
+}
+
+impl View {
+    /// Have sweeps removed all changes up to and including this revision?
+    ///
+    /// # Errors
+    /// Errors of the store, such as damaged pages.
+    pub fn is_swept(&self, revision: u64) -> Result<bool, StoreError> {
+        let is_given_up = self.compact_revision() >= revision;
+        Ok(is_given_up && !has_event_before(&self.snapshot, revision + 1)?)
+    }
 }
 
 /// Does the leader have a reason to propose a sweep at `now_ms`? The limits have some slack, so
@@ -156,13 +187,14 @@ pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, S
     if state.deletions > 0 {
         return Ok(true);
     }
-    let (events, bytes) = (slack(sweep.history_events), slack(sweep.history_bytes));
-    if exceeds(snapshot.entries(Tree::History), state.history_bytes, events, bytes) {
+    let (history_events, history_bytes) = (slack(sweep.history_events), slack(sweep.history_bytes));
+    let limits = Sweep { history_events, history_bytes, ..*sweep };
+    if has_event_before(snapshot, surplus_end(state, snapshot.entries(Tree::History), &limits))? {
         return Ok(true);
     }
     let (count, bytes) = (slack(sweep.once_count), slack(sweep.once_bytes));
     // Each outcome has two pairs in the tree.
-    if exceeds(snapshot.entries(Tree::Session) / 2, state.session_bytes, count, bytes) {
+    if snapshot.entries(Tree::Session) / 2 > count || state.session_bytes > bytes {
         return Ok(true);
     }
     if !sweep.expire || snapshot.entries(Tree::Ttl) == 0 {

@@ -1,6 +1,7 @@
 //! Tests of the state machine without a log or a cluster.
 
 mod deletions;
+mod limits;
 mod model;
 mod owners;
 mod random;
@@ -156,6 +157,7 @@ fn keep_all() -> Sweep {
         expire: false,
         history_events: most,
         history_bytes: most,
+        young: None,
         once_ms: most,
         once_count: most,
         once_bytes: most,

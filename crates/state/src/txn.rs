@@ -1,85 +1,27 @@
 //! Transactions: if all comparisons hold, one list of steps runs, else another one.
 //!
-//! The state machine cannot undo part of a batch of entries. So it checks before the first step
-//! whether all steps are possible.
+//! The state machine cannot undo part of a batch of entries. So it first makes a [`Plan`] of all
+//! steps that will run, and checks whether they are possible.
 
 use bytes::Bytes;
 
 use super::command::{
-    Applied, Compare, Content, DELETE_MAX, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
+    Applied, Compare, DELETE_MAX, Keep, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
 };
-use super::record::{OwnedRecord, Record};
+use super::decode;
+use super::deletions::{Deletions, Source};
+use super::meter::{Cost, Meter, Stopped};
+use super::query::{Picker, Query, weight};
+use super::range_set::RangeSet;
+use super::record::Record;
 use super::state::{Current, State};
 use super::view::View;
-use super::{Range, decode};
 use store::{StoreError, Tree};
 
 /// Roughly the most bytes of keys and values that a transaction returns.
 pub const ANSWER_MAX: usize = 8 << 20;
-
-/// Why a transaction is invalid, whatever the state is.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadTxn {
-    /// A key occurs twice. A revision can contain only one write of a key.
-    #[error("key \"{}\" is written or deleted twice", .0.escape_ascii())]
-    Twice(Bytes),
-    /// The transaction creates more than one lease.
-    #[error("a transaction makes one lease at most")]
-    TwoLeases,
-    /// A key uses the new lease before a step that creates one.
-    #[error("there is no lease step before the put that names the new lease")]
-    NoLease,
-}
-
-impl Txn {
-    /// Checks the rules that do not depend on the state.
-    ///
-    /// # Errors
-    /// The first rule that is broken.
-    pub fn check(&self) -> Result<(), BadTxn> {
-        [&self.then, &self.otherwise].into_iter().try_for_each(|ops| check(ops))
-    }
-
-    /// Do both branches only read?
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        self.then.iter().chain(&self.otherwise).all(|op| matches!(op, Op::Get { .. }))
-    }
-}
-
-fn check(ops: &[Op]) -> Result<(), BadTxn> {
-    let mut keys: Vec<&Bytes> = Vec::new();
-    let mut ranges: Vec<&KeyRange> = Vec::new();
-    let mut granted = false;
-    for op in ops {
-        match op {
-            Op::Put { key, content, .. } => {
-                keys.push(key);
-                if content.lifetime == Lifetime::NewLease && !granted {
-                    return Err(BadTxn::NoLease);
-                }
-            }
-            Op::Delete { span, .. } => ranges.push(span),
-            Op::Get { .. } => {}
-            Op::Grant { .. } if granted => return Err(BadTxn::TwoLeases),
-            Op::Grant { .. } => granted = true,
-        }
-    }
-    keys.sort();
-    if let Some([twice, _]) = keys.array_windows::<2>().find(|[one, other]| one == other) {
-        return Err(BadTxn::Twice((*twice).clone()));
-    }
-    ranges.retain(|range| !range.is_empty());
-    ranges.sort_by(|one, other| one.start.cmp(&other.start));
-    for range in &ranges {
-        let first = keys.partition_point(|key| key[..] < range.start[..]);
-        if let Some(key) = keys.get(first).filter(|key| range.contains(key)) {
-            return Err(BadTxn::Twice((*key).clone()));
-        }
-    }
-    let overlap = ranges.array_windows::<2>().find(|[one, other]| one.contains(&other.start));
-    overlap.map_or(Ok(()), |[_, other]| Err(BadTxn::Twice(other.start.clone())))
-}
+/// The same for answers that must be whole. The longest value fits.
+pub const WHOLE_MAX: usize = 2 * ANSWER_MAX;
 
 /// Does the comparison hold for this record of its key?
 fn holds(compare: &Compare, record: Option<&Record<'_>>) -> bool {
@@ -96,6 +38,9 @@ fn holds(compare: &Compare, record: Option<&Record<'_>>) -> bool {
             number(*relation, |it| it.create_revision, *wanted)
         }
         Subject::ModRevision(relation, wanted) => number(*relation, |it| it.mod_revision, *wanted),
+        Subject::Lease(relation, wanted) => {
+            relation.holds(&record.map_or(0, |it| it.lease).cast_signed(), &wanted.cast_signed())
+        }
     }
 }
 
@@ -105,6 +50,10 @@ pub(super) struct Answers {
 }
 
 impl Answers {
+    fn of(txn: &Txn) -> Self {
+        Self { room: if txn.whole { usize::MAX } else { ANSWER_MAX } }
+    }
+
     /// Makes room for a record of this length.
     pub(super) fn fits(&mut self, key: &[u8], record_len: usize) -> bool {
         let weight = key.len() + record_len + 16;
@@ -115,44 +64,167 @@ impl Answers {
     }
 }
 
-impl State<'_, '_> {
-    /// Applies [`Command::Txn`](super::Command::Txn).
-    pub(super) fn transact(&mut self, txn: &Txn) -> Result<Applied, StoreError> {
-        let mut succeeded = true;
-        for compare in &txn.compares {
-            succeeded &= self.compare(compare)?;
-        }
-        let ops = if succeeded { &txn.then } else { &txn.otherwise };
-        if let Some(refused) = self.refuse(ops)? {
-            return Ok(refused);
-        }
-        let mut answers = Answers { room: ANSWER_MAX };
-        let mut results = Vec::with_capacity(ops.len());
-        for op in ops {
-            results.push(self.step(op, &mut answers)?);
-        }
-        Ok(Applied::Txn { succeeded, revision: self.store_revision(), results })
+/// The keys of a snapshot or of a batch, without those that are deleted but not removed yet.
+struct Keys<'a, S>(&'a mut S, &'a Deletions);
+
+impl<S: Source> Keys<'_, S> {
+    /// Calls `visit` with each key of a range in order, until it returns `false`.
+    fn visit(
+        &mut self,
+        span: &KeyRange,
+        mut visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, Stopped>,
+    ) -> Result<(), Stopped> {
+        let mut goes_on = Ok(true);
+        self.0.visit_pairs(Tree::Kv, span.bounds(), &mut |key, stored| {
+            goes_on = match decode(key, stored) {
+                Ok(record) if self.1.find(key, &record).is_some() => Ok(true),
+                Ok(record) => visit(key, record),
+                Err(error) => Err(error.into()),
+            };
+            matches!(goes_on, Ok(true))
+        })?;
+        goes_on.map(drop)
     }
 
-    fn compare(&mut self, compare: &Compare) -> Result<bool, StoreError> {
-        let (key, deletions) = (&compare.key, &self.deletions);
-        let held = self.txn.with_value(Tree::Kv, key, |stored| {
-            let record = decode(key, stored)?;
-            let exists = deletions.find(key, &record).is_none();
-            Ok(holds(compare, exists.then_some(&record)))
+    fn compare(&mut self, compare: &Compare, meter: &mut Meter<'_>) -> Result<bool, Stopped> {
+        let mut held = None;
+        self.visit(&compare.span, |_, record| {
+            meter.look(&record)?;
+            let holds = *held.insert(holds(compare, Some(&record)));
+            Ok(holds && !matches!(compare.what, Subject::Exists(_)))
         })?;
-        held.unwrap_or_else(|| Ok(holds(compare, None)))
+        Ok(held.unwrap_or_else(|| holds(compare, None)))
+    }
+
+    fn get(
+        &mut self,
+        span: &KeyRange,
+        limit: u64,
+        answers: &mut Answers,
+    ) -> Result<OpResult, Stopped> {
+        let (mut items, mut more) = (Vec::new(), false);
+        self.visit(span, |key, record| {
+            more = items.len() as u64 >= limit || !answers.fits(key, record.encoded_len());
+            if !more {
+                items.push((Bytes::copy_from_slice(key), record.to_owned()));
+            }
+            Ok(!more)
+        })?;
+        Ok(OpResult::Got { items, more })
+    }
+}
+
+/// The way through a transaction and those within it.
+#[derive(Default)]
+struct Plan<'a> {
+    /// The steps that run, in order, without those that are transactions.
+    steps: Vec<&'a Op>,
+    /// Whether the comparisons hold, for each transaction on the way.
+    branches: Vec<bool>,
+}
+
+impl<'a> Plan<'a> {
+    fn add(
+        &mut self,
+        txn: &'a Txn,
+        keys: &mut Keys<'_, impl Source>,
+        meter: &mut Meter<'_>,
+    ) -> Result<(), Stopped> {
+        let mut succeeded = true;
+        for compare in &txn.compares {
+            succeeded = succeeded && keys.compare(compare, meter)?;
+        }
+        self.branches.push(succeeded);
+        for op in txn.branch(succeeded) {
+            if let Op::Txn(inner) = op {
+                self.add(inner, keys, meter)?
+            } else {
+                self.steps.push(op)
+            }
+        }
+        Ok(())
+    }
+
+    /// The outcome of the transaction, from one result for each step.
+    fn outcome(self, txn: &Txn, results: Vec<OpResult>, revision: u64) -> Applied {
+        let (mut branches, mut results) = (self.branches.into_iter(), results.into_iter());
+        let (succeeded, results) = nest(txn, &mut branches, &mut results);
+        Applied::Txn { succeeded, revision, results }
+    }
+}
+
+fn nest(
+    txn: &Txn,
+    branches: &mut impl Iterator<Item = bool>,
+    results: &mut impl Iterator<Item = OpResult>,
+) -> (bool, Vec<OpResult>) {
+    let succeeded = branches.next() == Some(true);
+    let result = |op: &Op| {
+        let Op::Txn(inner) = op else { return results.next() };
+        let (succeeded, results) = nest(inner, branches, results);
+        Some(OpResult::Txn { succeeded, results })
+    };
+    (succeeded, txn.branch(succeeded).iter().filter_map(result).collect())
+}
+
+impl<'d> State<'_, 'd> {
+    /// Applies [`Command::Txn`](super::Command::Txn).
+    pub(super) fn transact(&mut self, txn: &Txn) -> Result<Applied, StoreError> {
+        match self.try_transact(txn) {
+            Ok(applied) => Ok(applied),
+            Err(Stopped::TooCostly) => Ok(Applied::TooLarge),
+            Err(Stopped::Store(error)) => Err(error),
+        }
+    }
+
+    fn try_transact(&mut self, txn: &Txn) -> Result<Applied, Stopped> {
+        // The first rules refuse nothing for what it reads.
+        let is_plain = txn.is_plain();
+        let mut allows = |it: Cost| is_plain || it.keys <= DELETE_MAX && it.bytes <= WHOLE_MAX;
+        let (mut plan, mut meter) = (Plan::default(), Meter::new(&mut allows));
+        plan.add(txn, &mut self.keys(), &mut meter)?;
+        if let Some(refused) = self.refuse(&plan.steps)? {
+            return Ok(refused);
+        }
+        self.measure(&plan.steps, txn.whole, &mut meter)?;
+        let mut answers = Answers::of(txn);
+        let results = plan.steps.iter().map(|op| self.step(op, &mut answers));
+        let results = results.collect::<Result<_, _>>()?;
+        Ok(plan.outcome(txn, results, self.store_revision()))
+    }
+
+    fn keys(&mut self) -> Keys<'_, store::Txn<'d>> {
+        Keys(self.txn, &self.deletions)
+    }
+
+    /// The length of the value of a key; `None`: there is no such key.
+    fn value_len(&mut self, key: &[u8]) -> Result<Option<usize>, Stopped> {
+        let mut len = None;
+        self.keys().visit(&KeyRange::key(key), |_, record| {
+            len = Some(record.value.len());
+            Ok(false)
+        })?;
+        Ok(len)
     }
 
     /// Returns a refusal if one of the steps is not possible.
-    fn refuse(&mut self, ops: &[Op]) -> Result<Option<Applied>, StoreError> {
-        let (mut deleted, mut granted) = (0, false);
+    fn refuse(&mut self, ops: &[&Op]) -> Result<Option<Applied>, Stopped> {
+        let (mut deleted, mut granted, mut kept) = (0, false, 0);
         for op in ops {
             match op {
-                Op::Put { content: Content { lifetime: Lifetime::NewLease, .. }, .. }
-                    if granted => {}
-                Op::Put { content, .. } => {
-                    if let Some(refused) = self.check_lease(content.lifetime)? {
+                Op::Put { key, content, keep, .. } => {
+                    if *keep != Keep::NOTHING {
+                        let Some(len) = self.value_len(key)? else {
+                            return Ok(Some(Applied::NoKey));
+                        };
+                        // Otherwise a short entry could write gigabytes.
+                        kept += if keep.value { len } else { 0 };
+                        if kept > WHOLE_MAX {
+                            return Ok(Some(Applied::TooLarge));
+                        }
+                    }
+                    let exists = keep.lifetime || granted && content.lifetime == Lifetime::NewLease;
+                    if !exists && let Some(refused) = self.check_lease(content.lifetime)? {
                         return Ok(Some(refused));
                     }
                 }
@@ -169,118 +241,98 @@ impl State<'_, '_> {
                     }
                     granted = true;
                 }
-                Op::Get { .. } => {}
+                Op::Get { .. } | Op::Query(_) | Op::Txn(_) => {}
             }
         }
         Ok(None)
     }
 
-    fn step(&mut self, op: &Op, answers: &mut Answers) -> Result<OpResult, StoreError> {
-        match op {
-            Op::Put { key, content, prev } => {
+    /// Charges at least what the results will cost that are not cut off. A step finds some of the
+    /// keys that earlier steps write, and the first ones of those that they leave alone.
+    fn measure(&mut self, ops: &[&Op], whole: bool, meter: &mut Meter<'_>) -> Result<(), Stopped> {
+        let query = |op: &Op| match op {
+            Op::Query(query) => Some(Query::clone(query)),
+            Op::Put { key, prev: true, .. } if whole => Some(Query::all(KeyRange::key(key))),
+            Op::Delete { span, prev: true } if whole => Some(Query::all(span.clone())),
+            Op::Get { span, limit } if whole => {
+                Some(Query { limit: *limit, ..Query::all(span.clone()) })
+            }
+            Op::Put { .. } | Op::Delete { .. } | Op::Get { .. } | Op::Grant { .. } | Op::Txn(_) => {
+                None
+            }
+        };
+        let Some(last) = ops.iter().rposition(|op| query(op).is_some()) else { return Ok(()) };
+        let (mut changed, mut written) = (RangeSet::default(), Vec::<(&Bytes, usize)>::new());
+        for op in &ops[..=last] {
+            if let Some(query) = query(op).filter(|query| query.limit > 0) {
+                let mut picker = Picker::new(&query, false);
+                self.keys().visit(&query.span, |key, record| {
+                    if changed.contains(key) {
+                        return meter.look(&record).map(|()| true);
+                    }
+                    picker.offer(key, record, meter)
+                })?;
+                let within = written.iter().filter(|(key, _)| query.span.contains(key));
+                meter.hold(within.map(|(key, len)| weight(key, *len)).sum())?;
+            }
+            if let Op::Put { key, content, keep, .. } = op {
+                let kept = if keep.value { self.value_len(key)? } else { None };
+                written.push((key, kept.unwrap_or(content.value.len())));
+                changed.add(&KeyRange::key(key));
+            } else if let Op::Delete { span, .. } = op {
+                changed.add(span);
+            }
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, op: &Op, answers: &mut Answers) -> Result<OpResult, Stopped> {
+        Ok(match op {
+            Op::Put { key, content, keep, prev } => {
                 let current = self.current(key)?;
                 let len = current.as_ref().map(Current::len);
                 let prev = *prev && len.is_some_and(|len| answers.fits(key, len));
-                self.write(key, content, current.as_ref(), prev).map(OpResult::Put)
+                OpResult::Put(self.write(key, content, *keep, current.as_ref(), prev)?)
             }
             Op::Delete { span, prev } => {
                 let (deleted, prev) = self.delete_keys(span, prev.then_some(answers))?;
-                Ok(OpResult::Deleted { deleted, prev })
+                OpResult::Deleted { deleted, prev }
             }
-            Op::Get { span, limit } => {
-                let (mut items, mut more, mut failed) = (Vec::new(), false, None);
-                let deletions = &self.deletions;
-                self.txn.visit(Tree::Kv, span.bounds(), |key, stored| {
-                    match decode(key, stored) {
-                        Ok(record) if deletions.find(key, &record).is_some() => {}
-                        Ok(record) => {
-                            more = items.len() as u64 >= *limit || !answers.fits(key, stored.len());
-                            if !more {
-                                items.push((Bytes::copy_from_slice(key), record.to_owned()));
-                            }
-                        }
-                        Err(error) => failed = Some(error),
-                    }
-                    !more && failed.is_none()
-                })?;
-                failed.map_or(Ok(OpResult::Got { items, more }), Err)
+            Op::Get { span, limit } => self.keys().get(span, *limit, answers)?,
+            Op::Query(query) => {
+                // It was measured, and the earlier steps cannot be undone.
+                let mut allows = |_| true;
+                let (mut picker, meter) = (Picker::new(query, false), &mut Meter::new(&mut allows));
+                self.keys().visit(&query.span, |key, record| picker.offer(key, record, meter))?;
+                OpResult::Found(picker.finish(self.deletions.count(self.txn, &query.span)?, meter))
             }
             Op::Grant { ttl_ms } => {
                 let id = self.draw_lease_id()?.unwrap_or(self.revision);
-                self.grant(id, *ttl_ms).map(OpResult::Granted)
+                OpResult::Granted(self.grant(id, *ttl_ms)?)
             }
-        }
+            Op::Txn(_) => unreachable!("a plan has the steps of a transaction in its place"),
+        })
     }
 }
 
 /// Runs a read-only transaction on a snapshot. It needs no log entry.
 ///
 /// # Errors
-/// Errors of the store, such as damaged pages.
+/// See [`Stopped`].
 ///
 /// # Panics
 /// If the transaction writes. The caller checks that.
-pub fn read(view: &View, txn: &Txn) -> Result<Applied, StoreError> {
-    let mut succeeded = true;
-    for compare in &txn.compares {
-        succeeded &= holds(compare, view.get(&compare.key)?.as_ref());
-    }
-    let ops = if succeeded { &txn.then } else { &txn.otherwise };
-    let mut answers = Answers { room: ANSWER_MAX };
-    let mut results = Vec::with_capacity(ops.len());
-    for op in ops {
-        let Op::Get { span, limit } = op else { panic!("this transaction writes") };
-        let mut items: Vec<(Bytes, OwnedRecord)> = Vec::new();
-        let mut more = false;
-        view.scan(&Range::of(span), |item| {
-            more =
-                items.len() as u64 >= *limit || !answers.fits(item.key, item.record.encoded_len());
-            if !more {
-                items.push((Bytes::copy_from_slice(item.key), item.record.to_owned()));
-            }
-            !more
-        })?;
-        results.push(OpResult::Got { items, more });
-    }
-    Ok(Applied::Txn { succeeded, revision: view.revision(), results })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::command::Content;
-
-    fn put(key: &'static [u8], lifetime: Lifetime) -> Op {
-        let content = Content { value: Bytes::new(), content_type: String::new(), lifetime };
-        Op::Put { key: Bytes::from_static(key), content, prev: false }
-    }
-
-    fn delete(prefix: &[u8]) -> Op {
-        Op::Delete { span: KeyRange::prefix(prefix), prev: false }
-    }
-
-    #[test]
-    fn a_transaction_writes_each_key_once() {
-        let check = |ops: Vec<Op>| Txn { then: ops, ..Txn::default() }.check();
-        let twice = |key: &'static [u8]| Err(BadTxn::Twice(Bytes::from_static(key)));
-        assert_eq!(check(vec![put(b"b", Lifetime::Endless), put(b"a", Lifetime::Endless)]), Ok(()));
-        assert_eq!(
-            check(vec![put(b"a", Lifetime::Endless), put(b"a", Lifetime::Endless)]),
-            twice(b"a")
-        );
-        assert_eq!(check(vec![delete(b"a"), put(b"ab", Lifetime::Endless)]), twice(b"ab"));
-        assert_eq!(check(vec![delete(b"a"), put(b"b", Lifetime::Endless)]), Ok(()));
-        assert_eq!(check(vec![delete(b"ab"), delete(b"a")]), twice(b"ab"));
-        assert_eq!(check(vec![delete(b"a"), delete(b"b")]), Ok(()));
-        assert_eq!(check(vec![put(b"a", Lifetime::NewLease)]), Err(BadTxn::NoLease));
-        let grant = || Op::Grant { ttl_ms: 1 };
-        assert_eq!(check(vec![grant(), put(b"a", Lifetime::NewLease)]), Ok(()));
-        assert_eq!(check(vec![grant(), grant()]), Err(BadTxn::TwoLeases));
-        let branches = Txn {
-            then: vec![put(b"a", Lifetime::Endless)],
-            otherwise: vec![put(b"a", Lifetime::Endless)],
-            ..Txn::default()
-        };
-        assert_eq!(branches.check(), Ok(()), "only one of them happens");
-    }
+pub fn read(view: &View, txn: &Txn, meter: &mut Meter<'_>) -> Result<Applied, Stopped> {
+    let mut keys = Keys(&mut &*view.snapshot, &Deletions::of(&view.snapshot)?);
+    let (mut plan, mut answers) = (Plan::default(), Answers::of(txn));
+    plan.add(txn, &mut keys, meter)?;
+    let results = plan.steps.iter().map(|op| match op {
+        Op::Get { span, limit } => keys.get(span, *limit, &mut answers),
+        Op::Query(query) => view.query(query, view.revision(), meter).map(OpResult::Found),
+        Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. } | Op::Txn(_) => {
+            panic!("this transaction writes")
+        }
+    });
+    let results = results.collect::<Result<_, _>>()?;
+    Ok(plan.outcome(txn, results, view.revision()))
 }

@@ -156,6 +156,12 @@ impl View {
         self.snapshot.state().rules >= Rules(3)
     }
 
+    /// The rules that all members know.
+    #[must_use]
+    pub fn rules(&self) -> Rules {
+        self.snapshot.state().rules
+    }
+
     /// The number of keys.
     #[must_use]
     pub fn keys(&self) -> u64 {

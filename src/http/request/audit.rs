@@ -11,7 +11,7 @@ use axum::http::{HeaderName, Method, StatusCode};
 use axum::response::Response;
 
 use super::access_log::RequestLog;
-use super::authorize::{Need, Verb, needs};
+use super::authorize::{Need, Verb, txn_needs};
 use super::edge::Edge;
 use super::error::ApiError;
 use crate::auth::Caller;
@@ -21,7 +21,7 @@ use crate::logs::{Audit, Line};
 use crate::node::RELAYED;
 use crate::node::wall_ms;
 use api::answers::{Outcome, Problem};
-use state::{Applied, Command, KeyRange, Txn};
+use state::{Applied, Command, KeyRange, Op, OpResult, Txn};
 
 /// Marks the response of a write that had been executed before.
 pub(crate) const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
@@ -222,13 +222,27 @@ impl Edge {
         }
     }
 
+    /// The transaction of a command, if [`Self::audit_branch`] will need it.
+    pub(crate) fn audited_txn(&self, command: &Command) -> Option<Txn> {
+        let (Some(_), Command::Txn(txn)) = (&self.origin.trail, command) else { return None };
+        Some(txn.clone())
+    }
+
     /// Leaves out the steps of a transaction that were not carried out.
-    pub(crate) fn audit_branch(&self, txn: &Txn, applied: &Applied) {
-        let Some(trail) = &self.origin.trail else { return };
-        let Applied::Txn { succeeded, .. } = applied else { return };
-        let mut done = txn.clone();
-        if *succeeded { &mut done.otherwise } else { &mut done.then }.clear();
+    pub(crate) fn audit_branch(&self, txn: Option<Txn>, applied: &Applied) {
+        let Some((trail, mut txn)) = self.origin.trail.as_ref().zip(txn) else { return };
+        let Applied::Txn { succeeded, results, .. } = applied else { return };
+        keep_done(&mut txn, *succeeded, results);
         trail.pending().clear();
-        trail.allowed(&needs(&Command::Txn(done).into()));
+        trail.allowed(&txn_needs(&txn));
+    }
+}
+
+fn keep_done(txn: &mut Txn, succeeded: bool, results: &[OpResult]) {
+    if succeeded { &mut txn.otherwise } else { &mut txn.then }.clear();
+    for step in txn.then.iter_mut().chain(&mut txn.otherwise).zip(results) {
+        if let (Op::Txn(inner), OpResult::Txn { succeeded, results }) = step {
+            keep_done(inner, *succeeded, results);
+        }
     }
 }

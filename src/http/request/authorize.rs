@@ -47,7 +47,9 @@ pub(crate) fn needs(request: &Request) -> Vec<Need> {
             needs.extend(writes.iter().map(|write| key(Verb::Write, &write.key)));
             needs
         }
-        Command::Sweep(_) => vec![Need::all(Verb::Operate)],
+        Command::Sweep(_) | Command::Compact { .. } | Command::Alarm { .. } => {
+            vec![Need::all(Verb::Operate)]
+        }
     };
     needs.extend(request.fence.as_ref().map(|fence| key(Verb::Lock, &fence.name)));
     needs
@@ -59,8 +61,8 @@ fn reveals_revision(conditions: &Conditions) -> bool {
 }
 
 /// What a transaction needs. Both branches count, since it is not known yet which one will run.
-fn txn_needs(txn: &Txn) -> Vec<Need> {
-    let compared = txn.compares.iter().map(|it| Need::new(Verb::Read, KeyRange::key(&it.key)));
+pub(crate) fn txn_needs(txn: &Txn) -> Vec<Need> {
+    let compared = txn.compares.iter().map(|it| Need::new(Verb::Read, it.span.clone()));
     let mut needs: Vec<Need> = compared.collect();
     for op in txn.then.iter().chain(&txn.otherwise) {
         match op {
@@ -73,6 +75,8 @@ fn txn_needs(txn: &Txn) -> Vec<Need> {
                 needs.extend(prev.then(|| Need::new(Verb::Read, span.clone())));
             }
             Op::Get { span, .. } => needs.push(Need::new(Verb::Read, span.clone())),
+            Op::Query(query) => needs.push(Need::new(Verb::Read, query.span.clone())),
+            Op::Txn(inner) => needs.extend(txn_needs(inner)),
             Op::Grant { .. } => needs.push(Need::all(Verb::Lease)),
         }
     }
@@ -261,8 +265,12 @@ mod tests {
         };
         let tmp = KeyRange::prefix(b"tmp/");
         let txn = Txn {
-            compares: vec![Compare { key: name.clone(), what: Subject::Exists(true) }],
-            then: vec![Op::Grant { ttl_ms: 1 }, Op::Put { key: name, content, prev: false }],
+            whole: false,
+            compares: vec![Compare { span: KeyRange::key(&name), what: Subject::Exists(true) }],
+            then: vec![
+                Op::Grant { ttl_ms: 1 },
+                Op::Put { key: name, content, keep: state::Keep::NOTHING, prev: false },
+            ],
             otherwise: vec![
                 Op::Delete { span: tmp.clone(), prev: true },
                 Op::Get { span: KeyRange::prefix(b""), limit: 1 },

@@ -9,10 +9,10 @@ use bytes::Bytes;
 
 use super::authorize::{Verb, needs};
 use crate::testing::empty_db;
-use raft::types::{EntryKind, Index, LogId, Rules, Term};
+use raft::types::{EntryKind, Index, LogId, Term};
 use state::{
-    Applied, Command, Compare, Conditions, Content, Fence, KeyRange, Lifetime, Op, OpResult,
-    Reason, Request, Subject, Tags, Txn, View, Write,
+    Applied, Command, Compare, Conditions, Content, Fence, Found, Keep, KeyRange, Lifetime, Op,
+    OpResult, Query, RULES, Reason, Request, Subject, Tags, Txn, View, Write,
 };
 use store::testing::Rng;
 use store::{Db, Entry};
@@ -27,7 +27,7 @@ impl Machine {
     fn new() -> Self {
         let mut db = empty_db();
         let mut txn = db.begin();
-        txn.state_mut().rules = Rules(3);
+        txn.state_mut().rules = RULES;
         txn.commit().expect("room");
         Self { db, index: 0 }
     }
@@ -77,14 +77,18 @@ fn told(outcome: &Applied, request: &Request) -> Vec<Bytes> {
         Applied::Deleted { prev: Some(_), .. } | Applied::ConditionFailed { .. } => {
             own.into_iter().collect()
         }
-        Applied::Txn { results, .. } => {
-            let items = results.iter().flat_map(|result| match result {
-                OpResult::Got { items, .. } | OpResult::Deleted { prev: items, .. } => &items[..],
-                OpResult::Put(_) | OpResult::Granted(_) => &[],
-            });
-            items.map(|(key, _)| key.clone()).collect()
-        }
+        Applied::Txn { results, .. } => results.iter().flat_map(told_by_step).collect(),
         _ => Vec::new(),
+    }
+}
+
+fn told_by_step(result: &OpResult) -> Vec<Bytes> {
+    match result {
+        OpResult::Got { items, .. }
+        | OpResult::Found(Found { items, .. })
+        | OpResult::Deleted { prev: items, .. } => items.iter().map(|it| it.0.clone()).collect(),
+        OpResult::Txn { results, .. } => results.iter().flat_map(told_by_step).collect(),
+        OpResult::Put(_) | OpResult::Granted(_) => Vec::new(),
     }
 }
 
@@ -98,7 +102,7 @@ fn request(rng: &mut Rng, names: &[Bytes], view: &View) -> Request {
     let content = Content { value: key.clone(), content_type: String::new(), lifetime };
     let span = [KeyRange::key(&key), KeyRange::prefix(b"a")][below(2)].clone();
     let prev = below(2) == 0;
-    let command = match below(13) {
+    let command = match below(14) {
         0..=2 => {
             let (value, content_type) = (key.clone(), String::new());
             Command::Put { key, value, content_type, lifetime, conditions, prev }
@@ -118,9 +122,21 @@ fn request(rng: &mut Rng, names: &[Bytes], view: &View) -> Request {
             Command::Unlock { name, ticket: lock.map_or(1, |lock| lock.holder.ticket) }
         }
         11 => Command::Batch(vec![Write { key, put: Some(content), conditions }]),
+        12 => {
+            let put = Op::Put { key, content, keep: Keep::NOTHING, prev };
+            let then = vec![Op::Query(Box::new(Query::all(span))), put];
+            Command::Txn(Txn {
+                then: vec![Op::Txn(Txn { then, ..Txn::default() })],
+                ..Txn::default()
+            })
+        }
         _ => Command::Txn(Txn {
-            compares: vec![Compare { key: name, what: Subject::Exists(prev) }],
-            then: vec![Op::Put { key, content, prev }, Op::Grant { ttl_ms: 1000 }],
+            whole: false,
+            compares: vec![Compare { span: KeyRange::key(&name), what: Subject::Exists(prev) }],
+            then: vec![
+                Op::Put { keep: Keep::NOTHING, key, content, prev },
+                Op::Grant { ttl_ms: 1000 },
+            ],
             otherwise: vec![Op::Get { span: span.clone(), limit: 9 }, Op::Delete { span, prev }],
         }),
     };

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 
 use crate::node::{PeerError, ReadError, WriteError};
 use api::answers::{Outcome, Problem};
-use state::{Applied, DELETE_MAX, Gone};
+use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
 use store::StoreError;
 
 /// Every reason to refuse a request.
@@ -272,6 +272,9 @@ impl ApiError {
             | Self::NoLeader(detail)
             | Self::OutcomeUnknown(detail)
             | Self::NoSpace(detail) => (*detail).into(),
+            Self::QuotaExceeded { limit: 0, .. } => {
+                "an operator has raised the alarm NOSPACE; `etcdctl alarm disarm` clears it".into()
+            }
             Self::QuotaExceeded { limit, actual } => {
                 format!("the database uses {actual} of {limit} bytes; reads and deletes still work")
             }
@@ -462,6 +465,10 @@ impl ApiError {
             Applied::TooMany { actual } => {
                 Self::Beyond { what: "keys to delete at once", limit: DELETE_MAX, actual }
             }
+            Applied::TooLarge => Self::Unprocessable(format!(
+                "a transaction that writes can read {DELETE_MAX} keys, and return or keep \
+                 {WHOLE_MAX} bytes: use smaller ranges"
+            )),
             Applied::Replayed(first) | Applied::WithoutValues(first) => Self::of(*first),
             Applied::Unknown
             | Applied::Put(_)
@@ -474,6 +481,7 @@ impl ApiError {
             | Applied::Unlocked { .. }
             | Applied::Txn { .. }
             | Applied::Batch { .. }
+            | Applied::Alarmed { .. }
             | Applied::Tidied { .. } => Self::OutcomeUnknown(
                 "the leader runs another version and did not understand the command",
             ),
@@ -484,6 +492,16 @@ impl ApiError {
 impl From<Gone> for ApiError {
     fn from(gone: Gone) -> Self {
         Self::Compacted { oldest: gone.oldest }
+    }
+}
+
+/// For reads that only their time limits.
+impl From<Stopped> for ApiError {
+    fn from(stopped: Stopped) -> Self {
+        match stopped {
+            Stopped::TooCostly => Self::OutOfTime,
+            Stopped::Store(error) => error.into(),
+        }
     }
 }
 

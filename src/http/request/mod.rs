@@ -21,7 +21,7 @@ pub(crate) mod parameters;
 pub(crate) use audit::REPLAYED;
 #[cfg(test)]
 pub(crate) use authorize::DENIED;
-pub(crate) use authorize::{Need, Verb, needs};
+pub(crate) use authorize::{Need, Verb, needs, txn_needs};
 #[cfg(test)]
 pub(crate) use byte_budget::ByteBudget;
 pub(crate) use byte_budget::ByteShare;

@@ -2,23 +2,25 @@
 
 use std::borrow::Cow;
 
+use axum::Json;
 use axum::extract::Request;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use utoipa_axum::routes;
 
 use super::keys::envelope::{content_type, shown_lease, shown_time};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
-use crate::http::request::parameters::{Reading, parameters, query};
+use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
 use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::http::routes::keys::KeyInPath;
-use api::answers::{ChangeKind, Past, PastChange, PastRevision, Reason, RevisionPage};
-use api::encoding::{encode, encode_key};
-use state::{Change, KeyRange, Kind, RevisionSummary, View};
+use crate::http::routes::write::WriteHeaders;
+use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionPage};
+use api::encoding::{encode, encode_key, id_text};
+use state::{Applied, Change, Command, KeyRange, Kind, RevisionSummary, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::data(routes!(history)), Declared::data(routes!(revisions))]
+    vec![Declared::data(routes!(history)), Declared::data(routes!(revisions, forget))]
 }
 
 /// The path of a key's history begins with this.
@@ -50,6 +52,7 @@ fn shown(change: &Change) -> PastChange {
         reason: shown_reason(change.reason),
         at: shown_time(change.wall_ms),
         lease: shown_lease(change.lease()),
+        lease_text: id_text(change.lease()),
         value: value.map(Cow::into_owned),
         encoding,
         content_type: record.map(|record| content_type(&record.as_record()).to_owned()),
@@ -182,6 +185,51 @@ pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, 
         Ok(RevisionPage { revision, items, more, next_before, oldest_revision })
     })
     .await
+}
+
+parameters! {
+    ForgetParameters {
+        /// the oldest revision that can still be read afterwards
+#[param(required = true, value_type = u64)]
+        before: Option<u64>,
+    }
+}
+
+/// Drop old revisions
+///
+/// All nodes forget the states before a revision, and the values that only these had. No key
+/// changes. A watch that has not reached the revision ends with `lagged`.
+#[utoipa::path(
+    delete, path = "/v1/history", operation_id = "dropRevisions", tag = "operations",
+    params(ForgetParameters, Forwarding, WriteHeaders),
+    responses(
+        (status = 200, body = HistoryKept, description = "the older revisions are gone"),
+        (status = 422, description = "`unprocessable`: the revision is still to come"),
+    ),
+)]
+pub(crate) async fn forget(edge: Edge, request: Request) -> Result<Response, ApiError> {
+    let (head, _) = request.into_parts();
+    extract::refuse_conditions(&head.headers)?;
+    let (ForgetParameters { before }, Forwarding { timeout, redirect }) = query(&head.uri)?;
+    let missing = || ApiError::BadRequest("before which revision? give before=REVISION".into());
+    let revision = before.ok_or_else(missing)?;
+    edge.precheck(&[Need::all(Verb::Operate)])?;
+    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+        return Ok(redirect);
+    }
+    let view = edge.view(&Reading { timeout, ..Reading::default() }).await?;
+    let (newest, oldest_revision) = (view.revision(), view.compact_revision().max(revision));
+    drop(view);
+    if revision > newest {
+        return Err(ApiError::Unprocessable(format!(
+            "revision {revision} is still to come; {newest} is the newest"
+        )));
+    }
+    let done = edge.write(&head.headers, edge.timeout(timeout)?, Command::Compact { revision });
+    Ok(done.await?.answer(|applied| {
+        let Applied::Tidied { .. } = applied else { return Err(ApiError::of(applied)) };
+        Ok(Json(HistoryKept { oldest_revision }).into_response())
+    }))
 }
 
 fn shown_revision(summary: RevisionSummary) -> Option<PastRevision> {

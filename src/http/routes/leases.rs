@@ -18,7 +18,7 @@ use crate::node::Consistency;
 use api::answers::{
     AttachedKey, KeptAlive, LeaseEnded, LeaseInfo, LeaseMade, LeasePage, MaybeAlive,
 };
-use api::encoding::encode_key;
+use api::encoding::{EXACT_MAX, encode_key, id_text};
 use api::requests::{KeepAliveRequest, LeaseRequest};
 use api::show_duration;
 use state::{Applied, Command, Granted, KeyRange, LeaseView, View};
@@ -36,17 +36,15 @@ pub(crate) fn routes() -> Vec<Declared> {
 const BODY_MAX: u64 = 64 << 10;
 /// Most leases that one request can keep alive.
 const KEEPALIVE_MAX: u64 = 1000;
-/// The largest id that a client can choose: JavaScript has no exact integers above it.
-const ID_MAX: u64 = (1 << 53) - 1;
 
 pub(crate) fn lease_made(granted: Granted) -> LeaseMade {
-    LeaseMade { id: granted.id, ttl: shown(granted.ttl_ms) }
+    LeaseMade { id: granted.id, id_text: id_text(granted.id), ttl: shown(granted.ttl_ms) }
 }
 
 fn lease_info(view: &View, it: &LeaseView) -> LeaseInfo {
     let left = it.lease.expiry_ms.saturating_sub(view.time_ms());
     let (ttl, left) = (shown(it.lease.ttl_ms), shown(left.max(1)));
-    LeaseInfo { id: it.id, ttl, left, keys: it.keys, attached: None }
+    LeaseInfo { id: it.id, id_text: id_text(it.id), ttl, left, keys: it.keys, attached: None }
 }
 
 fn shown(ms: u64) -> String {
@@ -83,8 +81,10 @@ pub(crate) async fn make(edge: Edge, request: Request) -> Result<Response, ApiEr
     }
     let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
     let LeaseRequest { ttl, id } = json_body::json(&body)?;
-    if id.is_some_and(|id| !(1..=ID_MAX).contains(&id)) {
-        return Err(ApiError::BadRequest(format!("the id of a lease lies between 1 and {ID_MAX}")));
+    if id.is_some_and(|id| !(1..=EXACT_MAX).contains(&id)) {
+        return Err(ApiError::BadRequest(format!(
+            "the id of a lease lies between 1 and {EXACT_MAX}"
+        )));
     }
     let command = Command::Grant { id: id.unwrap_or(0), ttl_ms: lease_ttl_ms(&ttl)? };
     let done = edge.write(&head.headers, timeout, command).await?;
@@ -135,7 +135,13 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
         found.truncate(limit);
         let next = found.last().filter(|_| more).map(|last| last.id);
         let leases = found.iter().map(|it| lease_info(&view, it)).collect();
-        Ok(LeasePage { revision: view.revision(), leases, more, next })
+        Ok(LeasePage {
+            revision: view.revision(),
+            leases,
+            more,
+            next,
+            next_text: next.and_then(id_text),
+        })
     };
     Ok(Json(edge.long_read(until, read_leases).await?).into_response())
 }
@@ -273,7 +279,9 @@ pub(crate) async fn keep_many(edge: Edge, request: Request) -> Result<Response, 
     Ok(done.answer(|applied| {
         let Applied::KeptAlive { ttls_ms } = applied else { return Err(ApiError::of(applied)) };
         let leases = ids.into_iter().zip(ttls_ms);
-        let leases = leases.map(|(id, ttl)| MaybeAlive { id, ttl: ttl.map(shown) }).collect();
+        let leases = leases
+            .map(|(id, ttl)| MaybeAlive { id, id_text: id_text(id), ttl: ttl.map(shown) })
+            .collect();
         Ok(Json(KeptAlive { leases }).into_response())
     }))
 }

@@ -42,8 +42,8 @@ use api::answers::{
     WatchChange, WatchDenied, WatchDraining, WatchEvent, WatchKind, WatchLagged, WatchPrev,
     WatchProgress, WatchReason,
 };
-use api::encoding::{Encoding, encode};
-use state::{Change, ChangePosition, Gone, KEY_MAX, Kind, OwnedRecord, Reason, View};
+use api::encoding::{Encoding, encode, id_text};
+use state::{Change, ChangePosition, Gone, KEY_MAX, KeyRange, Kind, OwnedRecord, Reason, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(watch))]
@@ -100,6 +100,7 @@ fn shown_event<'a>(change: &'a Change, fields: EventFields) -> WatchEvent<'a> {
             mod_revision: record.mod_revision,
             version: record.version,
             lease: shown_lease(record.lease),
+            lease_text: id_text(record.lease),
         }
     });
     WatchEvent {
@@ -116,6 +117,7 @@ fn shown_event<'a>(change: &'a Change, fields: EventFields) -> WatchEvent<'a> {
         mod_revision: change.revision,
         version: record.map(|record| record.version),
         lease: shown_lease(change.lease()),
+        lease_text: id_text(change.lease()),
         prev,
         reason: match change.reason {
             Reason::Request => WatchReason::Request,
@@ -153,6 +155,12 @@ parameters! {
         /// watch this key; may be repeated, and combined with `prefix`
         #[param(value_type = Option<Vec<String>>)]
         key: Vec<Bytes>,
+        /// watch the keys from this one on; may be combined with `prefix` and `key`
+        #[param(value_type = Option<String>)]
+        start: Option<Bytes>,
+        /// the end of that range, which is not part of it
+        #[param(value_type = Option<String>)]
+        end: Option<Bytes>,
         /// start with the changes of this revision, in the past or the future
         from_revision: Option<u64>,
         /// send the previous value too
@@ -167,8 +175,8 @@ parameters! {
 
 /// Watch keys
 ///
-/// Sends every change of the keys selected by `prefix` and `key`, or of all keys, as Server-Sent
-/// Events: one message for each revision, in order, without gaps or duplicates. The `id` of a
+/// Sends every change of the keys selected by `prefix`, `key`, `start` and `end`, or of all keys, as
+/// Server-Sent Events: one message for each revision, in order, without gaps or duplicates. The `id` of a
 /// message is its revision. A client whose connection ended sends it as `Last-Event-ID` to any
 /// node, and the watch continues after it. Without that and without `from_revision`, the watch
 /// starts with the next change.
@@ -209,7 +217,7 @@ async fn start(
     given: WatchParameters,
     after: Option<u64>,
 ) -> Result<Response, ApiError> {
-    let selectors = selectors(given.prefix, given.key)?;
+    let selectors = selectors(&given)?;
     let needs: Vec<Need> =
         selectors.iter().map(|selector| Need::new(Verb::Read, selector.span())).collect();
     edge.allow(&needs)?;
@@ -245,20 +253,27 @@ async fn start(
     Ok(response)
 }
 
-fn selectors(prefixes: Vec<Bytes>, keys: Vec<Bytes>) -> Result<Vec<Selector>, ApiError> {
+fn selectors(given: &WatchParameters) -> Result<Vec<Selector>, ApiError> {
+    let WatchParameters { prefix: prefixes, key: keys, start, end, .. } = given;
     keys.iter().try_for_each(|key| extract::check_key(key))?;
-    if let Some(prefix) = prefixes.iter().find(|prefix| prefix.len() > KEY_MAX) {
+    if let Some(prefix) =
+        prefixes.iter().chain(start).chain(end).find(|prefix| prefix.len() > KEY_MAX)
+    {
         let (limit, actual) = (KEY_MAX as u64, prefix.len() as u64);
         return Err(ApiError::KeyTooLarge { limit, actual });
     }
-    let keys = keys.into_iter().map(Selector::Key);
+    let keys = keys.iter().cloned().map(Selector::Key);
     let mut selectors: Vec<Selector> =
-        keys.chain(prefixes.into_iter().map(Selector::Prefix)).collect();
+        keys.chain(prefixes.iter().cloned().map(Selector::Prefix)).collect();
     if selectors.len() > SELECTORS_MAX {
         return Err(ApiError::BadRequest(format!(
             "a watch selects at most {SELECTORS_MAX} keys and prefixes, these are {}",
             selectors.len()
         )));
+    }
+    if start.is_some() || end.is_some() {
+        selectors
+            .push(KeyRange { start: start.clone().unwrap_or_default(), end: end.clone() }.into());
     }
     if selectors.is_empty() {
         selectors.push(Selector::Prefix(Bytes::new()));

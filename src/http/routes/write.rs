@@ -11,8 +11,9 @@ use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
 
 use crate::http::request::extract::percent_decode;
 use crate::http::request::{ApiError, ByteShare, Edge, REPLAYED, needs};
-use crate::node::Seen;
+use crate::node::{Seen, WriteError};
 use api::parse_duration;
+use raft::types::Rules;
 use state::{
     ANSWER_MAX, Applied, Command, Fence, Idempotency, Item, KeyRange, LOCK_NAME_MAX, Lifetime,
     ONCE_MAX, Op, Range, Request, TTL_MAX_MS, View,
@@ -31,7 +32,7 @@ pub(crate) struct WriteResult {
     /// That result had values which were too long to store.
     without_values: bool,
     /// Has room for the answer.
-    share: ByteShare,
+    pub(crate) share: ByteShare,
 }
 
 impl WriteResult {
@@ -74,6 +75,8 @@ impl Edge {
         self.allow(&needs(&request))?;
         share.reserve(AnswerSize::of(&request.command, self.handle.stale_view())?)?;
         request.owner = self.owner();
+        self.wait_for_rules(request.command.rules(), timeout).await?;
+        let txn = self.audited_txn(&request.command);
         let (applied, seen) = self.handle.propose_seen(request, timeout).await?;
         let mut done = WriteResult { applied, seen, replayed: false, without_values: false, share };
         if let Applied::Replayed(first) = done.applied {
@@ -82,7 +85,20 @@ impl Edge {
         if let Applied::WithoutValues(rest) = done.applied {
             (done.applied, done.without_values) = (*rest, true);
         }
+        self.audit_branch(txn, &done.applied);
         Ok(done)
+    }
+
+    /// A cluster begins the newest rules a moment after its last member has them.
+    async fn wait_for_rules(&self, rules: Rules, timeout: Duration) -> Result<(), ApiError> {
+        if rules == Rules::FIRST || self.handle.until(timeout, |view| view.rules() >= rules).await {
+            return Ok(());
+        }
+        self.handle.status().leader.ok_or(WriteError::NoLeader)?;
+        Err(ApiError::Unprocessable(format!(
+            "this request needs rules {}: upgrade and start all members first",
+            rules.0
+        )))
     }
 }
 
@@ -120,7 +136,9 @@ impl AnswerSize {
             | Command::Lock { .. }
             | Command::Unlock { .. }
             | Command::Batch(_)
-            | Command::Sweep(_) => {}
+            | Command::Sweep(_)
+            | Command::Compact { .. }
+            | Command::Alarm { .. } => {}
         }
         Ok(size.bytes())
     }
@@ -135,6 +153,11 @@ impl AnswerSize {
                 Op::Put { key, prev: true, .. } => self.add(&KeyRange::key(key), 1)?,
                 Op::Delete { span, prev: true } => self.add(span, u64::MAX)?,
                 Op::Get { span, limit } => self.add(span, *limit)?,
+                Op::Query(query) => self.add(&query.span, query.limit)?,
+                Op::Txn(inner) => {
+                    self.add_steps(&inner.then)?;
+                    self.add_steps(&inner.otherwise)?;
+                }
                 Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. } => {}
             }
         }

@@ -107,6 +107,8 @@ pub struct CoreOptions {
     pub digest_entries: u64,
     /// What the leader removes: expired keys, old history, old idempotency records.
     pub tidy: Sweep,
+    /// Younger changes are not removed for their number.
+    pub history_age_us: u64,
 }
 
 /// A proposal of this node that is not applied yet.

@@ -1,6 +1,8 @@
 //! The leader proposes to remove what has expired. What exactly is removed is decided when the
 //! entry is applied, so all nodes remove the same.
 
+use std::collections::VecDeque;
+
 use super::Core;
 use crate::node::messages::Actions;
 use raft::types::{EntryKind, Index, Rules};
@@ -17,13 +19,38 @@ pub(super) struct SweepState {
     proposed: Index,
     /// The last sweep has not removed everything that is due.
     pub(super) more: bool,
+    ages: Ages,
+}
+
+/// The age of a change is known to 1/`AGE_STEPS` of `storage.history_age`.
+const AGE_STEPS: u64 = 64;
+
+/// The revisions of this node at some moments, by its monotonic clock. What it found at its start
+/// counts as new, so the history is never shorter than promised.
+#[derive(Debug, Default)]
+struct Ages(VecDeque<(u64, u64)>);
+
+impl Ages {
+    /// Notes the current revision. Returns the first one that may be younger than `age_us`.
+    fn young(&mut self, now_us: u64, revision: u64, age_us: u64) -> u64 {
+        let since = |(at_us, _): &(u64, u64)| now_us.saturating_sub(*at_us);
+        if self.0.back().is_none_or(|last| since(last) >= age_us / AGE_STEPS) {
+            self.0.push_back((now_us, revision));
+        }
+        while self.0.get(1).is_some_and(|second| since(second) >= age_us) {
+            self.0.pop_front();
+        }
+        self.0.front().filter(|first| since(first) >= age_us).map_or(0, |(_, old)| old + 1)
+    }
 }
 
 impl<W> Core<W> {
     /// Proposes a sweep if something is due. Only one such entry is under way at a time.
     pub(super) fn sweep_when_due(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        let (now_us, age_us) = (self.now.mono_us, self.options.history_age_us);
+        let young = self.sweep_state.ages.young(now_us, self.db.state().revision, age_us);
         if !self.raft.is_leader() {
-            self.sweep_state = SweepState::default();
+            (self.sweep_state.proposed, self.sweep_state.more) = (Index(0), false);
             return Ok(());
         }
         // Entries that are not applied yet may remove it.
@@ -31,9 +58,10 @@ impl<W> Core<W> {
             return Ok(());
         }
         self.sweep_state.more = false;
-        let now_us = self.now.mono_us;
+        let rules = self.db.state().rules;
+        let young = (age_us > 0 && rules >= Rules(5)).then_some(young);
         // Clients that had no leader get time to renew their leases.
-        let mut sweep = Sweep { expire: self.clock.is_running(now_us), ..self.options.tidy };
+        let mut sweep = Sweep { expire: self.clock.is_running(now_us), young, ..self.options.tidy };
         if self.is_disk_full() {
             // What was deleted is still in the history. Its pages must become free.
             sweep.history_bytes /= FULL_DISK_PART;
@@ -48,7 +76,6 @@ impl<W> Core<W> {
             Err(error) => return Err(error),
         }
         // If the protocol refuses it now, the next tick tries again.
-        let rules = self.db.state().rules;
         let wall_ms = if rules >= Rules(3) { self.now.wall_ms } else { 0 };
         let request = Request { wall_ms, ..Command::Sweep(sweep).into() };
         let payload = request.encode();
@@ -56,5 +83,22 @@ impl<W> Core<W> {
             self.sweep_state.proposed = entry.index;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_young_for_at_least_its_age_and_little_longer() {
+        let (mut ages, age) = (Ages::default(), 100 * AGE_STEPS);
+        for now in 0..3 * age {
+            // One change in each microsecond, after those from before the start.
+            let young = ages.young(now, 500 + now, age);
+            let exact = now.checked_sub(age).map_or(0, |then| 501 + then);
+            assert!(young <= exact && exact <= young + 100, "{young} at {now}");
+            assert!(ages.0.len() as u64 <= AGE_STEPS + 2);
+        }
     }
 }

@@ -234,6 +234,8 @@ impl CommandOut {
             Command::Txn(_) => ("txn", None, None),
             Command::Batch(_) => ("batch", None, None),
             Command::Sweep(_) => ("tidy", None, None),
+            Command::Compact { .. } => ("compact", None, None),
+            Command::Alarm { .. } => ("alarm", None, None),
         };
         let writes = if let Command::Txn(txn) = command {
             Some(txn.then.len().max(txn.otherwise.len()))

@@ -191,7 +191,8 @@ impl Hub {
     }
 }
 
-/// The watches that are interested in a key, found by the key.
+/// The watches that are interested in a key, found by the key. A range counts as the prefix that
+/// its keys share.
 #[derive(Debug, Default)]
 struct Interests {
     keys: HashMap<Bytes, Vec<u64>>,
@@ -204,7 +205,8 @@ impl Interests {
     fn add(&mut self, selector: &Selector, id: u64) {
         match selector {
             Selector::Key(key) => self.keys.entry(key.clone()).or_default().push(id),
-            Selector::Prefix(prefix) => {
+            Selector::Prefix(_) | Selector::Range(_) => {
+                let prefix = selector.prefix();
                 let ids = self.prefixes.entry(prefix.clone()).or_default();
                 if ids.is_empty() {
                     *self.lengths.entry(prefix.len()).or_default() += 1;
@@ -215,22 +217,18 @@ impl Interests {
     }
 
     fn remove(&mut self, selector: &Selector, id: u64) {
-        let (map, bytes) = match selector {
-            Selector::Key(key) => (&mut self.keys, key),
-            Selector::Prefix(prefix) => (&mut self.prefixes, prefix),
-        };
+        let (is_key, bytes) = (matches!(selector, Selector::Key(_)), &selector.prefix());
+        let map = if is_key { &mut self.keys } else { &mut self.prefixes };
         let Some(ids) = map.get_mut(bytes) else { return };
         ids.retain(|other| *other != id);
         if !ids.is_empty() {
             return;
         }
         map.remove(bytes);
-        if let Selector::Prefix(prefix) = selector
-            && let Some(count) = self.lengths.get_mut(&prefix.len())
-        {
+        if !is_key && let Some(count) = self.lengths.get_mut(&bytes.len()) {
             *count -= 1;
             if *count == 0 {
-                self.lengths.remove(&prefix.len());
+                self.lengths.remove(&bytes.len());
             }
         }
     }

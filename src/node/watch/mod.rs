@@ -46,15 +46,39 @@ pub enum Selector {
     Key(Bytes),
     /// All keys with this prefix.
     Prefix(Bytes),
+    /// All keys of a range.
+    Range(KeyRange),
+}
+
+impl From<KeyRange> for Selector {
+    fn from(span: KeyRange) -> Self {
+        match span.only_key() {
+            Some(key) => Self::Key(key.clone()),
+            None if span == KeyRange::prefix(&span.start) => Self::Prefix(span.start),
+            None => Self::Range(span),
+        }
+    }
 }
 
 impl Selector {
+    /// What all selected keys begin with.
+    fn prefix(&self) -> Bytes {
+        match self {
+            Self::Key(prefix) | Self::Prefix(prefix) => prefix.clone(),
+            Self::Range(KeyRange { start, end }) => {
+                let pairs = start.iter().zip(end.iter().flatten());
+                start.slice(..pairs.take_while(|(one, other)| one == other).count())
+            }
+        }
+    }
+
     /// Does the selector include this key?
     #[must_use]
     pub fn selects(&self, key: &[u8]) -> bool {
         match self {
             Self::Key(one) => key == &one[..],
             Self::Prefix(prefix) => key.starts_with(prefix),
+            Self::Range(span) => span.contains(key),
         }
     }
 
@@ -64,6 +88,7 @@ impl Selector {
         match self {
             Self::Key(key) => KeyRange::key(key),
             Self::Prefix(prefix) => KeyRange::prefix(prefix),
+            Self::Range(span) => span.clone(),
         }
     }
 }

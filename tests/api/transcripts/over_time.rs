@@ -174,6 +174,7 @@ fn the_past_is_told_by_pages_of_limited_weight() {
 fn what_is_forgotten_is_gone() {
     let mut config = Config::default();
     config.storage.history = 2;
+    config.storage.history_age = Duration::ZERO;
     let server = Server::start(config);
     let first = parsed(&put(&server, "a", "one"))["revision"].clone();
     for value in ["two", "three", "four"] {

@@ -96,7 +96,7 @@ impl Sim {
                 let span = KeyRange::key(b"x9");
                 let then = vec![
                     Op::Grant { ttl_ms },
-                    Op::Put { key, content, prev: true },
+                    Op::Put { keep: Keep::NOTHING, key, content, prev: true },
                     Op::Delete { span, prev: false },
                 ];
                 Command::Txn(Txn { then, ..Txn::default() })

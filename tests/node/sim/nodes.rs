@@ -84,7 +84,9 @@ impl Sim {
             mark_ticks: 2,
             log_retain_bytes: self.plan.retain_bytes,
             digest_entries: 64,
+            history_age_us: 100_000,
             tidy: Sweep {
+                young: None,
                 expire: true,
                 history_events: 64,
                 history_bytes: 64 << 10,

@@ -54,6 +54,9 @@ pub struct PastChange {
     /// The lease that the key was attached to with this write; in a delete, before it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
     /// The new value in the given `encoding`. This and the fields up to `version` are absent in a
     /// delete.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -176,4 +179,12 @@ pub struct Difference {
     /// The key at the second revision; absent if it did not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Envelope>,
+}
+
+/// What is left of the history.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"oldest_revision": 40})))]
+pub struct HistoryKept {
+    /// The oldest revision that can be read.
+    pub oldest_revision: u64,
 }

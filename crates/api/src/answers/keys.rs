@@ -41,6 +41,9 @@ pub struct Envelope {
     pub changed_at: Option<String>,
     /// The lease that the key is attached to.
     pub lease: Option<u64>,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
     /// The remaining time to live; absent for keys without one, and for keys attached to a lease.
     pub ttl: Option<String>,
 }
@@ -68,6 +71,9 @@ pub struct Written {
     pub created: bool,
     /// The lease that the key is attached to.
     pub lease: Option<u64>,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
     /// The time to live that was set.
     pub ttl: Option<String>,
     /// The previous value, if it was requested and existed.
@@ -89,6 +95,9 @@ pub struct Touched {
     pub mod_revision: u64,
     /// The lease that the key is attached to.
     pub lease: Option<u64>,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
     /// The time to live that was set.
     pub ttl: Option<String>,
 }

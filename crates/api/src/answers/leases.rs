@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 pub struct LeaseMade {
     /// The id of the lease.
     pub id: u64,
+    /// `id` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id_text: Option<String>,
     /// How long the lease lasts unless it is kept alive.
     pub ttl: String,
 }
@@ -26,6 +29,9 @@ pub struct KeptAlive {
 pub struct MaybeAlive {
     /// The id of the lease.
     pub id: u64,
+    /// `id` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id_text: Option<String>,
     /// How long the lease lasts from now on. `null`: it has ended.
     pub ttl: Option<String>,
 }
@@ -48,6 +54,9 @@ pub struct LeaseEnded {
 pub struct LeaseInfo {
     /// The id of the lease.
     pub id: u64,
+    /// `id` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id_text: Option<String>,
     /// How long the lease lasts unless it is kept alive.
     pub ttl: String,
     /// The remaining time.
@@ -87,4 +96,7 @@ pub struct LeasePage {
     pub more: bool,
     /// The value of `after` for the next page.
     pub next: Option<u64>,
+    /// `next` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_text: Option<String>,
 }

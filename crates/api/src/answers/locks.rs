@@ -20,6 +20,9 @@ pub struct LockHeld {
     pub ticket: u64,
     /// The lease that the lock is held with.
     pub lease: u64,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
     /// The description that the holder gave.
     pub owner: String,
     /// How long the holder has had the lock. Absent in the answer that gives the lock, and if
@@ -42,6 +45,9 @@ pub struct Waiter {
     pub ticket: u64,
     /// The lease of the waiting client. Its place in the queue ends with it.
     pub lease: u64,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
     /// The description that the client gave.
     pub owner: String,
     /// How long the client has waited. Absent if it joined the queue with version 0.1.0.

@@ -20,7 +20,8 @@ pub use batch::{BatchAnswer, BatchRefused};
 pub use caller::{CallerBody, CallerRight};
 pub use cluster::{ClusterBody, ClusterStatus, Leader, Member, Replaced, Role, StatusBody};
 pub use history::{
-    ChangeKind, DiffPage, Difference, Past, PastChange, PastRevision, Reason, RevisionPage,
+    ChangeKind, DiffPage, Difference, HistoryKept, Past, PastChange, PastRevision, Reason,
+    RevisionPage,
 };
 pub use keys::{Deleted, Envelope, Erased, Group, ListLine, Page, Touched, Written};
 pub use leases::{AttachedKey, KeptAlive, LeaseEnded, LeaseInfo, LeaseMade, LeasePage, MaybeAlive};

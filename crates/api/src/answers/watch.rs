@@ -57,6 +57,9 @@ pub struct WatchEvent<'a> {
     /// The lease that the key is attached to; for a delete, the one that it was attached to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
     /// The previous value, if `prev=true` requested it and it existed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev: Option<WatchPrev<'a>>,
@@ -132,6 +135,9 @@ pub struct WatchPrev<'a> {
     pub version: u64,
     /// The lease that the key was attached to.
     pub lease: Option<u64>,
+    /// `lease` as text, if it is 2^53 or more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_text: Option<String>,
 }
 
 /// The data of an `event: progress`: there are no further changes up to this revision. It comes

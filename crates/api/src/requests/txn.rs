@@ -24,8 +24,8 @@ pub struct TxnRequest {
     pub otherwise: Vec<TxnStep>,
 }
 
-/// Comparisons with one key. All that are given must hold. If the key does not exist, its version
-/// and revisions count as 0, and no comparison with its value holds.
+/// Comparisons with one key, or with each key of a range. All that are given must hold. If there is
+/// no such key, version, revisions and lease count as 0, and no comparison with the value holds.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"key": "a", "exists": true, "value": {"ne": "x"}, "version": {"lt": 9}})))]
@@ -36,7 +36,25 @@ pub struct TxnCompare {
     /// The key in base64, instead of `key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_b64: Option<String>,
-    /// Whether the key must exist.
+    /// All keys with this prefix, instead of `key`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// The prefix in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix_b64: Option<String>,
+    /// The first key of a range, instead of `key`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<String>,
+    /// The first key in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_b64: Option<String>,
+    /// The end of the range, which is not part of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end: Option<String>,
+    /// The end of the range in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_b64: Option<String>,
+    /// Whether there must be such a key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exists: Option<bool>,
     /// A comparison with the value.
@@ -51,6 +69,9 @@ pub struct TxnCompare {
     /// A comparison with the revision that last wrote the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mod_revision: Option<NumberTest>,
+    /// A comparison with the id of the key's lease; 0: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<NumberTest>,
 }
 
 /// A comparison with a value: either text that it must equal, or an object.
@@ -110,7 +131,8 @@ pub struct NumberTest {
     pub gt: Option<u64>,
 }
 
-/// One step. It sees the changes of the steps before it. No key can be written or deleted twice.
+/// One step. It sees the changes of the steps before it. No key can be written twice, or written
+/// and deleted.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -136,8 +158,15 @@ pub struct PutStep {
     /// The key in base64, instead of `key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_b64: Option<String>,
-    /// The value in the given `encoding`.
-    pub value: String,
+    /// The value in the given `encoding`. It is required, except with `keep_value`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// Keep the value and its content type. The key must exist.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_value: bool,
+    /// Keep the lease, or the time at which the key expires. The key must exist.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_lifetime: bool,
     /// The encoding of the value; `utf-8` by default.
     #[serde(default, skip_serializing_if = "ValueEncoding::is_text")]
     pub encoding: ValueEncoding,

@@ -45,8 +45,8 @@ pub(super) struct Model {
     /// The state machine may remove keys later than it deletes them. What it numbers and orders
     /// within a revision then depends on that, so the model has no numbers.
     pub(super) defers: bool,
-    /// The rules give claims a time.
-    pub(super) times_claims: bool,
+    pub(super) rules: Rules,
+    pub(super) alarms: BTreeSet<u64>,
     pub(super) now_ms: u64,
     /// The time of day in the current request.
     wall_ms: u64,
@@ -104,6 +104,53 @@ fn encode_event_id(at: EventId) -> Vec<u8> {
 fn smallest(sum: usize) -> usize {
     let largest = (1..).map(|k| (1 << k) - 1).take_while(|it| *it <= sum).last().unwrap();
     if sum == largest { largest } else { smallest(sum - largest) }
+}
+
+fn succeeds(keys: &Keys, txn: &Txn) -> bool {
+    let holds = |what: &Subject, record: Option<&OwnedRecord>| {
+        let number = |of: fn(&OwnedRecord) -> u64| record.map_or(0, of);
+        match what {
+            Subject::Exists(exists) => record.is_some() == *exists,
+            Subject::Value(relation, it) => record.is_some_and(|r| relation.holds(&r.value, it)),
+            Subject::Version(relation, it) => relation.holds(&number(|r| r.version), it),
+            Subject::CreateRevision(relation, it) => {
+                relation.holds(&number(|r| r.create_revision), it)
+            }
+            Subject::ModRevision(relation, it) => relation.holds(&number(|r| r.mod_revision), it),
+            Subject::Lease(relation, it) => relation.holds(&number(|r| r.lease), it),
+        }
+    };
+    txn.compares.iter().all(|Compare { span, what }| {
+        let mut records = keys.iter().filter(|(key, _)| span.contains(key)).map(|it| it.1);
+        holds(what, records.next()) && records.all(|record| holds(what, Some(record)))
+    })
+}
+
+pub(super) fn found(keys: &Keys, query: &Query) -> Found {
+    let mut items: Vec<_> =
+        keys.clone().into_iter().filter(|it| query.span.contains(&it.0)).collect();
+    let count = items.len() as u64;
+    items.retain(|(_, it)| {
+        query.created.contains(&it.create_revision) && query.modified.contains(&it.mod_revision)
+    });
+    let rank = |(key, record): &(Bytes, OwnedRecord)| match query.order {
+        Order::Key => (0, key.clone()),
+        Order::Value => (0, record.value.clone()),
+        Order::Version => (record.version, Bytes::new()),
+        Order::CreateRevision => (record.create_revision, Bytes::new()),
+        Order::ModRevision => (record.mod_revision, Bytes::new()),
+    };
+    if query.descending {
+        items.sort_by_key(|item| std::cmp::Reverse(rank(item)));
+    } else {
+        items.sort_by_key(rank);
+    }
+    let more = query.limit > 0 && items.len() as u64 > query.limit;
+    items.truncate(usize::try_from(query.limit).unwrap());
+    for (_, record) in items.iter_mut().filter(|_| query.keys_only) {
+        record.value.clear();
+    }
+    Found { items, count, more }
 }
 
 impl Outcome {
@@ -245,6 +292,16 @@ impl Model {
                 Applied::Batch { outcomes: writes.iter().map(one).collect() }
             }
             Command::Sweep(sweep) => self.sweep(index, sweep),
+            Command::Compact { revision } => {
+                self.compact = self.compact.max(self.revision.min(*revision));
+                Applied::Tidied { more: true }
+            }
+            Command::Alarm { member, raised } => {
+                let all = &mut self.alarms;
+                Applied::Alarmed {
+                    changed: if *raised { all.insert(*member) } else { all.remove(member) },
+                }
+            }
         }
     }
 
@@ -291,18 +348,25 @@ impl Model {
         if let Some(refused) = self.check_lease(content.lifetime) {
             return refused;
         }
-        Applied::Put(self.write(index, key, content, prev))
+        Applied::Put(self.write(index, key, content, Keep::NOTHING, prev))
     }
 
-    fn write(&mut self, index: u64, key: &Bytes, content: &Content, prev: bool) -> Written {
+    fn write(
+        &mut self,
+        index: u64,
+        key: &Bytes,
+        content: &Content,
+        keep: Keep,
+        prev: bool,
+    ) -> Written {
         let old = self.keys.get(key).cloned();
-        let (lease, ttl_ms) = match content.lifetime {
+        let (lease, mut ttl_ms) = match content.lifetime {
             Lifetime::Endless => (0, 0),
             Lifetime::Ttl(ms) => (0, ms),
             Lifetime::Lease(id) => (id, 0),
             Lifetime::NewLease => (self.new_lease, 0),
         };
-        let record = OwnedRecord {
+        let mut record = OwnedRecord {
             create_revision: old.as_ref().map_or(index, |old| old.create_revision),
             mod_revision: index,
             nth: if self.defers { 0 } else { self.nth },
@@ -313,7 +377,15 @@ impl Model {
             content_type: content.content_type.clone(),
             value: content.value.clone(),
         };
-        let (create_revision, version) = (record.create_revision, record.version);
+        if let Some(old) = old.clone().filter(|_| keep.value) {
+            (record.value, record.content_type) = (old.value, old.content_type);
+        }
+        if let Some(old) = old.as_ref().filter(|_| keep.lifetime) {
+            (record.lease, record.expiry_ms) = (old.lease, old.expiry_ms);
+            let left = old.expiry_ms.saturating_sub(self.now_ms).max(1);
+            ttl_ms = if old.expiry_ms == 0 { 0 } else { left };
+        }
+        let OwnedRecord { create_revision, version, lease, .. } = record;
         self.keys.insert(key.clone(), record);
         self.event(index, Kind::Put, Reason::Request, key, old.clone());
         let prev = old.filter(|_| prev);
@@ -450,7 +522,7 @@ impl Model {
         for first in self.locks.values_mut().map(|queue| &mut queue[0]) {
             if first.token == 0 {
                 first.token = index;
-                first.since_ms = self.times_claims.then_some(self.now_ms);
+                first.since_ms = (self.rules >= Rules(4)).then_some(self.now_ms);
             }
         }
     }
@@ -486,7 +558,7 @@ impl Model {
             token: token.unwrap_or(0),
             lease,
             owner: owner.to_owned(),
-            since_ms: self.times_claims.then_some(self.now_ms),
+            since_ms: (self.rules >= Rules(4)).then_some(self.now_ms),
         };
         self.locks.entry(name.clone()).or_default().push(claim);
         Applied::Locked { ticket: index, token, lease }
@@ -505,42 +577,42 @@ impl Model {
     }
 
     fn transact(&mut self, index: u64, txn: &Txn) -> Applied {
-        let succeeded = txn.compares.iter().all(|compare| {
-            let record = self.keys.get(&compare.key);
-            let number = |of: fn(&OwnedRecord) -> u64| record.map_or(0, of);
-            match &compare.what {
-                Subject::Exists(exists) => record.is_some() == *exists,
-                Subject::Value(relation, value) => {
-                    record.is_some_and(|record| relation.holds(&record.value, value))
-                }
-                Subject::Version(relation, it) => relation.holds(&number(|r| r.version), it),
-                Subject::CreateRevision(relation, it) => {
-                    relation.holds(&number(|r| r.create_revision), it)
-                }
-                Subject::ModRevision(relation, it) => {
-                    relation.holds(&number(|r| r.mod_revision), it)
-                }
-            }
-        });
-        let ops = if succeeded { &txn.then } else { &txn.otherwise };
-        for op in ops {
-            let refused = match op {
-                Op::Put { content, .. } => self.check_lease(content.lifetime),
-                Op::Grant { .. } if self.leases.contains_key(&self.draw(index)) => {
-                    Some(Applied::LeaseExists { id: index })
-                }
-                Op::Grant { .. } | Op::Get { .. } | Op::Delete { .. } => None,
-            };
-            if let Some(refused) = refused {
-                return refused;
-            }
+        if let Some(refused) = self.impossible(index, txn) {
+            return refused;
         }
+        let before = self.keys.clone();
+        let results = self.steps(index, &before, txn);
+        Applied::Txn { succeeded: succeeds(&before, txn), revision: self.revision, results }
+    }
+
+    fn impossible(&self, index: u64, txn: &Txn) -> Option<Applied> {
+        txn.branch(succeeds(&self.keys, txn)).iter().find_map(|op| match op {
+            Op::Put { key, keep, .. } if *keep != Keep::NOTHING && !self.keys.contains_key(key) => {
+                Some(Applied::NoKey)
+            }
+            Op::Put { content, keep, .. } => {
+                self.check_lease(content.lifetime).filter(|_| !keep.lifetime)
+            }
+            Op::Grant { .. } if self.leases.contains_key(&self.draw(index)) => {
+                Some(Applied::LeaseExists { id: index })
+            }
+            Op::Txn(inner) => self.impossible(index, inner),
+            Op::Grant { .. } | Op::Get { .. } | Op::Query(_) | Op::Delete { .. } => None,
+        })
+    }
+
+    fn steps(&mut self, index: u64, before: &Keys, txn: &Txn) -> Vec<OpResult> {
         let mut results = Vec::new();
-        for op in ops {
+        for op in txn.branch(succeeds(before, txn)) {
             results.push(match op {
-                Op::Put { key, content, prev } => {
-                    OpResult::Put(self.write(index, key, content, *prev))
+                Op::Put { key, content, keep, prev } => {
+                    OpResult::Put(self.write(index, key, content, *keep, *prev))
                 }
+                Op::Query(query) => OpResult::Found(found(&self.keys, query)),
+                Op::Txn(inner) => OpResult::Txn {
+                    succeeded: succeeds(before, inner),
+                    results: self.steps(index, before, inner),
+                },
                 Op::Delete { span, prev } => {
                     let erased = self.delete_keys(index, span);
                     let deleted = erased.len() as u64;
@@ -558,7 +630,7 @@ impl Model {
                 Op::Grant { ttl_ms } => OpResult::Granted(self.grant(self.draw(index), *ttl_ms)),
             });
         }
-        Applied::Txn { succeeded, revision: self.revision, results }
+        results
     }
 
     fn sweep(&mut self, index: u64, sweep: &Sweep) -> Applied {

@@ -44,7 +44,10 @@ fn request(rng: &mut Rng, team: usize, leases: &[u64]) -> Request {
         10 => Command::Unlock { name: lock, ticket: lease },
         _ => {
             let content = content(b"new", Lifetime::NewLease);
-            let then = vec![Op::Grant { ttl_ms: 30 }, Op::Put { key, content, prev: true }];
+            let then = vec![
+                Op::Grant { ttl_ms: 30 },
+                Op::Put { keep: Keep::NOTHING, key, content, prev: true },
+            ];
             Command::Txn(Txn { then, ..Txn::default() })
         }
     };
@@ -94,6 +97,7 @@ fn a_team_notices_nothing_of_another() {
             if rng.below(10) == 0 {
                 let sweep = Sweep {
                     expire: true,
+                    young: None,
                     history_events: u64::MAX,
                     history_bytes: u64::MAX,
                     once_ms: 500,
@@ -165,7 +169,13 @@ fn a_neighbour_displaces_no_outcomes_of_others() {
         machine.ask(named("blue", key));
     }
     let unlimited = Sweep { expire: false, ..Sweep::default() };
-    let sweep = Sweep { history_events: 99, history_bytes: u64::MAX, once_count: 99, ..unlimited };
+    let sweep = Sweep {
+        young: None,
+        history_events: 99,
+        history_bytes: u64::MAX,
+        once_count: 99,
+        ..unlimited
+    };
     let sweep = Sweep { once_ms: u64::MAX, once_bytes: 1000, ..sweep };
     while machine.run(Command::Sweep(sweep)) == (Applied::Tidied { more: true }) {}
     let is_known =

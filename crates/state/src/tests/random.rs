@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::model::{Keys, Model, stored};
+use super::model::{Keys, Model, found, stored};
 use super::*;
 use store::testing::Rng;
 
@@ -47,6 +47,28 @@ impl Draw<'_> {
     /// Returns true with a probability of 1 in `many`.
     fn one_in(&mut self, many: u64) -> bool {
         self.below(many) == 0
+    }
+
+    /// The same for what needs rules 5. Never by older rules.
+    fn newer(&mut self, many: u64) -> bool {
+        self.model.rules >= Rules(5) && self.one_in(many)
+    }
+
+    fn query(&mut self) -> Query {
+        let mut revisions = || match self.below(6) {
+            0 => self.index.saturating_sub(self.below(30))..=u64::MAX,
+            1 => 0..=self.index.saturating_sub(self.below(30)),
+            _ => 0..=u64::MAX,
+        };
+        Query {
+            created: revisions(),
+            modified: revisions(),
+            span: if self.one_in(2) { KeyRange::prefix(b"") } else { self.span() },
+            limit: if self.one_in(4) { u64::MAX } else { self.below(4) },
+            order: *pick(self.rng, &Order::ALL).unwrap(),
+            descending: self.one_in(2),
+            keys_only: self.one_in(3),
+        }
     }
 
     fn key(&mut self) -> Bytes {
@@ -116,6 +138,7 @@ impl Draw<'_> {
         let near = |number: u64, rng: &mut Rng| (number + rng.below(3)).saturating_sub(1);
         let number = |of: fn(&OwnedRecord) -> u64| record.map_or(0, of);
         match self.below(5) {
+            _ if self.newer(6) => Subject::Lease(relation, near(number(|it| it.lease), self.rng)),
             0 => Subject::Exists(self.one_in(2)),
             1 => Subject::Value(relation, record.map_or(Bytes::new(), |it| it.value.clone())),
             2 => Subject::Version(relation, near(number(|it| it.version), self.rng)),
@@ -124,19 +147,22 @@ impl Draw<'_> {
         }
     }
 
-    fn ops(&mut self) -> Vec<Op> {
+    fn ops(&mut self, depth: u32) -> Vec<Op> {
         let mut granted = false;
         let count = self.below(5);
         let op = |_| match self.below(7) {
+            _ if depth < 3 && self.newer(6) => Op::Txn(self.txn(depth + 1)),
+            _ if self.newer(4) => Op::Query(Box::new(self.query())),
             0..3 => {
                 let mut content = self.content();
                 if granted && self.one_in(2) {
                     content.lifetime = Lifetime::NewLease;
                 }
-                Op::Put { key: self.key(), content, prev: self.one_in(2) }
+                let keep = Keep { value: self.newer(6), lifetime: self.newer(6) };
+                Op::Put { key: self.key(), content, keep, prev: self.one_in(2) }
             }
             3 => Op::Delete { span: self.span(), prev: self.one_in(2) },
-            4 if !granted => {
+            4 if !granted && depth == 0 => {
                 granted = true;
                 Op::Grant { ttl_ms: self.ttl_ms() }
             }
@@ -145,14 +171,16 @@ impl Draw<'_> {
         (0..count).map(op).collect()
     }
 
-    fn txn(&mut self) -> Txn {
+    fn txn(&mut self, depth: u32) -> Txn {
         loop {
             let mut compares = Vec::new();
             for _ in 0..self.below(3) {
                 let key = self.key();
-                compares.push(Compare { what: self.subject(&key), key });
+                let span = if self.newer(2) { self.span() } else { KeyRange::key(&key) };
+                compares.push(Compare { what: self.subject(&key), span });
             }
-            let txn = Txn { compares, then: self.ops(), otherwise: self.ops() };
+            let (then, otherwise) = (self.ops(depth), self.ops(depth));
+            let txn = Txn { compares, then, otherwise, whole: self.newer(2) };
             if txn.check().is_ok() {
                 return txn;
             }
@@ -185,6 +213,7 @@ impl Draw<'_> {
         Sweep {
             history_events: limit(60),
             history_bytes: limit(20_000),
+            young: None,
             once_ms: limit(100),
             once_count: limit(4),
             once_bytes: limit(2000),
@@ -194,6 +223,11 @@ impl Draw<'_> {
 
     fn command(&mut self) -> Command {
         match self.below(26) {
+            _ if self.newer(8) => Command::Txn(self.txn(0)),
+            _ if self.newer(60) => Command::Alarm { member: self.below(2), raised: self.one_in(2) },
+            _ if self.index > 200 && self.newer(30) => {
+                Command::Compact { revision: self.index - self.below(9) }
+            }
             0..7 => {
                 let (key, Content { value, content_type, lifetime }) = (self.key(), self.content());
                 let conditions = self.conditions(&key);
@@ -240,7 +274,7 @@ impl Draw<'_> {
                 let (name, ticket) = self.claim();
                 Command::Unlock { name, ticket }
             }
-            21 | 22 => Command::Txn(self.txn()),
+            21 | 22 => Command::Txn(self.txn(0)),
             23 => Command::Batch(self.batch()),
             _ => Command::Sweep(self.sweep()),
         }
@@ -416,6 +450,10 @@ fn check_past(draw: &mut Draw<'_>, view: &View) {
             assert_eq!(record.as_ref(), state.get(key), "{key:?} at {revision}");
         }
         check_range(draw, view, Some(revision), &state);
+        let query = draw.query();
+        let mut got = view.query(&query, revision, &mut Meter::new(&mut |_| true)).unwrap();
+        got.items.iter_mut().for_each(|(_, record)| *record = seen(model, record.clone()));
+        assert_eq!(got, found(&state, &query), "{query:?} at {revision}");
         let (events, bytes) = match draw.below(3) {
             0 => (usize::MAX, usize::MAX),
             1 => (usize::try_from(draw.below(6)).unwrap(), usize::MAX),
@@ -526,7 +564,9 @@ fn check_trees(machine: &Machine, model: &Model) {
     assert_eq!(indexes.wrong(), [""; 0]);
     assert_eq!(machine.view().keys(), model.keys.len() as u64);
     assert_eq!((state.revision, state.time_ms), (model.revision, model.now_ms));
-    if state.deletions == 0 {
+    assert!(machine.view().alarms().unwrap().iter().eq(&model.alarms));
+    // After a compaction, the size depends on how far the sweeps are.
+    if state.deletions == 0 && !(model.defers && model.compact > 0) {
         assert_eq!(state.history_bytes, model.history_bytes());
         assert_eq!(state.session_bytes, model.session_bytes());
         assert_eq!(machine.view().past_bytes(), model.history_bytes() + model.session_bytes());
@@ -572,7 +612,7 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
     let (mut machine, mut alone) = (Machine::with_rules(rules), Machine::with_rules(rules));
     let mut model = Model::default();
     model.defers = rules >= Rules(3);
-    model.times_claims = rules >= Rules(4);
+    model.rules = rules;
     let mut time_ms = 1000;
     for _ in 0..batches {
         let mut entries = Vec::new();
@@ -586,7 +626,8 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
         }
         let outcomes = machine.apply_all(&entries);
         for (((_, request), outcome), wanted) in entries.iter().zip(&outcomes).zip(&wanted) {
-            let is_sweep = matches!(outcome, Applied::Tidied { .. });
+            let first = if let Applied::Replayed(first) = outcome { first } else { outcome };
+            let is_sweep = matches!(first, Applied::Tidied { .. });
             let same = if model.defers {
                 is_sweep || without_numbers(outcome) == without_numbers(wanted)
             } else {
@@ -611,6 +652,9 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
 /// After everything is deleted, expired and trimmed, the database is empty.
 fn empty(machine: &mut Machine) {
     machine.run(Command::DeleteRange { span: KeyRange::prefix(b"") });
+    for member in machine.view().alarms().unwrap() {
+        machine.run(Command::Alarm { member, raised: false });
+    }
     machine.time_ms += 1 << 40;
     let all = Command::Sweep(Sweep { expire: true, ..Sweep::default() });
     for _ in 0..1000 {

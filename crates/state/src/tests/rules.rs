@@ -94,7 +94,7 @@ const VALUE_LONGEST: usize = (16 << 20) - (64 << 10);
 
 fn op_put(key: &[u8], value: &[u8], prev: bool) -> Op {
     let content = content(value, Lifetime::Endless);
-    Op::Put { key: Bytes::copy_from_slice(key), content, prev }
+    Op::Put { keep: Keep::NOTHING, key: Bytes::copy_from_slice(key), content, prev }
 }
 
 fn get(span: KeyRange) -> Op {
@@ -125,7 +125,7 @@ fn the_answer_of_a_transaction_is_limited() {
     }
     let txn =
         Txn { then: vec![get(KeyRange::prefix(b"")), get(KeyRange::key(b"a"))], ..Txn::default() };
-    let read = read(&machine.view(), &txn).unwrap();
+    let read = read(&machine.view(), &txn, &mut Meter::new(&mut |_| true)).unwrap();
     let found = results(read.clone());
     let seen = |result: &OpResult| {
         let OpResult::Got { items, more } = result else { panic!("no read: {result:?}") };
@@ -144,7 +144,9 @@ fn the_answer_of_a_transaction_is_limited() {
     let prev = |result: &OpResult| match result {
         OpResult::Put(written) => written.prev.is_some(),
         OpResult::Deleted { prev, .. } => !prev.is_empty(),
-        OpResult::Got { .. } | OpResult::Granted(_) => panic!("no write: {result:?}"),
+        OpResult::Got { .. } | OpResult::Granted(_) | OpResult::Found(_) | OpResult::Txn { .. } => {
+            panic!("no write: {result:?}")
+        }
     };
     assert_eq!(returned.iter().map(prev).collect::<Vec<_>>(), [true, true, false, false]);
     // Content types count too. Here the values are empty, so most of the answer is content types.
@@ -200,6 +202,7 @@ fn a_new_lease_must_be_created_by_an_earlier_step() {
     assert_eq!(refused(&mut machine, put(b"k", b"v", Lifetime::NewLease)), Applied::NoLease { id });
     let grant = Op::Grant { ttl_ms: 5 };
     let put = Op::Put {
+        keep: Keep::NOTHING,
         key: Bytes::from_static(b"k"),
         content: content(b"v", Lifetime::NewLease),
         prev: false,
@@ -547,6 +550,7 @@ fn a_transaction_is_atomic() {
     let mut machine = Machine::new();
     machine.run(put(b"a", b"0", Lifetime::Endless));
     let lost = Op::Put {
+        keep: Keep::NOTHING,
         key: Bytes::from_static(b"z"),
         content: content(b"v", Lifetime::Lease(9)),
         prev: false,
@@ -570,7 +574,7 @@ fn a_transaction_is_atomic() {
         OpResult::Got { items, .. } => items.iter().map(|(key, _)| key.clone()).collect(),
         OpResult::Deleted { prev, .. } => prev.iter().map(|(key, _)| key.clone()).collect(),
         OpResult::Put(written) => vec![Bytes::from(written.revision.to_string())],
-        OpResult::Granted(_) => Vec::new(),
+        OpResult::Granted(_) | OpResult::Found(_) | OpResult::Txn { .. } => Vec::new(),
     };
     let wanted = [
         vec![revision.to_string()],

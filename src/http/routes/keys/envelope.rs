@@ -8,7 +8,7 @@ use time::macros::format_description;
 use utoipa::ToSchema;
 
 use api::answers::{Envelope, Written};
-use api::encoding::{Encoding, encode, encode_key};
+use api::encoding::{Encoding, encode, encode_key, id_text};
 use api::show_duration;
 use state::Record;
 
@@ -42,6 +42,7 @@ pub(crate) fn shown_entry(
         version: record.version,
         changed_at: shown_time(record.wall_ms),
         lease: shown_lease(record.lease),
+        lease_text: id_text(record.lease),
         ttl: shown_left(record.expiry_ms, now_ms),
     }
 }
@@ -71,6 +72,7 @@ pub(crate) fn shown_write(key: &[u8], written: &state::Written, now_ms: u64) -> 
         version: written.version,
         created: written.version == 1,
         lease: shown_lease(written.lease),
+        lease_text: id_text(written.lease),
         ttl: shown_ttl(written.ttl_ms),
         prev,
     }

@@ -25,7 +25,7 @@ use crate::http::request::{ApiError, Edge, Need, Verb, etag};
 use crate::http::request::{extract, json_body};
 use crate::http::routes::write::{WriteHeaders, lifetime, ttl_ms};
 use api::answers::{Deleted, Envelope, Touched, Written};
-use api::encoding::encode_key;
+use api::encoding::{encode_key, id_text};
 use api::requests::Patch;
 pub(crate) use envelope::RawValue;
 use envelope::{shown_entry, shown_lease, shown_ttl, shown_write};
@@ -238,8 +238,10 @@ pub(crate) async fn patch(edge: Edge, request: Request) -> Result<Response, ApiE
         };
         let tag = [(header::ETAG, etag(mod_revision))];
         let (key, key_b64) = encode_key(&key);
+        let lease_text = id_text(lease);
         let (lease, ttl) = (shown_lease(lease), ttl_ms.and_then(shown_ttl));
-        Ok((tag, Json(Touched { key, key_b64, mod_revision, lease, ttl })).into_response())
+        Ok((tag, Json(Touched { key, key_b64, mod_revision, lease, lease_text, ttl }))
+            .into_response())
     }))
 }
 

@@ -25,7 +25,7 @@ use crate::http::routes::pages::percent_encode;
 use crate::http::routes::write::lease_ttl_ms;
 use crate::http::routes::write::{WriteHeaders, WriteResult};
 use api::answers::{LockHeld, LockInfo, LockPage, LockReleased, Waiter};
-use api::encoding::encode_key;
+use api::encoding::{encode_key, id_text};
 use api::requests::LockRequest;
 use api::{parse_duration, show_duration};
 use queue::{QueuedLock, WaitError};
@@ -49,7 +49,18 @@ fn lock_held(name: &[u8], claim: Claim) -> LockHeld {
     let (name, name_b64) = encode_key(name);
     let Claim { ticket, token, lease, owner, .. } = claim;
     let (held_for, queue, waiting) = (None, None, None);
-    LockHeld { name, name_b64, token, ticket, lease, owner, held_for, queue, waiting }
+    LockHeld {
+        name,
+        name_b64,
+        token,
+        ticket,
+        lease,
+        lease_text: id_text(lease),
+        owner,
+        held_for,
+        queue,
+        waiting,
+    }
 }
 
 fn age(view: &View, claim: &Claim) -> Option<String> {
@@ -66,6 +77,7 @@ fn waiter(view: &View, claim: Claim) -> Waiter {
         waited: age(view, &claim),
         ticket: claim.ticket,
         lease: claim.lease,
+        lease_text: id_text(claim.lease),
         owner: claim.owner,
     }
 }

@@ -10,7 +10,8 @@ use api::requests::{
     TxnStep, ValueTest,
 };
 use state::{
-    CONTENT_TYPE_MAX, Compare, Content, KEY_MAX, KeyRange, Lifetime, Op, Relation, Subject, Txn,
+    CONTENT_TYPE_MAX, Compare, Content, KEY_MAX, Keep, KeyRange, Lifetime, Op, Relation, Subject,
+    Txn,
 };
 
 /// Parses and checks the body.
@@ -65,7 +66,13 @@ fn read_value_test(test: ValueTest) -> Result<Subject, ApiError> {
 }
 
 fn read_compare(compare: TxnCompare, into: &mut Vec<Compare>) -> Result<(), ApiError> {
-    let key = json_body::key(compare.key, compare.key_b64)?;
+    let selected = Selected {
+        key: json_body::bytes("key", compare.key, compare.key_b64)?,
+        prefix: json_body::bytes("prefix", compare.prefix, compare.prefix_b64)?,
+        start: json_body::bytes("start", compare.start, compare.start_b64)?,
+        end: json_body::bytes("end", compare.end, compare.end_b64)?,
+    };
+    let span = selected.span()?;
     let number = |test: Option<NumberTest>, subject: fn(Relation, u64) -> Subject| {
         let test = test.map(read_number_test).transpose()?;
         Ok::<_, ApiError>(test.map(|(relation, number)| subject(relation, number)))
@@ -76,12 +83,15 @@ fn read_compare(compare: TxnCompare, into: &mut Vec<Compare>) -> Result<(), ApiE
         number(compare.version, Subject::Version)?,
         number(compare.create_revision, Subject::CreateRevision)?,
         number(compare.mod_revision, Subject::ModRevision)?,
+        number(compare.lease, Subject::Lease)?,
     ];
     let before = into.len();
     let compares = subjects.into_iter().flatten();
-    into.extend(compares.map(|what| Compare { key: key.clone(), what }));
+    into.extend(compares.map(|what| Compare { span: span.clone(), what }));
     if into.len() == before {
-        return refused("a comparison has exists, value, version, create_revision or mod_revision");
+        return refused(
+            "a comparison has exists, value, version, create_revision, mod_revision or lease",
+        );
     }
     Ok(())
 }
@@ -97,7 +107,14 @@ fn read_step(step: TxnStep, limits: &Limits) -> Result<Op, ApiError> {
 
 fn read_put(put: PutStep, limit: u64) -> Result<Op, ApiError> {
     let key = json_body::key(put.key, put.key_b64)?;
-    let value = json_body::value(put.value, put.encoding)?;
+    let keep = Keep { value: put.keep_value, lifetime: put.keep_lifetime };
+    if keep.value == put.value.is_some() || keep.value && put.content_type.is_some() {
+        return refused("put: give value and perhaps content_type, or keep_value");
+    }
+    if keep.lifetime && (put.ttl.is_some() || put.lease.is_some()) {
+        return refused("put: keep_lifetime does not go with ttl or lease");
+    }
+    let value = json_body::value(put.value.unwrap_or_default(), put.encoding)?;
     let actual = value.len() as u64;
     if actual > limit {
         return Err(ApiError::TooLarge { limit, actual: Some(actual) });
@@ -123,7 +140,7 @@ fn read_put(put: PutStep, limit: u64) -> Result<Op, ApiError> {
         (Some(_), Some(_)) => return refused("ttl does not go with lease: a key has one end"),
     };
     let content = Content { value, content_type, lifetime };
-    Ok(Op::Put { key, content, prev: put.prev })
+    Ok(Op::Put { key, content, keep, prev: put.prev })
 }
 
 fn read_delete(delete: DeleteStep) -> Result<Op, ApiError> {

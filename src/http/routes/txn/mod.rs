@@ -19,7 +19,7 @@ use crate::http::routes::write::{WriteHeaders, fence};
 use crate::node::Consistency;
 use api::answers::{Envelope, StepDeleted, StepItems, StepResult, TxnAnswer};
 use api::requests::TxnRequest;
-use state::{ANSWER_MAX, Applied, Command, Op, OpResult, OwnedRecord, Txn};
+use state::{ANSWER_MAX, Applied, Command, Meter, Op, OpResult, OwnedRecord, Txn};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(transact))]
@@ -40,7 +40,7 @@ parameters! {
 /// If all comparisons in `if` hold, the steps in `then` are executed, else those in `else`. Either
 /// all of them happen or none, at one revision, and no reader sees a part of them. Comparisons see
 /// the state before the transaction. Each step sees the changes of the steps before it. No key can
-/// be written or deleted twice. A key in base64 is given as `key_b64`, `prefix_b64`, `start_b64` or
+/// be written twice, or written and deleted. A key in base64 is given as `key_b64`, `prefix_b64`, `start_b64` or
 /// `end_b64`.
 ///
 /// A transaction that only reads does not enter the log. Only such transactions accept
@@ -56,12 +56,12 @@ parameters! {
     request_body = TxnRequest,
     responses(
         (status = 200, body = TxnAnswer, description = "the transaction was executed, with `then` or `else`"),
-        (status = 404, description = "`not-found`: there is no such lease"),
+        (status = 404, description = "`not-found`: there is no such lease, or no key of which to keep a part"),
         (status = 408, description = "`request-timeout`: the body did not arrive in time"),
         (status = 409, description = "`conflict`: the id for the new lease is in use"),
         (status = 413, description = "`too-large`: the body, or a value"),
         (status = 414, description = "`too-large`: a key"),
-        (status = 422, description = "`unprocessable`: too many operations, a key that is written twice, a lease that no step creates, or an `Idempotency-Key` that was used for another request"),
+        (status = 422, description = "`unprocessable`: too many operations or compared keys, a key that is written twice, a lease that no step creates, or an `Idempotency-Key` that was used for another request"),
         (status = 503, description = "`no-leader`, `draining`, `rebuilding`, `out-of-time`"),
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
@@ -91,7 +91,6 @@ pub(crate) async fn transact(edge: Edge, request: Request) -> Result<Response, A
         )));
     }
     let done = edge.write_body(&head.headers, wait, Command::Txn(txn.clone()), share).await?;
-    edge.audit_branch(&txn, &done.applied);
     let now_ms = done.seen.time_ms;
     Ok(done.answer(|applied| Ok(Json(answer(&txn, applied, now_ms)?).into_response())))
 }
@@ -119,7 +118,8 @@ impl Edge {
         }
         let read = move || {
             share.reserve(ANSWER_MAX as u64)?;
-            let answer = answer(&txn, state::read(&view, &txn)?, view.time_ms())?;
+            let read = state::read(&view, &txn, &mut Meter::new(&mut |_| Instant::now() < until))?;
+            let answer = answer(&txn, read, view.time_ms())?;
             Ok(share.hold(Json(answer).into_response()))
         };
         self.long_read(until, read).await
@@ -131,8 +131,8 @@ fn answer(txn: &Txn, applied: Applied, now_ms: u64) -> Result<TxnAnswer, ApiErro
     let Applied::Txn { succeeded, revision, results } = applied else {
         return Err(ApiError::of(applied));
     };
-    let steps = if succeeded { &txn.then } else { &txn.otherwise };
-    let results = steps.iter().zip(results).map(|(step, result)| shown(step, result, now_ms));
+    let results =
+        txn.branch(succeeded).iter().zip(results).map(|(step, result)| shown(step, result, now_ms));
     Ok(TxnAnswer { succeeded, revision, results: results.collect() })
 }
 
@@ -153,6 +153,9 @@ fn shown(step: &Op, result: OpResult, now_ms: u64) -> StepResult {
             StepResult::Get(StepItems { items: envelopes(&items, now_ms), more })
         }
         OpResult::Granted(granted) => StepResult::Lease(lease_made(granted)),
+        OpResult::Found(_) | OpResult::Txn { .. } => {
+            unreachable!("`body::read` makes no such step")
+        }
     }
 }
 

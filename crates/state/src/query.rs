@@ -1,0 +1,196 @@
+//! Reads of a range that filter, sort and count: in a view, or as a step of a transaction.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use super::changed_keys::ChangedKeys;
+use super::command::KeyRange;
+use super::meter::{Meter, Stopped};
+use super::record::{OwnedRecord, Record};
+use super::view::{Range, View};
+
+/// Memory for the keys that changed since a past revision.
+const CHANGED_BYTES: usize = 4 << 20;
+
+/// Which keys to read, and in which order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Query {
+    /// The range.
+    pub span: KeyRange,
+    /// The most keys to return; 0: only count.
+    pub limit: u64,
+    /// What to sort by. Keys that are equal in it stay in ascending order.
+    pub order: Order,
+    /// The largest first.
+    pub descending: bool,
+    /// Leave out the values.
+    pub keys_only: bool,
+    /// Only keys that one of these revisions created.
+    pub created: RangeInclusive<u64>,
+    /// Only keys that one of these revisions wrote last.
+    pub modified: RangeInclusive<u64>,
+}
+
+/// What a [`Query`] sorts by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// The key.
+    Key,
+    /// The number of writes since its creation.
+    Version,
+    /// The revision that created it.
+    CreateRevision,
+    /// The revision that last wrote it.
+    ModRevision,
+    /// Its value, byte by byte.
+    Value,
+}
+
+impl Order {
+    /// In the order of their numbers in the log.
+    pub(super) const ALL: [Self; 5] =
+        [Self::Key, Self::Version, Self::CreateRevision, Self::ModRevision, Self::Value];
+}
+
+/// The result of a [`Query`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Found {
+    /// The keys with their records.
+    pub items: Vec<(Bytes, OwnedRecord)>,
+    /// The number of keys in the range, whatever the limit and the filters are.
+    pub count: u64,
+    /// Did the limit leave out keys? Never if the query only counts.
+    pub more: bool,
+}
+
+impl Query {
+    /// All keys of a range, in order.
+    #[must_use]
+    pub fn all(span: KeyRange) -> Self {
+        Self {
+            span,
+            limit: u64::MAX,
+            order: Order::Key,
+            descending: false,
+            keys_only: false,
+            created: 0..=u64::MAX,
+            modified: 0..=u64::MAX,
+        }
+    }
+}
+
+/// What an item counts in [`Cost::bytes`](super::Cost::bytes).
+pub(super) fn weight(key: &[u8], value_len: usize) -> usize {
+    128 + key.len() + value_len
+}
+
+/// Picks the result of a query from the keys of its range. It holds twice the limit at most.
+pub(super) struct Picker<'a> {
+    query: &'a Query,
+    limit: usize,
+    /// The keys come in the order of the result.
+    is_sorted: bool,
+    found: Found,
+}
+
+impl<'a> Picker<'a> {
+    /// `reverse`: the keys will come from the last to the first.
+    pub(super) fn new(query: &'a Query, reverse: bool) -> Self {
+        let is_sorted = query.order == Order::Key && query.descending == reverse;
+        let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
+        Self { query, limit, is_sorted, found: Found::default() }
+    }
+
+    /// Returns whether further keys can change the result.
+    pub(super) fn offer(
+        &mut self,
+        key: &[u8],
+        mut record: Record<'_>,
+        meter: &mut Meter<'_>,
+    ) -> Result<bool, Stopped> {
+        let Query { created, modified, keys_only, order, .. } = self.query;
+        if self.limit == 0 {
+            return Ok(false);
+        }
+        meter.look(&record)?;
+        if !created.contains(&record.create_revision) || !modified.contains(&record.mod_revision) {
+            return Ok(true);
+        }
+        self.found.more |= self.found.items.len() >= self.limit;
+        if self.found.more && self.is_sorted {
+            return Ok(false);
+        }
+        if *keys_only && *order != Order::Value {
+            record.value = &[];
+        }
+        meter.hold(weight(key, record.value.len()))?;
+        self.found.items.push((Bytes::copy_from_slice(key), record.to_owned()));
+        if self.found.items.len() / 2 >= self.limit {
+            self.keep_first(meter);
+        }
+        Ok(true)
+    }
+
+    fn keep_first(&mut self, meter: &mut Meter<'_>) {
+        let (query, items) = (self.query, &mut self.found.items);
+        items.sort_by(|(key, one), (other_key, other)| {
+            let order = match query.order {
+                Order::Key => key.cmp(other_key),
+                Order::Version => one.version.cmp(&other.version),
+                Order::CreateRevision => one.create_revision.cmp(&other.create_revision),
+                Order::ModRevision => one.mod_revision.cmp(&other.mod_revision),
+                Order::Value => one.value.cmp(&other.value),
+            };
+            if query.descending { order.reverse() } else { order }
+        });
+        for (key, record) in items.drain(self.limit.min(items.len())..) {
+            meter.release(weight(&key, record.value.len()));
+        }
+    }
+
+    pub(super) fn finish(mut self, count: u64, meter: &mut Meter<'_>) -> Found {
+        if !self.is_sorted {
+            self.keep_first(meter);
+        }
+        if self.query.keys_only {
+            self.found.items.iter_mut().for_each(|(_, record)| record.value = Bytes::new());
+        }
+        Found { count, ..self.found }
+    }
+}
+
+impl View {
+    /// Answers a query from the state after `revision`. The caller has checked the revision with
+    /// [`View::kept`].
+    ///
+    /// # Errors
+    /// See [`Stopped`].
+    pub fn query(
+        &self,
+        query: &Query,
+        revision: u64,
+        meter: &mut Meter<'_>,
+    ) -> Result<Found, Stopped> {
+        let reverse = query.order == Order::Key && query.descending;
+        let (mut picker, mut count) = (Picker::new(query, reverse), 0);
+        if let Some(key) = query.span.only_key() {
+            if let Some(record) = self.get_at(key, revision)? {
+                count = 1;
+                picker.offer(key, record, meter)?;
+            }
+        } else if !query.span.is_empty() {
+            let range = Range { reverse, ..Range::of(&query.span) };
+            let mut goes_on = Ok(true);
+            self.scan_at(&range, revision, &mut ChangedKeys::with_room(CHANGED_BYTES), |item| {
+                count += 1;
+                goes_on = picker.offer(item.key, item.record, meter);
+                matches!(goes_on, Ok(true))
+            })?;
+            if !goes_on? {
+                count = self.counts_at(std::slice::from_ref(&query.span), revision)?[0];
+            }
+        }
+        Ok(picker.finish(count, meter))
+    }
+}
