@@ -1,0 +1,198 @@
+//! Messages in the body of a request or a response.
+
+#![expect(clippy::big_endian_bytes, reason = "gRPC has its lengths in that order")]
+
+use bytes::{Buf as _, Bytes};
+use serde_json::{Deserializer, Value};
+
+use crate::message::{Malformed, Message, Room};
+
+/// The bytes before a message of gRPC: whether it is compressed, and its length.
+const PREFIX: usize = 5;
+
+/// How a body carries messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Codec {
+    /// Protobuf, each message behind its length.
+    Grpc,
+    /// One object after the other. Numbers of 64 bits are text, and bytes are in base64.
+    Json,
+}
+
+impl Codec {
+    /// A body with one message.
+    ///
+    /// # Panics
+    /// If the message has 4 GiB or more.
+    #[must_use]
+    pub fn encode(self, message: &dyn Message) -> Bytes {
+        if self == Self::Json {
+            return json("", message, "");
+        }
+        let len = message.size();
+        let mut out = Vec::with_capacity(PREFIX + len);
+        out.push(0);
+        out.extend(u32::try_from(len).expect("answers have a limit").to_be_bytes());
+        message.put_fields(&mut out);
+        out.into()
+    }
+
+    /// One message of a response that is a stream.
+    #[must_use]
+    pub fn encode_part(self, message: &dyn Message) -> Bytes {
+        match self {
+            Self::Grpc => self.encode(message),
+            Self::Json => json("{\"result\":", message, "}\n"),
+        }
+    }
+
+    /// Reads a body that is one message of at most so many `parts`.
+    ///
+    /// # Errors
+    /// See [`Malformed`].
+    pub fn decode(
+        self,
+        mut body: Bytes,
+        parts: usize,
+        into: &mut dyn Message,
+    ) -> Result<(), Malformed> {
+        if self == Self::Json {
+            if self.is_blank(&body) {
+                return Ok(());
+            }
+            // Base64 has none of these, and no value is without one before it.
+            if body.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > parts {
+                return Err(Malformed::TooManyParts);
+            }
+        }
+        match self.take(&mut body, parts, into)? {
+            false => Err(Malformed::invalid("the body ends within the message")),
+            true if self.is_blank(&body) => Ok(()),
+            true => Err(Malformed::invalid("something follows the message")),
+        }
+    }
+
+    /// Takes the first message from a stream. `false`: it is not complete yet. `parts` only counts
+    /// for gRPC, so the caller limits the length of the input.
+    ///
+    /// # Errors
+    /// See [`Malformed`].
+    pub fn take(
+        self,
+        input: &mut Bytes,
+        parts: usize,
+        into: &mut dyn Message,
+    ) -> Result<bool, Malformed> {
+        if self == Self::Json {
+            let text = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(input);
+            let mut values = Deserializer::from_slice(text).into_iter::<Value>();
+            match values.next() {
+                Some(Ok(value)) => into.read_object(&value)?,
+                Some(Err(error)) if !error.is_eof() => return Err(Malformed::invalid(error)),
+                Some(Err(_)) | None => return Ok(false),
+            }
+            input.advance(input.len() - text.len() + values.byte_offset());
+            return Ok(true);
+        }
+        let Some(&[compressed, ref len @ ..]) = input.first_chunk::<PREFIX>() else {
+            return Ok(false);
+        };
+        let len = u32::from_be_bytes(*len) as usize;
+        if compressed != 0 {
+            return Err(Malformed::Compressed);
+        }
+        if input.len() - PREFIX < len {
+            return Ok(false);
+        }
+        input.advance(PREFIX);
+        into.merge_fields(input.split_to(len), &mut Room::new(parts)).map(|()| true)
+    }
+
+    /// Is this nothing of a message?
+    #[must_use]
+    pub fn is_blank(self, rest: &[u8]) -> bool {
+        rest.is_empty() || self == Self::Json && rest.trim_ascii().is_empty()
+    }
+}
+
+fn json(before: &str, message: &dyn Message, after: &str) -> Bytes {
+    let mut out = String::with_capacity(256 + message.size() / 3 * 4);
+    out.push_str(before);
+    message.write_object(&mut out);
+    (out + after).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::{FilterType, RequestOp, TxnRequest, WatchCreateRequest};
+
+    fn decode<M: Message + Default>(codec: Codec, body: impl Into<Bytes>) -> Result<M, Malformed> {
+        let mut message = M::default();
+        codec.decode(body.into(), 1000, &mut message).map(|()| message)
+    }
+
+    fn sample() -> WatchCreateRequest {
+        WatchCreateRequest {
+            key: Bytes::from_static(b"\xfb\xff"),
+            start_revision: 300,
+            filters: vec![FilterType::NoDelete, FilterType::NoPut],
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn all_spellings_of_json_are_the_same_message() {
+        let clean = r#"{"key":"+/8=","start_revision":"300","filters":["NODELETE","NOPUT"]}"#;
+        assert_eq!(Codec::Json.encode(&sample()), clean);
+        for text in [
+            format!("\u{feff} {clean}\r\n"),
+            r#"{"key":"-_8","startRevision":300,"filters":[1,0],"prev_kv":null,"new":{}}"#.into(),
+            r#"{"Key":"+/\r\n8=\n","start_revision":300.0,"filters":["nodelete","0"]}"#.into(),
+        ] {
+            assert_eq!(decode(Codec::Json, text), Ok(sample()));
+        }
+        let wrong = decode::<TxnRequest>(Codec::Json, r#"{"compare":[{"version":1.5}]}"#);
+        assert_eq!(
+            wrong.unwrap_err().to_string(),
+            "compare: version: expected a whole number of 64 bits"
+        );
+    }
+
+    #[test]
+    fn protobuf_may_be_packed_and_have_unknown_fields() {
+        let packed = b"\0\0\0\0\x0d\x0a\x02\xfb\xff\x18\xac\x02\x2a\x02\x01\x00\x78\x01";
+        assert_eq!(decode(Codec::Grpc, &packed[..]), Ok(sample()));
+    }
+
+    #[test]
+    fn a_stream_has_a_message_once_it_is_complete() {
+        for codec in [Codec::Grpc, Codec::Json] {
+            let one = codec.encode(&sample());
+            let two = Bytes::from(one.repeat(2));
+            for len in 0..=two.len() {
+                let (mut input, mut message) = (two.slice(..len), WatchCreateRequest::default());
+                let is_whole = len >= one.len();
+                assert_eq!(codec.take(&mut input, 9, &mut message), Ok(is_whole));
+                assert_eq!(message == sample(), is_whole);
+                assert_eq!(input.len(), len - usize::from(is_whole) * one.len());
+            }
+        }
+    }
+
+    #[test]
+    fn short_input_cannot_make_a_large_or_deep_message() {
+        let wide = TxnRequest { success: vec![RequestOp::default(); 1001], ..Default::default() };
+        let deep = (0..60).fold(TxnRequest::default(), |inner, _| {
+            let step = RequestOp { request_txn: Some(inner), ..Default::default() };
+            TxnRequest { success: vec![step], ..Default::default() }
+        });
+        for codec in [Codec::Grpc, Codec::Json] {
+            assert_eq!(
+                decode::<TxnRequest>(codec, codec.encode(&wide)),
+                Err(Malformed::TooManyParts)
+            );
+            assert!(decode::<TxnRequest>(codec, codec.encode(&deep)).is_err());
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! The messages of etcd's v3 API, in gRPC and in the JSON of its gateway.
+//!
+//! Each message is declared once. That declaration gives the struct, both encodings, and the
+//! descriptor for reflection. Two bytes of input can stand for a struct of two hundred, so the
+//! decoders count what they make and stop at a limit.
+
+mod codec;
+mod field;
+mod message;
+pub mod messages;
+pub mod reflection;
+
+pub use codec::Codec;
+pub use message::{Malformed, Message, Schema};
