@@ -370,6 +370,12 @@ impl Directory {
         matches!(caller, Caller::Anonymous) && self.has_tokens && self.anonymous.is_empty()
     }
 
+    /// Whether callers are asked for credentials.
+    #[must_use]
+    pub fn has_tokens(&self) -> bool {
+        self.has_tokens
+    }
+
     /// Whether another node could take part in the protocol.
     #[must_use]
     pub fn allows_peers(&self) -> bool {

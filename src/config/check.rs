@@ -453,7 +453,7 @@ fn check_raft(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
-    let Config { limits, http, .. } = &loaded.config;
+    let Config { limits, http, etcd, .. } = &loaded.config;
     rule(loaded, limits.value <= VALUE_MAX, &["limits.value"], || {
         format!(
             "{} and its key are more than the 16MiB of a log entry; use at most {}",
@@ -483,6 +483,11 @@ fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
         )
     })?;
     not_zero(loaded, "limits.watches", limits.watches.into())?;
+    not_zero(loaded, "limits.streams", limits.streams.into())?;
+    not_zero(loaded, "etcd.streams", etcd.streams.into())?;
+    rule(loaded, (1..=2 << 30).contains(&etcd.answer_bytes), &["etcd.answer_bytes"], || {
+        format!("no message of gRPC has {}; use 1B to 2GiB", show_size(etcd.answer_bytes))
+    })?;
     time(loaded, "watch.progress", loaded.config.watch.progress)?;
     time(loaded, "watch.patience", loaded.config.watch.patience)?;
     not_zero(loaded, "limits.headers", limits.headers.into())?;

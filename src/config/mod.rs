@@ -60,6 +60,8 @@ pub struct Config {
     pub limits: Limits,
     /// Streams of changes.
     pub watch: Watch,
+    /// The API of etcd.
+    pub etcd: Etcd,
     /// Connections of clients and peers.
     pub http: Http,
     /// Logs.
@@ -312,6 +314,9 @@ pub struct Limits {
     /// Other members have no such limit.
     #[serde(deserialize_with = "spelling::number")]
     pub connections_per_address: u32,
+    /// Requests in progress on one connection of HTTP/2.
+    #[serde(deserialize_with = "spelling::number")]
+    pub streams: u32,
     /// Requests to the data API in progress. Beyond: 429.
     #[serde(deserialize_with = "spelling::number")]
     pub in_flight: u32,
@@ -369,6 +374,23 @@ pub struct Watch {
     /// disconnected.
     #[serde(with = "units::duration")]
     pub patience: Duration,
+}
+
+/// `[etcd]`
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Etcd {
+    /// Whether the node speaks [etcd's API](etcd.md) and HTTP/2.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub enabled: bool,
+    /// Open streams of that API, such as those for watches and for renewals of leases.
+    #[serde(deserialize_with = "spelling::number")]
+    pub streams: u32,
+    /// Bytes of keys and values that wait for its clients, at most 2GiB.
+    ///
+    /// A range, or a revision in a watch, is one message. So this is also the largest one.
+    #[serde(with = "units::size")]
+    pub answer_bytes: u64,
 }
 
 /// `[http]`
@@ -698,6 +720,7 @@ impl Default for Limits {
             value: 8 << 20,
             connections: 10_000,
             connections_per_address: 1000,
+            streams: 1024,
             in_flight: 4096,
             in_flight_bytes: 64 << 20,
             pinned_bytes: 64 << 20,
@@ -720,6 +743,12 @@ impl Default for Watch {
             recent: 16 << 20,
             patience: Duration::from_secs(30),
         }
+    }
+}
+
+impl Default for Etcd {
+    fn default() -> Self {
+        Self { enabled: true, streams: 16_384, answer_bytes: 512 << 20 }
     }
 }
 

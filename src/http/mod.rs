@@ -1,5 +1,5 @@
-//! The REST service. It parses requests, calls the node and writes responses. It keeps no state
-//! between requests.
+//! The service: REST, and etcd's API in `etcd/`. It parses requests, calls the node and writes
+//! responses. It keeps no state between requests.
 //!
 //! Every response carries the request id. Responses of the data API also name the node that
 //! answered, its term and its revision. Every refusal is a problem document (RFC 9457):
@@ -9,6 +9,7 @@
 
 mod connection;
 mod declared;
+mod etcd;
 mod openapi;
 mod probes;
 mod request;

@@ -10,7 +10,7 @@ use utoipa_swagger_ui::{Config as UiConfig, SwaggerUi, Url};
 
 use super::request::layer::{RouteLayer, unmatched};
 use super::routes::{self, ops, raft};
-use super::ui;
+use super::{etcd, ui};
 use crate::http::request::{ApiError, Edge, Need, Verb};
 
 /// The pages of `/docs` may load their own files, and inline images and styles.
@@ -21,6 +21,7 @@ const DOCS_POLICY: &str = "default-src 'self'; img-src 'self' data:; \
 pub(super) fn router(edge: Edge) -> Router {
     routes::all()
         .fold(Router::new(), |router, declared| declared.route(router, &edge))
+        .merge(etcd::router(&edge))
         .merge(ui::slash(&edge))
         .merge(docs(&edge).layer(RouteLayer::any(&edge)))
         .fallback(no_route.layer(RouteLayer::any(&edge)))
@@ -168,7 +169,13 @@ mod tests {
                     }
                 }
             }
-            for page in ["/docs/", "/docs/swagger-ui.css", "/ui/"] {
+            let fields = r#"{"key":"YQ==","leader":{"key":"YQ=="},"create_request":{},
+                "ID":1,"peerURLs":["http://localhost:1"]}"#;
+            // No member of this cluster can be promoted, so that request ends before the check.
+            for path in etcd::gateway_paths().into_iter().filter(|it| !it.ends_with("promote")) {
+                is_denied(&router, "post", &path, fields.into()).await;
+            }
+            for page in ["/version", "/health", "/docs/", "/docs/swagger-ui.css", "/ui/"] {
                 is_denied(&router, "get", page, String::new()).await;
             }
             drop(router);

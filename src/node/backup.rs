@@ -14,6 +14,9 @@
 //! | 8 | chunks | the number of chunks |
 //! | 4 | crc | CRC-32C of everything before it |
 //!
+//! A backup from etcd's `Snapshot` goes on with [`padding`] and the SHA-256 of everything before it,
+//! because etcd's client refuses any other length. Readers rely on the checksums above.
+//!
 //! There are no incremental backups.
 
 use std::io::{self, Read};
@@ -186,6 +189,12 @@ impl Backup {
     }
 }
 
+/// The zeros that make a file of this length a multiple of 512 bytes.
+#[must_use]
+pub fn padding(len: u64) -> Vec<u8> {
+    (len..len.next_multiple_of(512)).map(|_| 0).collect()
+}
+
 fn length(len: usize) -> u32 {
     u32::try_from(len).expect("descriptions and chunks are small")
 }
@@ -296,8 +305,12 @@ impl<R: Read> BackupReader<R> {
             return Err(damaged(start, "the end does not fit to what came before"));
         }
         let past = self.at;
-        match self.input.by_ref().take(1).read_to_end(&mut Vec::new()) {
+        let mut rest = Vec::new();
+        match self.input.by_ref().take(1024).read_to_end(&mut rest) {
             Ok(0) => Ok(()),
+            Ok(_) if rest.split_last_chunk::<32>().is_some_and(|it| it.0 == padding(past)) => {
+                Ok(())
+            }
             Ok(_) => Err(damaged(past, "something follows the end")),
             Err(error) => Err(BackupError::Read(error)),
         }

@@ -199,6 +199,18 @@ impl Handle {
         format!("{:032x}", self.shared.us.cluster)
     }
 
+    /// The cluster's id where only 64 bits fit.
+    #[must_use]
+    pub fn short_cluster_id(&self) -> u64 {
+        u64::try_from(self.shared.us.cluster >> 64).unwrap_or_default()
+    }
+
+    /// The current term of this node.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.shared.status.borrow().term
+    }
+
     /// What this node and the other founders of its cluster agreed on.
     #[must_use]
     pub fn founder(&self) -> Option<Founder> {

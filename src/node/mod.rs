@@ -58,6 +58,8 @@ pub use messages::{
 pub use open::{OpenOptions, Parts, node_ids, open};
 pub use raft::WaitsFor;
 pub use raft::types::NodeId;
+pub(crate) use random::chance;
+pub(crate) use renewals::RENEWALS_MAX;
 pub use scrub::{ScrubError, Scrubbed};
 pub use status::{MemberStatus, RoleName, Status};
 pub use threads::Fatal;

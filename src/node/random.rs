@@ -1,4 +1,4 @@
-//! The node's only source of randomness, for the ids of clusters and data folders.
+//! The node's only source of randomness, for the ids of clusters, data folders and leases.
 
 /// A random id for a cluster that one node founds alone.
 pub(super) fn draw_cluster() -> u128 {
@@ -6,7 +6,7 @@ pub(super) fn draw_cluster() -> u128 {
 }
 
 /// Sixty-four unpredictable bits. They come from the keys of the standard library's hasher.
-pub(super) fn chance() -> u64 {
+pub(crate) fn chance() -> u64 {
     use std::hash::BuildHasher;
     std::hash::RandomState::new().hash_one(0)
 }

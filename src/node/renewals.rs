@@ -19,7 +19,7 @@ use state::{Applied, Command, Request};
 /// The pause between two entries with renewals.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Most leases in one entry. The next entry follows without a pause.
-const LEASES_MAX: usize = 4096;
+pub(crate) const RENEWALS_MAX: usize = 4096;
 
 /// The outcome of a proposal on this node.
 type Outcome = Result<Proposed, WriteError>;
@@ -61,7 +61,7 @@ impl Renewals {
         let mut leases = 0;
         let fits = |renewal: &Renewal| {
             leases += renewal.ids.len();
-            leases <= LEASES_MAX
+            leases <= RENEWALS_MAX
         };
         let count = queue.waiting.iter().map(fits).take_while(|fits| *fits).count();
         let count = count.max(1).min(queue.waiting.len());

@@ -21,7 +21,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use api::text::read_pem;
 
-/// The only protocol offered over TLS.
+/// The protocol between nodes. Clients may be offered HTTP/2 too.
 const ALPN: &[u8] = b"http/1.1";
 
 /// Why certificates cannot be used, as a message for the operator. It has nothing of a key.
@@ -91,6 +91,7 @@ impl fmt::Debug for Files {
 #[derive(Clone, Debug)]
 pub struct Material {
     server: Arc<ServerConfig>,
+    server_with_http2: Arc<ServerConfig>,
     client: ClientConfig,
     /// The certificate of this node.
     certificate: CertificateDer<'static>,
@@ -152,13 +153,16 @@ impl Material {
             .map_err(unfit)?;
         client.alpn_protocols = vec![ALPN.to_vec()];
         let (knows_nodes, also_plain) = (files.ca.is_some(), files.also_plain);
-        Ok(Self { server: Arc::new(server), client, certificate, knows_nodes, also_plain })
+        let mut both = server.clone();
+        both.alpn_protocols.insert(0, b"h2".to_vec());
+        let (server, server_with_http2) = (Arc::new(server), Arc::new(both));
+        Ok(Self { server, server_with_http2, client, certificate, knows_nodes, also_plain })
     }
 
     /// The configuration for accepting connections.
     #[must_use]
-    pub fn server(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.server)
+    pub fn server(&self, http2: bool) -> Arc<ServerConfig> {
+        Arc::clone(if http2 { &self.server_with_http2 } else { &self.server })
     }
 
     /// The configuration for connecting to other nodes.

@@ -26,6 +26,13 @@ pub struct ChangedKeys {
     has_more: bool,
 }
 
+/// For a scan that no client can hold up.
+impl Default for ChangedKeys {
+    fn default() -> Self {
+        Self::with_room(4 << 20)
+    }
+}
+
 impl ChangedKeys {
     /// Remembers keys in about `room` bytes.
     #[must_use]

@@ -44,12 +44,20 @@ impl<'a> Meter<'a> {
         Self { cost: Cost::default(), allows }
     }
 
-    pub(super) fn look(&mut self, record: &Record<'_>) -> Result<(), Stopped> {
+    /// Counts a key that was looked at.
+    ///
+    /// # Errors
+    /// `TooCostly`.
+    pub fn look(&mut self, record: &Record<'_>) -> Result<(), Stopped> {
         self.cost.keys += 1 + (record.value.len() / BYTES_OF_A_KEY) as u64;
         self.hold(0)
     }
 
-    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Stopped> {
+    /// Counts bytes of the answer.
+    ///
+    /// # Errors
+    /// `TooCostly`.
+    pub fn hold(&mut self, bytes: usize) -> Result<(), Stopped> {
         self.cost.bytes += bytes;
         if (self.allows)(self.cost) { Ok(()) } else { Err(Stopped::TooCostly) }
     }

@@ -10,9 +10,6 @@ use super::meter::{Meter, Stopped};
 use super::record::{OwnedRecord, Record};
 use super::view::{Range, View};
 
-/// Memory for the keys that changed since a past revision.
-const CHANGED_BYTES: usize = 4 << 20;
-
 /// Which keys to read, and in which order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
@@ -182,7 +179,7 @@ impl View {
         } else if !query.span.is_empty() {
             let range = Range { reverse, ..Range::of(&query.span) };
             let mut goes_on = Ok(true);
-            self.scan_at(&range, revision, &mut ChangedKeys::with_room(CHANGED_BYTES), |item| {
+            self.scan_at(&range, revision, &mut ChangedKeys::default(), |item| {
                 count += 1;
                 goes_on = picker.offer(item.key, item.record, meter);
                 matches!(goes_on, Ok(true))

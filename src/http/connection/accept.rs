@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{HeaderName, HeaderValue, Request, Response, header};
+use axum::http::{HeaderValue, Request, Response, header};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -19,15 +19,16 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tower::ServiceExt;
 
-use super::Remote;
 use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
 use super::in_flight::InFlightPermit;
 use super::limits::{ConnectionPermit, MemberAddresses, PerAddress, TotalPermit};
 use super::origin::is_from_node;
 use super::stream::{Stream, set_options};
 use super::waiting::WaitingConnections;
+use super::{Client, Remote, forbid_embedding, http2};
 use crate::config::Config;
 use crate::metrics;
+use crate::tls::Material;
 
 /// Pause after `accept` failed, for example because the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -41,8 +42,6 @@ const RESERVED: u32 = 64;
 const CLOSING: u32 = 128;
 /// The most connections beyond `limits.connections`.
 pub(crate) const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
-
-const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// Accepts connections until `stopping` turns true. The returned value waits for those still open.
 /// `clients` is the runtime that serves the connections of clients, if it is another one than that of
@@ -85,20 +84,34 @@ pub(crate) async fn accept(
             (router.clone(), http.clone(), Arc::clone(&settings), tls.now());
         let access = config.access.clone();
         let connection = permit.connection();
+        let mut stops = stopping.clone();
         let serve = async move |stream| {
-            let stream = match Stream::accept(stream, material).await {
-                Ok(stream) => stream,
+            let opened = tokio::select! {
+                biased;
+                opened = open(stream, material, &settings) => opened,
+                _ = stops.wait_for(|stopping| *stopping) => return,
+            };
+            let (stream, is_http2) = match opened {
+                Ok(opened) => opened,
                 Err(error) => return tracing::debug!(%error, "no handshake"),
             };
             let certificate = stream.certificate().map(Arc::new);
             let is_node = certificate.as_ref().is_some_and(|it| access.now().is_node(it));
+            let client = Client { remote: Remote { address: remote }, certificate };
+            if is_http2 {
+                // Boxed, so that connections of HTTP/1.1 do not pay for its size.
+                let served =
+                    Box::pin(http2::serve(stream, router, client, settings, permit, stops));
+                if let Err(error) = served.await {
+                    tracing::debug!(%error, "a connection ended early");
+                }
+                // The shutdown waits for it.
+                return drop(watcher);
+            }
             let progress = Arc::new(Progress::new(is_node));
             let io = TokioIo::new(TimedStream::new(stream, progress.clone(), &settings, permit));
             let service = service_fn(move |mut request: Request<Incoming>| {
-                request.extensions_mut().insert(Remote { address: remote });
-                if let Some(certificate) = &certificate {
-                    request.extensions_mut().insert(Arc::clone(certificate));
-                }
+                client.mark(request.extensions_mut());
                 answer(router.clone(), request, InProgress::begin(&progress))
             });
             let connection = watcher.watch(http.serve_connection(io, service));
@@ -140,6 +153,19 @@ pub(crate) async fn accept(
         }
     }
     graceful
+}
+
+/// Performs the handshake, and finds out whether the client speaks HTTP/2.
+async fn open(
+    stream: TcpStream,
+    material: Option<Arc<Material>>,
+    config: &Config,
+) -> std::io::Result<(Stream, bool)> {
+    let mut stream = Stream::accept(stream, material, config.etcd.enabled).await?;
+    let limit = config.http.header_timeout;
+    let is_http2 = config.etcd.enabled
+        && tokio::time::timeout(limit, stream.begins_with(http2::PREFACE)).await??;
+    Ok((stream, is_http2))
 }
 
 /// Decides which connections are accepted, and which routes they get.
@@ -223,8 +249,7 @@ async fn answer(
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     let status = response.status();
-    // Pages of other origins may not embed anything from here, whoever made the answer.
-    response.headers_mut().insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
+    forbid_embedding(response.headers_mut());
     let permit = response.extensions_mut().remove::<InFlightPermit>();
     if let Some(write_stall) = response.extensions_mut().remove() {
         progress.limit_write_stall(write_stall);

@@ -40,14 +40,20 @@ use crate::config::Config;
 /// Bytes of a head that `limits.header_bytes` does not count: the method, the version, line ends.
 const HEAD_EXTRA: u64 = 1 << 10;
 /// How long a refused client may keep sending a body that is discarded.
-const LINGER: Duration = Duration::from_secs(2);
+pub(super) const LINGER: Duration = Duration::from_secs(2);
 
 /// Bytes a second that suffice, however much the client's machine takes at once. A client that reads
 /// them in turns of some MiB may pause for longer than any time limit.
 const STEADY_RATE: u64 = 128 << 10;
 /// The most time that a client gets for what its machine has taken ahead. By default, Linux takes
 /// some MiB for a client that reads in large turns.
-const AHEAD_MAX: Duration = Duration::from_mins(2);
+pub(super) const AHEAD_MAX: Duration = Duration::from_mins(2);
+
+/// When a client will have read so many more `bytes` at [`STEADY_RATE`].
+pub(super) fn read_by(before: Instant, now: Instant, bytes: usize) -> Instant {
+    let time = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / STEADY_RATE);
+    (before.max(now) + time).min(now + AHEAD_MAX)
+}
 
 /// How long a client may read nothing of a response without an end while there is data for it.
 #[derive(Clone)]
@@ -137,10 +143,14 @@ impl Drop for RequestBody {
 }
 
 /// Reports to a long-waiting request that its client has disconnected.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DisconnectSignal(Arc<Progress>);
 
 impl DisconnectSignal {
+    pub(super) fn raise(&self) {
+        self.0.disconnected.notify_one();
+    }
+
     /// Returns when the client has closed its side of the connection. It never returns if the
     /// client has already sent another request.
     ///
@@ -501,9 +511,7 @@ impl TimedStream {
         if !self.in_head {
             self.deadline = self.deadline.max(now + self.idle_timeout);
         }
-        let bytes = written.as_ref().map_or(0, |count| *count as u64);
-        let time = Duration::from_micros(bytes.saturating_mul(1_000_000) / STEADY_RATE);
-        self.read_by = (self.read_by.max(now) + time).min(now + AHEAD_MAX);
+        self.read_by = read_by(self.read_by, now, *written.as_ref().unwrap_or(&0));
     }
 
     /// Cuts off a client that reads nothing while there is data for it. The limit is that of the

@@ -144,6 +144,11 @@ impl ConnectionPermit {
         }
     }
 
+    /// Is it one of the few beyond the limit? These serve one request.
+    pub(crate) fn is_beyond(&self) -> bool {
+        matches!(self.total, TotalPermit::Beyond(_))
+    }
+
     /// The connection waits for its next request.
     pub(crate) fn begin_wait(&self) {
         if let TotalPermit::Usual(wait) = &self.total {

@@ -3,6 +3,7 @@
 mod accept;
 mod deadlines;
 mod framing;
+mod http2;
 mod in_flight;
 mod limits;
 mod origin;
@@ -10,6 +11,11 @@ mod stream;
 mod waiting;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
+
+use crate::auth::Certificate;
 
 pub(crate) use accept::{Admission, BEYOND_LIMIT, accept};
 pub(crate) use deadlines::{DisconnectSignal, WriteStall};
@@ -21,4 +27,26 @@ pub(crate) use limits::address_group;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Remote {
     pub(crate) address: SocketAddr,
+}
+
+/// What a connection knows about its other end.
+struct Client {
+    remote: Remote,
+    certificate: Option<Arc<Certificate>>,
+}
+
+impl Client {
+    /// Tells it to the handler of a request.
+    fn mark(&self, request: &mut Extensions) {
+        request.insert(self.remote);
+        if let Some(certificate) = &self.certificate {
+            request.insert(Arc::clone(certificate));
+        }
+    }
+}
+
+/// Pages of other origins may not embed anything from here, whoever made the answer.
+fn forbid_embedding(response: &mut HeaderMap) {
+    const POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+    response.insert(POLICY, HeaderValue::from_static("same-origin"));
 }

@@ -1,5 +1,6 @@
 //! One connection, plain or over TLS.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,8 +27,8 @@ const UNSENT: u32 = 128 << 10;
 /// How long nothing may arrive before the kernel asks whether the client's machine is still there,
 /// how often it asks again, and how many times.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
-/// Most bytes read ahead to find out whether the client has closed the connection.
-const PEEKED: usize = 64;
+/// Most bytes read ahead to find out what the client speaks, or whether it has gone.
+const PEEKED: usize = 8;
 
 /// A TCP stream that counts the bytes the kernel accepted. Over TLS, a write can succeed while none
 /// of its bytes has left.
@@ -36,20 +37,17 @@ pub(crate) struct CountedStream {
     written: u64,
 }
 
-/// An accepted connection.
-pub(crate) enum Stream {
-    /// In the clear.
-    Plain(CountedStream),
-    /// Over TLS.
-    Tls(Box<Tls>),
-}
-
-/// A TLS stream with the bytes that were read ahead.
-pub(crate) struct Tls {
-    stream: TlsStream<CountedStream>,
+/// An accepted connection, with the bytes that were read ahead.
+pub(crate) struct Stream {
+    transport: Transport,
     peeked: [u8; PEEKED],
     /// The part of `peeked` that was not handed out yet.
     rest: std::ops::Range<usize>,
+}
+
+enum Transport {
+    Plain(CountedStream),
+    Tls(Box<TlsStream<CountedStream>>),
 }
 
 /// Sets the options of an accepted connection.
@@ -73,15 +71,16 @@ impl Stream {
     pub(crate) async fn accept(
         stream: TcpStream,
         material: Option<Arc<Material>>,
+        http2: bool,
     ) -> io::Result<Self> {
         let tcp = CountedStream { stream, written: 0 };
-        let Some(material) = material else { return Ok(Self::Plain(tcp)) };
+        let Some(material) = material else { return Ok(Self::new(Transport::Plain(tcp))) };
         let accepted = async {
             if material.also_plain() && tcp.first_byte().await? != HANDSHAKE_RECORD {
-                return Ok(Self::Plain(tcp));
+                return Ok(Self::new(Transport::Plain(tcp)));
             }
-            let stream = TlsAcceptor::from(material.server()).accept(tcp).await?;
-            Ok(Self::Tls(Box::new(Tls { stream, peeked: [0; PEEKED], rest: 0..0 })))
+            let stream = TlsAcceptor::from(material.server(http2)).accept(tcp).await?;
+            Ok(Self::new(Transport::Tls(Box::new(stream))))
         };
         let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted).await;
         accepted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -89,64 +88,73 @@ impl Stream {
 
     /// The certificate that the client presented. The handshake accepts only those of `tls.ca`.
     pub(crate) fn certificate(&self) -> Option<Certificate> {
-        let Self::Tls(tls) = self else { return None };
-        let chain = tls.stream.get_ref().1.peer_certificates()?;
+        let Transport::Tls(tls) = &self.transport else { return None };
+        let chain = tls.get_ref().1.peer_certificates()?;
         chain.first().map(|own| Certificate::read(own))
+    }
+
+    fn new(transport: Transport) -> Self {
+        Self { transport, peeked: [0; PEEKED], rest: 0..0 }
+    }
+
+    fn tcp(&self) -> &CountedStream {
+        match &self.transport {
+            Transport::Plain(tcp) => tcp,
+            Transport::Tls(tls) => tls.get_ref().0,
+        }
     }
 
     /// Bytes that the kernel accepted from this side.
     pub(crate) fn written(&self) -> u64 {
-        match self {
-            Self::Plain(tcp) => tcp.written,
-            Self::Tls(tls) => tls.stream.get_ref().0.written,
-        }
+        self.tcp().written
     }
 
     /// Limits how long the client's machine may leave bytes unacknowledged. Then the kernel ends the
     /// connection, also if the machine answers and the client reads nothing.
     pub(crate) fn limit_silence(&self, limit: Option<Duration>) {
-        let tcp = match self {
-            Self::Plain(tcp) => tcp,
-            Self::Tls(tls) => tls.stream.get_ref().0,
-        };
         // This fails only if the connection has ended.
-        let _ = SockRef::from(&tcp.stream).set_tcp_user_timeout(limit);
+        let _ = SockRef::from(&self.tcp().stream).set_tcp_user_timeout(limit);
+    }
+
+    /// Are these the first bytes of the client? They stay in the stream.
+    pub(crate) async fn begins_with(&mut self, bytes: &[u8]) -> io::Result<bool> {
+        while self.rest.end < bytes.len() && bytes.starts_with(&self.peeked[..self.rest.end]) {
+            if poll_fn(|context| self.poll_ahead(context, bytes.len())).await? == 0 {
+                break;
+            }
+        }
+        Ok(self.peeked[..self.rest.end] == *bytes)
     }
 
     /// Checks for bytes that arrived and were not read yet. `Ok(0)`: the client closed the
-    /// connection.
+    /// connection. TLS records may hold anything, also that, so they must be decrypted to know.
     pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        match self {
-            Self::Plain(tcp) => tcp.stream.poll_peek(context, &mut ReadBuf::new(&mut [0])),
-            Self::Tls(tls) => tls.poll_peek(context),
+        if !self.rest.is_empty() {
+            return Poll::Ready(Ok(self.rest.len()));
         }
+        self.rest = 0..0;
+        self.poll_ahead(context, 1)
+    }
+
+    /// Reads into `peeked`, up to `end`.
+    fn poll_ahead(&mut self, context: &mut Context<'_>, end: usize) -> Poll<io::Result<usize>> {
+        let mut into = ReadBuf::new(&mut self.peeked[self.rest.end..end]);
+        ready!(self.transport.poll_read(context, &mut into))?;
+        self.rest.end += into.filled().len();
+        Poll::Ready(Ok(into.filled().len()))
     }
 }
 
-impl Tls {
-    /// TLS records may hold anything, also the end of the connection, so they must be decrypted to
-    /// know.
-    fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.rest.is_empty() {
-            let mut into = ReadBuf::new(&mut self.peeked);
-            ready!(Pin::new(&mut self.stream).poll_read(context, &mut into))?;
-            self.rest = 0..into.filled().len();
-        }
-        Poll::Ready(Ok(self.rest.len()))
-    }
-
+impl Transport {
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.rest.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(context, into);
+        match self {
+            Self::Plain(tcp) => Pin::new(tcp).poll_read(context, into),
+            Self::Tls(tls) => Pin::new(tls).poll_read(context, into),
         }
-        let count = self.rest.len().min(into.remaining());
-        into.put_slice(&self.peeked[self.rest.start..self.rest.start + count]);
-        self.rest.start += count;
-        Poll::Ready(Ok(()))
     }
 }
 
@@ -216,10 +224,14 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_read(context, into),
-            Self::Tls(tls) => tls.poll_read(context, into),
+        let Self { transport, peeked, rest } = self.get_mut();
+        let count = rest.len().min(into.remaining());
+        if count == 0 {
+            return transport.poll_read(context, into);
         }
+        into.put_slice(&peeked[rest.start..][..count]);
+        rest.start += count;
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -229,23 +241,23 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_write(context, bytes),
-            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_write(context, bytes),
+        match &mut self.get_mut().transport {
+            Transport::Plain(tcp) => Pin::new(tcp).poll_write(context, bytes),
+            Transport::Tls(tls) => Pin::new(tls).poll_write(context, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_flush(context),
-            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_flush(context),
+        match &mut self.get_mut().transport {
+            Transport::Plain(tcp) => Pin::new(tcp).poll_flush(context),
+            Transport::Tls(tls) => Pin::new(tls).poll_flush(context),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_shutdown(context),
-            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_shutdown(context),
+        match &mut self.get_mut().transport {
+            Transport::Plain(tcp) => Pin::new(tcp).poll_shutdown(context),
+            Transport::Tls(tls) => Pin::new(tls).poll_shutdown(context),
         }
     }
 
@@ -254,16 +266,16 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(tcp) => Pin::new(tcp).poll_write_vectored(context, parts),
-            Self::Tls(tls) => Pin::new(&mut tls.stream).poll_write_vectored(context, parts),
+        match &mut self.get_mut().transport {
+            Transport::Plain(tcp) => Pin::new(tcp).poll_write_vectored(context, parts),
+            Transport::Tls(tls) => Pin::new(tls).poll_write_vectored(context, parts),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
-        match self {
-            Self::Plain(tcp) => tcp.is_write_vectored(),
-            Self::Tls(tls) => tls.stream.is_write_vectored(),
+        match &self.transport {
+            Transport::Plain(tcp) => tcp.is_write_vectored(),
+            Transport::Tls(tls) => tls.is_write_vectored(),
         }
     }
 }

@@ -215,10 +215,23 @@ impl Edge {
                     outcomes.next().map_or(Ending::unknown("outcome-unknown"), Ending::of_write)
                 });
             }
-            Err(error) => {
-                let ending = Ending::of_problem(&error.problem(""));
-                trail.end_all(false, |_| ending.clone());
-            }
+            Err(error) => self.audit_step(Some(&error.problem(""))),
+        }
+    }
+
+    /// Writes the lines for what was allowed so far, in a request that goes on.
+    pub(crate) fn audit_step(&self, problem: Option<&Problem>) {
+        if let Some(trail) = &self.origin.trail {
+            trail.end_all(false, |_| problem.map_or(Ending::DONE, Ending::of_problem));
+        }
+    }
+
+    /// Writes the refusal of credentials that were in the body.
+    pub(crate) fn audit_unknown_credentials(&self) {
+        if let Some(trail) = &self.origin.trail {
+            trail
+                .audit
+                .refuse(Line { why: Some("unknown credentials".into()), ..trail.line.clone() });
         }
     }
 

@@ -65,7 +65,7 @@ pub(crate) fn validate(
         return Err(ApiError::FromPage("stored data may not be run as code or style of a page"));
     }
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    if !is_safe && !is_of_this_origin(headers) {
+    if !is_safe && !is_of_this_origin(headers, host) {
         return Err(ApiError::FromPage("pages of other origins may not change anything here"));
     }
     check_body(request.method(), headers)
@@ -104,14 +104,14 @@ pub(crate) fn is_host_of(url: &str, host: &str) -> bool {
 
 /// A browser sends a simple POST to any server without asking that server first, even to one that
 /// only this machine can reach. But it names the page's origin. Other clients send neither header.
-fn is_of_this_origin(headers: &HeaderMap) -> bool {
+fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_ascii_lowercase();
     if let Some(site) = headers.get(FETCH_SITE) {
         // `none`: the user typed the address. Another port of the same host is another origin.
         return matches!(text(site).as_str(), "same-origin" | "none");
     }
     let Some(origin) = headers.get(header::ORIGIN) else { return true };
-    let (origin, host) = (text(origin), headers.get(header::HOST).map(text).unwrap_or_default());
+    let (origin, host) = (text(origin), host.to_ascii_lowercase());
     // The schemes differ behind a proxy that ends TLS. `null` is an opaque origin, never this one.
     let Some((scheme, of)) = origin.split_once("://") else { return false };
     let port = if scheme == "https" { ":443" } else { ":80" };
@@ -159,7 +159,13 @@ fn is_public(path: &str) -> bool {
         path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     let is_description = matches!(path, "/openapi.json" | "/v1/openapi.json");
-    is_probe(path) || is_description || below("/ui") || below("/docs")
+    is_probe(path) || is_description || is_login(path) || below("/ui") || below("/docs")
+}
+
+/// Whether a client of etcd asks for a token here. Its credentials are in the body.
+pub(crate) fn is_login(path: &str) -> bool {
+    matches!(path.strip_suffix("/auth/authenticate"), Some("/v3" | "/v3beta" | "/v3alpha"))
+        || path == "/etcdserverpb.Auth/Authenticate"
 }
 
 #[cfg(test)]

@@ -130,6 +130,15 @@ impl ByteShare {
         response.map(|body| Body::new(CountedBody { body, share: Some(self) }))
     }
 
+    /// Like [`Self::hold`], until the last reference to these bytes is dropped.
+    pub(crate) fn count(mut self, bytes: Bytes) -> Bytes {
+        if bytes.len() <= Self::SMALL {
+            return bytes;
+        }
+        self.set((bytes.len() as u64).min(self.of.part));
+        Bytes::from_owner(CountedBytes { bytes, _share: self })
+    }
+
     fn set(&mut self, bytes: u64) {
         self.of.used().change(self.client, self.bytes, bytes);
         self.bytes = bytes;
@@ -172,12 +181,10 @@ impl HttpBody for CountedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        let Some(mut share) = self.share.take() else { return Poll::Ready(frame) };
-        let count = |bytes: Bytes| {
-            share.set((bytes.len() as u64).min(share.of.part));
-            Bytes::from_owner(CountedBytes { bytes, _share: share })
-        };
-        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(count))))
+        let Some(share) = self.share.take() else { return Poll::Ready(frame) };
+        Poll::Ready(
+            frame.map(|frame| frame.map(|frame| frame.map_data(|bytes| share.count(bytes)))),
+        )
     }
 
     fn is_end_stream(&self) -> bool {

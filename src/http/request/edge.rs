@@ -53,6 +53,9 @@ pub(crate) struct Shared {
     pub(crate) forwarded: Arc<Semaphore>,
     /// Limits the bytes of bodies and answers in flight.
     pub(crate) byte_budget: Arc<ByteBudget>,
+    /// See `etcd.answer_bytes` and `etcd.streams`.
+    pub(crate) etcd_answers: Arc<ByteBudget>,
+    pub(crate) etcd_streams: Arc<Semaphore>,
     pub(crate) long_reads: LongReads,
     pub(crate) load: Load,
 }
@@ -72,6 +75,8 @@ impl Edge {
         let largest = limits.value.max(limits.txn_bytes);
         let shared = Shared {
             byte_budget: Arc::new(ByteBudget::new(limits.in_flight_bytes, largest)),
+            etcd_answers: Arc::new(ByteBudget::new(config.etcd.answer_bytes, u64::MAX)),
+            etcd_streams: Arc::new(Semaphore::new(config.etcd.streams as usize)),
             config,
             in_flight: Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS))),
             forwarded: Arc::new(Semaphore::new(FORWARDED_PERMITS as usize)),

@@ -70,6 +70,14 @@ pub(crate) fn fitting(key: Bytes) -> Result<Bytes, ApiError> {
     Ok(key)
 }
 
+/// Checks the length of a bound. The end of a range may be one byte longer than the longest key.
+pub(crate) fn bound(bytes: Bytes) -> Result<Bytes, ApiError> {
+    if bytes.len() > KEY_MAX + 1 {
+        return Err(ApiError::KeyTooLarge { limit: KEY_MAX as u64, actual: bytes.len() as u64 });
+    }
+    Ok(bytes)
+}
+
 fn base64(field: &str, text: &str) -> Result<Bytes, ApiError> {
     let decoded = STANDARD.decode(text).map_err(|error| {
         ApiError::BadRequest(format!("{field} is not in standard base64: {error}"))

@@ -46,6 +46,19 @@ pub(crate) struct Waited(pub(crate) Duration);
 /// Whether requests with this method need an in-flight permit.
 pub(crate) type NeedsPermit = fn(&Method) -> bool;
 
+/// What differs between the protocols that the routes speak.
+#[derive(Clone, Copy)]
+pub(crate) struct Dialect {
+    /// Brings the credentials into the usual form.
+    pub(crate) prepare: fn(&mut Request),
+    /// Writes a refusal into its response. It gets the id of the request too.
+    pub(crate) refuse: fn(Problem, &str, &mut Response),
+    /// The route only reads, whatever its method says.
+    pub(crate) only_reads: bool,
+}
+
+const REST: Dialect = Dialect { prepare: |_| {}, refuse: write_problem, only_reads: false };
+
 /// The layer of one route, or of several that are not measured one by one.
 #[derive(Clone)]
 pub(crate) struct RouteLayer(Arc<Route>);
@@ -58,22 +71,35 @@ struct Route {
     needs_permit: NeedsPermit,
     /// Its requests count as load.
     is_data: bool,
+    dialect: Dialect,
 }
 
 impl RouteLayer {
     /// A layer for routes that are not measured.
     pub(crate) fn any(edge: &Edge) -> Self {
-        Self::new(edge, None, |_| false, false)
+        Self::new(edge, None, |_| false, false, REST)
     }
 
     /// A layer that counts and times requests under this name.
     pub(crate) fn of(edge: &Edge, name: &str, needs_permit: NeedsPermit, is_data: bool) -> Self {
-        Self::new(edge, Some(name.to_owned()), needs_permit, is_data)
+        Self::new(edge, Some(name.to_owned()), needs_permit, is_data, REST)
     }
 
-    fn new(edge: &Edge, name: Option<String>, needs_permit: NeedsPermit, is_data: bool) -> Self {
-        let edge = edge.clone();
-        Self(Arc::new(Route { edge, name, series: RouteSeries::default(), needs_permit, is_data }))
+    /// The same for a route of another protocol.
+    pub(crate) fn speaking(edge: &Edge, name: &str, dialect: Dialect, is_data: bool) -> Self {
+        let needs_permit: NeedsPermit = if is_data { |_| true } else { |_| false };
+        Self::new(edge, Some(name.to_owned()), needs_permit, is_data, dialect)
+    }
+
+    fn new(
+        edge: &Edge,
+        name: Option<String>,
+        needs_permit: NeedsPermit,
+        is_data: bool,
+        dialect: Dialect,
+    ) -> Self {
+        let (edge, series) = (edge.clone(), RouteSeries::default());
+        Self(Arc::new(Route { edge, name, series, needs_permit, is_data, dialect }))
     }
 }
 
@@ -132,6 +158,7 @@ impl Route {
         handler: impl FnOnce(Request) -> F,
     ) -> Response {
         let edge = &self.edge;
+        (self.dialect.prepare)(&mut request);
         let id = request_id(request.headers());
         let log = RequestLog::begin(&request, &id, &edge.config.audit);
         let data = request.uri().path().starts_with("/v1/");
@@ -161,11 +188,12 @@ impl Route {
             }
             Err(error) => unmatched(request.method(), error),
         };
+        let status = response.status();
         if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
             name_silent(&mut problem, &edge.handle.status().silent);
-            write_problem(problem, log.trace().request_id(), &mut response);
+            (self.dialect.refuse)(problem, log.trace().request_id(), &mut response);
         }
-        let is_unauthenticated = response.status() == StatusCode::UNAUTHORIZED;
+        let is_unauthenticated = status == StatusCode::UNAUTHORIZED;
         response.headers_mut().insert(REQUEST_ID, id);
         // A caller without any permission does not learn the revision either.
         let learns_revision = || learns_revision.unwrap_or_else(|| may_learn(&Caller::Anonymous));
@@ -177,7 +205,7 @@ impl Route {
         }
         // Without a word about it, a cache may keep an answer as long as it likes.
         response.headers_mut().entry(header::CACHE_CONTROL).or_insert(NO_CACHE);
-        log.end(response.status());
+        log.end(status);
         response
     }
 
@@ -217,7 +245,7 @@ impl Route {
         let Some(name) = &self.name else { return handler(request).await };
         let start = Instant::now();
         let series = self.series.of(name, request.method());
-        let is_read = request.method().is_safe();
+        let is_read = self.dialect.only_reads || request.method().is_safe();
         let response = match self.admit(&mut request) {
             Ok(None) => handler(request).await,
             Ok(Some(permit)) => {
@@ -264,7 +292,7 @@ impl Route {
         let handle = &self.edge.handle;
         let revision = viewed.unwrap_or_else(|| handle.known_revision());
         headers.entry(NODE).or_insert_with(|| handle.id().into());
-        headers.entry(TERM).or_insert_with(|| handle.status().term.into());
+        headers.entry(TERM).or_insert_with(|| handle.term().into());
         headers.entry(REVISION).or_insert_with(|| revision.into());
         // The forms of a value share their `ETag`, which conditions name. So a cache that asks
         // whether its copy is current could show one form for the other, and an old time to live.

@@ -32,5 +32,5 @@ pub(crate) use parameters::NUMBER_MAX;
 
 /// Whether this is the path of a health probe.
 pub(crate) fn is_probe(path: &str) -> bool {
-    matches!(path, "/livez" | "/readyz")
+    matches!(path, "/livez" | "/readyz" | "/version" | "/health" | "/grpc.health.v1.Health/Check")
 }

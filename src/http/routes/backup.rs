@@ -22,7 +22,7 @@ use crate::http::declared::Declared;
 use crate::http::request::access_log::log_late;
 use crate::http::request::parameters::{Reading, parameters, query};
 use crate::http::request::{ApiError, Edge, Need, Verb};
-use crate::node::backup::Backup;
+use crate::node::backup::{Backup, Description};
 use crate::node::{BackupRefused, Consistency, Handle};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -67,17 +67,9 @@ parameters! {
     ),
 )]
 pub(crate) async fn backup(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    // The backup holds all keys.
-    let needs = [Need::all(Verb::Read), Need::all(Verb::Operate)];
-    edge.allow(&needs)?;
     let BackupParameters { consistency, timeout } = query(request.uri())?;
-    let reading = Reading { consistency, timeout, ..Reading::default() };
-    drop(edge.view(&reading).await?);
-    let backup = edge.handle.backup().await?;
-    let (revision, digest) = (backup.description().revision, backup.description().digest);
-    let (sender, pieces) = mpsc::channel(READ_AHEAD);
-    let revoked = edge.until_revoked(needs.into());
-    tokio::spawn(send(backup, sender, edge.handle.clone(), revoked));
+    let (Description { revision, digest, .. }, _, pieces) =
+        edge.begin_backup(consistency, timeout).await?;
     let headers = [
         (HeaderName::from_static("mmapd-revision"), revision.to_string()),
         (HeaderName::from_static("mmapd-digest"), format!("{digest:032x}")),
@@ -85,6 +77,25 @@ pub(crate) async fn backup(edge: Edge, request: Request) -> Result<Response, Api
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"mmapd-{revision}.backup\"")),
     ];
     Ok((headers, Body::from_stream(Pieces(pieces))).into_response())
+}
+
+impl Edge {
+    /// Returns what the backup has, the number of its pieces, and these.
+    pub(crate) async fn begin_backup(
+        &self,
+        consistency: Option<Consistency>,
+        timeout: Option<Duration>,
+    ) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
+        // The backup holds all keys.
+        let needs = [Need::all(Verb::Read), Need::all(Verb::Operate)];
+        self.allow(&needs)?;
+        drop(self.view(&Reading { consistency, timeout, ..Reading::default() }).await?);
+        let backup = self.handle.backup().await?;
+        let (description, count) = (backup.description().clone(), backup.pieces());
+        let (sender, pieces) = mpsc::channel(READ_AHEAD);
+        tokio::spawn(send(backup, sender, self.handle.clone(), self.until_revoked(needs.into())));
+        Ok((description, count, pieces))
+    }
 }
 
 impl From<BackupRefused> for ApiError {

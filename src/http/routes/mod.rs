@@ -26,7 +26,7 @@ pub(crate) mod txn;
 pub(crate) mod waiting;
 pub(crate) mod watch;
 mod whoami;
-mod write;
+pub(crate) mod write;
 
 use super::declared::Declared;
 use super::ui;

@@ -83,23 +83,30 @@ pub(crate) async fn readyz(edge: Edge, request: Request) -> Result<Response, Api
             )));
         }
     };
-    edge.check_cluster()?;
-    let status = edge.handle.status();
-    let checks = [
-        ("not draining", !edge.handle.is_draining()),
-        ("leader known", status.leader.is_some()),
-        ("caught up", status.caught_up),
-        ("is the leader", !wants_leader || status.role == RoleName::Leader),
-    ];
-    let mut text = String::new();
-    for (name, good) in checks.iter().take(if wants_leader { 4 } else { 3 }) {
-        text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
-    }
-    match checks.iter().find(|(_, good)| !good) {
-        None if verbose == Some(true) => Ok((text + "ok\n").into_response()),
-        None => Ok("ok\n".into_response()),
-        Some(("leader known", _)) => Err(ApiError::NoLeader("this node knows no leader")),
-        Some((name, _)) => Err(ApiError::Draining(format!("not ready: {name}: no"))),
+    let checks = edge.readiness(wants_leader)?;
+    Ok(if verbose == Some(true) { checks + "ok\n" } else { "ok\n".into() }.into_response())
+}
+
+impl Edge {
+    /// The checks of `/readyz`, each on a line, if all pass.
+    pub(crate) fn readiness(&self, wants_leader: bool) -> Result<String, ApiError> {
+        self.check_cluster()?;
+        let status = self.handle.status();
+        let checks = [
+            ("not draining", !self.handle.is_draining()),
+            ("leader known", status.leader.is_some()),
+            ("caught up", status.caught_up),
+            ("is the leader", !wants_leader || status.role == RoleName::Leader),
+        ];
+        let mut text = String::new();
+        for (name, good) in checks.iter().take(if wants_leader { 4 } else { 3 }) {
+            text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
+        }
+        match checks.iter().find(|(_, good)| !good) {
+            None => Ok(text),
+            Some(("leader known", _)) => Err(ApiError::NoLeader("this node knows no leader")),
+            Some((name, _)) => Err(ApiError::Draining(format!("not ready: {name}: no"))),
+        }
     }
 }
 

@@ -73,6 +73,10 @@ impl Hub {
         self.last_id
     }
 
+    pub(super) fn rewind(&mut self, id: u64, position: u64) {
+        self.subscribers.entry(id).and_modify(|subscriber| subscriber.first = position + 1);
+    }
+
     pub(super) fn leave(&mut self, id: u64, selectors: &[Selector]) {
         for selector in selectors {
             self.interests.remove(selector, id);

@@ -389,6 +389,14 @@ impl Watch {
         self.within = None;
     }
 
+    /// Forgets that the watch has seen the changes after this revision.
+    pub fn rewind(&mut self, revision: u64) {
+        if revision < self.position {
+            (self.position, self.within) = (revision, None);
+            self.permit.0.hub().rewind(self.id, revision);
+        }
+    }
+
     /// Counts events that were sent to the client.
     pub fn sent(&self, events: u64) {
         self.permit.0.metrics.events.increment(events);

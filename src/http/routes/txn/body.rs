@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::config::Limits;
+use crate::http::request::json_body::bound;
 use crate::http::request::{ApiError, json_body};
 use crate::http::routes::write::{lease_ttl_ms, ttl_ms};
 use api::requests::{
@@ -10,8 +11,7 @@ use api::requests::{
     TxnStep, ValueTest,
 };
 use state::{
-    CONTENT_TYPE_MAX, Compare, Content, KEY_MAX, Keep, KeyRange, Lifetime, Op, Relation, Subject,
-    Txn,
+    CONTENT_TYPE_MAX, Compare, Content, Keep, KeyRange, Lifetime, Op, Relation, Subject, Txn,
 };
 
 /// Parses and checks the body.
@@ -194,12 +194,4 @@ impl Selected {
             _ => refused("key, prefix, and start with end exclude each other"),
         }
     }
-}
-
-/// Checks the length of a bound. The end of a range may be one byte longer than the longest key.
-fn bound(bytes: Bytes) -> Result<Bytes, ApiError> {
-    if bytes.len() > KEY_MAX + 1 {
-        return Err(ApiError::KeyTooLarge { limit: KEY_MAX as u64, actual: bytes.len() as u64 });
-    }
-    Ok(bytes)
 }

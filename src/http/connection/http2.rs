@@ -1,0 +1,217 @@
+//! A connection that speaks HTTP/2, with the limits and deadlines of HTTP/1.1.
+//!
+//! It uses `h2` without hyper. hyper has no deadline for a stream whose client opens no window, and
+//! it drops the handler of a stream that is reset. Here the handler runs to its end and counts until
+//! then, so a client cannot start more work by resetting streams.
+//!
+//! `h2` limits header lists, and frames that carry nothing. It reads no further frame while it
+//! cannot send the answer to a `PING` or to `SETTINGS`.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::http::{HeaderValue, Request, Response, header};
+use bytes::Bytes;
+use h2::server::{Builder, SendResponse};
+use h2::{Reason, RecvStream, SendStream};
+use hyper::body::Frame;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tower::ServiceExt as _;
+
+use super::deadlines::{AHEAD_MAX, DisconnectSignal, LINGER, WriteStall, read_by};
+use super::framing::CutHead;
+use super::in_flight::InFlightPermit;
+use super::limits::ConnectionPermit;
+use super::stream::Stream;
+use super::{Client, forbid_embedding};
+use crate::config::Config;
+use crate::node::wall_ms;
+
+/// How the preface of a client begins (RFC 9113, 3.4). No method of HTTP/1.1 does.
+pub(super) const PREFACE: &[u8] = b"PRI";
+/// Bytes that a client may send before a handler has read them: in one stream, and in all.
+const WINDOWS: (u32, u32) = (128 << 10, 1 << 20);
+/// What `h2` may spend on keeping small frames. Renewals of leases can fill the window of a stream.
+const SMALL_FRAMES: usize = 4 << 20;
+/// Bytes of one response that may wait for the socket.
+const SEND_BUFFER: usize = 256 << 10;
+
+/// Serves requests until the client goes, the connection has been idle for too long, or `stopping`
+/// turns true and all requests are answered.
+pub(super) async fn serve(
+    stream: Stream,
+    router: Router,
+    client: Client,
+    config: Arc<Config>,
+    permit: ConnectionPermit,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<(), h2::Error> {
+    let (limits, http) = (&config.limits, &config.http);
+    let streams = limits.streams as usize;
+    // For what is left of responses when the socket itself takes nothing.
+    stream.limit_silence(Some(http.write_timeout + AHEAD_MAX));
+    let handshake = Builder::new()
+        .max_concurrent_streams(limits.streams)
+        .max_pending_accept_reset_streams(streams)
+        // With room for a head that the request layer refuses, and says why.
+        .max_header_list_size(u32::try_from(2 * limits.header_bytes).unwrap_or(u32::MAX))
+        .initial_window_size(WINDOWS.0)
+        .initial_connection_window_size(WINDOWS.1)
+        .data_frame_budget(SMALL_FRAMES)
+        .max_send_buffer_size(SEND_BUFFER)
+        .handshake(stream);
+    let Ok(connection) = timeout(http.header_timeout, handshake).await else { return Ok(()) };
+    let (mut connection, mut handlers) = (connection?, JoinSet::new());
+    // Clients of gRPC connect long before their first call.
+    let wait = if permit.is_beyond() { http.header_timeout } else { http.idle_timeout };
+    let (mut idle, mut is_closing) = (pin!(sleep(wait)), false);
+    let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
+    let ending = loop {
+        let closes = tokio::select! {
+            biased;
+            Some(_) = handlers.join_next() => {
+                if handlers.is_empty() {
+                    permit.begin_wait();
+                    idle.as_mut().reset(Instant::now() + if is_closing { LINGER } else { wait });
+                }
+                false
+            }
+            () = &mut stopped, if !is_closing => true,
+            () = &mut idle, if handlers.is_empty() => if is_closing { break Ok(()) } else { true },
+            accepted = connection.accept() => match accepted {
+                // The client may know of the end of a stream before its handler is counted out.
+                Some(Ok((_, mut respond))) if handlers.len() >= 2 * streams => {
+                    respond.send_reset(Reason::REFUSED_STREAM);
+                    true
+                }
+                Some(Ok((mut request, respond))) if permit.end_wait() => {
+                    client.mark(request.extensions_mut());
+                    if request.headers().len() > limits.headers as usize {
+                        request.extensions_mut().insert(CutHead::Lines);
+                    }
+                    handlers.spawn(answer(router.clone(), request, respond, http.write_timeout));
+                    permit.is_beyond()
+                }
+                Some(Ok(_)) | None => break Ok(()),
+                Some(Err(error)) => break Err(error),
+            },
+        };
+        if closes && !std::mem::replace(&mut is_closing, true) {
+            connection.graceful_shutdown();
+            idle.as_mut().reset(Instant::now() + LINGER);
+        }
+    };
+    // The handlers learn of it, and the connection counts until they have ended.
+    drop(connection);
+    while handlers.join_next().await.is_some() {}
+    ending
+}
+
+async fn answer(
+    router: Router,
+    mut request: Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    write_timeout: Duration,
+) {
+    let disconnect = DisconnectSignal::default();
+    request.extensions_mut().insert(disconnect.clone());
+    let mut handler = pin!(router.oneshot(request.map(RequestBody)));
+    let Ok(response) = tokio::select! {
+        biased;
+        response = &mut handler => response,
+        _ = poll_fn(|context| respond.poll_reset(context)) => {
+            disconnect.raise();
+            return drop(handler.await);
+        }
+    };
+    let (mut head, body) = response.into_parts();
+    let _permit = head.extensions.remove::<InFlightPermit>();
+    let stall = head
+        .extensions
+        .remove()
+        .unwrap_or_else(|| WriteStall { limit: write_timeout, cut_off: metrics::Counter::noop() });
+    head.headers.remove(header::CONNECTION);
+    // No browser and no cache sees an answer of gRPC.
+    if head.headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/grpc") {
+        forbid_embedding(&mut head.headers);
+        let now = UNIX_EPOCH + Duration::from_millis(wall_ms());
+        let date = HeaderValue::try_from(httpdate::fmt_http_date(now));
+        head.headers.extend(date.map(|date| (header::DATE, date)));
+    }
+    let is_empty = body.is_end_stream();
+    if let Ok(mut stream) = respond.send_response(Response::from_parts(head, ()), is_empty)
+        && !is_empty
+        && let Err(error) = send(body, &mut stream, &stall).await
+    {
+        stream.send_reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR));
+    }
+}
+
+/// Sends a body as fast as the client opens its window.
+async fn send(
+    mut body: Body,
+    stream: &mut SendStream<Bytes>,
+    stall: &WriteStall,
+) -> Result<(), h2::Error> {
+    let mut due = Instant::now();
+    loop {
+        let frame = poll_fn(|context| match Pin::new(&mut body).poll_frame(context) {
+            Poll::Ready(frame) => {
+                Poll::Ready(frame.transpose().map_err(|_| Reason::INTERNAL_ERROR))
+            }
+            Poll::Pending => stream.poll_reset(context).map(|_| Err(Reason::CANCEL)),
+        });
+        let mut data = match frame.await?.map(Frame::into_data) {
+            Some(Ok(data)) => data,
+            Some(Err(frame)) => {
+                return stream.send_trailers(frame.into_trailers().unwrap_or_default());
+            }
+            None => return stream.send_data(Bytes::new(), true),
+        };
+        while !data.is_empty() {
+            stream.reserve_capacity(data.len().min(SEND_BUFFER));
+            let mut room = stream.capacity();
+            if room == 0 {
+                let opened = poll_fn(|context| stream.poll_capacity(context));
+                let opened = timeout_at(due.max(Instant::now()) + stall.limit, opened).await;
+                let opened = opened.inspect_err(|_| stall.cut_off.increment(1));
+                room = opened.ok().flatten().ok_or(Reason::CANCEL)??;
+            }
+            let piece = data.split_to(room.min(data.len()));
+            due = read_by(due, Instant::now(), piece.len());
+            let is_last = data.is_empty() && body.is_end_stream();
+            stream.send_data(piece, is_last)?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The body of a request. The client may send more as the handler reads it.
+struct RequestBody(RecvStream);
+
+impl HttpBody for RequestBody {
+    type Data = Bytes;
+    type Error = h2::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        let Some(data) = ready!(self.0.poll_data(context)?) else { return Poll::Ready(None) };
+        self.0.flow_control().release_capacity(data.len())?;
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+}

@@ -1,0 +1,232 @@
+//! What each handler gets beside its request, and what it returns.
+
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::error::{COMPACTED, Code, Error, FUTURE, Result};
+use crate::http::connection::{DisconnectSignal, InFlightPermit};
+use crate::http::request::{ApiError, ByteShare, Edge};
+use crate::http::routes::write::WriteResult;
+use crate::node::{Consistency, ReadError};
+use etcd::messages::ResponseHeader;
+use etcd::{Codec, Message};
+use state::{Command, Cost, Meter, Stopped, View};
+
+/// How long a read of this replica waits for the writes that this node has acknowledged.
+const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
+/// For how many election time-outs a stream that requires a leader may be without one.
+const LEADERLESS_MAX: u32 = 3;
+/// Shorter answers are not refused for `etcd.answer_bytes`. Longer ones take it in such steps.
+pub(super) const SHORT: usize = 64 << 10;
+
+/// One call of one client.
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    edge: Edge,
+    pub(super) codec: Codec,
+    /// How long to wait for the leader, each time.
+    pub(super) timeout: Duration,
+    /// How long work on this node may take.
+    pub(super) patience: Duration,
+    /// The client would rather try another node than wait for an election.
+    requires_leader: bool,
+    pub(super) permit: Option<InFlightPermit>,
+    disconnect: Option<DisconnectSignal>,
+}
+
+impl Deref for Call {
+    type Target = Edge;
+
+    fn deref(&self) -> &Edge {
+        &self.edge
+    }
+}
+
+/// An encoded response `A`.
+pub(super) struct Reply<A> {
+    pub(super) bytes: Bytes,
+    /// How long the call only waited for other clients.
+    pub(super) waited: Duration,
+    message: PhantomData<A>,
+}
+
+impl<A> Reply<A> {
+    /// It counts in this share until it is sent.
+    pub(super) fn held(self, share: ByteShare) -> Self {
+        Self { bytes: share.count(self.bytes), ..self }
+    }
+
+    pub(super) fn after(self, waited: Duration) -> Self {
+        Self { waited, ..self }
+    }
+}
+
+impl Call {
+    pub(super) fn new(edge: Edge, codec: Codec, head: &mut Parts) -> Result<Self> {
+        let limits = &edge.config.limits;
+        let given = head.headers.get("grpc-timeout").map(|value| {
+            let wrong =
+                || ApiError::BadRequest("header grpc-timeout: expected a time such as 5S".into());
+            value.to_str().ok().and_then(parse_timeout).ok_or_else(wrong)
+        });
+        let patience = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
+        let name = if codec == Codec::Grpc { "hasleader" } else { "grpc-metadata-hasleader" };
+        let requires_leader = head.headers.get(name).is_some_and(|value| value == "true");
+        if requires_leader && edge.handle.status().leader.is_none() {
+            return Err(ReadError::NoLeader.into());
+        }
+        let timeout = patience.min(limits.request_timeout);
+        let (permit, disconnect) = (head.extensions.remove(), head.extensions.remove());
+        Ok(Self { edge, codec, timeout, patience, requires_leader, permit, disconnect })
+    }
+
+    pub(super) fn reply<A: Message>(&self, message: &A) -> Reply<A> {
+        Reply { bytes: self.codec.encode(message), waited: Duration::ZERO, message: PhantomData }
+    }
+
+    pub(super) fn header(&self, revision: u64) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.handle.short_cluster_id(),
+            member_id: self.handle.id(),
+            revision: shown(revision).cast_signed(),
+            raft_term: self.handle.term(),
+        }
+    }
+
+    /// The header of an answer that shows no keys.
+    pub(super) fn newest_header(&self) -> ResponseHeader {
+        self.header(self.handle.known_revision())
+    }
+
+    pub(super) async fn write(&self, command: Command) -> Result<WriteResult> {
+        Ok(self.edge.write(&HeaderMap::new(), self.timeout, command).await?)
+    }
+
+    pub(super) async fn view(&self, serializable: bool) -> Result<View> {
+        let mut consistency = Consistency::Linearizable;
+        if serializable {
+            // A member of etcd has applied each write that it acknowledges. A follower here may not.
+            self.handle.reached(self.handle.known_revision(), OWN_WRITES_WAIT).await;
+            consistency = Consistency::Stale;
+        }
+        let view = self.handle.view(consistency, self.timeout).await?;
+        // That may have taken as long as the credentials were valid.
+        self.check(&[])?;
+        Ok(view)
+    }
+
+    /// Runs `read` as a long read, within the time of the call and `etcd.answer_bytes`. `finish`
+    /// gets its result on the same thread, with the share that counts it.
+    pub(super) async fn metered<T, R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut Meter<'_>) -> std::result::Result<T, Stopped> + Send + 'static,
+        finish: impl FnOnce(&Self, T, ByteShare) -> Result<R> + Send + 'static,
+    ) -> Result<R> {
+        let (call, until) = (self.clone(), Instant::now() + self.patience);
+        let run = move || {
+            let (mut share, mut room) = (call.answer_share(), Ok(()));
+            let found = read(&mut Meter::new(&mut |cost: Cost| {
+                room = call.make_room(&mut share, cost.bytes);
+                room.is_ok() && Instant::now() < until
+            }));
+            Ok(room.and_then(|()| finish(&call, found?, share)))
+        };
+        self.long_read(until, run).await?
+    }
+
+    /// An empty share of `etcd.answer_bytes`.
+    pub(super) fn answer_share(&self) -> ByteShare {
+        self.etcd_answers.share(None)
+    }
+
+    pub(super) fn make_room(&self, share: &mut ByteShare, bytes: usize) -> Result<()> {
+        if self.never_fits(bytes) {
+            let why = "the answer is larger than etcd.answer_bytes: read it in pages, with a limit";
+            return Err(
+                Error::from(ApiError::Unprocessable(why.into())).with_code(Code::ResourceExhausted)
+            );
+        }
+        Ok(share.grow_to((bytes - bytes % SHORT) as u64)?)
+    }
+
+    pub(super) fn never_fits(&self, bytes: usize) -> bool {
+        bytes as u64 > self.config.etcd.answer_bytes
+    }
+
+    /// Runs work that may have no end, as long as this node can serve this client.
+    pub(super) async fn while_served<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            biased;
+            error = self.until_revoked(Vec::new()) => Err(error.into()),
+            () = self.handle.draining() => Err(ReadError::Draining.into()),
+            () = self.leaderless(), if self.requires_leader => Err(ReadError::NoLeader.into()),
+            done = work => done,
+        }
+    }
+
+    /// It looks from time to time, because the status changes with each write.
+    async fn leaderless(&self) {
+        let mut missed = 0;
+        while missed < LEADERLESS_MAX {
+            sleep(self.config.raft.election_timeout).await;
+            missed = if self.handle.status().leader.is_none() { missed + 1 } else { 0 };
+        }
+    }
+
+    /// Returns when the client has given up.
+    pub(super) async fn cancelled(&self) {
+        match &self.disconnect {
+            Some(signal) => signal.disconnected().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// An empty etcd has revision 1. No write here has it, because a log begins with another entry.
+pub(super) fn shown(revision: u64) -> u64 {
+    revision.max(1)
+}
+
+/// A number for which 0 and less mean "not given".
+pub(super) fn given(number: i64) -> Option<u64> {
+    u64::try_from(number).ok().filter(|number| *number > 0)
+}
+
+/// The revision that etcd would call compacted, if the changes up to `gone` are gone. There a watch
+/// can still begin with the changes of that revision.
+pub(super) fn compacted(gone: u64) -> Option<u64> {
+    (gone > 0).then_some(gone + 1)
+}
+
+/// The revision to read for a request that names this one.
+pub(super) fn readable(view: &View, revision: i64) -> Result<u64> {
+    let newest = shown(view.revision());
+    match given(revision).unwrap_or(newest) {
+        revision if revision > newest => Err(FUTURE.into()),
+        revision if revision < newest && Some(revision) < compacted(view.compact_revision()) => {
+            Err(COMPACTED.into())
+        }
+        revision => Ok(revision),
+    }
+}
+
+/// Parses `grpc-timeout`: a number and one letter for its unit.
+fn parse_timeout(text: &str) -> Option<Duration> {
+    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_hours(1),
+        "M" => Duration::from_mins(1),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(count.parse().ok()?)
+}

@@ -1,0 +1,197 @@
+//! The service `KV`, without transactions.
+
+use bytes::Bytes;
+
+use super::call::{Call, Reply, SHORT, compacted, given, readable};
+use super::error::{COMPACTED, Error, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
+use crate::http::request::{ApiError, ByteShare, Need, Verb, json_body};
+use etcd::messages::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
+};
+use state::{
+    Applied, Command, Conditions, Content, Found, Keep, KeyRange, Lifetime, Meter, Op, OpResult,
+    Order, OwnedRecord, Query, Txn, Written,
+};
+
+pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<RangeResponse>> {
+    let query = query(&request)?;
+    call.allow(&[Need::new(Verb::Read, query.span.clone())])?;
+    let view = call.view(request.serializable).await?;
+    let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
+    let reply =
+        |call: &Call, found, share| Ok(call.reply(&range_response(header, found)).held(share));
+    if request.range_end.is_empty()
+        && let Ok(found) = view.query(&query, revision, &mut Meter::new(&mut |it| it.bytes < SHORT))
+    {
+        return reply(&call, found, call.answer_share());
+    }
+    call.metered(move |meter| view.query(&query, revision, meter), reply).await
+}
+
+pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>> {
+    let (written, share) = write_key(&call, &request).await?;
+    Ok(call.reply(&put_response(call.header(written.revision), &request.key, written)).held(share))
+}
+
+pub(super) async fn write_key(call: &Call, request: &PutRequest) -> Result<(Written, ByteShare)> {
+    let (_, result, share) = run_step(call, put_step(call, request)?).await?;
+    let OpResult::Put(written) = result else { return Err(Error::of(Applied::Unknown)) };
+    Ok((written, share))
+}
+
+pub(super) async fn delete_range(
+    call: Call,
+    request: DeleteRangeRequest,
+) -> Result<Reply<DeleteRangeResponse>> {
+    let (revision, result, share) = run_step(&call, delete_step(&request)?).await?;
+    let OpResult::Deleted { deleted, prev } = result else {
+        return Err(Error::of(Applied::Unknown));
+    };
+    Ok(call.reply(&delete_response(call.header(revision), deleted, prev)).held(share))
+}
+
+/// Runs one step with the cheapest command that can. Returns the revision too.
+pub(super) async fn run_step(call: &Call, step: Op) -> Result<(u64, OpResult, ByteShare)> {
+    let command = if let Op::Put { key, content, keep: Keep::NOTHING, prev } = step {
+        let Content { value, content_type, lifetime } = content;
+        Command::Put { key, value, content_type, lifetime, conditions: Conditions::default(), prev }
+    } else if let Op::Delete { span, prev: false } = step {
+        Command::DeleteRange { span }
+    } else {
+        Command::Txn(Txn { then: vec![step], whole: true, ..Txn::default() })
+    };
+    let mut done = call.write(command).await?;
+    if let Applied::Put(written) = done.applied {
+        Ok((written.revision, OpResult::Put(written), done.share))
+    } else if let Applied::Deleted { deleted, revision, .. } = done.applied {
+        Ok((revision, OpResult::Deleted { deleted, prev: Vec::new() }, done.share))
+    } else if let Applied::Txn { revision, results, .. } = &mut done.applied
+        && let Some(result) = results.pop()
+    {
+        Ok((*revision, result, done.share))
+    } else {
+        Err(Error::of(done.applied))
+    }
+}
+
+pub(super) async fn compact(
+    call: Call,
+    request: CompactionRequest,
+) -> Result<Reply<CompactionResponse>> {
+    call.precheck(&[Need::all(Verb::Operate)])?;
+    // A client may name the revision that it has just written through another node.
+    let view = call.view(false).await?;
+    readable(&view, request.revision)?;
+    let wanted = given(request.revision).unwrap_or(0);
+    if request.revision < 0 || Some(wanted) <= compacted(view.compact_revision()) {
+        return Err(COMPACTED.into());
+    }
+    drop(view);
+    let revision = wanted.saturating_sub(1);
+    let done = call.write(Command::Compact { revision }).await?;
+    let Applied::Tidied { .. } = done.applied else { return Err(Error::of(done.applied)) };
+    let is_done = call.handle.until(call.patience, |view| {
+        if request.physical {
+            view.is_swept(revision).unwrap_or(false)
+        } else {
+            view.compact_revision() >= revision
+        }
+    });
+    if !is_done.await {
+        return Err(
+            ApiError::OutcomeUnknown("this node has not finished the compaction yet").into()
+        );
+    }
+    Ok(call.reply(&CompactionResponse { header: call.header(done.seen.revision) }))
+}
+
+/// The keys that `key` and `range_end` name.
+pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<KeyRange> {
+    let end = match &range_end[..] {
+        _ if key.is_empty() => return Err(NO_KEY_GIVEN.into()),
+        [] => return Ok(KeyRange::key(&json_body::fitting(key.clone())?)),
+        [0] => None,
+        _ => Some(json_body::bound(range_end.clone())?),
+    };
+    Ok(KeyRange { start: json_body::bound(key.clone())?, end })
+}
+
+pub(super) fn query(request: &RangeRequest) -> Result<Query> {
+    let between = |min, max| {
+        given(min).unwrap_or(0)..=if max == 0 { u64::MAX } else { given(max).unwrap_or(0) }
+    };
+    Ok(Query {
+        span: span(&request.key, &request.range_end)?,
+        limit: if request.count_only { 0 } else { given(request.limit).unwrap_or(u64::MAX) },
+        order: match request.sort_target {
+            SortTarget::Key => Order::Key,
+            SortTarget::Version => Order::Version,
+            SortTarget::Create => Order::CreateRevision,
+            SortTarget::Mod => Order::ModRevision,
+            SortTarget::Value => Order::Value,
+        },
+        descending: request.sort_order == SortOrder::Descend,
+        keys_only: request.keys_only,
+        created: between(request.min_create_revision, request.max_create_revision),
+        modified: between(request.min_mod_revision, request.max_mod_revision),
+    })
+}
+
+pub(super) fn put_step(call: &Call, request: &PutRequest) -> Result<Op> {
+    let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request.clone();
+    if key.is_empty() {
+        return Err(NO_KEY_GIVEN.into());
+    }
+    if ignore_value && !value.is_empty() {
+        return Err(VALUE_GIVEN.into());
+    }
+    if ignore_lease && lease != 0 {
+        return Err(LEASE_GIVEN.into());
+    }
+    let (limit, actual) = (call.config.limits.value, value.len() as u64);
+    if actual > limit {
+        return Err(ApiError::TooLarge { limit, actual: Some(actual) }.into());
+    }
+    let lifetime =
+        if lease == 0 { Lifetime::Endless } else { Lifetime::Lease(lease.cast_unsigned()) };
+    Ok(Op::Put {
+        key: json_body::fitting(key)?,
+        content: Content { value, content_type: String::new(), lifetime },
+        keep: Keep { value: ignore_value, lifetime: ignore_lease },
+        prev: prev_kv,
+    })
+}
+
+pub(super) fn delete_step(request: &DeleteRangeRequest) -> Result<Op> {
+    Ok(Op::Delete { span: span(&request.key, &request.range_end)?, prev: request.prev_kv })
+}
+
+pub(super) fn key_value((key, record): (Bytes, OwnedRecord)) -> KeyValue {
+    KeyValue {
+        key,
+        create_revision: record.create_revision.cast_signed(),
+        mod_revision: record.mod_revision.cast_signed(),
+        version: record.version.cast_signed(),
+        value: record.value,
+        lease: record.lease.cast_signed(),
+    }
+}
+
+pub(super) fn range_response(header: ResponseHeader, found: Found) -> RangeResponse {
+    let kvs = found.items.into_iter().map(key_value).collect();
+    RangeResponse { header, kvs, more: found.more, count: found.count.cast_signed() }
+}
+
+pub(super) fn put_response(header: ResponseHeader, key: &Bytes, written: Written) -> PutResponse {
+    PutResponse { header, prev_kv: written.prev.map(|record| key_value((key.clone(), record))) }
+}
+
+pub(super) fn delete_response(
+    header: ResponseHeader,
+    deleted: u64,
+    prev: Vec<(Bytes, OwnedRecord)>,
+) -> DeleteRangeResponse {
+    let prev_kvs = prev.into_iter().map(key_value).collect();
+    DeleteRangeResponse { header, deleted: deleted.cast_signed(), prev_kvs }
+}

@@ -1,0 +1,128 @@
+//! The service `Lock`, by the recipe of etcd's clients, so that both exclude each other. Each client
+//! writes the key `NAME/LEASE` under its lease. The one whose key is the oldest has the lock.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::call::{Call, Reply};
+use super::error::{Error, Result, SESSION_EXPIRED};
+use super::kv::{run_step, span, write_key};
+use super::lease::granted;
+use super::watcher::Watcher;
+use crate::http::request::{ApiError, Need, Verb};
+use etcd::messages::{
+    LeaderKey, LeaseGrantRequest, LockRequest, LockResponse, PutRequest, UnlockRequest,
+    UnlockResponse,
+};
+use state::{Applied, Command, Conditions, KeyRange, Op, Order, OwnedRecord, Query, Tags, View};
+
+/// The time to live of the lease for a client that brings none, in seconds.
+const OWN_LEASE_TTL: i64 = 60;
+
+pub(super) async fn lock(call: Call, request: LockRequest) -> Result<Reply<LockResponse>> {
+    let (own, waited) = acquire(&call, request.name, request.lease, Bytes::new()).await?;
+    Ok(call.reply(&LockResponse { header: call.newest_header(), key: own.key }).after(waited))
+}
+
+pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Reply<UnlockResponse>> {
+    let delete = Op::Delete { span: span(&request.key, &Bytes::new())?, prev: false };
+    let (revision, ..) = run_step(&call, delete).await?;
+    Ok(call.reply(&UnlockResponse { header: call.header(revision) }))
+}
+
+/// The keys of all clients that want this name.
+pub(super) fn queue(name: &[u8]) -> KeyRange {
+    KeyRange::prefix(&[name, b"/"].concat())
+}
+
+/// Finds the client that has the name.
+pub(super) fn oldest(name: &[u8]) -> Query {
+    Query { limit: 1, order: Order::CreateRevision, ..Query::all(queue(name)) }
+}
+
+/// The first key that a query finds after `revision`.
+pub(super) async fn first(
+    call: &Call,
+    view: View,
+    revision: u64,
+    query: Query,
+) -> Result<Option<(Bytes, OwnedRecord)>> {
+    call.metered(
+        move |meter| view.query(&query, revision, meter),
+        |_, mut found, _| Ok(found.items.pop()),
+    )
+    .await
+}
+
+/// Joins the queue, and waits until nobody is before it. Returns how long that took too.
+pub(super) async fn acquire(
+    call: &Call,
+    name: Bytes,
+    mut lease: i64,
+    value: Bytes,
+) -> Result<(LeaderKey, Duration)> {
+    call.allow(&[Need::new(Verb::Read, queue(&name))])?;
+    if lease == 0 {
+        lease = granted(call, LeaseGrantRequest { ttl: OWN_LEASE_TTL, id: 0 }).await?.id;
+        call.audit_step(None);
+    }
+    let suffix = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+    let key = Bytes::from([&name, suffix.as_bytes()].concat());
+    let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
+    let (written, _) = write_key(call, &put).await?;
+    call.audit_step(None);
+    let mut place = Place(Some((call.clone(), key.clone(), written.revision)));
+    let own = LeaderKey { name, key, rev: written.create_revision.cast_signed(), lease };
+    let start = Instant::now();
+    tokio::select! {
+        turn = call.while_served(wait_for_turn(call, &own)) => turn?,
+        () = call.cancelled() => return Err(ApiError::Conflict("the client went away".into()).into()),
+    }
+    place.0 = None;
+    Ok((own, start.elapsed()))
+}
+
+async fn wait_for_turn(call: &Call, own: &LeaderKey) -> Result<()> {
+    let created = own.rev.cast_unsigned();
+    let before =
+        Query { descending: true, keys_only: true, created: 0..=created - 1, ..oldest(&own.name) };
+    loop {
+        let view = call.view(false).await?;
+        if view.get(&own.key)?.is_none_or(|record| record.create_revision != created) {
+            return Err(SESSION_EXPIRED.into());
+        }
+        let revision = view.revision();
+        let Some((other, _)) = first(call, view, revision, before.clone()).await? else {
+            return Ok(());
+        };
+        let watcher =
+            Watcher::new(call, vec![KeyRange::key(&other), KeyRange::key(&own.key)], revision)?;
+        // From now on it counts as a watch.
+        call.permit.iter().for_each(|permit| permit.give_away());
+        watcher.changed().await?;
+    }
+}
+
+/// A key in a queue, with the revision that wrote it. It is deleted if its call fails. A client that
+/// has called again meanwhile has written the key again, and so keeps it.
+struct Place(Option<(Call, Bytes, u64)>);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let Some((mut call, key, revision)) = self.0.take() else { return };
+        call.timeout = call.config.limits.request_timeout;
+        let if_match = Some(Tags::Revisions(vec![revision]));
+        let conditions = Conditions { if_match, if_none_match: None };
+        tokio::spawn(async move {
+            // If this fails too, the key ends with its lease.
+            let failed = match call.write(Command::Delete { key, conditions, prev: false }).await {
+                Ok(done) if matches!(done.applied, Applied::Deleted { .. }) => None,
+                Ok(done) => Some(Error::of(done.applied).problem),
+                Err(error) => Some(error.problem),
+            };
+            call.audit_step(failed.as_deref());
+        });
+    }
+}

@@ -1,0 +1,153 @@
+//! The service `Maintenance`.
+
+use bytes::Bytes;
+use crc32c::{crc32c, crc32c_append};
+use sha2::{Digest as _, Sha256};
+
+use super::VERSION;
+use super::call::{Call, Reply, compacted, readable};
+use super::error::{Code, Error, NO_LEADER, Result, Status};
+use super::streams::Replies;
+use crate::http::request::{ApiError, Edge, Need, Verb};
+use crate::node::RoleName;
+use crate::node::backup::padding;
+use api::answers::StatusBody;
+use etcd::messages::{
+    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
+    DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, SnapshotRequest,
+    SnapshotResponse, StatusRequest, StatusResponse,
+};
+use state::{Applied, ChangedKeys, Command, Meter, Range};
+use store::db::snapshot::CHUNK_MAX;
+
+pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusResponse>> {
+    call.allow(&[Need::all(Verb::Observe)])?;
+    let status = call.handle.status();
+    let leaderless = status.leader.is_none().then(|| NO_LEADER.1.into_owned());
+    Ok(call.reply(&StatusResponse {
+        header: call.newest_header(),
+        version: VERSION.into(),
+        db_size: status.db_size_bytes.cast_signed(),
+        leader: status.leader.unwrap_or(0),
+        raft_index: status.commit_index,
+        raft_term: status.term,
+        raft_applied_index: status.applied_index,
+        errors: leaderless.into_iter().chain(call.alarms()).collect(),
+        db_size_in_use: status.db_live_bytes.cast_signed(),
+        is_learner: status.role == RoleName::Learner,
+    }))
+}
+
+pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<AlarmResponse>> {
+    let AlarmRequest { action, member_id, alarm } = request;
+    let raised = action == AlarmAction::Activate;
+    let mut alarms = Vec::new();
+    if action == AlarmAction::Get {
+        call.allow(&[Need::all(Verb::Observe)])?;
+        alarms = all_alarms(&call).await?;
+        alarms.retain(|it| alarm == AlarmType::None || it.alarm == alarm);
+    } else if alarm == AlarmType::NoSpace {
+        let applied = call.write(Command::Alarm { member: member_id, raised }).await?.applied;
+        let Applied::Alarmed { changed } = applied else { return Err(Error::of(applied)) };
+        // The next write that comes here must find it.
+        call.view(false).await?;
+        alarms.extend((changed || raised).then_some(AlarmMember { member_id, alarm }));
+    } else {
+        call.allow(&[Need::all(Verb::Operate)])?;
+        if raised && alarm == AlarmType::Corrupt {
+            return Err(Status::own(Code::Unimplemented, "only nodes raise CORRUPT").into());
+        }
+    }
+    Ok(call.reply(&AlarmResponse { header: call.newest_header(), alarms }))
+}
+
+/// The alarms of operators, and those of all members that answer.
+async fn all_alarms(call: &Call) -> Result<Vec<AlarmMember>> {
+    let by_hand = call.view(false).await?.alarms()?;
+    let (others, _) =
+        call.ask_others("/v1/status", |_| true, |it: &StatusBody, id| it.id == id).await;
+    let members = others.into_iter().map(|it| (it.id, it.alarms));
+    let mut all: Vec<_> = by_hand.iter().map(|id| (*id, AlarmType::NoSpace)).collect();
+    for (id, names) in members.chain([(call.handle.id(), call.alarms())]) {
+        // An operator's alarm makes each member say that its quota is reached.
+        let own = names.iter().filter(|name| *name != "quota" || by_hand.is_empty());
+        all.extend(own.filter_map(|name| Some((id, kind_of(name)?))));
+    }
+    all.sort_by_key(|(id, alarm)| (*id, *alarm as u8));
+    all.dedup();
+    Ok(all.into_iter().map(|(member_id, alarm)| AlarmMember { member_id, alarm }).collect())
+}
+
+/// etcd's name for an alarm of a node, if it has one.
+fn kind_of(alarm: &str) -> Option<AlarmType> {
+    match alarm {
+        "quota" | "no-space" => Some(AlarmType::NoSpace),
+        "database-damaged" | "digest-mismatch" => Some(AlarmType::Corrupt),
+        _ => None,
+    }
+}
+
+pub(super) fn has_alarm(edge: &Edge) -> bool {
+    edge.alarms().iter().any(|name| kind_of(name).is_some())
+}
+
+pub(super) async fn defragment(
+    call: Call,
+    _: DefragmentRequest,
+) -> Result<Reply<DefragmentResponse>> {
+    call.allow(&[Need::all(Verb::Operate)])?;
+    call.handle.compact().await?;
+    Ok(call.reply(&DefragmentResponse {}))
+}
+
+pub(super) async fn hash(call: Call, _: HashRequest) -> Result<Reply<HashResponse>> {
+    call.allow(&[Need::all(Verb::Operate)])?;
+    let view = call.view(true).await?;
+    let hash = crc32c(&view.digest().to_le_bytes());
+    Ok(call.reply(&HashResponse { header: call.header(view.revision()), hash }))
+}
+
+/// A hash of all keys after a revision. It is the same on all members.
+pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Reply<HashKVResponse>> {
+    call.allow(&[Need::all(Verb::Read), Need::all(Verb::Operate)])?;
+    let view = call.view(false).await?;
+    let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
+    let compact_revision = compacted(view.compact_revision()).map_or(-1, u64::cast_signed);
+    let read = move |meter: &mut Meter<'_>| {
+        let (mut hash, mut time) = (crc32c(&revision.to_le_bytes()), Ok(()));
+        view.scan_at(&Range::prefix(b""), revision, &mut ChangedKeys::default(), |item| {
+            let parts = [item.key, &item.record.mod_revision.to_le_bytes(), item.record.value];
+            hash = parts.into_iter().fold(hash, crc32c_append);
+            time = meter.look(&item.record);
+            time.is_ok()
+        })?;
+        time.map(|()| HashKVResponse { header, hash, compact_revision })
+    };
+    call.metered(read, |call, answer, _| Ok(call.reply(&answer))).await
+}
+
+/// A backup for `mmapd restore`, with the end that etcd's client looks for.
+pub(super) async fn snapshot(
+    call: Call,
+    _: SnapshotRequest,
+    replies: Replies<SnapshotResponse>,
+) -> Result<()> {
+    let (description, count, mut pieces) = call.begin_backup(None, Some(call.timeout)).await?;
+    let (header, mut hash, mut len) = (call.header(description.revision), Sha256::new(), 0);
+    for left in (1..=count).rev() {
+        let piece =
+            pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
+        let blob = piece.map_err(|why| {
+            Error::from(ApiError::Draining(why.to_string())).with_code(Code::Unavailable)
+        })?;
+        hash.update(&blob);
+        len += blob.len() as u64;
+        // At most: the length of a piece is known once it is read.
+        let remaining_bytes = left * CHUNK_MAX as u64;
+        replies.send(&SnapshotResponse { header: header.clone(), remaining_bytes, blob }).await;
+    }
+    let zeros = padding(len);
+    let blob = Bytes::from([&zeros[..], &hash.chain_update(&zeros).finalize()].concat());
+    replies.send(&SnapshotResponse { header, remaining_bytes: 0, blob }).await;
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! etcd's v3 API: gRPC, and the JSON gateway below `/v3`. One handler answers both forms of a call.
+//! It makes a command or takes a view as the REST routes do, within the same request layer.
+
+mod auth;
+mod call;
+mod cluster;
+mod election;
+mod error;
+mod kv;
+mod lease;
+mod lock;
+mod maintenance;
+mod probes;
+mod rpc;
+mod streams;
+mod txn;
+mod watch;
+mod watcher;
+
+use std::sync::LazyLock;
+
+use axum::Router;
+
+use crate::http::request::{Edge, Need, Verb};
+use call::Call;
+use error::Result;
+use etcd::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};
+use rpc::Kind::{Other, Read, Write};
+use rpc::Rpc;
+use streams::{Replies, Requests};
+
+/// The version of etcd whose API this is. Clients choose their features by it: Kubernetes sends
+/// progress requests from 3.5.13 on.
+const VERSION: &str = "3.5.13";
+const CLUSTER_VERSION: &str = "3.5.0";
+
+/// All calls, with their paths in the gateway.
+fn calls() -> Vec<Rpc> {
+    vec![
+        Rpc::unary("KV/Range", &["kv/range"], Read, kv::range),
+        Rpc::unary("KV/Put", &["kv/put"], Write, kv::put),
+        Rpc::unary("KV/DeleteRange", &["kv/deleterange"], Write, kv::delete_range),
+        Rpc::unary("KV/Txn", &["kv/txn"], Write, txn::transact),
+        Rpc::unary("KV/Compact", &["kv/compaction"], Write, kv::compact),
+        Rpc::both_ways("Watch/Watch", &["watch"], watch::watch),
+        Rpc::unary("Lease/LeaseGrant", &["lease/grant"], Write, lease::grant),
+        Rpc::unary("Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], Write, lease::revoke),
+        Rpc::both_ways("Lease/LeaseKeepAlive", &["lease/keepalive"], lease::keep_alive),
+        Rpc::unary(
+            "Lease/LeaseTimeToLive",
+            &["lease/timetolive", "kv/lease/timetolive"],
+            Read,
+            lease::time_to_live,
+        ),
+        Rpc::unary("Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], Read, lease::list),
+        Rpc::unary("Cluster/MemberList", &["cluster/member/list"], Other, cluster::list),
+        Rpc::unary("Cluster/MemberAdd", &["cluster/member/add"], Other, cluster::add),
+        Rpc::unary("Cluster/MemberRemove", &["cluster/member/remove"], Other, cluster::remove),
+        Rpc::unary("Cluster/MemberUpdate", &["cluster/member/update"], Other, cluster::update),
+        Rpc::unary("Cluster/MemberPromote", &["cluster/member/promote"], Other, cluster::promote),
+        Rpc::unary(
+            "Maintenance/MoveLeader",
+            &["maintenance/transfer-leadership"],
+            Other,
+            cluster::move_leader,
+        ),
+        Rpc::unary("Maintenance/Alarm", &["maintenance/alarm"], Other, maintenance::alarm),
+        Rpc::unary("Maintenance/Status", &["maintenance/status"], Other, maintenance::status),
+        Rpc::unary(
+            "Maintenance/Defragment",
+            &["maintenance/defragment"],
+            Other,
+            maintenance::defragment,
+        ),
+        Rpc::unary("Maintenance/Hash", &["maintenance/hash"], Other, maintenance::hash),
+        Rpc::unary("Maintenance/HashKV", &["maintenance/hashkv"], Other, maintenance::hash_keys),
+        Rpc::streaming("Maintenance/Snapshot", &["maintenance/snapshot"], maintenance::snapshot),
+        Rpc::unary("Auth/Authenticate", &["auth/authenticate"], Other, auth::authenticate),
+        Rpc::unary("Auth/AuthStatus", &["auth/status"], Other, auth::status),
+        Rpc::unary("Lock/Lock", &["lock/lock"], Write, lock::lock),
+        Rpc::unary("Lock/Unlock", &["lock/unlock"], Write, lock::unlock),
+        Rpc::unary("Election/Campaign", &["election/campaign"], Write, election::campaign),
+        Rpc::unary("Election/Proclaim", &["election/proclaim"], Write, election::proclaim),
+        Rpc::unary("Election/Leader", &["election/leader"], Read, election::leader),
+        Rpc::streaming("Election/Observe", &["election/observe"], election::observe),
+        Rpc::unary("Election/Resign", &["election/resign"], Write, election::resign),
+        Rpc::unary("Health/Check", &[], Other, probes::check),
+    ]
+}
+
+/// All routes, or none without `etcd.enabled`.
+pub(super) fn router(edge: &Edge) -> Router<Edge> {
+    if !edge.config.etcd.enabled {
+        return Router::new();
+    }
+    let reflection = Rpc::both_ways("ServerReflection/ServerReflectionInfo", &[], reflect);
+    let older = reflection.method.path().replace(".v1.", ".v1alpha.");
+    let router = probes::router(edge).route(&older, reflection.over_grpc(edge));
+    let router = rpc::refuse_others(router, edge);
+    calls().iter().chain([&reflection]).fold(router, |router, call| call.route(router, edge))
+}
+
+async fn reflect(
+    call: Call,
+    mut requests: Requests<ServerReflectionRequest>,
+    replies: Replies<ServerReflectionResponse>,
+) -> Result<()> {
+    static DESCRIPTORS: LazyLock<Descriptors> = LazyLock::new(|| {
+        let mut descriptors = Descriptors::default();
+        calls().iter().for_each(|call| descriptors.add(call.method));
+        descriptors
+    });
+    call.allow(&[Need::all(Verb::Probe)])?;
+    while let Some(request) = requests.next().await? {
+        replies.send(&DESCRIPTORS.answer(request)).await;
+    }
+    Ok(())
+}
+
+/// One path of the gateway for each call.
+#[cfg(test)]
+pub(super) fn gateway_paths() -> Vec<String> {
+    calls().iter().filter_map(|call| Some(format!("/v3/{}", call.gateway.first()?))).collect()
+}

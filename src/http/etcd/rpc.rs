@@ -1,0 +1,227 @@
+//! Makes routes of a handler: it decodes the request for it, and turns its replies into a response.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, Version, header};
+use axum::response::Response;
+use axum::routing::{MethodRouter, post};
+
+use super::auth::as_bearer;
+use super::call::{Call, Reply};
+use super::error::{Code, Error, Result, Status, write_grpc, write_json};
+use super::streams::{self, Replies, Requests, SHORT_REQUEST};
+use crate::config::Limits;
+use crate::http::request::layer::{Dialect, RouteLayer, Waited};
+use crate::http::request::{ApiError, ByteShare, Edge, Verb, json_body};
+use etcd::reflection::Method;
+use etcd::{Codec, Message};
+
+/// Where the gateway is. Older clients use the older names.
+const PREFIXES: [&str; 3] = ["/v3", "/v3beta", "/v3alpha"];
+/// No step of a transaction has more fields.
+const FIELDS_OF_A_STEP: usize = 24;
+
+/// What a call counts as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// A request for data that only reads.
+    Read,
+    /// One that may write. Only these can be long.
+    Write,
+    /// It needs no in-flight permit.
+    Other,
+}
+
+type Answer = Pin<Box<dyn Future<Output = Result<Response>> + Send>>;
+type Paths = &'static [&'static str];
+
+/// One call of a service.
+pub(super) struct Rpc {
+    pub(super) method: Method,
+    pub(super) gateway: Paths,
+    kind: Kind,
+    answer: Arc<dyn Fn(Call, HeaderMap, Body) -> Answer + Send + Sync>,
+}
+
+fn method<Q: Message + Default, A: Message + Default>(
+    name: &'static str,
+    streams: [bool; 2],
+) -> Method {
+    let [request, response] = [Q::default().schema(), A::default().schema()];
+    Method { name, request: (request, streams[0]), response: (response, streams[1]) }
+}
+
+impl Rpc {
+    /// One request, one response.
+    pub(super) fn unary<Q, A, F>(
+        name: &'static str,
+        gateway: Paths,
+        kind: Kind,
+        handler: fn(Call, Q) -> F,
+    ) -> Self
+    where
+        Q: Message + Default,
+        A: Message + Default,
+        F: Future<Output = Result<Reply<A>>> + Send + 'static,
+    {
+        let answer = Arc::new(move |call: Call, headers, body| -> Answer {
+            Box::pin(async move {
+                let (codec, mut request) = (call.codec, Q::default());
+                let _share = read(&call, kind, headers, body, &mut request).await?;
+                let Reply { bytes, waited, .. } = handler(call, request).await?;
+                let mut response = streams::single(codec, bytes);
+                if !waited.is_zero() {
+                    response.extensions_mut().insert(Waited(waited));
+                }
+                Ok(response)
+            })
+        });
+        Self { method: method::<Q, A>(name, [false, false]), gateway, kind, answer }
+    }
+
+    /// One request, many responses.
+    pub(super) fn streaming<Q, A, F>(
+        name: &'static str,
+        gateway: Paths,
+        handler: fn(Call, Q, Replies<A>) -> F,
+    ) -> Self
+    where
+        Q: Message + Default,
+        A: Message + Default,
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let answer = Arc::new(move |call: Call, headers, body| -> Answer {
+            Box::pin(async move {
+                let mut request = Q::default();
+                read(&call, Kind::Other, headers, body, &mut request).await?;
+                streams::many(&call, false, |replies| handler(call.clone(), request, replies)).await
+            })
+        });
+        Self { method: method::<Q, A>(name, [false, true]), gateway, kind: Kind::Other, answer }
+    }
+
+    /// Many requests, many responses.
+    pub(super) fn both_ways<Q, A, F>(
+        name: &'static str,
+        gateway: Paths,
+        handler: fn(Call, Requests<Q>, Replies<A>) -> F,
+    ) -> Self
+    where
+        Q: Message + Default,
+        A: Message + Default,
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let answer = Arc::new(move |call: Call, _, body| -> Answer {
+            Box::pin(async move {
+                let requests = Requests::new(call.codec, body);
+                // Clients of the gateway look for an error in the status alone.
+                let waits = call.codec == Codec::Json;
+                streams::many(&call, waits, |replies| handler(call.clone(), requests, replies))
+                    .await
+            })
+        });
+        Self { method: method::<Q, A>(name, [true, true]), gateway, kind: Kind::Other, answer }
+    }
+
+    /// Adds all its paths. The metrics have one name for gRPC, and one for the gateway.
+    pub(super) fn route(&self, mut router: Router<Edge>, edge: &Edge) -> Router<Edge> {
+        if let Some(first) = self.gateway.first() {
+            let route = self.over(Codec::Json, &format!("/v3/{first}"), edge);
+            for path in self.gateway {
+                for prefix in PREFIXES {
+                    router = router.route(&format!("{prefix}/{path}"), route.clone());
+                }
+            }
+        }
+        router.route(&self.method.path(), self.over_grpc(edge))
+    }
+
+    pub(super) fn over_grpc(&self, edge: &Edge) -> MethodRouter<Edge> {
+        self.over(Codec::Grpc, &self.method.path(), edge)
+    }
+
+    fn over(&self, codec: Codec, name: &str, edge: &Edge) -> MethodRouter<Edge> {
+        let answer = Arc::clone(&self.answer);
+        let handler = move |edge: Edge, request: Request| async move {
+            if codec == Codec::Grpc && !is_grpc(&request) {
+                let wanted = "application/grpc over HTTP/2";
+                return Err(ApiError::UnsupportedType { wanted, header: "accept-post" }.into());
+            }
+            let (mut head, body) = request.into_parts();
+            answer(Call::new(edge, codec, &mut head)?, head.headers, body).await
+        };
+        post(handler).layer(layer(edge, name, codec, self.kind))
+    }
+}
+
+fn is_grpc(request: &Request) -> bool {
+    let kind = request.headers().get(header::CONTENT_TYPE);
+    request.version() == Version::HTTP_2
+        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+fn layer(edge: &Edge, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
+    let dialect = Dialect {
+        prepare: as_bearer,
+        refuse: if codec == Codec::Grpc { write_grpc } else { write_json },
+        only_reads: kind == Kind::Read,
+    };
+    RouteLayer::speaking(edge, name, dialect, kind != Kind::Other)
+}
+
+/// Answers the calls of etcd that this service does not have.
+pub(super) fn refuse_others(mut router: Router<Edge>, edge: &Edge) -> Router<Edge> {
+    let refuse = |codec| {
+        let why = "this call is not supported; users and roles are in the file of auth.tokens";
+        let handler = move || async move { Error::from(Status::own(Code::Unimplemented, why)) };
+        post(handler).layer(layer(edge, "unmatched", codec, Kind::Other))
+    };
+    for prefix in PREFIXES {
+        for service in ["auth", "maintenance"] {
+            router = router.route(&format!("{prefix}/{service}/{{*call}}"), refuse(Codec::Json));
+        }
+    }
+    for service in [
+        "etcdserverpb.Auth",
+        "etcdserverpb.KV",
+        "etcdserverpb.Maintenance",
+        "grpc.health.v1.Health",
+    ] {
+        router = router.route(&format!("/{service}/{{call}}"), refuse(Codec::Grpc));
+    }
+    router
+}
+
+/// The most bytes of a request that writes, as protobuf.
+pub(super) fn request_max(limits: &Limits) -> u64 {
+    limits.txn_bytes.max(limits.value) + SHORT_REQUEST as u64
+}
+
+/// Reads a body with one message. Keep the share until the request is answered.
+async fn read(
+    call: &Call,
+    kind: Kind,
+    headers: HeaderMap,
+    body: Body,
+    into: &mut dyn Message,
+) -> Result<ByteShare> {
+    let (limits, mut most) = (&call.config.limits, SHORT_REQUEST as u64);
+    if kind == Kind::Write {
+        // The keys are in the body. A caller without any permission need not send it.
+        call.precheck_any(&[Verb::Write, Verb::Read, Verb::Lease, Verb::Operate])?;
+        most = request_max(limits) / 3 * if call.codec == Codec::Json { 4 } else { 3 };
+    }
+    let (mut body, share) = call.body(&headers, body, most).await?;
+    if call.codec == Codec::Json
+        && let std::borrow::Cow::Owned(text) = json_body::text(&body)?
+    {
+        body = text.into();
+    }
+    let parts = FIELDS_OF_A_STEP * (limits.txn_operations as usize + 1);
+    call.codec.decode(body, parts, into).map_err(Error::malformed)?;
+    Ok(share)
+}

@@ -1,0 +1,233 @@
+//! The bodies of calls. The handler of a stream runs within the body of its response, so it only
+//! works while the connection has room. A client that reads nothing holds three messages at most.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+
+use axum::body::{Body, HttpBody};
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::Response;
+use bytes::{Buf as _, Bytes};
+use hyper::body::Frame;
+use tokio::sync::mpsc;
+
+use super::call::Call;
+use super::error::{Error, GRPC, GRPC_STATUS, JSON, Result};
+use crate::http::connection::WriteStall;
+use crate::http::request::{ApiError, ByteShare};
+use crate::metrics;
+use etcd::{Codec, Malformed, Message};
+
+/// The most bytes of a request without values: two of the longest keys in base64, and some more.
+pub(super) const SHORT_REQUEST: usize = 16 << 10;
+
+/// The messages that a client sends.
+pub(super) struct Requests<Q> {
+    codec: Codec,
+    /// `None`: it has ended.
+    body: Option<Body>,
+    unread: Bytes,
+    /// Bytes have come since the last look found no message.
+    is_fresh: bool,
+    message: PhantomData<Q>,
+}
+
+impl<Q: Message + Default> Requests<Q> {
+    pub(super) fn new(codec: Codec, body: Body) -> Self {
+        Self {
+            codec,
+            body: Some(body),
+            unread: Bytes::new(),
+            is_fresh: false,
+            message: PhantomData,
+        }
+    }
+
+    /// The next message; `None`: the client sends no more. Nothing is lost if this is cancelled.
+    pub(super) async fn next(&mut self) -> Result<Option<Q>> {
+        poll_fn(|context| self.poll(context)).await
+    }
+
+    /// The next message, if it has arrived.
+    pub(super) fn arrived(&mut self) -> Result<Option<Q>> {
+        let Poll::Ready(next) = self.poll(&mut Context::from_waker(Waker::noop())) else {
+            return Ok(None);
+        };
+        next
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Q>>> {
+        let broken = |why: String| Error::malformed(Malformed::Invalid(why));
+        loop {
+            if self.is_fresh
+                && let Some(message) = self.take()?
+            {
+                return Poll::Ready(Ok(Some(message)));
+            }
+            self.is_fresh = false;
+            let Some(body) = &mut self.body else {
+                let is_whole = self.codec.is_blank(&self.unread);
+                let cut = || broken("the body ends within a message".into());
+                return Poll::Ready(is_whole.then_some(None).ok_or_else(cut));
+            };
+            match ready!(Pin::new(body).poll_frame(context)) {
+                Some(frame) => {
+                    let data = frame.map_err(|error| broken(error.to_string()))?.into_data();
+                    self.unread = [&self.unread[..], &data.unwrap_or_default()].concat().into();
+                    self.is_fresh = true;
+                }
+                None => self.body = None,
+            }
+        }
+    }
+
+    fn take(&mut self) -> Result<Option<Q>> {
+        let len = self.unread.len().min(SHORT_REQUEST);
+        let (mut first, mut message) = (self.unread.slice(..len), Q::default());
+        if self.codec.take(&mut first, len, &mut message).map_err(Error::malformed)? {
+            self.unread.advance(len - first.len());
+            return Ok(Some(message));
+        }
+        if len == SHORT_REQUEST {
+            return Err(ApiError::TooLarge { limit: len as u64, actual: None }.into());
+        }
+        Ok(None)
+    }
+}
+
+/// Where the handler of a stream puts its messages.
+pub(super) struct Replies<A> {
+    codec: Codec,
+    sender: mpsc::Sender<Bytes>,
+    message: PhantomData<A>,
+}
+
+impl<A: Message> Replies<A> {
+    /// Waits until the connection has taken the message before.
+    pub(super) async fn send(&self, message: &A) {
+        self.send_held(message, None).await;
+    }
+
+    /// The message counts in this share until it is sent.
+    pub(super) async fn send_held(&self, message: &A, share: Option<ByteShare>) {
+        // The receiver owns the handler, so it is there.
+        let Ok(place) = self.sender.reserve().await else { return };
+        let bytes = self.codec.encode_part(message);
+        place.send(match share {
+            Some(share) => share.count(bytes),
+            None => bytes,
+        });
+    }
+}
+
+type Handler = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
+
+/// The body of a response: its messages, and then how the call ended.
+struct Messages {
+    codec: Codec,
+    first: Option<Bytes>,
+    handler: Option<Handler>,
+    sent: Option<mpsc::Receiver<Bytes>>,
+    /// Set from the end of the handler until the client is told.
+    ending: Option<Result<()>>,
+}
+
+impl Messages {
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        let mut next = || self.first.take().or_else(|| self.sent.as_mut()?.try_recv().ok());
+        if let Some(message) = next() {
+            return Poll::Ready(Some(message));
+        }
+        if let Some(Poll::Ready(ending)) = self.handler.as_mut().map(|it| it.as_mut().poll(context))
+        {
+            (self.handler, self.ending) = (None, Some(ending));
+        }
+        match next() {
+            None if self.handler.is_some() => Poll::Pending,
+            message => Poll::Ready(message),
+        }
+    }
+}
+
+impl HttpBody for Messages {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<std::result::Result<Frame<Bytes>, Infallible>>> {
+        if let Some(message) = ready!(self.poll_message(context)) {
+            return Poll::Ready(Some(Ok(Frame::data(message))));
+        }
+        let ok = || HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]);
+        Poll::Ready(match (self.codec, self.ending.take()) {
+            (Codec::Grpc, Some(Ok(()))) => Some(Ok(Frame::trailers(ok()))),
+            (Codec::Grpc, Some(Err(error))) => Some(Ok(Frame::trailers(error.trailers()))),
+            (Codec::Json, Some(Err(error))) => Some(Ok(Frame::data(error.last_line()))),
+            (Codec::Json, Some(Ok(()))) | (_, None) => None,
+        })
+    }
+}
+
+fn response(codec: Codec, body: Body) -> Response {
+    let mut response = Response::new(body);
+    let kind = if codec == Codec::Grpc { GRPC } else { JSON };
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}
+
+/// The response with one message.
+pub(super) fn single(codec: Codec, message: Bytes) -> Response {
+    if codec == Codec::Json {
+        return response(codec, message.into());
+    }
+    let (first, ending) = (Some(message), Some(Ok(())));
+    response(codec, Body::new(Messages { codec, first, handler: None, sent: None, ending }))
+}
+
+/// The response with the messages of a handler. `waits`: it begins with the first message, and an
+/// error before that is its status.
+pub(super) async fn many<A, F: Future<Output = Result<()>> + Send + 'static>(
+    call: &Call,
+    waits: bool,
+    handler: impl FnOnce(Replies<A>) -> F,
+) -> Result<Response> {
+    let (sender, sent) = mpsc::channel(1);
+    let replies = Replies { codec: call.codec, sender, message: PhantomData };
+    begin(call, waits, Box::pin(handler(replies)), sent).await
+}
+
+async fn begin(
+    call: &Call,
+    waits: bool,
+    handler: Handler,
+    sent: mpsc::Receiver<Bytes>,
+) -> Result<Response> {
+    call.check_cluster()?;
+    let permit = call.etcd_streams.clone().try_acquire_owned().map_err(|_| ApiError::Overloaded)?;
+    let (codec, own) = (call.codec, call.clone());
+    let handler: Handler = Box::pin(async move {
+        let _permit = permit;
+        let ending = own.while_served(handler).await;
+        own.audit_step(ending.as_ref().err().map(|error| &*error.problem));
+        ending
+    });
+    let mut messages =
+        Messages { codec, first: None, handler: Some(handler), sent: Some(sent), ending: None };
+    if waits {
+        let first = poll_fn(|context| messages.poll_message(context));
+        let limit = call.config.http.body_timeout + call.timeout;
+        messages.first = tokio::time::timeout(limit, first).await.map_err(|_| ApiError::TooSlow)?;
+        if messages.first.is_none() {
+            messages.ending.take().transpose()?;
+        }
+    }
+    let mut response = response(codec, Body::new(messages));
+    let cut_off = metrics::install().watch.lagged.clone();
+    response.extensions_mut().insert(WriteStall { limit: call.config.watch.patience, cut_off });
+    Ok(response)
+}

@@ -1,0 +1,150 @@
+//! The changes of some keys, in whole revisions. A client of etcd resumes after the revision of its
+//! last event, so it must never get a part of one.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use super::call::{Call, SHORT};
+use super::error::{Code, Result};
+use crate::http::request::{ApiError, ByteShare, Need, Verb};
+use crate::node::ReadError;
+use crate::node::watch::{Past, PastError, Revision, Taken, Watch};
+use etcd::Message as _;
+use etcd::messages::Event;
+use state::{Change, Gone, KeyRange, View};
+
+pub(super) struct Watcher {
+    watch: Watch,
+    needs: Vec<Need>,
+    /// Has the rest of a revision that was read in part. It is never kept while a client reads.
+    view: Option<View>,
+}
+
+/// What [`Watcher::next`] finds.
+pub(super) enum Next {
+    /// The events up to the new position, perhaps none. There may be more.
+    Events(Vec<Event>, ByteShare),
+    /// The waker is called when there is something.
+    Nothing,
+    /// The client cannot have the changes up to this revision.
+    Gone(u64),
+    /// The caller may not read the keys any more.
+    Denied(ApiError),
+}
+
+impl Watcher {
+    /// Begins after `position`. The caller may read these keys.
+    pub(super) fn new(call: &Call, spans: Vec<KeyRange>, position: u64) -> Result<Self> {
+        let permit =
+            call.handle.watch(call.config.limits.watches).ok_or(ApiError::TooManyWatches)?;
+        let needs = spans.iter().map(|span| Need::new(Verb::Read, span.clone())).collect();
+        Ok(Self {
+            watch: permit.watch(spans.into_iter().map(Into::into).collect(), position),
+            needs,
+            view: None,
+        })
+    }
+
+    /// All changes up to this revision were returned.
+    pub(super) fn position(&self) -> u64 {
+        self.watch.position()
+    }
+
+    /// The next changes, as `show` makes them. With an `end`, which this node has applied and the
+    /// watcher has not reached, it gets nearer to that revision, and returns nothing after it.
+    pub(super) async fn next(
+        &mut self,
+        call: &Call,
+        end: Option<u64>,
+        waker: &Waker,
+        show: impl Fn(&Change) -> Option<Event>,
+    ) -> Result<Next> {
+        if let Err(error) = call.check(&self.needs) {
+            return Ok(Next::Denied(error));
+        }
+        let (mut events, mut bytes, mut share) = (Vec::new(), 0, call.answer_share());
+        loop {
+            let revisions = match self.watch.take(SHORT, waker) {
+                Taken::Some(revisions) => revisions,
+                Taken::Nothing if end.is_none() => return Ok(Next::Nothing),
+                Taken::Nothing | Taken::Behind if end.is_some_and(|end| end <= self.position()) => {
+                    return Ok(Next::Nothing);
+                }
+                Taken::Ended => return Err(ReadError::Draining.into()),
+                Taken::Nothing | Taken::Behind => match self.read_history().await? {
+                    Ok(revisions) => revisions,
+                    Err(gone) => return Ok(Next::Gone(gone.oldest)),
+                },
+            };
+            let last = if self.view.is_some() {
+                self.position() + 1
+            } else {
+                self.position().min(end.unwrap_or(u64::MAX))
+            };
+            for event in self.changes(&revisions, last).filter_map(&show) {
+                bytes += size_of::<Event>() + event.size();
+                events.push(event);
+            }
+            if call.never_fits(bytes) {
+                return Ok(Next::Gone(last));
+            }
+            // With this code a client connects again, and resumes.
+            call.make_room(&mut share, bytes)
+                .map_err(|error| error.with_code(Code::Unavailable))?;
+            if self.view.is_none() {
+                self.watch.rewind(last);
+                self.watch.sent(events.len() as u64);
+                return Ok(Next::Events(events, share));
+            }
+        }
+    }
+
+    fn changes<'a>(
+        &self,
+        revisions: &'a [Arc<Revision>],
+        last: u64,
+    ) -> impl Iterator<Item = &'a Change> {
+        let all = revisions.iter().filter(move |it| it.revision <= last).flat_map(|it| &it.changes);
+        all.map(|cached| &cached.change).filter(|change| self.watch.wants(&change.key))
+    }
+
+    /// Waits for the next revision that changes one of the keys. If the history has lost some, it
+    /// returns the oldest that is left.
+    pub(super) async fn changed(mut self) -> Result<u64> {
+        loop {
+            let taken = poll_fn(|context| {
+                let taken = self.watch.take(1, context.waker());
+                if let Taken::Nothing = taken { Poll::Pending } else { Poll::Ready(taken) }
+            });
+            let revisions = match taken.await {
+                Taken::Some(revisions) => revisions,
+                Taken::Nothing | Taken::Ended => return Err(ReadError::Draining.into()),
+                Taken::Behind => match self.read_history().await? {
+                    Ok(revisions) => revisions,
+                    Err(gone) => return Ok(gone.oldest),
+                },
+            };
+            if let Some(first) = revisions.first() {
+                return Ok(first.revision);
+            }
+        }
+    }
+
+    /// Reads on, either to the end of a revision or within the next one.
+    async fn read_history(&mut self) -> Result<std::result::Result<Vec<Arc<Revision>>, Gone>> {
+        match self.watch.past(self.view.take()).await {
+            Ok(Past { revisions, reached, view }) => {
+                self.view = (reached.revision() == self.position()).then_some(view);
+                self.watch.reached(reached);
+                if self.view.is_none() {
+                    self.watch.restart_revision();
+                }
+                Ok(Ok(revisions))
+            }
+            Err(PastError::Gone(gone)) => Ok(Err(gone)),
+            Err(PastError::Store(error)) => Err(error.into()),
+            Err(PastError::Released | PastError::Stopping) => Err(ReadError::Draining.into()),
+        }
+    }
+}
