@@ -12,3 +12,7 @@ export async function current(key: Bytes): Promise<Api["Envelope"] | undefined> 
     throw error;
   }
 }
+
+/** The exact id of a lease. JavaScript rounds the large ones that clients of etcd may choose. */
+export const leaseOf = (it?: Pick<Api["Envelope"], "lease" | "lease_text"> | null): string | undefined =>
+  it?.lease_text ?? it?.lease?.toString();

@@ -4,7 +4,7 @@
 import type { VNode } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { type Api, explain, isUnknown, once, statusOf } from "../api/http";
-import { current } from "../api/keys";
+import { current, leaseOf } from "../api/keys";
 import { write } from "../api/session";
 import { type Bytes, type Notation, showKey, toText } from "../bytes";
 import { count } from "../format";
@@ -177,7 +177,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
         <Field
           label="Time to live"
           value={draft.ttl}
-          placeholder={draft.base?.lease ? `as long as lease ${draft.base.lease}` : "none, or 30s, 5m, 1h"}
+          placeholder={draft.base?.lease ? `as long as lease ${leaseOf(draft.base)}` : "none, or 30s, 5m, 1h"}
           onInput={(ttl) => change({ ttl })}
         />
       </div>

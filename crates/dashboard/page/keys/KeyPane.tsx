@@ -3,6 +3,7 @@
 import type { VNode } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import { type Api, named, onlyAt, statusOf, url } from "../api/http";
+import { leaseOf } from "../api/keys";
 import { type Answer, useQuery } from "../api/query";
 import { may } from "../api/session";
 import { type Bytes, hexDump, showKey, toLossyText } from "../bytes";
@@ -134,7 +135,7 @@ export function KeyPane({ name }: { name: Bytes }): VNode {
             "Created at revision": count(item.create_revision),
             Changed: item.changed_at && clock(item.changed_at),
             "Ends in": then === undefined && about?.ttl && duration(millis(about.ttl)),
-            Lease: about?.lease && <a href={url("#/leases", { lease: about.lease })}>{about.lease}</a>,
+            Lease: about?.lease && <a href={url("#/leases", { lease: leaseOf(about) })}>{leaseOf(about)}</a>,
           }}
         />
       )}

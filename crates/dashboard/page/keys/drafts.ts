@@ -2,6 +2,7 @@
 
 import { signal } from "@preact/signals";
 import { type Api, type Call, named, onlyAt } from "../api/http";
+import { leaseOf } from "../api/keys";
 import { type Bytes, fromText, keyField, type Notation, parse, toHex, toText } from "../bytes";
 import { millis } from "../format";
 import { bytesOf, canFormat, compactJson, formatJson, jsonError, typeOf } from "../values";
@@ -84,7 +85,7 @@ export function keyIn({ name }: Draft): Bytes {
 export function saving(draft: Draft): Call {
   const [type, ttl] = [typeIn(draft), fromText(draft.ttl.trim())];
   if (/[^ -~]/.test(type)) throw new Error("A content type has only ASCII letters, digits and signs.");
-  const path = named("keys", keyIn(draft), ttl ? { ttl } : { lease: draft.base?.lease });
+  const path = named("keys", keyIn(draft), ttl ? { ttl } : { lease: leaseOf(draft.base) });
   return {
     method: "PUT",
     path,

@@ -9,12 +9,13 @@ import { duration, millis, plural } from "../format";
 import { linkTo } from "../keys/place";
 import { confirm } from "../parts/Confirm";
 import { Button, CopyCurl, Empty, More, Pending } from "../parts/controls";
-import { href, numberParam } from "../route";
+import { href, param } from "../route";
 
 const REFRESH_MS = 1000;
 
-function Lease({ lease: { id, keys, ...times } }: { lease: Api["LeaseInfo"] }): VNode {
-  const [ttl, left] = [millis(times.ttl) ?? 0, millis(times.left) ?? 0];
+function Lease({ lease }: { lease: Api["LeaseInfo"] }): VNode {
+  const [id, keys] = [lease.id_text ?? lease.id, lease.keys];
+  const [ttl, left] = [millis(lease.ttl) ?? 0, millis(lease.left) ?? 0];
   const renew = (): void =>
     confirm({
       title: `Renew lease ${id}?`,
@@ -51,19 +52,19 @@ function Lease({ lease: { id, keys, ...times } }: { lease: Api["LeaseInfo"] }): 
   );
 }
 
-function Page({ after }: { after?: number }): VNode {
+function Page({ after }: { after?: number | string }): VNode {
   const answer = useQuery<Api["LeasePage"]>(url("/v1/leases", { after, limit: 50 }), REFRESH_MS);
   if (!answer.data) return <Pending of={answer} />;
-  const { leases, next } = answer.data;
+  const { leases, next, next_text } = answer.data;
   return (
     <>
       {!leases.length && !after && <Empty icon="lease">There are no leases.</Empty>}
       {leases.map((lease) => (
-        <Lease key={lease.id} lease={lease} />
+        <Lease key={lease.id_text ?? lease.id} lease={lease} />
       ))}
       {next && (
         <More>
-          <Page after={next} />
+          <Page after={next_text ?? next} />
         </More>
       )}
     </>
@@ -88,7 +89,7 @@ function Single({ path }: { path: string }): VNode {
 }
 
 export function LeasesView(): VNode {
-  const id = numberParam("lease");
+  const id = param("lease")?.match(/^\d{1,20}$/)?.[0];
   const path = id === undefined ? "/v1/leases" : `/v1/leases/${id}?keys=true`;
   return (
     <div class="stack narrow">

@@ -2,6 +2,7 @@
 
 import type { VNode } from "preact";
 import { type Api, named, statusOf, url } from "../api/http";
+import { leaseOf } from "../api/keys";
 import { useQuery } from "../api/query";
 import { granted, may } from "../api/session";
 import { type Bytes, fromPercent, nameOf, showKey, visible } from "../bytes";
@@ -43,7 +44,7 @@ function Claim({
       <span class={place ? "tag place" : "tag place good"}>{place ? `waits, no. ${place}` : "holds"}</span>
       <span class="grow">{owner}</span>
       {age && <span class="muted">for {duration(millis(age))}</span>}
-      {may("lease") && <a href={url("#/leases", { lease: claim.lease })}>lease {claim.lease}</a>}
+      {may("lease") && <a href={url("#/leases", { lease: leaseOf(claim) })}>lease {leaseOf(claim)}</a>}
       <Button kind="danger" label={`${action}: ${owner}`} onClick={ask}>
         {action}
       </Button>

@@ -1,7 +1,7 @@
 // Brings back a key or a folder. A restore is a new write, so it can itself be undone.
 
 import { type Api, type Call, explain, isUnknown, named, once, onlyAt, post, statusOf, url } from "../api/http";
-import { current } from "../api/keys";
+import { current, leaseOf } from "../api/keys";
 import { ask, write } from "../api/session";
 import { type Bytes, fromPercent, keyOf, showKey } from "../bytes";
 import { count, plural, size } from "../format";
@@ -28,7 +28,7 @@ const backToNow = (): void => go(href({ revision: null, from: null, to: null }))
 function single(key: Bytes, then: Value | null | undefined, now: Difference["to"]): Call {
   const headers = onlyAt(now?.mod_revision);
   if (!then) return { method: "DELETE", path: named("keys", key), headers };
-  const path = named("keys", key, { lease: now?.lease, ttl: now?.ttl });
+  const path = named("keys", key, { lease: leaseOf(now), ttl: now?.ttl });
   return { method: "PUT", path, headers: { "Content-Type": then.content_type ?? "", ...headers }, body: bytesOf(then) };
 }
 
