@@ -4,11 +4,13 @@
 //! descriptor for reflection. Two bytes of input can stand for a struct of two hundred, so the
 //! decoders count what they make and stop at a limit.
 
+mod authority;
 mod codec;
 mod field;
 mod message;
 pub mod messages;
 pub mod reflection;
 
+pub use authority::AuthorityRepair;
 pub use codec::Codec;
 pub use message::{Malformed, Message, Schema};

@@ -46,7 +46,7 @@ const SEND_BUFFER: usize = 256 << 10;
 /// Serves requests until the client goes, the connection has been idle for too long, or `stopping`
 /// turns true and all requests are answered.
 pub(super) async fn serve(
-    stream: Stream,
+    mut stream: Stream,
     router: Router,
     client: Client,
     config: Arc<Config>,
@@ -57,6 +57,7 @@ pub(super) async fn serve(
     let streams = limits.streams as usize;
     // For what is left of responses when the socket itself takes nothing.
     stream.limit_silence(Some(http.write_timeout + AHEAD_MAX));
+    stream.repair_authority();
     let handshake = Builder::new()
         .max_concurrent_streams(limits.streams)
         .max_pending_accept_reset_streams(streams)

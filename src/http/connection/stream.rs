@@ -15,6 +15,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::auth::Certificate;
 use crate::tls::Material;
+use etcd::AuthorityRepair;
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +44,7 @@ pub(crate) struct Stream {
     peeked: [u8; PEEKED],
     /// The part of `peeked` that was not handed out yet.
     rest: std::ops::Range<usize>,
+    repair: Option<AuthorityRepair>,
 }
 
 enum Transport {
@@ -94,7 +96,7 @@ impl Stream {
     }
 
     fn new(transport: Transport) -> Self {
-        Self { transport, peeked: [0; PEEKED], rest: 0..0 }
+        Self { transport, peeked: [0; PEEKED], rest: 0..0, repair: None }
     }
 
     fn tcp(&self) -> &CountedStream {
@@ -126,6 +128,11 @@ impl Stream {
         Ok(self.peeked[..self.rest.end] == *bytes)
     }
 
+    /// The client speaks HTTP/2, and may need an [`AuthorityRepair`].
+    pub(crate) fn repair_authority(&mut self) {
+        self.repair.get_or_insert_default().push(&self.peeked[std::mem::take(&mut self.rest)]);
+    }
+
     /// Checks for bytes that arrived and were not read yet. `Ok(0)`: the client closed the
     /// connection. TLS records may hold anything, also that, so they must be decrypted to know.
     pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
@@ -146,6 +153,26 @@ impl Stream {
 }
 
 impl Transport {
+    fn poll_repaired(
+        &mut self,
+        repair: &mut AuthorityRepair,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (before, mut passed) = (into.filled().len(), repair.take(into.remaining()));
+        while passed.is_empty() {
+            ready!(self.poll_read(context, into))?;
+            if into.filled().len() == before {
+                break;
+            }
+            repair.push(&into.filled()[before..]);
+            into.set_filled(before);
+            passed = repair.take(into.remaining());
+        }
+        into.put_slice(&passed);
+        Poll::Ready(Ok(()))
+    }
+
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -224,7 +251,11 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { transport, peeked, rest } = self.get_mut();
+        let Self { transport, peeked, rest, repair } = self.get_mut();
+        repair.take_if(|repair| repair.is_over());
+        if let Some(repair) = repair {
+            return transport.poll_repaired(repair, context, into);
+        }
         let count = rest.len().min(into.remaining());
         if count == 0 {
             return transport.poll_read(context, into);

@@ -17,6 +17,8 @@ use state::{Change, Gone, KeyRange, View};
 pub(super) struct Watcher {
     watch: Watch,
     needs: Vec<Need>,
+    /// Its start was compacted, even if the node still has those changes in memory.
+    gone: Option<Gone>,
     /// Has the rest of a revision that was read in part. It is never kept while a client reads.
     view: Option<View>,
 }
@@ -43,6 +45,7 @@ impl Watcher {
             watch: permit.watch(spans.into_iter().map(Into::into).collect(), position),
             needs,
             view: None,
+            gone: call.handle.stale_view().kept(position).err(),
         })
     }
 
@@ -62,6 +65,9 @@ impl Watcher {
     ) -> Result<Next> {
         if let Err(error) = call.check(&self.needs) {
             return Ok(Next::Denied(error));
+        }
+        if let Some(gone) = self.gone {
+            return Ok(Next::Gone(gone.oldest));
         }
         let (mut events, mut bytes, mut share) = (Vec::new(), 0, call.answer_share());
         loop {

@@ -273,7 +273,7 @@ impl ApiError {
             | Self::OutcomeUnknown(detail)
             | Self::NoSpace(detail) => (*detail).into(),
             Self::QuotaExceeded { limit: 0, .. } => {
-                "an operator has raised the alarm NOSPACE; `etcdctl alarm disarm` clears it".into()
+                "the quota is 0, as during an operator's alarm: see `etcdctl alarm list`".into()
             }
             Self::QuotaExceeded { limit, actual } => {
                 format!("the database uses {actual} of {limit} bytes; reads and deletes still work")
