@@ -274,3 +274,23 @@ fn no_change_goes_unrecorded_if_the_settings_say_so() {
     assert!(BufReader::new(reader).lines().any(|line| is_it(&line)));
     wait("the alarm ends", || (!has_alarm(node)).then_some(()));
 }
+
+#[test]
+fn calls_of_etcd_are_checked_and_told_like_the_others() {
+    let cluster = guarded(1, "");
+    let node = &cluster.nodes[0];
+    let post =
+        |token, path, body: Json| ask(node, token, ("POST", path), &[], &body.to_string()).json();
+    // `app/1`, `app/2` and `a`.
+    let [one, two, foreign] =
+        ["YXBwLzE=", "YXBwLzI=", "YQ=="].map(|key| json!([{"request_put": {"key": key}}]));
+    let nested = |other| json!({"success": [{"request_txn": {"success": one, "failure": other}}]});
+    assert_eq!(post("app", "/v3/kv/txn", nested(two))["succeeded"], true);
+    assert_eq!(
+        post("app", "/v3/kv/txn", nested(foreign))["error"],
+        "etcdserver: permission denied"
+    );
+    assert_eq!(post("", "/v3/auth/authenticate", json!({"password": "guess"}))["code"], 3);
+    let lines: Vec<_> = told(&node.dir.join("audit.json"), 3).iter().map(summary).collect();
+    assert_eq!(lines, ["app write app/1 done -", "app write a - -", "- - - - unknown credentials"]);
+}

@@ -16,7 +16,7 @@ const VALUES: usize = 24;
 const VALUE: usize = 1 << 20;
 
 /// Two tokens that may do everything. The one of the guest has `more` in its table.
-fn access(more: &str) -> Access {
+pub(crate) fn access(more: &str) -> Access {
     let verbs = r#"["read", "write", "lease", "lock", "observe", "operate"]"#;
     let token = |name: &str, more: &str| {
         let hash = sha256(&format!("{name}-token"));

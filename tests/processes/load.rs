@@ -1,5 +1,8 @@
-//! Clients that read and write through any node while nodes die, and write down what they saw.
+//! Clients that read and write through any node while nodes die, and write down what they saw. Every
+//! second one speaks gRPC.
 #![allow(dead_code, reason = "each test binary uses its own part")]
+
+mod grpc;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::Scope;
 use std::time::{Duration, Instant};
 
+use crate::support::etcd::Http2;
 use crate::support::process::{Client, Cluster, Reply, Silence, pause};
 use ctl::linear::{Action, Expect, History, OpId, Outcome, Recorder, Verdict, tally};
 
@@ -21,6 +25,8 @@ pub(crate) struct Load {
     stop: AtomicBool,
     acknowledged: AtomicU64,
     ended: AtomicU64,
+    /// Operations that were answered over gRPC.
+    over_grpc: AtomicU64,
     /// Go to fresh keys after this many operations, if at all: long runs are judged in pieces.
     fresh_after: Option<u64>,
     /// How long the server may try; one of them by chance. None: as long as it likes.
@@ -100,10 +106,10 @@ impl Load {
             }
         }
         let history = self.history();
-        let start = Instant::now();
+        let (start, over_grpc) = (Instant::now(), self.over_grpc.load(Ordering::Relaxed));
         let verdict: Verdict = history.check();
         println!(
-            "{name}: {} operations {:?}, {} keys kept, judged in {:?}: {} keys undecided, {} violations",
+            "{name}: {} operations {:?}, {over_grpc} over gRPC, {} keys kept, judged in {:?}: {} keys undecided, {} violations",
             history.len(),
             tally(&history),
             self.kept.lock().unwrap_or_else(PoisonError::into_inner).len(),
@@ -113,6 +119,7 @@ impl Load {
         );
         verdict.expect_linearizable();
         assert!(self.acknowledged() > 0, "a run without writes proves nothing");
+        assert!(over_grpc > 0, "both protocols take part");
     }
 }
 
@@ -123,6 +130,7 @@ struct Worker<'l> {
     addrs: Vec<SocketAddr>,
     at: usize,
     client: Client,
+    grpc: Option<Http2>,
     chance: u64,
     /// What it last saw under each key, for conditions.
     known: BTreeMap<String, (String, u64)>,
@@ -133,7 +141,7 @@ impl<'l> Worker<'l> {
         let at = usize::try_from(id).expect("few") % addrs.len();
         let client = Client::to(addrs[at]).with_timeout(Duration::from_secs(7));
         let chance = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        Self { load, id, addrs, at, client, chance, known: BTreeMap::new() }
+        Self { load, id, addrs, at, client, grpc: None, chance, known: BTreeMap::new() }
     }
 
     fn below(&mut self, bound: u64) -> u64 {
@@ -150,6 +158,7 @@ impl<'l> Worker<'l> {
             let key = self.any_key();
             let value = format!("{}-{count}", self.id);
             match self.below(10) {
+                kind if self.id % 2 == 1 && kind != 6 => self.over_grpc(kind, &key, &value),
                 0 => self.delete(&key),
                 1 => self.put(&key, &value, Some(Expect::Absent), "If-None-Match", "*"),
                 2 | 3 => match self.known.get(&key).cloned() {
@@ -257,10 +266,15 @@ impl<'l> Worker<'l> {
             Err(Silence::Refused(_)) => Outcome::Failed,
             Ok(_) | Err(Silence::Lost(_)) => Outcome::Unknown,
         };
+        self.give_up(op, outcome);
+        None
+    }
+
+    fn give_up(&mut self, op: OpId, outcome: Outcome) {
         self.load.recorder.end(op, outcome);
+        self.grpc = None;
         self.at = (self.at + 1) % self.addrs.len();
         self.client = Client::to(self.addrs[self.at]).with_timeout(Duration::from_secs(7));
         pause();
-        None
     }
 }

@@ -11,6 +11,7 @@ mod connections;
 mod ctl;
 mod ctl_load;
 mod database_disk;
+mod etcd_api;
 mod faults;
 mod founding;
 mod full_disk;

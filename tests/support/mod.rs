@@ -1,4 +1,5 @@
 //! What the test programs share that talk to real processes. Each uses a part of it.
 
+pub(crate) mod etcd;
 pub(crate) mod http;
 pub(crate) mod process;

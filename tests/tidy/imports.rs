@@ -97,7 +97,7 @@ fn reach(imports: &[BTreeSet<usize>]) -> Vec<BTreeSet<usize>> {
 #[test]
 fn no_circle_of_imports_between_folders() {
     let mut complaints = Vec::new();
-    let crates = ["api", "client", "ctl", "raft", "state", "store", "wire"];
+    let crates = ["api", "client", "ctl", "etcd", "raft", "state", "store", "wire"];
     let crates = crates.map(|name| format!("crates/{name}/src"));
     for root in crates.iter().map(String::as_str).chain(["src"]) {
         let files: Vec<Source> = sources(root).into_iter().filter(|it| !it.is_test()).collect();

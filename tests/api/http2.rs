@@ -1,0 +1,281 @@
+//! REST over HTTP/2, and clients that are slow, greedy or broken there.
+
+#![expect(clippy::big_endian_bytes, reason = "frames have their numbers in that order")]
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use bytes::Bytes;
+use etcd::messages::PutResponse;
+use h2::Reason;
+use mmapd::config::Config;
+
+use super::tls::{Authority, alone, runtime, secure, trusting};
+use crate::support::etcd::Http2;
+use crate::support::http::Server;
+use crate::support::process::{Cluster, PATIENCE, wait};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Types of frames (RFC 9113, 6).
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RESET: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const CONTINUATION: u8 = 9;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+fn server(tune: impl FnOnce(&mut Config)) -> Server {
+    let mut config = Config::default();
+    tune(&mut config);
+    Server::start(config)
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let len = u32::try_from(payload.len()).expect("short").to_be_bytes();
+    [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// A head of short literal fields (RFC 7541, 6.2.2).
+fn head(method: &str, path: &str, more: &[[&str; 2]]) -> Vec<u8> {
+    let pseudo =
+        [[":method", method], [":scheme", "http"], [":authority", "localhost"], [":path", path]];
+    let text = |it: &str| [&[u8::try_from(it.len()).expect("short")], it.as_bytes()].concat();
+    pseudo
+        .iter()
+        .chain(more)
+        .flat_map(|[name, value]| [vec![0], text(name), text(value)].concat())
+        .collect()
+}
+
+/// A client that sends any frames.
+struct Raw(TcpStream);
+
+impl Raw {
+    fn to(address: std::net::SocketAddr) -> Self {
+        let mut raw = Self(TcpStream::connect(address).expect("it listens"));
+        raw.0
+            .set_read_timeout(Some(PATIENCE))
+            .and_then(|()| raw.0.set_nodelay(true))
+            .expect("open");
+        PREFACE.chunks(1).for_each(|byte| raw.send(byte));
+        raw.send(&frame(SETTINGS, 0, 0, &[]));
+        raw
+    }
+
+    /// The server may have closed already.
+    fn send(&mut self, bytes: &[u8]) {
+        drop(self.0.write_all(bytes));
+    }
+
+    /// The payload of the next frame of this type; `None`: the connection ended before.
+    fn until(&mut self, kind: u8) -> Option<Vec<u8>> {
+        let mut read = |len: usize| {
+            let mut bytes = vec![0; len];
+            let read = self.0.read_exact(&mut bytes).map_err(|error| error.kind());
+            assert_ne!(read, Err(std::io::ErrorKind::WouldBlock), "nothing came");
+            read.ok().map(|()| bytes)
+        };
+        loop {
+            let head = read(9)?;
+            let payload = read(u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize)?;
+            if head[3] == kind {
+                return Some(payload);
+            }
+        }
+    }
+
+    fn ends(&mut self) {
+        assert_eq!(self.until(u8::MAX), None);
+    }
+}
+
+fn code(reason: Reason) -> Vec<u8> {
+    u32::from(reason).to_be_bytes().into()
+}
+
+#[test]
+fn rest_is_the_same() {
+    let server = server(|_| {});
+    let mut client = Http2::to(server.address);
+    let value = Bytes::from_iter((0..=250).cycle().take(3 << 20));
+    assert_eq!(client.ask("PUT", "/v1/keys/a", value.clone()).0, 201);
+    assert!(client.ask("GET", "/v1/keys/a", "") == (200, value));
+    for (path, status) in [("/v1/keys/a", 200), ("/v1/keys/b", 404), ("/none", 404)] {
+        assert_eq!(client.ask("HEAD", path, ""), (status, Bytes::new()));
+        let mut exchange = client.open("GET", path).expect("a stream");
+        let headers = exchange.head().expect("an answer").headers();
+        for (name, _) in server.ask("GET", path).headers {
+            assert!(headers.contains_key(&name), "{path} lacks {name}");
+        }
+    }
+    assert_eq!(client.ask("PUT", "/v1/keys/a", vec![0; 9 << 20]).0, 413);
+    for (headers, status) in [
+        (vec![("origin", "http://localhost".into())], 200),
+        (vec![("origin", "http://other.example".into())], 403),
+        (vec![("x", "y".into()); 65], 431),
+        (vec![("x", "y".repeat(40_000))], 431),
+    ] {
+        client.headers = headers;
+        assert_eq!(client.ask("PUT", "/v1/keys/a", "").0, status);
+    }
+}
+
+#[test]
+fn the_authority_of_older_clients_of_etcd_is_accepted() {
+    let server = server(|_| {});
+    let mut raw = Raw::to(server.address);
+    // The second request finds it in the table.
+    for (stream, authority) in [(1, &b"\x41\x0dhttp://a:2379"[..]), (3, b"\xbf")] {
+        let block = [b"\x82\x86\x45\x06/livez", authority].concat();
+        raw.send(&frame(HEADERS, END_HEADERS | END_STREAM, stream, &block));
+        assert_eq!(raw.until(DATA), Some(b"ok\n".into()));
+    }
+}
+
+#[test]
+fn tls_offers_it_unless_it_is_off() {
+    for (settings, wanted) in [("", "h2"), ("[etcd]\nenabled = false\n", "http/1.1")] {
+        let (authority, mut cluster) = (Authority::new("ours"), Cluster::new(1, settings));
+        let node = &mut cluster.nodes[0];
+        secure(node, &authority);
+        node.spawn();
+        wait("it serves", || {
+            runtime().block_on(async { alone(node, &authority).put("a", "").await.ok() })
+        });
+        let mut config = trusting(&authority);
+        config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+        runtime().block_on(async {
+            let tcp = tokio::net::TcpStream::connect(node.addr).await.expect("it listens");
+            let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+            let tls = connector.connect(node.addr.ip().into(), tcp).await.expect("a handshake");
+            assert_eq!(tls.get_ref().1.alpn_protocol(), Some(wanted.as_bytes()));
+            let (mut sender, connection) = h2::client::handshake(tls).await.expect("a preface");
+            let request = hyper::Request::get("https://localhost/livez").body(()).expect("a head");
+            let (answer, _) = sender.send_request(request, true).expect("a stream");
+            tokio::spawn(connection);
+            assert_eq!(answer.await.is_ok_and(|it| it.status() == 200), wanted == "h2");
+        });
+    }
+}
+
+#[test]
+fn a_body_that_breaks_off_is_not_stored() {
+    let server = server(|config| config.http.body_timeout = Duration::from_millis(300));
+    let mut raw = Raw::to(server.address);
+    for (stream, reason) in [(1, Some(Reason::NO_ERROR)), (3, Some(Reason::CANCEL)), (5, None)] {
+        raw.send(&frame(HEADERS, END_HEADERS, stream, &head("PUT", "/v1/keys/a", &[])));
+        raw.send(&frame(DATA, 0, stream, b"half"));
+        raw.send(&reason.map(|reason| frame(RESET, 0, stream, &code(reason))).unwrap_or_default());
+    }
+    let answer = String::from_utf8(raw.until(DATA).expect("an answer")).expect("text");
+    assert!(answer.contains("request-timeout"), "{answer}");
+
+    let client = Http2::to(server.address);
+    for (body, wanted) in [
+        (&b"\0\0\0\0\x09\x0a\x01a"[..], "3 mmapd: the request is invalid: the body ends within"),
+        (b"\x01\0\0\0\x03\x0a\x01a", "12 mmapd: the request is invalid: compressed"),
+    ] {
+        let mut call = client.stream("KV/Put").expect("a stream");
+        call.finish(body.into());
+        assert!(call.next::<PutResponse>().expect_err(wanted).starts_with(wanted));
+    }
+    assert_eq!(server.ask("GET", "/v1/keys/a").status(), 404);
+}
+
+#[test]
+fn a_stream_that_is_not_read_loses_its_permit() {
+    let server = server(|config| {
+        (config.limits.in_flight, config.http.write_timeout) = (1, Duration::from_millis(300));
+    });
+    let client = Http2::to(server.address);
+    assert_eq!(client.ask("PUT", "/v1/keys/a", vec![0; 1 << 20]).0, 201);
+    let is_free = || (server.ask("HEAD", "/v1/keys/a").status() == 200).then_some(());
+    let mut stalled = wait("the permit is free", || {
+        let mut exchange = client.open("GET", "/v1/keys/a").ok()?;
+        (exchange.head().ok()?.status() == 200).then_some(exchange)
+    });
+    let reset = std::future::poll_fn(|context| stalled.out.poll_reset(context));
+    let reset = runtime().block_on(async { tokio::time::timeout(PATIENCE, reset).await });
+    assert_eq!(reset.expect("in time").ok(), Some(Reason::CANCEL));
+    wait("others are served", is_free);
+    assert_eq!(client.ask("GET", "/livez", "").0, 200, "the connection goes on");
+}
+
+#[test]
+fn resets_buy_no_further_streams() {
+    let server = server(|config| config.limits.streams = 4);
+    let revision = super::etcd_calls::put(&server, "a", "");
+    let poll = head(
+        "GET",
+        "/v1/keys/a",
+        &[["if-none-match", &format!("\"{revision}\"")], ["prefer", "wait=50"]],
+    );
+    let request = |nth: u32| frame(HEADERS, END_HEADERS | END_STREAM, 2 * nth + 1, &poll);
+    let mut raw = Raw::to(server.address);
+    (0..5).for_each(|nth| raw.send(&request(nth)));
+    assert_eq!(raw.until(RESET), Some(code(Reason::REFUSED_STREAM)));
+
+    // One at a time, so that each has a handler before it is reset.
+    let mut raw = Raw::to(server.address);
+    for nth in 0..8 {
+        raw.send(&[request(nth), frame(PING, 0, 0, &[0; 8])].concat());
+        raw.until(PING).expect("an answer");
+        raw.send(&frame(RESET, 0, 2 * nth + 1, &code(Reason::CANCEL)));
+    }
+    raw.send(&request(8));
+    assert!(raw.until(GOAWAY).is_some());
+    super::etcd_calls::put(&server, "a", "");
+    raw.ends();
+}
+
+#[test]
+fn idle_and_unfinished_connections_end() {
+    let brief = Duration::from_millis(300);
+    let server =
+        server(|config| (config.http.header_timeout, config.http.idle_timeout) = (brief, brief));
+    let (mut idle, mut slow) = (Raw::to(server.address), Raw::to(server.address));
+    slow.send(&frame(HEADERS, 0, 1, &head("GET", "/livez", &[])));
+    for len in [2, 10] {
+        let mut half = Raw(TcpStream::connect(server.address).expect("it listens"));
+        half.0.set_read_timeout(Some(PATIENCE)).expect("open");
+        half.send(&PREFACE[..len]);
+        half.ends();
+    }
+    assert!(idle.until(GOAWAY).is_some());
+    idle.ends();
+    slow.ends();
+}
+
+#[test]
+fn floods_take_no_memory_and_stop_nobody() {
+    let cluster = Cluster::start(1, "");
+    let node = &cluster.nodes[0];
+    let before = node.anonymous_bytes();
+    let put = head("PUT", "/v1/keys/a", &[]);
+    let reset = |id| {
+        [frame(HEADERS, END_HEADERS, id, &put), frame(RESET, 0, id, &code(Reason::CANCEL))].concat()
+    };
+    type Frames<'a> = &'a dyn Fn(u32) -> Vec<u8>;
+    let floods: [(u8, Frames<'_>); 6] = [
+        (END_HEADERS, &|_| frame(PING, 0, 0, &[0; 8])),
+        (END_HEADERS, &|_| frame(SETTINGS, 0, 0, &[])),
+        (END_HEADERS, &|_| frame(DATA, 0, 1, &[])),
+        (END_HEADERS, &|nth| reset(2 * nth + 3)),
+        (0, &|_| frame(CONTINUATION, 0, 1, &[])),
+        (0, &|_| frame(CONTINUATION, 0, 1, b"\0\x01x\x01y")),
+    ];
+    for (kind, (flags, flood)) in floods.into_iter().enumerate() {
+        let mut raw = Raw::to(node.addr);
+        raw.0.set_write_timeout(Some(Duration::from_secs(1))).expect("open");
+        raw.send(&frame(HEADERS, flags, 1, &put));
+        let mut pieces =
+            (0..10_000).map(|at| (1000 * at..1000 * (at + 1)).flat_map(flood).collect::<Vec<_>>());
+        assert!(pieces.any(|piece| raw.0.write_all(&piece).is_err()), "flood {kind} is stopped");
+        assert_eq!(Http2::to(node.addr).ask("GET", "/v1/keys/a", "").0, 404);
+        assert!(node.anonymous_bytes() < before + (64 << 20), "flood {kind}");
+    }
+}
