@@ -78,7 +78,7 @@ FOLDERS = ["", "docs", "deploy", "benches", ".ci/difftest"]
 ALERTS = "deploy/prometheus/alerts.yml"
 RUNBOOK = "docs/operations.md"
 # Every example in them runs.
-WHOLE = ["README.md", "docs/tutorial.md", "docs/moving.md", "docs/api.md", "docs/cli.md",
+WHOLE = ["README.md", "docs/tutorial.md", "docs/moving.md", "docs/etcd.md", "docs/api.md", "docs/cli.md",
          "docs/configuration.md", "docs/metrics.md", "docs/security.md"]
 MARK = re.compile(r"<!-- docs_check: ([a-z]+)((?: [\w./-]+)*) -->$")
 LINK = re.compile(r"!?\[[^\]]*\]\(<?([^)\s>]+)>?(?:\s+\"[^\"]*\")?\)")

@@ -4,6 +4,7 @@
 //! out of bounds, and may say anything.
 
 pub mod command;
+pub mod etcd;
 pub mod exported;
 pub mod frame;
 pub mod page;
@@ -86,6 +87,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("segment", segment::seeds()),
         ("snapshot", snapshot::seeds()),
         ("command", command::seeds()),
+        ("etcd", etcd::seeds()),
         ("exported", exported::seeds()),
     ]
 }
