@@ -27,6 +27,7 @@ from figures import device_of, machine
 from idle import idle
 from leases import leases
 from load import KEYS, SIZE
+from over_grpc import calls, objects
 from stalls import stalls
 from stores import restart, sizes, values
 from systems import Bare, Mmapd
@@ -35,7 +36,7 @@ from watch import watch
 
 HERE = pathlib.Path(__file__).resolve().parent
 PARTS = {"throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
-         "restart": restart, "values": values, "sizes": sizes}
+         "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects}
 
 
 class Setup:
@@ -46,6 +47,7 @@ class Setup:
         quick = arguments.quick
         self.connections = [int(number) for number in arguments.connections.split(",")]
         self.repetitions, self.seconds = (2, 2) if quick else (3, 5)
+        self.objects = 10_000 if quick else 100_000
         self.kills = 3 if quick else 10
         self.many = 50_000 if quick else 1_000_000
         self.sizes = [10_000, 100_000] if quick else [100_000, 1_000_000, 10_000_000]
@@ -78,23 +80,23 @@ class Setup:
         self.say(f"ERROR: {text}")
 
 
-def bare(path):
-    """The program of benches/bare.rs: what was given, or what cargo builds."""
+def built(name, path):
+    """The program of benches/NAME.rs: what was given, or what cargo builds."""
     if path:
         return path.resolve()
-    command = ["cargo", "bench", "--no-run", "--bench", "bare", "--message-format=json"]
+    command = ["cargo", "bench", "--no-run", "--bench", name, "--message-format=json"]
     print(" ".join(command), "...", file=sys.stderr)
     out = subprocess.run(command, cwd=HERE.parent.parent, stdout=subprocess.PIPE, text=True)
     for line in out.stdout.splitlines():
         said = json.loads(line)
-        if said.get("executable") and said["target"]["name"] == "bare":
+        if said.get("executable") and said["target"]["name"] == name:
             return pathlib.Path(said["executable"])
-    sys.exit("cargo did not build benches/bare.rs; name it with --bare, or leave it out with --no-bare")
+    sys.exit(f"cargo did not build benches/{name}.rs; name it with --{name}")
 
 
 def command(part):
     """How to make one section again, without what is of this machine."""
-    names, others, takes = ("--out", "--dir", "--bare", "--parts"), [], False
+    names, others, takes = ("--out", "--dir", "--bare", "--grpc", "--parts"), [], False
     for one in sys.argv[2:] if not sys.argv[1].startswith("-") else sys.argv[1:]:
         name, given, _ = one.partition("=")
         if not takes and name not in names:
@@ -113,6 +115,7 @@ def main():
     parser.add_argument("--dir", type=pathlib.Path, default=pathlib.Path("target/end_to_end"),
                         help="where the data goes: on a real disk")
     parser.add_argument("--bare", type=pathlib.Path, help="benches/bare.rs, built; otherwise cargo builds it")
+    parser.add_argument("--grpc", type=pathlib.Path, help="benches/grpc.rs, built; otherwise cargo builds it")
     parser.add_argument("--no-bare", action="store_true", help="throughput without it")
     arguments = parser.parse_args()
     for program in ("etcd", "redis-server", "redis-benchmark", "wrk"):
@@ -123,11 +126,12 @@ def main():
         parser.error(f"there is no part {', '.join(sorted(unknown))}")
     Mmapd.binary = arguments.binary.resolve()
     if "throughput" in parts and not arguments.no_bare:
-        Bare.binary = bare(arguments.bare)
+        Bare.binary = built("bare", arguments.bare)
     folder = arguments.dir.resolve()
     folder.mkdir(parents=True, exist_ok=True)
     arguments.out.mkdir(parents=True, exist_ok=True)
     setup = Setup(arguments, folder)
+    setup.grpc = built("grpc", arguments.grpc) if {"grpc", "objects"} & set(parts) else None
     # Also then nothing is left running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
     try:

@@ -305,6 +305,12 @@ class Etcd(Clustered):
         }[what]
 
 
+class EtcdGrpc(Etcd):
+    """etcd 3.4 with gRPC."""
+
+    name = "etcd-grpc"
+
+
 class EtcdJson(Etcd):
     """etcd 3.4 with the JSON gateway of its API v3."""
 

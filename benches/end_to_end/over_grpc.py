@@ -1,0 +1,71 @@
+"""mmapd and etcd under the same load of gRPC (benches/grpc.rs), each on three nodes."""
+
+import json
+import subprocess
+from collections import defaultdict
+from typing import Any
+
+from figures import middle, three
+from load import Sample, measured
+from systems import EtcdGrpc, Mmapd
+from throughput import table
+
+WORK = {"put": "Put", "txn": "Txn", "get": "linearizable Range", "local": "serializable Range"}
+OBJECT_BYTES, WATCHERS = 1024, 50
+
+
+def drive(setup: Any, service: Any, work: str, **options: int) -> Sample:
+    def run() -> Sample:
+        said = json.loads(subprocess.check_output(command))
+        return Sample(said["operations"] / said["seconds"], said["p50"], said["p99"], 0, said["operations"])
+
+    address = service.bases[service.leader()].removeprefix("http://")
+    flags = [f"--{name}={value}" for name, value in {"keys": setup.objects, **options}.items()]
+    command = [setup.grpc, address, work, *flags]
+    sample: Sample = measured(service, setup.device, run)
+    setup.say(f"{service.name} {work} {options}: {sample.rate:.1f}/s, {sample.cpu:.0f} us each")
+    return sample
+
+
+def calls(setup: Any) -> list[str]:
+    services = [setup.start(kind, 3) for kind in (Mmapd, EtcdGrpc)]
+    for service in services:
+        drive(setup, service, "create", operations=setup.objects, clients=256)
+    lines = ["", f"{setup.objects} stored keys. The first column counts clients, which share one connection."]
+    for work, title in WORK.items():
+        samples = defaultdict(list)
+        for clients in setup.connections * setup.repetitions:
+            for service in services:
+                samples[clients, service.name].append(drive(setup, service, work, clients=clients, seconds=setup.seconds))
+            services.reverse()
+        lines += table(title, setup.connections, samples)
+    setup.stop_all()
+    return lines
+
+
+def objects(setup: Any) -> list[str]:
+    """What a large cluster of Kubernetes asks of its store."""
+    steps = {
+        f"create {setup.objects} objects": ("create", {"operations": setup.objects}),
+        f"update {setup.objects // 10}, each seen by {WATCHERS} watchers":
+            ("txn", {"operations": setup.objects // 10, "watchers": WATCHERS}),
+        "list all three times, by pages of 500 with counts": ("list", {"operations": 3, "clients": 1}),
+    }
+    kinds = [Mmapd, EtcdGrpc]
+    samples: dict[tuple[str, type], list[Any]] = defaultdict(list)
+    for _ in range(setup.repetitions):
+        for kind in kinds:
+            service = setup.start(kind, 3)
+            for title, (work, options) in steps.items():
+                samples[title, kind].append(drive(setup, service, work, size=OBJECT_BYTES, **options))
+            service.stop()
+        kinds.reverse()
+    lines = ["", f"Objects have {OBJECT_BYTES} bytes, and 64 clients write. Processor time is that of all three nodes.", "",
+             "| step | seconds of | mmapd | etcd | etcd to mmapd: min / median / max |", "|---|---|---|---|---|"]
+    for title in steps:
+        for name in ("time", "processor"):
+            ours, theirs = ([one.operations * (1 / one.rate if name == "time" else one.cpu / 1e6)
+                             for one in samples[title, kind]] for kind in (Mmapd, EtcdGrpc))
+            ratios = [other / own for own, other in zip(ours, theirs, strict=True)]
+            lines.append(f"| {title} | {name} | {middle(ours, 2)} | {middle(theirs, 2)} | {three(ratios, 2)} |")
+    return lines

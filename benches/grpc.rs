@@ -1,0 +1,242 @@
+//! One load of etcd's gRPC calls, for any server that speaks them. `benches/end_to_end` runs it.
+//! It checks the answers, and prints one line of JSON. Any error ends it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use clap::{Parser, ValueEnum};
+use etcd::messages::{
+    Compare, CompareResult, CompareTarget, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use etcd::{Codec, Message};
+use h2::RecvStream;
+use h2::client::SendRequest;
+use tokio::task::JoinSet;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// All keys lie between these.
+const PREFIX: &str = "/registry/pods/";
+const END: &str = "/registry/pods0";
+const PAGE: i64 = 500;
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Work {
+    /// Creates each key once, if it does not exist, as Kubernetes does.
+    Create,
+    /// Writes a random key, if it exists.
+    Txn,
+    /// Writes a random key.
+    Put,
+    /// Reads a random key, linearizably.
+    Get,
+    /// Reads a random key from the replica.
+    Local,
+    /// Reads all keys at one revision, by pages with counts.
+    List,
+}
+
+#[derive(Parser)]
+struct Load {
+    /// HOST:PORT
+    address: String,
+    work: Work,
+    /// Requests at the same time
+    #[arg(long, default_value_t = 64)]
+    clients: usize,
+    /// Connections that they share
+    #[arg(long, default_value_t = 1)]
+    connections: usize,
+    /// Watches of all keys, each on its own connection. The run ends when all have all changes
+    #[arg(long, default_value_t = 0, conflicts_with = "seconds")]
+    watchers: usize,
+    /// Stored keys
+    #[arg(long)]
+    keys: u64,
+    /// Bytes of a value
+    #[arg(long, default_value_t = 256)]
+    size: usize,
+    /// End after so many operations
+    #[arg(long, required_unless_present = "seconds")]
+    operations: Option<u64>,
+    /// End after this time
+    #[arg(long)]
+    seconds: Option<f64>,
+}
+
+#[derive(Clone)]
+struct Channel(SendRequest<Bytes>);
+
+impl Channel {
+    async fn to(address: &str) -> Self {
+        let tcp = tokio::net::TcpStream::connect(address).await.expect("it listens");
+        tcp.set_nodelay(true).expect("a socket");
+        let mut builder = h2::client::Builder::new();
+        builder.initial_window_size(4 << 20).initial_connection_window_size(16 << 20);
+        let (sender, connection) = builder.handshake(tcp).await.expect("HTTP/2");
+        tokio::spawn(connection);
+        Self(sender)
+    }
+
+    async fn begin(&mut self, method: &str, request: &dyn Message) -> Answers {
+        let head = hyper::Request::post(format!("http://localhost/etcdserverpb.{method}"));
+        let head = head.header("content-type", "application/grpc").header("te", "trailers");
+        std::future::poll_fn(|context| self.0.poll_ready(context)).await.expect("a connection");
+        let (response, mut out) =
+            self.0.send_request(head.body(()).expect("a head"), false).expect("a stream");
+        out.send_data(Codec::Grpc.encode(request), true).expect("a stream");
+        let (head, body) = response.await.expect("an answer").into_parts();
+        assert_eq!(head.headers.get("grpc-message"), None);
+        Answers(body, Bytes::new())
+    }
+
+    async fn call<A: Message + Default>(&mut self, method: &str, request: &dyn Message) -> A {
+        let mut answers = self.begin(method, request).await;
+        let answer = answers.next().await;
+        assert_eq!(
+            answers.0.trailers().await.expect("an end").expect("trailers")["grpc-status"],
+            "0"
+        );
+        answer
+    }
+}
+
+/// A body, and what was read of it.
+struct Answers(RecvStream, Bytes);
+
+impl Answers {
+    async fn next<A: Message + Default>(&mut self) -> A {
+        let mut answer = A::default();
+        while !Codec::Grpc.take(&mut self.1, usize::MAX, &mut answer).expect("a message") {
+            let data = self.0.data().await.expect("a message").expect("its bytes");
+            self.0.flow_control().release_capacity(data.len()).expect("a stream");
+            let mut unread = Vec::from(std::mem::take(&mut self.1));
+            unread.extend_from_slice(&data);
+            self.1 = unread.into();
+        }
+        answer
+    }
+}
+
+impl Load {
+    async fn operate(&self, channel: &mut Channel, nth: u64, value: Bytes) {
+        let hash = |number: u64| xxh3_64(&number.to_le_bytes());
+        let number = if self.work == Work::Create { nth } else { hash(nth) % self.keys };
+        let key = Bytes::from(format!("{PREFIX}{:016x}", hash(number)));
+        let put = PutRequest { key: key.clone(), value, ..Default::default() };
+        let get = RangeRequest {
+            key: key.clone(),
+            serializable: self.work == Work::Local,
+            ..Default::default()
+        };
+        match self.work {
+            Work::Put => drop(channel.call::<PutResponse>("KV/Put", &put).await),
+            Work::Get | Work::Local => {
+                assert_eq!(channel.call::<RangeResponse>("KV/Range", &get).await.kvs.len(), 1)
+            }
+            Work::Create | Work::Txn => {
+                let result = if self.work == Work::Txn {
+                    CompareResult::Greater
+                } else {
+                    CompareResult::Equal
+                };
+                let txn = TxnRequest {
+                    compare: vec![Compare {
+                        key,
+                        target: CompareTarget::Mod,
+                        result,
+                        ..Default::default()
+                    }],
+                    success: vec![RequestOp { request_put: Some(put), ..Default::default() }],
+                    failure: vec![RequestOp { request_range: Some(get), ..Default::default() }],
+                };
+                assert!(channel.call::<TxnResponse>("KV/Txn", &txn).await.succeeded);
+            }
+            Work::List => self.list(channel).await,
+        }
+    }
+
+    async fn list(&self, channel: &mut Channel) {
+        let mut range = RangeRequest {
+            key: PREFIX.into(),
+            range_end: END.into(),
+            limit: PAGE,
+            ..Default::default()
+        };
+        let mut left = self.keys;
+        while left > 0 {
+            let page: RangeResponse = channel.call("KV/Range", &range).await;
+            assert_eq!(page.count.cast_unsigned(), left);
+            left -= page.kvs.len() as u64;
+            range.key = [&page.kvs.last().expect("a key").key[..], &[0]].concat().into();
+            if range.revision == 0 {
+                range.revision = page.header.revision;
+            }
+        }
+    }
+
+    /// Begins a watch. The result ends when it has one event for each operation.
+    async fn watch(&self) -> impl Future<Output = ()> + use<> {
+        let create = WatchCreateRequest {
+            key: PREFIX.into(),
+            range_end: END.into(),
+            prev_kv: true,
+            ..Default::default()
+        };
+        let request = WatchRequest { create_request: Some(create), ..Default::default() };
+        let mut answers = Channel::to(&self.address).await.begin("Watch/Watch", &request).await;
+        assert!(answers.next::<WatchResponse>().await.created);
+        let mut left = self.operations.unwrap_or(0);
+        async move {
+            while left > 0 {
+                let message: WatchResponse = answers.next().await;
+                assert!(!message.canceled, "{message:?}");
+                left -= message.events.len() as u64;
+            }
+        }
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    // A plain `cargo bench` names no server.
+    if std::env::args().any(|argument| argument == "--bench") {
+        return;
+    }
+    let load = Arc::new(Load::parse());
+    let (mut channels, mut watchers, mut clients) = (Vec::new(), JoinSet::new(), JoinSet::new());
+    for _ in 0..load.connections {
+        channels.push(Channel::to(&load.address).await);
+    }
+    for _ in 0..load.watchers {
+        watchers.spawn(load.watch().await);
+    }
+    let (start, begun) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+    for mut channel in channels.into_iter().cycle().take(load.clients) {
+        let (load, begun) = (load.clone(), begun.clone());
+        clients.spawn(async move {
+            let (value, mut times) = (Bytes::from(vec![b'x'; load.size]), Vec::new());
+            loop {
+                let (nth, at) = (begun.fetch_add(1, Ordering::Relaxed), start.elapsed());
+                if load.operations.is_some_and(|most| nth >= most)
+                    || load.seconds.is_some_and(|most| at.as_secs_f64() >= most)
+                {
+                    return times;
+                }
+                load.operate(&mut channel, nth, value.clone()).await;
+                times.push(start.elapsed() - at);
+            }
+        });
+    }
+    let mut times: Vec<Duration> = clients.join_all().await.concat();
+    watchers.join_all().await;
+    let (operations, seconds) = (times.len(), start.elapsed().as_secs_f64());
+    times.sort_unstable();
+    let [p50, p99] = [50, 99].map(|percent| 1e3 * times[operations * percent / 100].as_secs_f64());
+    println!(
+        "{}",
+        serde_json::json!({"operations": operations, "seconds": seconds, "p50": p50, "p99": p99})
+    );
+}
