@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::etcd::{Http2, gateway, message, number};
-use crate::support::process::{Client, Cluster, pause, wait};
+use crate::support::process::{Client, Cluster, Node, free_port, pause, wait};
 
 #[test]
 fn json_and_rest_see_the_same_while_leaders_are_killed() {
@@ -98,4 +98,28 @@ fn a_client_learns_when_to_try_another_node() {
     cluster.nodes[0].signal(Signal::TERM);
     assert_eq!(stays.next::<WatchResponse>(), Err("14 etcdserver: server stopped".into()));
     assert_eq!(cluster.nodes[0].exit_code(), Some(0));
+}
+
+#[test]
+fn a_member_that_a_follower_adds_joins_and_votes() {
+    let cluster = Cluster::start(3, "");
+    let follower = cluster.nodes[(cluster.leader_after(0).0 + 1) % 3].addr;
+    let (port, dir) = (free_port(), tempfile::tempdir().expect("a directory"));
+    let ask = |call, body| gateway(follower, &format!("cluster/member/{call}"), body);
+    let first =
+        json!({"peerURLs": [format!("http://127.0.0.1:{}", free_port())], "isLearner": true});
+    assert_eq!(ask("add", first.clone()).expect("a member")["member"]["ID"], "4");
+    assert_eq!(ask("add", first), Err("412 9 etcdserver: Peer URLs already exists".into()));
+    ask("update", json!({"ID": 4, "peerURLs": [format!("http://127.0.0.1:{port}")]}))
+        .expect("it moves");
+    assert!(
+        ask("promote", json!({"ID": 4})).expect_err("it is off").ends_with("in sync with leader")
+    );
+    let args = ["--id=4", &format!("--port={port}"), &format!("--join=http://{follower}")];
+    let mut node = Node::new(4, port, dir.path(), &args);
+    node.env.push(("MMAPD_CLUSTER__LEARNER".into(), "true".into()));
+    node.start();
+    let members =
+        wait("it has caught up", || ask("promote", json!({"ID": 4})).ok())["members"].take();
+    assert_eq!(json!([members[3]["ID"], members[3]["isLearner"]]), json!(["4", null]));
 }
