@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::handle::{Handle, wait_for_leader};
+use super::handle::{Consistency, Handle, ReadError, wait_for_leader};
 use super::membership::{MemberChange, NotChanged};
 use super::messages::{Event, Task};
 use super::waiter::Waiter;
@@ -45,6 +45,20 @@ impl Handle {
     /// Waits until the leader changes, or for a short while.
     pub async fn news(&self, deadline: Instant) {
         wait_for_leader(&mut self.shared.status.clone(), deadline).await;
+    }
+
+    /// Waits until the status has each change of members that was acknowledged before. The status
+    /// may be some ticks older than the state.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub async fn wait_for_members(&self, timeout: Duration) -> Result<(), ReadError> {
+        let (deadline, mut status) = (Instant::now() + timeout, self.shared.status.clone());
+        let applied = self.view(Consistency::Linearizable, timeout).await?.applied().0;
+        match timeout_at(deadline, status.wait_for(|it| it.applied_index >= applied)).await {
+            Ok(reached) => reached.map(drop).map_err(|_| ReadError::Draining),
+            Err(_) => Err(ReadError::TimedOut),
+        }
     }
 
     /// Checks that each voter that gets a new address answers there. With a wrong one it would not

@@ -109,6 +109,7 @@ fn a_member_that_a_follower_adds_joins_and_votes() {
     let first =
         json!({"peerURLs": [format!("http://127.0.0.1:{}", free_port())], "isLearner": true});
     assert_eq!(ask("add", first.clone()).expect("a member")["member"]["ID"], "4");
+    assert_eq!(ask("list", json!({})).expect("members")["members"][3]["isLearner"], true);
     assert_eq!(ask("add", first), Err("412 9 etcdserver: Peer URLs already exists".into()));
     ask("update", json!({"ID": 4, "peerURLs": [format!("http://127.0.0.1:{port}")]}))
         .expect("it moves");

@@ -30,7 +30,7 @@ pub(super) async fn list(
 ) -> Result<Reply<MemberListResponse>> {
     call.allow(&[Need::all(Verb::Observe)])?;
     if request.linearizable {
-        call.view(false).await?;
+        call.handle.wait_for_members(call.timeout).await?;
     }
     Ok(call.reply(&MemberListResponse {
         header: call.newest_header(),
@@ -48,7 +48,7 @@ pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<Reply<M
     let role = if request.is_learner { "learner" } else { "voter" };
     let rest = rest(Method::POST, MEMBERS, &json!({"id": id, "url": url, "role": role}));
     let done = members::add(Edge::clone(&call), rest).await;
-    let members = shown(answer(done, &[("bad-request", BAD_URLS)]).await?);
+    let members = changed(&call, done, ("bad-request", BAD_URLS)).await?;
     let member = members.iter().find(|member| member.id == id).cloned();
     Ok(call.reply(&MemberAddResponse { header: call.newest_header(), member, members }))
 }
@@ -60,7 +60,7 @@ pub(super) async fn remove(
     let id = member(&call, request.id).await?.id.to_string();
     let rest = rest(Method::DELETE, &format!("{MEMBERS}/{id}"), &json!({}));
     let done = members::remove(Edge::clone(&call), Path(id), rest).await;
-    let members = shown(answer(done, &[("unprocessable", TOO_FEW_MEMBERS)]).await?);
+    let members = changed(&call, done, ("unprocessable", TOO_FEW_MEMBERS)).await?;
     Ok(call.reply(&MemberRemoveResponse { header: call.newest_header(), members }))
 }
 
@@ -102,7 +102,7 @@ pub(super) async fn move_leader(
 /// The members, for a caller that wants to change them.
 async fn current(call: &Call) -> Result<Vec<Member>> {
     call.precheck(&[Need::all(Verb::Operate)])?;
-    call.view(false).await?;
+    call.handle.wait_for_members(call.timeout).await?;
     Ok(shown(call.cluster()))
 }
 
@@ -112,9 +112,19 @@ async fn member(call: &Call, id: u64) -> Result<Member> {
 
 async fn change(call: &Call, id: u64, patch: &Value, known: (&str, Status)) -> Result<Vec<Member>> {
     let rest = rest(Method::PATCH, &format!("{MEMBERS}/{id}"), patch);
-    answer(members::set(Edge::clone(call), Path(id.to_string()), rest).await, &[known])
-        .await
-        .map(shown)
+    changed(call, members::set(Edge::clone(call), Path(id.to_string()), rest).await, known).await
+}
+
+/// The members after a change.
+async fn changed(
+    call: &Call,
+    done: std::result::Result<Response, ApiError>,
+    known: (&str, Status),
+) -> Result<Vec<Member>> {
+    let cluster = answer(done, &[known]).await?;
+    // The next list of this node should have it. That fails if this node was removed.
+    drop(call.handle.wait_for_members(call.config.raft.election_timeout).await);
+    Ok(shown(cluster))
 }
 
 fn only(urls: &[String]) -> Result<&str> {
