@@ -233,7 +233,8 @@ fn there_is_a_limit() {
     assert!(metric(addr, "mmapd_watch_events_total") >= Some(1.0));
 }
 
-const SHORT_HISTORY: &str = "[storage]\nhistory = 20\n[limits]\nvalue = \"1MiB\"\n";
+const SHORT_HISTORY: &str =
+    "[storage]\nhistory = 20\nhistory_age = 0\n[limits]\nvalue = \"1MiB\"\n";
 
 /// When changes after this one are refused, nothing more will be trimmed: 20 events are left, or
 /// one more, which is not worth an entry.
