@@ -3,20 +3,17 @@
 Needs micromamba and openssl. Logs are left in target/etcd/logs/kubernetes.
 """
 
-import argparse
 import base64
 import itertools
 import json
 import secrets
 import shutil
-import signal
 import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-import traceback
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -26,8 +23,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.error import HTTPError
 
+import application
 import install
-from stores import LOGS, Etcd, Mmapd, Store, free_port, wait_for
+from stores import Etcd, Store, free_port, wait_for
 
 KUBERNETES = "1.34.3"
 PATIENCE = 180
@@ -387,28 +385,9 @@ def run(store: Store, programs: Path) -> None:
         print("nothing lost")
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("mmapd", type=Path)
-    parser.add_argument("--only", choices=["etcd", "mmapd"])
-    arguments = parser.parse_args()
-    # So that the servers are ended too.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    programs = install.cached(f"conda/kubernetes-{KUBERNETES}", fetch) / "env/bin"
-    failed = False
-    for name in [arguments.only] if arguments.only else ["etcd", "mmapd"]:
-        logs = LOGS / "kubernetes" / name
-        shutil.rmtree(logs, ignore_errors=True)
-        store = Etcd(install.etcd(), 3, logs=logs) if name == "etcd" else Mmapd(arguments.mmapd, 3, logs=logs)
-        print(f"Kubernetes {KUBERNETES} on {name}", end=": ", flush=True)
-        try:
-            with store:
-                run(store, programs)
-        except (AssertionError, OSError, RuntimeError):
-            print(f"FAILED, see {logs}\n{traceback.format_exc()}")
-            failed = True
-    return int(failed)
+def prepare() -> Path:
+    return install.cached(f"conda/kubernetes-{KUBERNETES}", fetch) / "env/bin"
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(application.main("Kubernetes", KUBERNETES, __doc__, prepare, run))

@@ -3,7 +3,6 @@
 Needs Debian's postgresql. Logs are left in target/etcd/logs/patroni.
 """
 
-import argparse
 import json
 import os
 import pwd
@@ -14,14 +13,14 @@ import sys
 import tempfile
 import threading
 import time
-import traceback
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
+import application
 import install
-from stores import LOGS, Etcd, Mmapd, Store, free_port, wait_for
+from stores import Store, free_port, wait_for
 
 PATRONI = "4.1.5"
 PSYCOPG = "2.9.13"
@@ -250,28 +249,9 @@ def run(store: Store, venv: Path) -> None:
         print(f"never two primaries in {monitor.rounds} polls")
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("mmapd", type=Path)
-    parser.add_argument("--only", choices=["etcd", "mmapd"])
-    arguments = parser.parse_args()
-    # So that the servers are ended too.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    venv = install.cached(f"venv/patroni-{PATRONI}-{PSYCOPG}", make_venv)
-    failed = False
-    for name in [arguments.only] if arguments.only else ["etcd", "mmapd"]:
-        logs = LOGS / "patroni" / name
-        shutil.rmtree(logs, ignore_errors=True)
-        store = Etcd(install.etcd(), 3, logs=logs) if name == "etcd" else Mmapd(arguments.mmapd, 3, logs=logs)
-        print(f"Patroni {PATRONI} on {name}", end=": ", flush=True)
-        try:
-            with store:
-                run(store, venv)
-        except (AssertionError, OSError, RuntimeError):
-            print(f"FAILED, see {logs}\n{traceback.format_exc()}")
-            failed = True
-    return int(failed)
+def prepare() -> Path:
+    return install.cached(f"venv/patroni-{PATRONI}-{PSYCOPG}", make_venv)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(application.main("Patroni", PATRONI, __doc__, prepare, run))
