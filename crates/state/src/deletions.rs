@@ -333,6 +333,26 @@ impl Deletions {
         parts.any(|(part, _)| *part == Part::Lease(id))
     }
 
+    /// Calls `visit` with each key of a range in order, without deleted ones, until it returns
+    /// `false`.
+    pub(super) fn visit<E: From<StoreError>>(
+        &self,
+        source: &mut impl Source,
+        range: &KeyRange,
+        mut visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, E>,
+    ) -> Result<(), E> {
+        let mut goes_on = Ok(true);
+        source.visit_pairs(Tree::Kv, range.bounds(), &mut |key, stored| {
+            goes_on = match decode(key, stored) {
+                Ok(record) if self.find(key, &record).is_some() => Ok(true),
+                Ok(record) => visit(key, record),
+                Err(error) => Err(error.into()),
+            };
+            matches!(goes_on, Ok(true))
+        })?;
+        goes_on.map(drop)
+    }
+
     /// Counts the keys of a range, without deleted ones.
     pub(super) fn count(
         &self,
@@ -516,22 +536,13 @@ impl State<'_, '_> {
     ) -> Result<(u64, Vec<(Bytes, OwnedRecord)>), StoreError> {
         let mut before = Vec::new();
         if let Some(answers) = answers {
-            let (deletions, mut failed) = (&self.deletions, None);
-            self.txn.visit(Tree::Kv, range.bounds(), |key, stored| match decode(key, stored) {
-                Ok(record) if deletions.find(key, &record).is_some() => true,
-                Ok(record) => {
-                    let fits = answers.fits(key, stored.len());
-                    if fits {
-                        before.push((Bytes::copy_from_slice(key), record.to_owned()));
-                    }
-                    fits
+            self.deletions.visit::<StoreError>(self.txn, range, |key, record| {
+                let fits = answers.fits(key, record.encoded_len());
+                if fits {
+                    before.push((Bytes::copy_from_slice(key), record.to_owned()));
                 }
-                Err(error) => {
-                    failed = Some(error);
-                    false
-                }
+                Ok(fits)
             })?;
-            failed.map_or(Ok(()), Err)?;
         }
         let count = self.deletions.count(self.txn, range)?;
         // Otherwise earlier deletions have still to remove all of them.

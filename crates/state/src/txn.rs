@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::command::{
     Applied, Compare, DELETE_MAX, Keep, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
 };
-use super::decode;
 use super::deletions::{Deletions, Source};
 use super::meter::{Cost, Meter, Stopped};
 use super::query::{Picker, Query, weight};
@@ -68,22 +67,12 @@ impl Answers {
 struct Keys<'a, S>(&'a mut S, &'a Deletions);
 
 impl<S: Source> Keys<'_, S> {
-    /// Calls `visit` with each key of a range in order, until it returns `false`.
     fn visit(
         &mut self,
         span: &KeyRange,
-        mut visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, Stopped>,
+        visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, Stopped>,
     ) -> Result<(), Stopped> {
-        let mut goes_on = Ok(true);
-        self.0.visit_pairs(Tree::Kv, span.bounds(), &mut |key, stored| {
-            goes_on = match decode(key, stored) {
-                Ok(record) if self.1.find(key, &record).is_some() => Ok(true),
-                Ok(record) => visit(key, record),
-                Err(error) => Err(error.into()),
-            };
-            matches!(goes_on, Ok(true))
-        })?;
-        goes_on.map(drop)
+        self.1.visit(self.0, span, visit)
     }
 
     fn compare(&mut self, compare: &Compare, meter: &mut Meter<'_>) -> Result<bool, Stopped> {
