@@ -42,9 +42,6 @@ pub(super) struct Outcome {
 
 #[derive(Debug, Default)]
 pub(super) struct Model {
-    /// The state machine may remove keys later than it deletes them. What it numbers and orders
-    /// within a revision then depends on that, so the model has no numbers.
-    pub(super) defers: bool,
     pub(super) rules: Rules,
     pub(super) alarms: BTreeSet<u64>,
     pub(super) now_ms: u64,
@@ -168,6 +165,12 @@ impl Outcome {
 }
 
 impl Model {
+    /// The state machine may remove keys later than it deletes them. What it numbers and orders
+    /// within a revision then depends on that, so the model has no numbers.
+    pub(super) fn defers(&self) -> bool {
+        self.rules >= Rules(3)
+    }
+
     pub(super) fn history_bytes(&self) -> u64 {
         self.events.iter().map(Event::weight).sum()
     }
@@ -323,7 +326,7 @@ impl Model {
     /// The id of a new lease.
     fn draw(&self, index: u64) -> u64 {
         let free = |id: &u64| !self.leases.contains_key(id);
-        let ids = drawn_ids(index).into_iter().take(if self.defers { 8 } else { 1 });
+        let ids = drawn_ids(index).into_iter().take(if self.defers() { 8 } else { 1 });
         ids.into_iter().find(free).unwrap_or(index)
     }
 
@@ -369,7 +372,7 @@ impl Model {
         let mut record = OwnedRecord {
             create_revision: old.as_ref().map_or(index, |old| old.create_revision),
             mod_revision: index,
-            nth: if self.defers { 0 } else { self.nth },
+            nth: if self.defers() { 0 } else { self.nth },
             version: old.as_ref().map_or(0, |old| old.version) + 1,
             lease,
             wall_ms: self.wall_ms,

@@ -304,7 +304,7 @@ impl Draw<'_> {
     }
 
     fn request(&mut self) -> Request {
-        let defers = self.model.defers;
+        let defers = self.model.defers();
         let command = if defers { self.settled_command() } else { self.command() };
         let once = self.one_in(4).then(|| Idempotency {
             key: pick(self.rng, &self.names.once).unwrap().clone(),
@@ -320,7 +320,7 @@ impl Draw<'_> {
 
 /// A record as the model has it.
 fn seen(model: &Model, mut record: OwnedRecord) -> OwnedRecord {
-    if model.defers {
+    if model.defers() {
         record.nth = 0;
     }
     record
@@ -333,7 +333,7 @@ fn seen_changes(model: &Model, mut changes: Vec<Change>) -> Vec<Change> {
             *record = record.take().map(|record| seen(model, record));
         }
     }
-    if model.defers {
+    if model.defers() {
         changes.sort_by(|one, other| (one.revision, &one.key).cmp(&(other.revision, &other.key)));
     }
     changes
@@ -550,7 +550,7 @@ fn check_trees(machine: &Machine, model: &Model) {
     let (mut sum, mut indexes) = (0_u128, Indexes::new(&snapshot));
     for tree in Tree::ALL {
         let found = machine.tree(tree);
-        if !model.defers {
+        if !model.defers() {
             let wanted = model.tree(tree);
             assert!(found == wanted, "{tree:?} has\n{found:?}\nand should have\n{wanted:?}");
         }
@@ -566,7 +566,7 @@ fn check_trees(machine: &Machine, model: &Model) {
     assert_eq!((state.revision, state.time_ms), (model.revision, model.now_ms));
     assert!(machine.view().alarms().unwrap().iter().eq(&model.alarms));
     // After a compaction, the size depends on how far the sweeps are.
-    if state.deletions == 0 && !(model.defers && model.compact > 0) {
+    if state.deletions == 0 && !(model.defers() && model.compact > 0) {
         assert_eq!(state.history_bytes, model.history_bytes());
         assert_eq!(state.session_bytes, model.session_bytes());
         assert_eq!(machine.view().past_bytes(), model.history_bytes() + model.session_bytes());
@@ -611,7 +611,6 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
     let (mut rng, names) = (Rng::new(seed), Names::new());
     let (mut machine, mut alone) = (Machine::with_rules(rules), Machine::with_rules(rules));
     let mut model = Model::default();
-    model.defers = rules >= Rules(3);
     model.rules = rules;
     let mut time_ms = 1000;
     for _ in 0..batches {
@@ -628,7 +627,7 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
         for (((_, request), outcome), wanted) in entries.iter().zip(&outcomes).zip(&wanted) {
             let first = if let Applied::Replayed(first) = outcome { first } else { outcome };
             let is_sweep = matches!(first, Applied::Tidied { .. });
-            let same = if model.defers {
+            let same = if model.defers() {
                 is_sweep || without_numbers(outcome) == without_numbers(wanted)
             } else {
                 outcome == wanted
