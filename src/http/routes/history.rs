@@ -190,7 +190,7 @@ pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, 
 parameters! {
     ForgetParameters {
         /// the oldest revision that can still be read afterwards
-#[param(required = true, value_type = u64)]
+        #[param(required = true, value_type = u64)]
         before: Option<u64>,
     }
 }
