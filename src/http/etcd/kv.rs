@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::call::{Call, Reply, SHORT, compacted, given, readable};
 use super::error::{COMPACTED, Error, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
-use crate::http::request::{ApiError, ByteShare, Need, Verb, json_body};
+use crate::http::request::{ApiError, ByteShare, Need, Verb, extract, json_body};
 use etcd::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
@@ -149,10 +149,7 @@ pub(super) fn put_step(call: &Call, request: &PutRequest) -> Result<Op> {
     if ignore_lease && lease != 0 {
         return Err(LEASE_GIVEN.into());
     }
-    let (limit, actual) = (call.config.limits.value, value.len() as u64);
-    if actual > limit {
-        return Err(ApiError::TooLarge { limit, actual: Some(actual) }.into());
-    }
+    extract::check_size(value.len(), call.config.limits.value)?;
     let lifetime =
         if lease == 0 { Lifetime::Endless } else { Lifetime::Lease(lease.cast_unsigned()) };
     Ok(Op::Put {

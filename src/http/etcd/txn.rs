@@ -7,7 +7,7 @@ use super::kv::{
     delete_response, delete_step, put_response, put_step, query, range_response, span,
 };
 use super::rpc::request_max;
-use crate::http::request::{ApiError, ByteShare, txn_needs};
+use crate::http::request::{ApiError, ByteShare, extract, txn_needs};
 use etcd::messages::{
     self, CompareResult, CompareTarget, RangeRequest, RequestOp, ResponseHeader, ResponseOp,
     TxnRequest, TxnResponse,
@@ -115,17 +115,9 @@ impl Survey {
 
     fn check(&self, call: &Call, txn: &Txn) -> Result<()> {
         let limits = &call.config.limits;
-        let (limit, actual) = (limits.txn_operations.into(), self.operations as u64);
-        if actual > limit {
-            let what = "comparisons and operations of a transaction";
-            return Err(
-                Error::from(ApiError::Beyond { what, limit, actual }).shown_as(TOO_MANY_OPS)
-            );
-        }
-        let (limit, actual) = (request_max(limits), self.bytes as u64);
-        if actual > limit {
-            return Err(ApiError::TooLarge { limit, actual: Some(actual) }.into());
-        }
+        extract::check_operations(self.operations, limits.txn_operations)
+            .map_err(|error| Error::from(error).shown_as(TOO_MANY_OPS))?;
+        extract::check_size(self.bytes, request_max(limits))?;
         txn.check().map_err(|why| {
             let status = if let BadTxn::Twice(_) = why { DUPLICATE_KEY } else { TOO_MANY_OPS };
             Error::from(ApiError::Unprocessable(why.to_string())).shown_as(status)

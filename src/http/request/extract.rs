@@ -99,6 +99,25 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// Checks the length of a value, or of all that a request carries.
+pub(crate) fn check_size(bytes: usize, limit: u64) -> Result<(), ApiError> {
+    let actual = bytes as u64;
+    if actual > limit {
+        return Err(ApiError::TooLarge { limit, actual: Some(actual) });
+    }
+    Ok(())
+}
+
+/// Checks how many comparisons and steps a transaction has.
+pub(crate) fn check_operations(count: usize, limit: u32) -> Result<(), ApiError> {
+    let (limit, actual) = (limit.into(), count as u64);
+    if actual > limit {
+        let what = "comparisons and operations of a transaction";
+        return Err(ApiError::Beyond { what, limit, actual });
+    }
+    Ok(())
+}
+
 /// Refuses conditions in the headers of a change that is not about one key. Its client would take the
 /// change for conditional.
 pub(crate) fn refuse_conditions(headers: &HeaderMap) -> Result<(), ApiError> {

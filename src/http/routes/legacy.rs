@@ -77,10 +77,7 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Response, ApiErr
     let limit = limits.value * 3 + FORM_EXTRA;
     let (form, share) = edge.body(&head.headers, body, limit).await?;
     let value = Bytes::from(extract::form_field(&form, "value")?);
-    if value.len() as u64 > limits.value {
-        let actual = Some(value.len() as u64);
-        return Err(ApiError::TooLarge { limit: limits.value, actual });
-    }
+    extract::check_size(value.len(), limits.value)?;
     let command = Command::Put {
         key,
         value: value.clone(),

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::http::request::{ApiError, json_body};
+use crate::http::request::{ApiError, extract, json_body};
 use crate::http::routes::write::lifetime;
 use api::answers::{BatchAnswer, BatchRefused};
 use api::requests::{BatchLine, GivenTags};
@@ -60,10 +60,7 @@ pub(crate) fn read(line: &[u8], value_max: u64) -> Result<Write, ApiError> {
             let content_type = content_type(put.content_type)?;
             let conditions = conditions(put.if_match, put.if_none_match)?;
             let key = json_body::key(put.key, put.key_b64)?;
-            let actual = value.len() as u64;
-            if actual > value_max {
-                return Err(ApiError::TooLarge { limit: value_max, actual: Some(actual) });
-            }
+            extract::check_size(value.len(), value_max)?;
             Ok(Write { key, put: Some(Content { value, content_type, lifetime }), conditions })
         }
         BatchLine::Delete(delete) => Ok(Write {

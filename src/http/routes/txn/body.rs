@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::config::Limits;
 use crate::http::request::json_body::bound;
-use crate::http::request::{ApiError, json_body};
+use crate::http::request::{ApiError, extract, json_body};
 use crate::http::routes::write::{lease_ttl_ms, ttl_ms};
 use api::requests::{
     BytesTest, DeleteStep, GetStep, LeaseName, NumberTest, PutStep, TxnCompare, TxnRequest,
@@ -21,12 +21,8 @@ pub(crate) fn read(json: &[u8], limits: &Limits) -> Result<Txn, ApiError> {
     for compare in compares {
         read_compare(compare, &mut txn.compares)?;
     }
-    let actual = (txn.compares.len() + then.len() + otherwise.len()) as u64;
-    let limit = u64::from(limits.txn_operations);
-    if actual > limit {
-        let what = "comparisons and operations of a transaction";
-        return Err(ApiError::Beyond { what, limit, actual });
-    }
+    let operations = txn.compares.len() + then.len() + otherwise.len();
+    extract::check_operations(operations, limits.txn_operations)?;
     let steps = |steps: Vec<TxnStep>| {
         steps.into_iter().map(|step| read_step(step, limits)).collect::<Result<_, ApiError>>()
     };
@@ -115,10 +111,7 @@ fn read_put(put: PutStep, limit: u64) -> Result<Op, ApiError> {
         return refused("put: keep_lifetime does not go with ttl or lease");
     }
     let value = json_body::value(put.value.unwrap_or_default(), put.encoding)?;
-    let actual = value.len() as u64;
-    if actual > limit {
-        return Err(ApiError::TooLarge { limit, actual: Some(actual) });
-    }
+    extract::check_size(value.len(), limit)?;
     let content_type = put.content_type.unwrap_or_default();
     let is_visible = |byte: u8| matches!(byte, b' '..=b'~' | b'\t');
     if content_type.len() > CONTENT_TYPE_MAX || !content_type.bytes().all(is_visible) {
