@@ -8,6 +8,7 @@ import contextlib
 import json
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import tempfile
@@ -388,16 +389,34 @@ def defrag(ctl: Client, _: Store) -> None:
 
 
 @scenario
-def snapshot_save(_: Client, store: Store) -> None:
+def snapshot_save_status_restore(_: Client, store: Store) -> None:
     ctl, file = Client(store.urls[:1]), store.folder / "snapshot"
-    ctl.put("a kept-in-the-snapshot")
+    # Enough pages for two levels of branches, and values of several pages.
+    for batch in range(10):
+        puts = [{"request_put": {"key": f"s/{n}/{batch}".encode(), "value": b"v" * 97 * n}} for n in range(100)]
+        store.post("/v3/kv/txn", {"success": puts})
+    lease = ctl.grant(600)
+    ctl.put(f"s/1/1 leased --lease={lease}")
+    ctl.run("del --prefix s/2")
+    saved = ctl.json("get --prefix s/")
     ctl.run(f"snapshot save '{file}'")
-    # Each store has its own format.
-    if isinstance(store, Etcd):
-        assert ctl.json(f"snapshot status '{file}'")["totalKey"]
-    else:
+    assert ctl.json(f"snapshot status '{file}'")["totalKey"] >= saved["count"]
+    if not isinstance(store, Etcd):
         subprocess.run([store.binary, "verify", file], timeout=SECONDS, check=True)
-    assert b"kept-in-the-snapshot" in file.read_bytes()
+    with Etcd(install.etcd()) as etcd:
+        etcd.kill(0)
+        shutil.rmtree(etcd.folder / "0")
+        ctl.run(f"snapshot restore '{file}' --name=n0 --data-dir='{etcd.folder / '0'}' "
+                f"--initial-cluster=n0={etcd.peers[0]} --initial-advertise-peer-urls={etcd.peers[0]}")
+        etcd.start(0)
+        restored = Client(etcd.urls)
+        assert restored.json("get --prefix s/")["kvs"] == saved["kvs"]
+        assert restored.put("a 1")[0] > saved["header"]["revision"]
+        restored.run(f"lease revoke {lease}")
+        deleted = restored.json("del --prefix s/")
+        assert deleted["deleted"] == saved["count"] - 1
+        restored.run(f"compact --physical {deleted['header']['revision']}")
+        restored.prints("get a", "a 1")
 
 
 def mirror(source: Store, target: Store) -> None:

@@ -36,11 +36,8 @@ OUTCOMES = ("passed", "failed", "skipped")
 Results = dict[str, str]
 
 USERS = "users, roles and `auth enable` answer Unimplemented"
-SNAPSHOT = "`etcdctl snapshot status` opens the file as etcd's database, and it is a backup of mmapd"
 # What may pass on etcd alone, and why.
 EXPECTED = {
-    ("etcd3", "TestEtcd3.test_snapshot"): SNAPSHOT,
-    ("aetcd", "test_maintenance.test_snapshot"): SNAPSHOT,
     ("aetcd", "test_auth.test_auth"): USERS,
     ("etcd-client", "test_auth"): USERS,
     ("etcd-client", "test_auth_refresh_token"): USERS,

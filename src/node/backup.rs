@@ -14,15 +14,17 @@
 //! | 8 | chunks | the number of chunks |
 //! | 4 | crc | CRC-32C of everything before it |
 //!
-//! A backup from etcd's `Snapshot` goes on with [`padding`] and the SHA-256 of everything before it,
-//! because etcd's client refuses any other length. Readers rely on the checksums above.
+//! A backup from etcd's `Snapshot` has a database of etcd before it. It goes on with [`padding`] and
+//! the SHA-256 of everything before that.
 //!
 //! There are no incremental backups.
 
 use std::io::{self, Read};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use sha2::{Digest as _, Sha256};
 
+use etcd::bolt;
 use raft::types::{Index, LogId, Term};
 use store::db::snapshot::CHUNK_MAX;
 use store::{DbState, PageCheck, PinnedCheckpoint, StoreError};
@@ -224,6 +226,8 @@ pub struct BackupReader<R> {
     crc: u32,
     at: u64,
     chunks: u64,
+    /// Of all that was read, if it began with a database of etcd.
+    hash: Option<Sha256>,
 }
 
 impl<R: Read> BackupReader<R> {
@@ -235,6 +239,12 @@ impl<R: Read> BackupReader<R> {
         let mut at = 0;
         let mut head = vec![0; HEAD];
         fill(&mut input, &mut at, &mut head)?;
+        let mut hash = None;
+        if head == bolt::START {
+            hash = Some(skip_database(&mut input, &mut at)?);
+            fill(&mut input, &mut at, &mut head)?;
+        }
+        let start = at - HEAD as u64;
         let (magic, version, len) = {
             let mut fields = Fields(&head);
             let fields = (fields.take::<4>(), fields.take::<2>(), fields.take::<4>());
@@ -244,14 +254,14 @@ impl<R: Read> BackupReader<R> {
             (magic, u16::from_le_bytes(version), u32::from_le_bytes(len) as usize)
         };
         if magic != MAGIC {
-            return Err(damaged(0, "this is not a backup of mmapd"));
+            return Err(damaged(start, "this is not a backup of mmapd"));
         }
         if version != VERSION {
             let why = format!("it has version {version}, and this mmapd reads version {VERSION}");
-            return Err(damaged(4, &why));
+            return Err(damaged(start + 4, &why));
         }
         if !(FIXED..=DESCRIPTION_MAX).contains(&len) {
-            return Err(damaged(6, "the description has an impossible length"));
+            return Err(damaged(start + 6, "the description has an impossible length"));
         }
         head.resize(HEAD + len, 0);
         fill(&mut input, &mut at, &mut head[HEAD..])?;
@@ -259,9 +269,10 @@ impl<R: Read> BackupReader<R> {
         fill(&mut input, &mut at, &mut crc)?;
         let description = Description::decode(&head[HEAD..])
             .filter(|_| u32::from_le_bytes(crc) == crc32c::crc32c(&head))
-            .ok_or_else(|| damaged(0, "the description contradicts its checksum"))?;
+            .ok_or_else(|| damaged(start, "the description contradicts its checksum"))?;
         head.extend_from_slice(&crc);
-        Ok(Self { input, description, crc: crc32c::crc32c(&head), at, chunks: 0 })
+        let hash = hash.map(|hash| hash.chain_update(&head));
+        Ok(Self { input, description, crc: crc32c::crc32c(&head), at, chunks: 0, hash })
     }
 
     /// The description at the start of the file.
@@ -306,21 +317,45 @@ impl<R: Read> BackupReader<R> {
         }
         let past = self.at;
         let mut rest = Vec::new();
-        match self.input.by_ref().take(1024).read_to_end(&mut rest) {
-            Ok(0) => Ok(()),
-            Ok(_) if rest.split_last_chunk::<32>().is_some_and(|it| it.0 == padding(past)) => {
-                Ok(())
+        self.input.by_ref().take(1024).read_to_end(&mut rest).map_err(BackupError::Read)?;
+        let zeros = padding(past);
+        let given = rest.strip_prefix(&zeros[..]).filter(|hash| hash.len() == 32);
+        match self.hash.take().map(|hash| hash.chain_update(&zeros).finalize()) {
+            Some(hash) if given != Some(&hash) => {
+                Err(damaged(past, "the file contradicts its SHA-256"))
             }
-            Ok(_) => Err(damaged(past, "something follows the end")),
-            Err(error) => Err(BackupError::Read(error)),
+            None if given.is_none() && !rest.is_empty() => {
+                Err(damaged(past, "something follows the end"))
+            }
+            Some(_) | None => Ok(()),
         }
     }
 
     fn take(&mut self, into: &mut [u8]) -> Result<(), BackupError> {
         fill(&mut self.input, &mut self.at, into)?;
         self.crc = crc32c::crc32c_append(self.crc, into);
+        if let Some(hash) = &mut self.hash {
+            hash.update(into);
+        }
         Ok(())
     }
+}
+
+/// Reads the rest of a database of etcd, and returns the hash of all of it.
+fn skip_database(input: &mut impl Read, at: &mut u64) -> Result<Sha256, BackupError> {
+    let mut start = [0; bolt::META_END];
+    start[..HEAD].copy_from_slice(&bolt::START);
+    fill(input, at, &mut start[HEAD..])?;
+    let why = "mmapd did not write this database of etcd: restore it with etcd's tools, and mirror that etcd";
+    let len = bolt::len(&start).ok_or_else(|| damaged(0, why))?;
+    let (mut hash, mut page, mut read) =
+        (Sha256::new_with_prefix(start), [0; bolt::PAGE], start.len());
+    while *at < len {
+        let rest = &mut page[std::mem::take(&mut read)..];
+        fill(input, at, rest)?;
+        hash.update(rest);
+    }
+    Ok(hash)
 }
 
 fn damaged(at: u64, why: &str) -> BackupError {

@@ -237,7 +237,7 @@ fn observers_see_each_value_of_each_leader() {
 }
 
 #[test]
-fn a_snapshot_is_a_backup_of_a_length_that_etcd_accepts() {
+fn a_snapshot_has_a_backup_and_damage_in_any_part_is_noticed() {
     let (grpc, server) = with_leases();
     let revision = put(&server, "a", &"x".repeat(1 << 20));
     let mut stream = grpc.begin("Maintenance/Snapshot", &SnapshotRequest {}).expect("a stream");
@@ -245,9 +245,17 @@ fn a_snapshot_is_a_backup_of_a_length_that_etcd_accepts() {
         .flat_map(|it| it.blob)
         .collect();
     assert_eq!(file.len() % 512, 32);
-    let mut reader = BackupReader::open(&file[..]).expect("a backup");
-    while reader.next(&mut Vec::new()).expect("it is whole") {}
-    assert_eq!(reader.description().revision, revision);
+    let read = |file: &[u8]| {
+        let mut reader = BackupReader::open(file).ok()?;
+        while reader.next(&mut Vec::new()).ok()? {}
+        Some(reader.description().revision)
+    };
+    assert_eq!(read(&file), Some(revision));
+    for at in (0..80).chain([5000, 1 << 20, 3 << 19, file.len() - 33, file.len() - 1]) {
+        let mut damaged = file.clone();
+        damaged[at] ^= 0x80;
+        assert_eq!([read(&damaged), read(&file[..at])], [None, None], "byte {at}");
+    }
 }
 
 #[test]

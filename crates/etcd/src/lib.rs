@@ -5,6 +5,7 @@
 //! decoders count what they make and stop at a limit.
 
 mod authority;
+pub mod bolt;
 mod codec;
 mod field;
 mod message;

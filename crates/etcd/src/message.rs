@@ -82,7 +82,8 @@ pub trait Message: Send + Sync + 'static {
 }
 
 impl dyn Message {
-    pub(crate) fn put_fields(&self, out: &mut Vec<u8>) {
+    /// Appends it as protobuf, without a length before it.
+    pub fn put_fields(&self, out: &mut Vec<u8>) {
         self.each_set(&mut |number, _, field| field.put(number, out));
     }
 

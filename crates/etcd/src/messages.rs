@@ -26,6 +26,10 @@ messages! { "mvccpb":
     Event { 1 kind "type": EventType, 2 kv: KeyValue, 3 prev_kv: Option<KeyValue> }
 }
 
+messages! { "leasepb":
+    Lease { 1 id "ID": i64, 2 ttl "TTL": i64 }
+}
+
 messages! { "etcdserverpb":
     ResponseHeader { 1 cluster_id: u64, 2 member_id: u64, 3 revision: i64, 4 raft_term: u64 }
 

@@ -13,7 +13,7 @@ use etcd::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use state::{Applied, Command, Meter};
+use state::{Applied, Command, LeaseView, Meter, Stopped, View};
 
 /// The times to live of etcd with its default settings, in seconds. It raises a shorter one.
 const TTL_MIN: i64 = 2;
@@ -125,18 +125,28 @@ pub(super) async fn list(call: Call, _: LeaseLeasesRequest) -> Result<Reply<Leas
     let (view, owner) = (call.view(false).await?, call.owner());
     let header = call.header(view.revision());
     let read = move |meter: &mut Meter<'_>| {
-        let mut leases = Vec::<LeaseStatus>::new();
-        loop {
-            let after = leases.last().map_or(0, |last| last.id.cast_unsigned());
-            let page = view.leases(after, PAGE, owner.as_ref())?;
-            meter.hold(size_of_val(&page[..]))?;
-            leases.extend(page.iter().map(|it| LeaseStatus { id: it.id.cast_signed() }));
-            if page.len() < PAGE {
-                return Ok(LeaseLeasesResponse { header, leases });
-            }
-        }
+        let leases = all(&view, owner.as_ref(), meter)?.into_iter();
+        let leases = leases.map(|it| LeaseStatus { id: it.id.cast_signed() }).collect();
+        Ok(LeaseLeasesResponse { header, leases })
     };
     call.metered(read, |call, answer, share| Ok(call.reply(&answer).held(share))).await
+}
+
+/// The leases of an owner, in the order of their ids.
+pub(super) fn all(
+    view: &View,
+    owner: Option<&Bytes>,
+    meter: &mut Meter<'_>,
+) -> std::result::Result<Vec<LeaseView>, Stopped> {
+    let mut leases = Vec::<LeaseView>::new();
+    loop {
+        let page = view.leases(leases.last().map_or(0, |last| last.id), PAGE, owner)?;
+        meter.hold(size_of_val(&page[..]))?;
+        leases.extend_from_slice(&page);
+        if page.len() < PAGE {
+            return Ok(leases);
+        }
+    }
 }
 
 fn seconds(ms: u64) -> i64 {

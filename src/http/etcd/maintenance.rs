@@ -1,24 +1,19 @@
 //! The service `Maintenance`.
 
-use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
-use sha2::{Digest as _, Sha256};
 
 use super::VERSION;
 use super::call::{Call, Reply, compacted, readable};
 use super::error::{Code, Error, NO_LEADER, Result, Status};
-use super::streams::Replies;
-use crate::http::request::{ApiError, Edge, Need, Verb};
+use crate::http::request::{Edge, Need, Verb};
 use crate::node::RoleName;
-use crate::node::backup::padding;
 use api::answers::StatusBody;
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
-    DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, SnapshotRequest,
-    SnapshotResponse, StatusRequest, StatusResponse,
+    DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, StatusRequest,
+    StatusResponse,
 };
 use state::{Applied, ChangedKeys, Command, Meter, Range};
-use store::db::snapshot::CHUNK_MAX;
 
 pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusResponse>> {
     call.allow(&[Need::all(Verb::Observe)])?;
@@ -124,30 +119,4 @@ pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Repl
         time.map(|()| HashKVResponse { header, hash, compact_revision })
     };
     call.metered(read, |call, answer, _| Ok(call.reply(&answer))).await
-}
-
-/// A backup for `mmapd restore`, with the end that etcd's client looks for.
-pub(super) async fn snapshot(
-    call: Call,
-    _: SnapshotRequest,
-    replies: Replies<SnapshotResponse>,
-) -> Result<()> {
-    let (description, count, mut pieces) = call.begin_backup(None, Some(call.timeout)).await?;
-    let (header, mut hash, mut len) = (call.header(description.revision), Sha256::new(), 0);
-    for left in (1..=count).rev() {
-        let piece =
-            pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
-        let blob = piece.map_err(|why| {
-            Error::from(ApiError::Draining(why.to_string())).with_code(Code::Unavailable)
-        })?;
-        hash.update(&blob);
-        len += blob.len() as u64;
-        // At most: the length of a piece is known once it is read.
-        let remaining_bytes = left * CHUNK_MAX as u64;
-        replies.send(&SnapshotResponse { header: header.clone(), remaining_bytes, blob }).await;
-    }
-    let zeros = padding(len);
-    let blob = Bytes::from([&zeros[..], &hash.chain_update(&zeros).finalize()].concat());
-    replies.send(&SnapshotResponse { header, remaining_bytes: 0, blob }).await;
-    Ok(())
 }

@@ -12,6 +12,7 @@ mod lock;
 mod maintenance;
 mod probes;
 mod rpc;
+mod snapshot;
 mod streams;
 mod txn;
 mod watch;
@@ -74,7 +75,7 @@ fn calls() -> Vec<Rpc> {
         ),
         Rpc::unary("Maintenance/Hash", &["maintenance/hash"], Other, maintenance::hash),
         Rpc::unary("Maintenance/HashKV", &["maintenance/hashkv"], Other, maintenance::hash_keys),
-        Rpc::streaming("Maintenance/Snapshot", &["maintenance/snapshot"], maintenance::snapshot),
+        Rpc::streaming("Maintenance/Snapshot", &["maintenance/snapshot"], snapshot::snapshot),
         Rpc::unary("Auth/Authenticate", &["auth/authenticate"], Other, auth::authenticate),
         Rpc::unary("Auth/AuthStatus", &["auth/status"], Other, auth::status),
         Rpc::unary("Lock/Lock", &["lock/lock"], Write, lock::lock),

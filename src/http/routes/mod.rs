@@ -20,7 +20,7 @@ mod operator;
 pub(crate) mod ops;
 mod pages;
 mod pieces;
-mod pinned_view;
+pub(crate) mod pinned_view;
 pub(crate) mod raft;
 pub(crate) mod txn;
 pub(crate) mod waiting;

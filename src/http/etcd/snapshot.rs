@@ -1,0 +1,187 @@
+//! The call `Snapshot`: one file from which both etcd and mmapd can be restored.
+//!
+//! It has a database of etcd, then a backup, then the end that etcd's client looks for. etcd takes
+//! the backup for unused room in its database, and `mmapd restore` skips the database.
+
+#![expect(clippy::big_endian_bytes, reason = "etcd has the numbers in its keys in that order")]
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::call::{Call, shown};
+use super::error::{COMPACTED, Code, Error, Result};
+use super::streams::Replies;
+use crate::http::request::{ApiError, Need, Verb};
+use crate::http::routes::pinned_view::PinnedView;
+use crate::node::backup::padding;
+use etcd::messages::{Lease, ResponseHeader, SnapshotRequest, SnapshotResponse};
+use etcd::{Message, bolt};
+use state::{Item, Meter, Range, Record, Stopped, View};
+use store::db::snapshot::CHUNK_MAX;
+
+pub(super) async fn snapshot(
+    call: Call,
+    _: SnapshotRequest,
+    replies: Replies<SnapshotResponse>,
+) -> Result<()> {
+    let mut file = File { replies, header: call.newest_header(), hash: Sha256::new(), len: 0 };
+    send_database(&call, &mut file).await?;
+    let (_, count, mut pieces) = call.begin_backup(None, Some(call.timeout)).await?;
+    for left in (1..=count).rev() {
+        let piece =
+            pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
+        let piece = piece.map_err(|why| {
+            Error::from(ApiError::Draining(why.to_string())).with_code(Code::Unavailable)
+        })?;
+        file.send(piece, left * CHUNK_MAX as u64).await;
+    }
+    let zeros = padding(file.len);
+    let hash = file.hash.clone().chain_update(&zeros).finalize();
+    file.send([&zeros[..], &hash].concat().into(), 0).await;
+    Ok(())
+}
+
+/// What the client has got so far.
+struct File {
+    replies: Replies<SnapshotResponse>,
+    header: ResponseHeader,
+    hash: Sha256,
+    len: u64,
+}
+
+impl File {
+    /// `left` is an estimate of the bytes behind these.
+    async fn send(&mut self, mut bytes: Bytes, left: u64) {
+        self.len += bytes.len() as u64;
+        while !bytes.is_empty() {
+            let blob = bytes.split_to(bytes.len().min(CHUNK_MAX));
+            self.hash.update(&blob);
+            let (header, remaining_bytes) = (self.header.clone(), left + bytes.len() as u64);
+            self.replies.send(&SnapshotResponse { header, remaining_bytes, blob }).await;
+        }
+    }
+}
+
+async fn send_database(call: &Call, file: &mut File) -> Result<()> {
+    let needs = [Need::all(Verb::Read), Need::all(Verb::Operate)];
+    call.allow(&needs)?;
+    let view = call.view(false).await?;
+    let revision = view.revision();
+    file.header = call.header(revision);
+    let pinned = PinnedView::new(view.clone(), Some(revision), call);
+    pinned.set_within_value(false);
+    let listed = call.metered(
+        move |meter| Database::list(&view, meter),
+        |_, mut database, share| Ok((database.count_pages()?, database, share)),
+    );
+    let (pages, mut database, _share) = listed.await?;
+    let total = pages * bolt::PAGE as u64 + call.handle.status().db_live_bytes;
+    database.writer.out = bolt::head(pages);
+    while database.pages.is_none() {
+        call.check(&needs)?;
+        let view = pinned.view().ok_or(COMPACTED)?;
+        let read = move || {
+            let piece = database.piece(|key| {
+                let record = view.get_at(&key.name, revision)?.ok_or(COMPACTED)?;
+                Ok(stored(&key.name, Record { lease: key.lease, ..record }))
+            });
+            Ok((piece, database))
+        };
+        let (piece, rest) = call.long_read(Instant::now() + call.patience, read).await?;
+        database = rest;
+        file.send(piece?.into(), total - file.len).await;
+    }
+    Ok(())
+}
+
+/// A key without its value.
+struct Key {
+    name: Box<[u8]>,
+    mod_revision: u64,
+    /// It is kept here because a new time to live ends it without a revision.
+    lease: u64,
+    stored_len: usize,
+}
+
+/// A database of etcd that is compacted at its revision, and how far it is written.
+#[derive(Default)]
+struct Database {
+    revision: u64,
+    /// In the order of their revisions, as etcd stores them.
+    keys: Vec<Key>,
+    leases: Vec<Lease>,
+    writer: bolt::Writer,
+    written: usize,
+    /// Known at the end.
+    pages: Option<u64>,
+}
+
+impl Database {
+    fn list(view: &View, meter: &mut Meter<'_>) -> std::result::Result<Self, Stopped> {
+        let (mut keys, mut room) = (Vec::new(), Ok(()));
+        view.scan(&Range::prefix(b""), |Item { key, record }| {
+            let Record { mod_revision, lease, .. } = record;
+            let stored_len = stored(key, record).len();
+            keys.push(Key { name: key.into(), mod_revision, lease, stored_len });
+            room = meter.look(&record).and_then(|()| meter.hold(size_of::<Key>() + key.len()));
+            room.is_ok()
+        })?;
+        room?;
+        keys.sort_unstable_by_key(|key| key.mod_revision);
+        let leases = super::lease::all(view, None, meter)?.into_iter().map(|it| Lease {
+            id: it.id.cast_signed(),
+            ttl: it.lease.ttl_ms.div_ceil(1000).cast_signed(),
+        });
+        Ok(Self { revision: view.revision(), keys, leases: leases.collect(), ..Self::default() })
+    }
+
+    /// Writes everything without the values, and then goes back to the start.
+    fn count_pages(&mut self) -> Result<u64> {
+        loop {
+            self.piece(|key| Ok(vec![0; key.stored_len]))?;
+            if let Some(pages) = self.pages.take() {
+                (self.writer, self.written) = Default::default();
+                return Ok(pages);
+            }
+        }
+    }
+
+    /// The next pages.
+    fn piece(&mut self, read: impl Fn(&Key) -> Result<Vec<u8>>) -> Result<Vec<u8>> {
+        let writer = &mut self.writer;
+        for key in &self.keys[self.written..] {
+            writer.put(&place(key.mod_revision, self.written as u64), read(key)?);
+            self.written += 1;
+            if writer.out.len() >= CHUNK_MAX {
+                return Ok(std::mem::take(&mut writer.out));
+            }
+        }
+        writer.end_bucket("key");
+        for lease in &self.leases {
+            writer.put(&lease.id.to_be_bytes(), encoded(lease));
+        }
+        writer.end_bucket("lease");
+        for name in ["finishedCompactRev", "scheduledCompactRev"] {
+            writer.put(name.as_bytes(), place(shown(self.revision), 0));
+        }
+        writer.end_bucket("meta");
+        self.pages = Some(writer.end());
+        Ok(std::mem::take(&mut writer.out))
+    }
+}
+
+/// How etcd names a change: by its revision, and a number that differs within it.
+fn place(revision: u64, nth: u64) -> Vec<u8> {
+    [&revision.to_be_bytes()[..], b"_", &nth.to_be_bytes()].concat()
+}
+
+fn stored(key: &[u8], record: Record<'_>) -> Vec<u8> {
+    encoded(&super::kv::key_value((Bytes::copy_from_slice(key), record.to_owned())))
+}
+
+fn encoded(message: &dyn Message) -> Vec<u8> {
+    let mut out = Vec::with_capacity(message.size());
+    message.put_fields(&mut out);
+    out
+}
