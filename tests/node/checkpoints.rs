@@ -69,6 +69,25 @@ fn a_checkpoint_is_due_when_much_has_changed() {
 }
 
 #[test]
+fn a_checkpoint_waits_while_writes_return_to_changed_pages() {
+    let (usual, late) = (DUE / 4..DUE + WRITE, 3 * DUE..3 * DUE + WRITE);
+    for (times, room, want) in
+        [(2, 100 * DUE, &late), (2, 20 * DUE, &usual), (8, 100 * DUE, &usual)]
+    {
+        let mut lab = filled();
+        lab.nodes[&1].disk.limit(Some(room));
+        // The node looks for room once for each checkpoint.
+        dirty_before_checkpoint(&mut lab, 3000);
+        lab.holds_checkpoints = true;
+        write_until_it_waits(&mut lab, (0..4 * KEYS).map(|nth| nth / times));
+        let writing = lab.nodes[&1].core.db().writing_bytes();
+        assert!(want.contains(&writing), "{writing} bytes, each key {times} times");
+        assert!(dirty(&lab) > writing / 8, "writes go on beside it");
+        assert!(writing + dirty(&lab) < want.end * 5 / 3, "but not without a limit");
+    }
+}
+
+#[test]
 fn a_checkpoint_follows_the_end_of_a_load() {
     for (least, waits) in [(DUE / 16, TICKS / 16), (1, TICKS)] {
         let mut lab = filled();

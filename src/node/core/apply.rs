@@ -81,7 +81,7 @@ impl<W> Core<W> {
     /// limit that includes pinned pages is higher, because the end of the checkpoint does not free
     /// them.
     fn is_ahead_of_the_disk(&self) -> bool {
-        let due = self.dirty_due();
+        let due = self.dirty_due().max(self.hot_pages.waited_for);
         let changed = self.db.dirty_bytes() + self.db.writing_bytes();
         let pinned = self.db.held_bytes();
         self.checkpointing

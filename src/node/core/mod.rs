@@ -38,6 +38,7 @@ mod files;
 mod full_disk;
 mod handover;
 mod health;
+mod hot_pages;
 mod members;
 mod ready;
 mod replaced;
@@ -57,6 +58,7 @@ use bytes::Bytes;
 
 use clock::ReplicatedClock;
 use health::Health;
+use hot_pages::HotPages;
 use members::Incarnations;
 use ready::Readiness;
 use shipments::Shipments;
@@ -162,6 +164,7 @@ pub struct Core<W> {
     arrived: Option<Arrived<W>>,
     log_bytes_since_checkpoint: u64,
     checkpoint_at_tick: u64,
+    hot_pages: HotPages,
     /// A checkpoint is due whatever has changed, for example because a peer or a backup needs a
     /// newer one.
     checkpoint_wanted: bool,
@@ -218,6 +221,7 @@ impl<W> Core<W> {
             member_rules: rules::MemberRules::new(),
             sweep_state: sweep::SweepState::default(),
             checkpoint_wanted: false,
+            hot_pages: HotPages::new(&db, options.checkpoint_dirty_bytes),
             us,
             options,
             reader: log.reader(),

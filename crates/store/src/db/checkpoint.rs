@@ -151,6 +151,7 @@ impl Db {
         let kept = kept.into_iter().flatten().map(|kept| Arc::clone(&kept.bitmap));
         self.space.keep(kept.chain([Arc::clone(&bitmap)]).collect());
         self.writing = UnwrittenPages::of(std::mem::take(&mut self.dirty_pages));
+        self.dirty_puts = 0;
         Ok(Some(CheckpointJob {
             meta: Meta {
                 seq,

@@ -146,6 +146,8 @@ pub struct Db {
     /// a run.
     pub(super) dirty: PageTable<u64>,
     pub(super) dirty_pages: u64,
+    /// See [`Db::dirty_puts`].
+    pub(super) dirty_puts: u64,
     /// Changed pages that the running checkpoint has still to write. They stay on the heap until
     /// then.
     pub(super) writing: UnwrittenPages,
@@ -559,6 +561,7 @@ impl Db {
             writer: Some(writer),
             dirty: PageTable::default(),
             dirty_pages: 0,
+            dirty_puts: 0,
             writing: UnwrittenPages::default(),
             pool: Pool::default(),
             retired: Retired::new(),
@@ -619,6 +622,12 @@ impl Db {
         self.dirty_pages * PAGE as u64
     }
 
+    /// How often a key of [`Tree::Kv`] was stored since the last checkpoint began.
+    #[must_use]
+    pub fn dirty_puts(&self) -> u64 {
+        self.dirty_puts
+    }
+
     /// Did a reader find a damaged page?
     #[must_use]
     pub fn is_suspect(&self) -> bool {
@@ -629,6 +638,12 @@ impl Db {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.map.len()
+    }
+
+    /// Free bytes on its file system; `None`: unknown.
+    #[must_use]
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes(&parent(&self.options.path))
     }
 
     /// Bytes used by the newest state.

@@ -186,6 +186,7 @@ impl Txn<'_> {
         if live * PAGE as u64 + (key.len() + value.len()) as u64 > quota {
             return Err(StoreError::Full { limit: quota });
         }
+        self.db.dirty_puts += u64::from(tree == Tree::Kv);
         self.change(tree, |work, root| work.put(root, key, value))
     }
 
