@@ -145,8 +145,7 @@ impl<T: Runnable> Inbox<T> {
 
     /// Like [`Inbox::try_send`], for tasks that many requests submit at the same time. It yields to
     /// the runtime first, so that one step handles the tasks of all requests that are ready. The
-    /// yield costs some thousand instructions: little beside a sync, but a sixth of a whole read. So
-    /// commands are submitted this way, and reads are not.
+    /// yield costs some thousand instructions. A step, a sync or a round of heartbeats costs more.
     ///
     /// A request that is dropped while it yields runs no step. No client waits for its task then, and
     /// the next step finds it, after a tick at the latest.

@@ -429,7 +429,7 @@ impl Handle {
             } else {
                 Task::Read(waiter)
             };
-            self.shared.inbox.try_send(task).map_err(|error| match error {
+            self.shared.inbox.submit(task).await.map_err(|error| match error {
                 SubmitError::Full => ReadError::Overloaded,
                 SubmitError::Stopped => ReadError::Draining,
             })?;
