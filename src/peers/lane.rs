@@ -205,6 +205,11 @@ impl Stream {
     }
 }
 
+/// Each part becomes a chunk, which the peer handles by itself. A short copy costs less.
+fn is_worth_joining(parts: &[Bytes]) -> bool {
+    parts.len() > 1 && parts.iter().map(Bytes::len).sum::<usize>() <= 16 << 10
+}
+
 /// The body of one request.
 struct StreamBody(Arc<Mutex<Stream>>);
 
@@ -224,6 +229,9 @@ impl Body for StreamBody {
                 return Poll::Ready(None);
             }
             match stream.queue.poll_recv(context) {
+                Poll::Ready(Some(packet)) if is_worth_joining(&packet) => {
+                    stream.parts.push_back(packet.concat().into());
+                }
                 Poll::Ready(Some(packet)) => stream.parts = packet.into(),
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Pending => {
