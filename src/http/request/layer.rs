@@ -8,7 +8,7 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -351,13 +351,14 @@ fn head_bytes(request: &Request) -> u64 {
 /// The client's own request id if it is short and printable, else a new one.
 pub(crate) fn request_id(headers: &HeaderMap) -> HeaderValue {
     static NEXT: AtomicU64 = AtomicU64::new(1);
+    static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
     let given = headers.get(REQUEST_ID).filter(|id| {
         let visible = |byte: &u8| byte.is_ascii_graphic();
         !id.is_empty() && id.len() <= REQUEST_ID_MAX && id.as_bytes().iter().all(visible)
     });
     given.cloned().unwrap_or_else(|| {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let text = format!("{:x}-{number:x}", std::process::id());
+        let text = format!("{:x}-{number:x}", *PROCESS);
         HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("unknown"))
     })
 }
