@@ -214,7 +214,7 @@ impl Input {
     fn line(&mut self) -> Result<Option<(u64, BytesMut)>, ApiError> {
         loop {
             let rest = self.buffer.get(self.scanned..).unwrap_or_default();
-            let end = rest.iter().position(|byte| *byte == b'\n').map(|at| self.scanned + at);
+            let end = memchr::memchr(b'\n', rest).map(|at| self.scanned + at);
             let (length, past) = match end {
                 Some(end) => (end, end + 1),
                 None if self.over && !self.buffer.is_empty() => {
