@@ -1,12 +1,12 @@
 //! Handles the packets that peers send to the `/v1/raft/*` routes. `snapshot_place.rs` handles their
 //! snapshots.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use axum::body::BodyDataStream;
 use bytes::{Bytes, BytesMut};
-use futures_core::Stream;
+use futures_util::Stream;
 
 use super::handle::{Handle, PeerError};
 use super::leader_probe::LeaderProbe;
@@ -51,13 +51,13 @@ impl Handle {
         sender: Sender,
     ) -> Result<(), PeerError> {
         let mut sender = Some(sender);
-        let mut stopping = self.shared.stopping.subscribe();
+        let mut stopped = pin!(self.stopped());
         let mut buffer = BytesMut::new();
         let mut probe = LeaderProbe::new(self.clone());
         loop {
             let chunk = tokio::select! {
                 chunk = next(&mut body) => chunk,
-                _ = stopping.wait_for(|stopping| *stopping) => return Ok(()),
+                () = &mut stopped => return Ok(()),
             };
             let chunk = match chunk {
                 Some(Ok(chunk)) => chunk,

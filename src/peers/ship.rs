@@ -152,7 +152,7 @@ fn head(us: Address, to: NodeId, (term, rules): (Term, Rules), meta: &SnapshotMe
 
 struct Chunks(mpsc::Receiver<Bytes>);
 
-impl futures_core::Stream for Chunks {
+impl futures_util::Stream for Chunks {
     type Item = Result<Frame<Bytes>, std::convert::Infallible>;
 
     fn poll_next(

@@ -4,6 +4,9 @@
 //! it drops the handler of a stream that is reset. Here the handler runs to its end and counts until
 //! then, so a client cannot start more work by resetting streams.
 //!
+//! The handlers run in the task of the connection. So calls that arrive together share one batch of
+//! the log, and their answers one write. In return, a connection uses one core at a time.
+//!
 //! `h2` limits header lists, and frames that carry nothing. It reads no further frame while it
 //! cannot send the answer to a `PING` or to `SETTINGS`.
 
@@ -15,20 +18,22 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::http::{HeaderValue, Request, Response, header};
+use axum::http::{HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use hyper::body::Frame;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tower::ServiceExt as _;
 
+use super::cork::{Corked, cork};
 use super::deadlines::{AHEAD_MAX, DisconnectSignal, LINGER, WriteStall, read_by};
 use super::framing::CutHead;
 use super::in_flight::InFlightPermit;
 use super::limits::ConnectionPermit;
+use super::repoll::repolled;
 use super::stream::Stream;
 use super::{Client, forbid_embedding};
 use crate::config::Config;
@@ -51,13 +56,26 @@ pub(super) async fn serve(
     client: Client,
     config: Arc<Config>,
     permit: ConnectionPermit,
+    stopping: watch::Receiver<bool>,
+) -> Result<(), h2::Error> {
+    // For what is left of responses when the socket itself takes nothing.
+    stream.limit_silence(Some(config.http.write_timeout + AHEAD_MAX));
+    stream.repair_authority();
+    let (stream, flusher) = cork(stream);
+    let requests = pin!(take_requests(stream, router, client, config, permit, stopping));
+    flusher.run(repolled(requests)).await
+}
+
+async fn take_requests(
+    stream: Corked<Stream>,
+    router: Router,
+    client: Client,
+    config: Arc<Config>,
+    permit: ConnectionPermit,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<(), h2::Error> {
     let (limits, http) = (&config.limits, &config.http);
     let streams = limits.streams as usize;
-    // For what is left of responses when the socket itself takes nothing.
-    stream.limit_silence(Some(http.write_timeout + AHEAD_MAX));
-    stream.repair_authority();
     let handshake = Builder::new()
         .max_concurrent_streams(limits.streams)
         .max_pending_accept_reset_streams(streams)
@@ -69,25 +87,19 @@ pub(super) async fn serve(
         .max_send_buffer_size(SEND_BUFFER)
         .handshake(stream);
     let Ok(connection) = timeout(http.header_timeout, handshake).await else { return Ok(()) };
-    let (mut connection, mut handlers) = (connection?, JoinSet::new());
+    let (mut connection, mut handlers) = (connection?, FuturesUnordered::new());
     // Clients of gRPC connect long before their first call.
     let wait = if permit.is_beyond() { http.header_timeout } else { http.idle_timeout };
     let (mut idle, mut is_closing) = (pin!(sleep(wait)), false);
     let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
     let ending = loop {
+        let is_idle = handlers.is_empty();
         let closes = tokio::select! {
             biased;
-            Some(_) = handlers.join_next() => {
-                if handlers.is_empty() {
-                    permit.begin_wait();
-                    idle.as_mut().reset(Instant::now() + if is_closing { LINGER } else { wait });
-                }
-                false
-            }
             () = &mut stopped, if !is_closing => true,
-            () = &mut idle, if handlers.is_empty() => if is_closing { break Ok(()) } else { true },
+            () = &mut idle, if is_idle => if is_closing { break Ok(()) } else { true },
             accepted = connection.accept() => match accepted {
-                // The client may know of the end of a stream before its handler is counted out.
+                // A stream that the client has reset may still have its handler.
                 Some(Ok((_, mut respond))) if handlers.len() >= 2 * streams => {
                     respond.send_reset(Reason::REFUSED_STREAM);
                     true
@@ -97,12 +109,17 @@ pub(super) async fn serve(
                     if request.headers().len() > limits.headers as usize {
                         request.extensions_mut().insert(CutHead::Lines);
                     }
-                    handlers.spawn(answer(router.clone(), request, respond, http.write_timeout));
+                    handlers.push(answer(router.clone(), request, respond, http.write_timeout));
                     permit.is_beyond()
                 }
                 Some(Ok(_)) | None => break Ok(()),
                 Some(Err(error)) => break Err(error),
             },
+            _ = handlers.by_ref().count(), if !is_idle => {
+                permit.begin_wait();
+                idle.as_mut().reset(Instant::now() + if is_closing { LINGER } else { wait });
+                false
+            }
         };
         if closes && !std::mem::replace(&mut is_closing, true) {
             connection.graceful_shutdown();
@@ -111,7 +128,7 @@ pub(super) async fn serve(
     };
     // The handlers learn of it, and the connection counts until they have ended.
     drop(connection);
-    while handlers.join_next().await.is_some() {}
+    handlers.count().await;
     ending
 }
 
@@ -123,6 +140,7 @@ async fn answer(
 ) {
     let disconnect = DisconnectSignal::default();
     request.extensions_mut().insert(disconnect.clone());
+    let is_post = request.method() == Method::POST;
     let mut handler = pin!(router.oneshot(request.map(RequestBody)));
     let Ok(response) = tokio::select! {
         biased;
@@ -139,12 +157,16 @@ async fn answer(
         .remove()
         .unwrap_or_else(|| WriteStall { limit: write_timeout, cut_off: metrics::Counter::noop() });
     head.headers.remove(header::CONNECTION);
-    // No browser and no cache sees an answer of gRPC.
-    if head.headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/grpc") {
+    // No browser and no cache sees an answer of gRPC. A stored value may have its type, too.
+    if !is_post
+        || head.headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/grpc")
+    {
         forbid_embedding(&mut head.headers);
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms());
         let date = HeaderValue::try_from(httpdate::fmt_http_date(now));
         head.headers.extend(date.map(|date| (header::DATE, date)));
+    } else {
+        head.headers.remove(header::CACHE_CONTROL);
     }
     let is_empty = body.is_end_stream();
     if let Ok(mut stream) = respond.send_response(Response::from_parts(head, ()), is_empty)

@@ -1,12 +1,14 @@
 //! Connections: connection limits, TLS, request framing, and a deadline for each step.
 
 mod accept;
+mod cork;
 mod deadlines;
 mod framing;
 mod http2;
 mod in_flight;
 mod limits;
 mod origin;
+mod repoll;
 mod stream;
 mod waiting;
 

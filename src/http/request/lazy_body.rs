@@ -24,7 +24,7 @@ struct PieceStream<S> {
     step: fn(S) -> Step<S>,
 }
 
-impl<S> futures_core::Stream for PieceStream<S> {
+impl<S> futures_util::Stream for PieceStream<S> {
     type Item = io::Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

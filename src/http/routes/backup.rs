@@ -156,7 +156,7 @@ async fn send(
 /// Pieces of a body that a thread reads.
 pub(super) struct Pieces(pub(super) mpsc::Receiver<Piece>);
 
-impl futures_core::Stream for Pieces {
+impl futures_util::Stream for Pieces {
     type Item = Piece;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Piece>> {

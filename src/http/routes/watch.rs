@@ -548,7 +548,7 @@ impl Stream {
 #[error("the history cannot be read")]
 struct StreamError;
 
-impl futures_core::Stream for Stream {
+impl futures_util::Stream for Stream {
     type Item = Result<Bytes, StreamError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
