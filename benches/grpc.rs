@@ -1,6 +1,10 @@
 //! One load of etcd's gRPC calls, for any server that speaks them. `benches/end_to_end` runs it.
 //! It checks the answers, and prints one line of JSON. Any error ends it.
 
+// etcd's client in Go also sends the calls that are ready with one write.
+#[path = "../src/http/connection/cork.rs"]
+mod cork;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -8,14 +12,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
 use etcd::messages::{
-    Compare, CompareResult, CompareTarget, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    Compare, CompareResult, CompareTarget, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use etcd::{Codec, Message};
-use h2::RecvStream;
 use h2::client::SendRequest;
+use h2::{RecvStream, SendStream};
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// All keys lie between these.
 const PREFIX: &str = "/registry/pods/";
@@ -36,6 +45,8 @@ enum Work {
     Local,
     /// Reads all keys at one revision, by pages with counts.
     List,
+    /// Renews a lease. Each client has one, and a stream.
+    Keepalive,
 }
 
 #[derive(Parser)]
@@ -55,6 +66,9 @@ struct Load {
     /// Stored keys
     #[arg(long)]
     keys: u64,
+    /// Another seed chooses the keys in another order
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
     /// Bytes of a value
     #[arg(long, default_value_t = 256)]
     size: usize,
@@ -75,25 +89,27 @@ impl Channel {
         tcp.set_nodelay(true).expect("a socket");
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(4 << 20).initial_connection_window_size(16 << 20);
+        let (tcp, flusher) = cork::cork(tcp);
         let (sender, connection) = builder.handshake(tcp).await.expect("HTTP/2");
-        tokio::spawn(connection);
+        tokio::spawn(flusher.run(connection));
         Self(sender)
     }
 
-    async fn begin(&mut self, method: &str, request: &dyn Message) -> Answers {
+    /// `is_last`: no other request follows in this call.
+    async fn begin(&mut self, method: &str, request: &dyn Message, is_last: bool) -> Answers {
         let head = hyper::Request::post(format!("http://localhost/etcdserverpb.{method}"));
         let head = head.header("content-type", "application/grpc").header("te", "trailers");
         std::future::poll_fn(|context| self.0.poll_ready(context)).await.expect("a connection");
         let (response, mut out) =
             self.0.send_request(head.body(()).expect("a head"), false).expect("a stream");
-        out.send_data(Codec::Grpc.encode(request), true).expect("a stream");
+        out.send_data(Codec::Grpc.encode(request), is_last).expect("a stream");
         let (head, body) = response.await.expect("an answer").into_parts();
         assert_eq!(head.headers.get("grpc-message"), None);
-        Answers(body, Bytes::new())
+        Answers(body, Bytes::new(), out)
     }
 
     async fn call<A: Message + Default>(&mut self, method: &str, request: &dyn Message) -> A {
-        let mut answers = self.begin(method, request).await;
+        let mut answers = self.begin(method, request, true).await;
         let answer = answers.next().await;
         assert_eq!(
             answers.0.trailers().await.expect("an end").expect("trailers")["grpc-status"],
@@ -103,8 +119,8 @@ impl Channel {
     }
 }
 
-/// A body, and what was read of it.
-struct Answers(RecvStream, Bytes);
+/// A body, what was read of it, and the way for more requests.
+struct Answers(RecvStream, Bytes, SendStream<Bytes>);
 
 impl Answers {
     async fn next<A: Message + Default>(&mut self) -> A {
@@ -120,12 +136,38 @@ impl Answers {
     }
 }
 
+/// A lease with its stream of renewals.
+struct Lease(LeaseKeepAliveRequest, Answers);
+
+impl Lease {
+    async fn grant(channel: &mut Channel) -> Self {
+        let grant = LeaseGrantRequest { ttl: 3600, id: 0 };
+        let LeaseGrantResponse { id, .. } = channel.call("Lease/LeaseGrant", &grant).await;
+        let request = LeaseKeepAliveRequest { id };
+        let mut answers = channel.begin("Lease/LeaseKeepAlive", &request, false).await;
+        answers.next::<LeaseKeepAliveResponse>().await;
+        Self(request, answers)
+    }
+
+    async fn renew(&mut self) {
+        self.1.2.send_data(Codec::Grpc.encode(&self.0), false).expect("a stream");
+        assert!(self.1.next::<LeaseKeepAliveResponse>().await.ttl > 0);
+    }
+}
+
+struct Client {
+    channel: Channel,
+    value: Bytes,
+    lease: Option<Lease>,
+}
+
 impl Load {
-    async fn operate(&self, channel: &mut Channel, nth: u64, value: Bytes) {
+    async fn operate(&self, Client { channel, value, lease }: &mut Client, nth: u64) {
         let hash = |number: u64| xxh3_64(&number.to_le_bytes());
-        let number = if self.work == Work::Create { nth } else { hash(nth) % self.keys };
+        let number =
+            if self.work == Work::Create { nth } else { hash(self.seed << 40 | nth) % self.keys };
         let key = Bytes::from(format!("{PREFIX}{:016x}", hash(number)));
-        let put = PutRequest { key: key.clone(), value, ..Default::default() };
+        let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         let get = RangeRequest {
             key: key.clone(),
             serializable: self.work == Work::Local,
@@ -154,6 +196,7 @@ impl Load {
                 };
                 assert!(channel.call::<TxnResponse>("KV/Txn", &txn).await.succeeded);
             }
+            Work::Keepalive => lease.as_mut().expect("it was granted").renew().await,
             Work::List => self.list(channel).await,
         }
     }
@@ -186,7 +229,8 @@ impl Load {
             ..Default::default()
         };
         let request = WatchRequest { create_request: Some(create), ..Default::default() };
-        let mut answers = Channel::to(&self.address).await.begin("Watch/Watch", &request).await;
+        let mut answers =
+            Channel::to(&self.address).await.begin("Watch/Watch", &request, true).await;
         assert!(answers.next::<WatchResponse>().await.created);
         let mut left = self.operations.unwrap_or(0);
         async move {
@@ -213,11 +257,19 @@ async fn main() {
     for _ in 0..load.watchers {
         watchers.spawn(load.watch().await);
     }
+    let ready = channels.into_iter().cycle().take(load.clients).map(|mut channel| {
+        let (value, renews) = (vec![b'x'; load.size].into(), load.work == Work::Keepalive);
+        async move {
+            let lease = if renews { Some(Lease::grant(&mut channel).await) } else { None };
+            Client { channel, value, lease }
+        }
+    });
+    let ready = ready.collect::<JoinSet<_>>().join_all().await;
     let (start, begun) = (Instant::now(), Arc::new(AtomicU64::new(0)));
-    for mut channel in channels.into_iter().cycle().take(load.clients) {
+    for mut client in ready {
         let (load, begun) = (load.clone(), begun.clone());
         clients.spawn(async move {
-            let (value, mut times) = (Bytes::from(vec![b'x'; load.size]), Vec::new());
+            let mut times = Vec::new();
             loop {
                 let (nth, at) = (begun.fetch_add(1, Ordering::Relaxed), start.elapsed());
                 if load.operations.is_some_and(|most| nth >= most)
@@ -225,7 +277,7 @@ async fn main() {
                 {
                     return times;
                 }
-                load.operate(&mut channel, nth, value.clone()).await;
+                load.operate(&mut client, nth).await;
                 times.push(start.elapsed() - at);
             }
         });

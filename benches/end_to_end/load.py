@@ -25,7 +25,7 @@ class Sample:
 
     def __init__(self, rate, p50, p99, errors, operations):
         self.rate, self.p50, self.p99, self.errors, self.operations = rate, p50, p99, errors, operations
-        self.cpu = self.syncs = self.device = None
+        self.cpu = self.leader_cpu = self.follower_cpu = self.syncs = self.device = None
 
 
 def wrk(service, what, connections, seconds, size=SIZE, keys=KEYS, node=None, below=None):
@@ -57,10 +57,15 @@ def redis_benchmark(service, what, connections, seconds, rate):
 
 def measured(service, device, drive):
     """A sample with what it cost: processor, syncs and bytes on the disk for each operation."""
+    leader = service.leader()
+    leader_cpu = service.processor_of(leader)
     cpu, syncs, written = service.processor_seconds(), service.syncs(), device_bytes(device)
     sample = drive()
     if sample.operations:
         sample.cpu = (service.processor_seconds() - cpu) * 1e6 / sample.operations
+        sample.leader_cpu = (service.processor_of(leader) - leader_cpu) * 1e6 / sample.operations
+        if service.count > 1:
+            sample.follower_cpu = (sample.cpu - sample.leader_cpu) / (service.count - 1)
         sample.device = (device_bytes(device) - written) / sample.operations
         if syncs is not None:
             sample.syncs = (service.syncs() - syncs) / sample.operations

@@ -7,16 +7,20 @@ from typing import Any
 
 from figures import middle, three
 from load import Sample, measured
-from systems import EtcdGrpc, Mmapd
+from systems import EtcdGrpc, Mmapd, OtherEtcdGrpc, settled
 from throughput import table
 
-WORK = {"put": "Put", "txn": "Txn", "get": "linearizable Range", "local": "serializable Range"}
-OBJECT_BYTES, WATCHERS = 1024, 50
+WORK = {"put": "Put", "txn": "Txn", "get": "linearizable Range", "local": "serializable Range",
+        "watch": "Put that 50 watchers get", "keepalive": "LeaseKeepAlive"}
+OBJECT_BYTES, WATCHERS, WATCHED = 1024, 50, 2000
 
 
 def drive(setup: Any, service: Any, work: str, **options: int) -> Sample:
     def run() -> Sample:
         said = json.loads(subprocess.check_output(command))
+        # A checkpoint that was put off counts here, and does not disturb the next service.
+        if isinstance(service, Mmapd) and work in ("create", "put", "txn"):
+            settled(service)
         return Sample(said["operations"] / said["seconds"], said["p50"], said["p99"], 0, said["operations"])
 
     address = service.bases[service.leader()].removeprefix("http://")
@@ -28,17 +32,26 @@ def drive(setup: Any, service: Any, work: str, **options: int) -> Sample:
 
 
 def calls(setup: Any) -> list[str]:
-    services = [setup.start(kind, 3) for kind in (Mmapd, EtcdGrpc)]
+    kinds = [Mmapd, EtcdGrpc, *([OtherEtcdGrpc] if OtherEtcdGrpc.binary else [])]
+    services = [setup.start(kind, 3, ETCD_QUOTA_BACKEND_BYTES=str(8 << 30)) for kind in kinds]
     for service in services:
         drive(setup, service, "create", operations=setup.objects, clients=256)
-    lines = ["", f"{setup.objects} stored keys. The first column counts clients, which share one connection."]
-    for work, title in WORK.items():
+    sharing = "each have a connection" if setup.separate else "share one connection"
+    lines = ["", f"{setup.objects} stored keys. The first column counts clients, which {sharing}."]
+    if OtherEtcdGrpc.binary:
+        version = subprocess.check_output([OtherEtcdGrpc.binary, "--version"], text=True).splitlines()[0]
+        lines.append(f"`{OtherEtcdGrpc.name}` is {version}.")
+    for call in setup.calls:
         samples = defaultdict(list)
-        for clients in setup.connections * setup.repetitions:
+        work, options = call, {"seconds": setup.seconds}
+        if call == "watch":
+            work, options = "put", {"operations": WATCHED, "watchers": WATCHERS}
+        for seed, clients in enumerate(setup.connections * setup.repetitions):
+            options |= {"seed": seed, "clients": clients, "connections": clients if setup.separate else 1}
             for service in services:
-                samples[clients, service.name].append(drive(setup, service, work, clients=clients, seconds=setup.seconds))
+                samples[clients, service.name].append(drive(setup, service, work, **options))
             services.reverse()
-        lines += table(title, setup.connections, samples)
+        lines += table(WORK[call], setup.connections, samples)
     setup.stop_all()
     return lines
 

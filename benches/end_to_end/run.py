@@ -27,10 +27,10 @@ from figures import device_of, machine
 from idle import idle
 from leases import leases
 from load import KEYS, SIZE
-from over_grpc import calls, objects
+from over_grpc import WORK, calls, objects
 from stalls import stalls
 from stores import restart, sizes, values
-from systems import Bare, Mmapd
+from systems import Bare, Mmapd, OtherEtcdGrpc
 from throughput import throughput
 from watch import watch
 
@@ -46,8 +46,10 @@ class Setup:
         self.folder, self.out, self.device, self.running, self.complaints = folder, arguments.out, device_of(folder), [], []
         quick = arguments.quick
         self.connections = [int(number) for number in arguments.connections.split(",")]
-        self.repetitions, self.seconds = (2, 2) if quick else (3, 5)
-        self.objects = 10_000 if quick else 100_000
+        self.repetitions = arguments.repetitions or (2 if quick else 3)
+        self.seconds = arguments.seconds or (2 if quick else 5)
+        self.objects = arguments.keys or (10_000 if quick else 100_000)
+        self.calls, self.separate = arguments.calls.split(","), arguments.separate
         self.kills = 3 if quick else 10
         self.many = 50_000 if quick else 1_000_000
         self.sizes = [10_000, 100_000] if quick else [100_000, 1_000_000, 10_000_000]
@@ -96,7 +98,7 @@ def built(name, path):
 
 def command(part):
     """How to make one section again, without what is of this machine."""
-    names, others, takes = ("--out", "--dir", "--bare", "--grpc", "--parts"), [], False
+    names, others, takes = ("--out", "--dir", "--bare", "--grpc", "--other-etcd", "--parts"), [], False
     for one in sys.argv[2:] if not sys.argv[1].startswith("-") else sys.argv[1:]:
         name, given, _ = one.partition("=")
         if not takes and name not in names:
@@ -111,6 +113,12 @@ def main():
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--parts", default=",".join(PARTS))
     parser.add_argument("--connections", default="1,16,64,256")
+    parser.add_argument("--repetitions", type=int)
+    parser.add_argument("--seconds", type=int, help="of one measure")
+    parser.add_argument("--keys", type=int, help="stored keys of grpc and objects")
+    parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
+    parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")
+    parser.add_argument("--other-etcd", type=pathlib.Path, help="a second etcd for grpc, of version 3.4 or 3.5")
     parser.add_argument("--out", type=pathlib.Path, default=HERE.parent / "results")
     parser.add_argument("--dir", type=pathlib.Path, default=pathlib.Path("target/end_to_end"),
                         help="where the data goes: on a real disk")
@@ -124,6 +132,10 @@ def main():
     parts = arguments.parts.split(",")
     if unknown := set(parts) - set(PARTS):
         parser.error(f"there is no part {', '.join(sorted(unknown))}")
+    if unknown := set(arguments.calls.split(",")) - set(WORK):
+        parser.error(f"there is no call {', '.join(sorted(unknown))}")
+    if arguments.other_etcd:
+        OtherEtcdGrpc.binary = str(arguments.other_etcd.resolve())
     Mmapd.binary = arguments.binary.resolve()
     if "throughput" in parts and not arguments.no_bare:
         Bare.binary = built("bare", arguments.bare)

@@ -266,6 +266,7 @@ class Etcd(Clustered):
     name = "etcd-v2"
     role = ("/v2/stats/self", "state", "StateLeader")
     counter = "etcd_disk_wal_fsync_duration_seconds_count"
+    binary = "etcd"
 
     def __init__(self, nodes, folder, settings=None):
         super().__init__(nodes, folder, settings)
@@ -275,7 +276,7 @@ class Etcd(Clustered):
 
     def launch(self, node):
         cluster = ",".join(f"n{n}={url}" for n, url in self.peers.items())
-        self.spawn(node, ["etcd", "--name", f"n{node}", "--data-dir", f"{node}", "--enable-v2", "--logger", "zap",
+        self.spawn(node, [self.binary, "--name", f"n{node}", "--data-dir", f"{node}", "--enable-v2", "--logger", "zap",
                           "--log-level", "error", "--listen-client-urls", self.bases[node],
                           "--advertise-client-urls", self.bases[node], "--listen-peer-urls", self.peers[node],
                           "--initial-advertise-peer-urls", self.peers[node], "--initial-cluster", cluster],
@@ -309,6 +310,13 @@ class EtcdGrpc(Etcd):
     """etcd 3.4 with gRPC."""
 
     name = "etcd-grpc"
+
+
+class OtherEtcdGrpc(Etcd):
+    """The etcd of --other-etcd with gRPC."""
+
+    name = "other-etcd-grpc"
+    binary = ""
 
 
 class EtcdJson(Etcd):
