@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use super::call::{Call, shown};
 use super::error::{COMPACTED, Code, Error, Result};
 use super::streams::Replies;
-use crate::http::request::{ApiError, Need, Verb};
+use crate::http::request::ApiError;
+use crate::http::routes::backup::backup_needs;
 use crate::http::routes::pinned_view::PinnedView;
 use crate::node::backup::padding;
 use etcd::messages::{Lease, ResponseHeader, SnapshotRequest, SnapshotResponse};
@@ -25,8 +26,7 @@ pub(super) async fn snapshot(
     _: SnapshotRequest,
     replies: Replies<SnapshotResponse>,
 ) -> Result<()> {
-    let mut file = File { replies, header: call.newest_header(), hash: Sha256::new(), len: 0 };
-    send_database(&call, &mut file).await?;
+    let mut file = send_database(&call, replies).await?;
     let (_, count, mut pieces) = call.begin_backup(None, Some(call.timeout)).await?;
     for left in (1..=count).rev() {
         let piece =
@@ -63,12 +63,12 @@ impl File {
     }
 }
 
-async fn send_database(call: &Call, file: &mut File) -> Result<()> {
-    let needs = [Need::all(Verb::Read), Need::all(Verb::Operate)];
+async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Result<File> {
+    let needs = backup_needs();
     call.allow(&needs)?;
     let view = call.view(false).await?;
     let revision = view.revision();
-    file.header = call.header(revision);
+    let mut file = File { replies, header: call.header(revision), hash: Sha256::new(), len: 0 };
     let pinned = PinnedView::new(view.clone(), Some(revision), call);
     pinned.set_within_value(false);
     let listed = call.metered(
@@ -92,7 +92,7 @@ async fn send_database(call: &Call, file: &mut File) -> Result<()> {
         database = rest;
         file.send(piece?.into(), total - file.len).await;
     }
-    Ok(())
+    Ok(file)
 }
 
 /// A key without its value.

@@ -79,6 +79,11 @@ pub(crate) async fn backup(edge: Edge, request: Request) -> Result<Response, Api
     Ok((headers, Body::from_stream(Pieces(pieces))).into_response())
 }
 
+/// A backup holds all keys.
+pub(crate) fn backup_needs() -> [Need; 2] {
+    [Need::all(Verb::Read), Need::all(Verb::Operate)]
+}
+
 impl Edge {
     /// Returns what the backup has, the number of its pieces, and these.
     pub(crate) async fn begin_backup(
@@ -86,8 +91,7 @@ impl Edge {
         consistency: Option<Consistency>,
         timeout: Option<Duration>,
     ) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
-        // The backup holds all keys.
-        let needs = [Need::all(Verb::Read), Need::all(Verb::Operate)];
+        let needs = backup_needs();
         self.allow(&needs)?;
         drop(self.view(&Reading { consistency, timeout, ..Reading::default() }).await?);
         let backup = self.handle.backup().await?;
