@@ -1,12 +1,11 @@
 //! Handles the packets that peers send to the `/v1/raft/*` routes. `snapshot_place.rs` handles their
 //! snapshots.
 
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::pin::pin;
 
 use axum::body::BodyDataStream;
 use bytes::{Bytes, BytesMut};
-use futures_util::Stream;
+use futures_util::StreamExt as _;
 
 use super::handle::{Handle, PeerError};
 use super::leader_probe::LeaderProbe;
@@ -56,7 +55,7 @@ impl Handle {
         let mut probe = LeaderProbe::new(self.clone());
         loop {
             let chunk = tokio::select! {
-                chunk = next(&mut body) => chunk,
+                chunk = body.next() => chunk,
                 () = &mut stopped => return Ok(()),
             };
             let chunk = match chunk {
@@ -169,11 +168,4 @@ impl Handle {
             .await
             .map_err(|_| PeerError::Unavailable("the node stopped".into()))
     }
-}
-
-pub(super) async fn next(body: &mut BodyDataStream) -> Option<Result<Bytes, axum::Error>> {
-    std::future::poll_fn(|context: &mut Context<'_>| -> Poll<_> {
-        Pin::new(&mut *body).poll_next(context)
-    })
-    .await
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use axum::body::BodyDataStream;
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::StreamExt as _;
 use tokio::sync::{OwnedMutexGuard, mpsc, watch};
 use tokio::time::timeout;
 
 use super::handle::{Handle, PeerError};
 use super::messages::{Arrived, Event};
-use super::peer_streams::next;
 use super::throttle::{DiskPace, ReceivePace};
 use super::waiter::Waiter;
 use crate::peers::{Incoming, IncomingError, SnapshotHead, split_head};
@@ -199,7 +199,7 @@ fn stopped() -> PeerError {
 
 /// The next bytes of a body; `None` at its end.
 async fn chunk(body: &mut BodyDataStream) -> Result<Option<Bytes>, &'static str> {
-    match timeout(SILENCE_MAX, next(body)).await {
+    match timeout(SILENCE_MAX, body.next()).await {
         Ok(Some(Ok(chunk))) => Ok(Some(chunk)),
         Ok(None) => Ok(None),
         Ok(Some(Err(_))) => Err("the connection broke"),
