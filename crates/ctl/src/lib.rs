@@ -33,6 +33,10 @@ use client::{Builder, Client};
 pub use endpoints::check_same_cluster;
 pub use exit::{Failure, HELP, USAGE, program, set_program};
 
+/// The future of a command. The crate that polls an `async fn` compiles it, with all that it awaits.
+/// The box keeps that work here, where it runs beside the build of the service.
+pub type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
+
 /// The longest time for one attempt, if there are other nodes to try.
 const ATTEMPT: Duration = Duration::from_secs(5);
 /// When to give up, if the caller does not say it.
@@ -261,8 +265,10 @@ impl Command {
     ///
     /// # Errors
     /// See [`Failure`].
-    pub async fn run(self, common: &Common) -> Result<(), Failure> {
-        self.perform(common).await.map_err(|failure| failure.with_advice(&common.endpoints))
+    pub fn run(self, common: &Common) -> Boxed<'_, ()> {
+        Box::pin(async {
+            self.perform(common).await.map_err(|failure| failure.with_advice(&common.endpoints))
+        })
     }
 
     async fn perform(self, common: &Common) -> Result<(), Failure> {
