@@ -125,6 +125,9 @@ impl Bitmap {
     }
 }
 
+/// More pages than this that were freed lately are left to the search.
+const RECENT_MAX: usize = 4096;
+
 /// The allocator.
 #[derive(Debug)]
 pub(crate) struct Allocator {
@@ -136,6 +139,10 @@ pub(crate) struct Allocator {
     busy_pages: u64,
     kept: Vec<Arc<Bitmap>>,
     pinned: Vec<Weak<Bitmap>>,
+    /// Single pages that were freed lately, and that no checkpoint had then. Most are earlier copies
+    /// of changed pages. Reusing them needs no search, and leaves no gaps among the changed pages, so
+    /// a checkpoint has fewer and longer writes.
+    recent: Vec<u64>,
     /// Where the next search begins.
     next: u64,
     /// Pages that the file has, or will have after the next checkpoint.
@@ -157,6 +164,7 @@ impl Allocator {
             busy_pages,
             kept,
             pinned,
+            recent: Vec::new(),
             next,
             limit,
             capacity,
@@ -196,6 +204,7 @@ impl Allocator {
     /// after it truncates the file. One step more than necessary is kept, so that the next change
     /// does not extend the file again.
     pub(crate) fn lower(&mut self, least: u64, part: u64) {
+        self.recent.clear();
         if self.live_pages < self.limit / 2 {
             // Much of the file is free. Allocating from its front lets the end become empty.
             self.next = 0;
@@ -228,6 +237,37 @@ impl Allocator {
 
     /// Allocates `pages` consecutive pages. `None`: the reserved address space is used up.
     pub(crate) fn allocate(&mut self, pages: u64) -> Option<u64> {
+        let first = match self.reuse(pages) {
+            Some(first) => first,
+            None => self.next_fit(pages)?,
+        };
+        for page in first..first + pages {
+            assert!(self.live.set(page), "page {page} was free");
+        }
+        self.live_pages += pages;
+        self.allocated += pages;
+        Some(first)
+    }
+
+    fn reuse(&mut self, pages: u64) -> Option<u64> {
+        // A search may have given out the page meanwhile.
+        while pages == 1
+            && let Some(page) = self.recent.pop()
+        {
+            if self.is_free(page) {
+                return Some(page);
+            }
+        }
+        None
+    }
+
+    fn is_free(&self, page: u64) -> bool {
+        let (word, bit) = Bitmap::place(page);
+        page < self.limit && self.taken(word) & bit == 0
+    }
+
+    /// Finds free pages behind those that it found last, or else extends the file.
+    fn next_fit(&mut self, pages: u64) -> Option<u64> {
         let found = self.find(self.next, self.limit, pages).or_else(|| {
             let end = self.limit.min(self.next.saturating_add(pages));
             self.find(0, end, pages)
@@ -244,11 +284,6 @@ impl Allocator {
                 first
             }
         };
-        for page in first..first + pages {
-            assert!(self.live.set(page), "page {page} was free");
-        }
-        self.live_pages += pages;
-        self.allocated += pages;
         self.next = first + pages;
         Some(first)
     }
@@ -296,6 +331,9 @@ impl Allocator {
     pub(crate) fn free(&mut self, page: u64, pages: u64) {
         for page in page..page + pages {
             self.busy_pages -= u64::from(self.busy.clear(page));
+        }
+        if pages == 1 && self.recent.len() < RECENT_MAX && self.is_free(page) {
+            self.recent.push(page);
         }
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! 1. [`Db::begin_checkpoint`] takes the snapshot, its bitmap, and the list of pages that are only
 //!    on the heap. From now on no page of the snapshot is reused.
-//! 2. [`CheckpointJob::run`], on any thread, extends the file if needed, writes the pages and the
-//!    bitmap, and syncs them. Only then does it write and sync the meta page. Readers switch to the
-//!    file once a page is synced, and its heap memory is freed.
+//! 2. [`CheckpointJob::run`], on any thread, writes the pages and the bitmap, also behind the end of
+//!    the file, and syncs them and the new length. Only then does it write and sync the meta page.
+//!    Readers switch to the file once a page is synced, and its heap memory is freed.
 //! 3. [`Db::finish_checkpoint`] releases the pages of the checkpoint before the previous one.
 //!
 //! **Crashes.** A checkpoint writes only to pages that belong to neither of the last two durable
@@ -197,7 +197,7 @@ impl Db {
 }
 
 impl CheckpointJob {
-    /// Writes the checkpoint without throttling. Takes two syncs, and one more if the file grows.
+    /// Writes the checkpoint without throttling. Takes two syncs.
     ///
     /// # Errors
     /// `Io` or `Corrupt`; then the process must end.
@@ -230,7 +230,7 @@ impl CheckpointJob {
         let map = Arc::clone(snapshot.pin.map());
         drop(snapshot);
         let mut out = ThrottledWriter::new(writer, throttle);
-        out.grow(meta.pages)?;
+        let grows = map.len() < meta.pages * PAGE as u64;
         let sums = PageTable::default();
         let mut checkpoint = CheckpointWriter { map: &map, seq: meta.seq, dirty: &dirty, sums };
         let mut scratch = Vec::with_capacity(PAGE);
@@ -245,8 +245,13 @@ impl CheckpointJob {
         drop(checkpoint);
         let bytes = bitmap.to_bytes(meta.bitmap.pages);
         meta.bitmap.crc = crc32c(&bytes);
-        out.write(meta.bitmap.page, &bytes)?;
-        out.sync(meta.pages)?;
+        out.extend(meta.bitmap.page, &bytes)?;
+        out.extend(meta.pages, &[])?;
+        if grows {
+            out.sync_all()?;
+        } else {
+            out.sync(meta.pages)?;
+        }
         settle(&mut out.writer, &mut unsettled, &writing);
 
         let (slot, promised) = (meta.slot(), promise.lock());
@@ -372,7 +377,7 @@ impl CheckpointWriter<'_> {
             let (together, others) = left.split_at(neighbours(left));
             bytes.clear();
             self.gather(together, &mut bytes)?;
-            out.write(*first, &bytes)?;
+            out.extend(*first, &bytes)?;
             unsettled.extend_from_slice(together);
             if out.is_synced() {
                 settle(&mut out.writer, &mut unsettled, writing);

@@ -200,13 +200,6 @@ impl<P: Throttle> ThrottledWriter<P> {
         Self { throttle, ..self }
     }
 
-    /// Makes the file at least `pages` pages long.
-    pub(crate) fn grow(&mut self, pages: u64) -> Result<(), StoreError> {
-        let Self { writer, throttle, .. } = self;
-        let (from, to) = (writer.map().len(), pages * PAGE as u64);
-        grow_in_steps(throttle, from, to, |len| retry_when_full(throttle, || writer.grow(len)))
-    }
-
     /// Writes pages inside the file.
     pub(crate) fn write(&mut self, page: u64, bytes: &[u8]) -> Result<(), StoreError> {
         self.pieces(page, bytes, FileWriter::write)

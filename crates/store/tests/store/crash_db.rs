@@ -611,7 +611,7 @@ fn planted_lack_of_any_one_sync_is_caught() {
         let len =
             run.trace[from..].iter().position(|step| matches!(step, Step::Durable(_))).unwrap();
         for at in from..from + len {
-            if matches!(run.trace[at], Step::Change(Op::Sync(..))) {
+            if matches!(run.trace[at], Step::Change(Op::Sync(..) | Op::SyncAll(_))) {
                 let run = Run { trace: run.trace.clone(), models: run.models.clone() };
                 caught_in(&format!("no sync at {at}"), run, |trace| drop(trace.remove(at)));
                 tried += 1;

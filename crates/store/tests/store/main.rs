@@ -16,3 +16,4 @@ mod crash_log;
 mod full_disk;
 mod scrub;
 mod tree_model;
+mod writes;

@@ -1,0 +1,77 @@
+//! What a checkpoint asks of the disk: each page once, and few writes.
+
+use std::sync::{Arc, Mutex};
+
+use raft::types::NodeId;
+use store::disk::map::PAGE;
+use store::testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk};
+use store::{Db, DbOptions, Identity, Shrink, StoreError, Tree};
+
+const KEYS: u64 = 20_000;
+
+/// The length of each write.
+#[derive(Debug, Default)]
+struct Writes(Mutex<Vec<u64>>);
+
+impl Hook for Writes {
+    fn handle(&self, op: Op, carry_out: CarryOut<'_>) -> Result<(), StoreError> {
+        if let Op::Write(_, _, bytes) = &op {
+            self.0.lock().unwrap().push(bytes.len() as u64);
+        }
+        carry_out(&op)
+    }
+}
+
+fn put(db: &mut Db, keys: impl Iterator<Item = u64>) {
+    let mut txn = db.begin();
+    for key in keys {
+        txn.put(Tree::Kv, format!("{key:08}").as_bytes(), &[7; 200]).unwrap();
+    }
+    txn.commit().unwrap();
+}
+
+fn checkpoint(db: &mut Db, writes: &Writes) -> Vec<u64> {
+    writes.0.lock().unwrap().clear();
+    let job = db.begin_checkpoint().unwrap().unwrap();
+    db.finish_checkpoint(job.run().unwrap()).unwrap();
+    writes.0.lock().unwrap().clone()
+}
+
+fn filled() -> (Db, Arc<Writes>) {
+    let writes = Arc::<Writes>::default();
+    let disk = Arc::new(HookedDisk::new(SimDisk::new(1), writes.clone()));
+    let options = DbOptions {
+        path: "/d/db".into(),
+        map_max: 64 << 20,
+        quota: 32 << 20,
+        grow_step: 1 << 20,
+        shrink: Shrink::default(),
+    };
+    let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+    let mut db = Db::open(disk, options, identity).unwrap();
+    put(&mut db, 0..KEYS);
+    (db, writes)
+}
+
+#[test]
+fn a_file_that_grows_gets_no_zeros_where_pages_go() {
+    let (mut db, writes) = filled();
+    let written: u64 = checkpoint(&mut db, &writes).iter().sum();
+    assert!(db.size_bytes() > 4 << 20);
+    assert!(written <= db.size_bytes() + PAGE as u64, "{written} for {}", db.size_bytes());
+    db.check().unwrap();
+}
+
+#[test]
+fn pages_that_many_batches_changed_lie_together() {
+    let ((mut db, writes), mut rng) = (filled(), Rng::new(1));
+    for _ in 0..6 {
+        for _ in 0..300 {
+            put(&mut db, (0..8).map(|_| rng.below(KEYS)));
+        }
+        let pages = db.dirty_bytes() / PAGE as u64;
+        let count = checkpoint(&mut db, &writes).len() as u64;
+        assert!(count * 3 < pages, "{count} writes for {pages} pages");
+    }
+    db.check().unwrap();
+}
