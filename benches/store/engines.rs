@@ -19,7 +19,7 @@ use heed::{CommitOrAbort, EnvFlags, EnvOpenOptions};
 use raft::types::NodeId;
 use redb::{Durability, ReadableDatabase, ReadableTable, TableDefinition};
 use store::disk::{LinuxDisk, Observer};
-use store::{CheckpointDone, Db, DbOptions, Identity, Shrink, StoreError, Tree};
+use store::{CheckpointDone, Db, DbOptions, Identity, PREFETCH_KEYS, Shrink, StoreError, Tree};
 
 /// A key of the comparison.
 pub(crate) type Key = [u8; 16];
@@ -133,8 +133,12 @@ impl Mmapd {
 impl Engine for Mmapd {
     fn write(&mut self, pairs: &[(Key, [u8; 256])]) {
         let mut txn = self.db.begin();
-        for (key, value) in pairs {
-            txn.put(Tree::Kv, key, value).unwrap();
+        for group in pairs.chunks(PREFETCH_KEYS) {
+            let keys: Vec<&Key> = group.iter().map(|(key, _)| key).collect();
+            txn.prefetch(Tree::Kv, &keys, |_| {});
+            for (key, value) in group {
+                txn.put(Tree::Kv, key, value).unwrap();
+            }
         }
         txn.commit().unwrap();
         if !self.bounded {

@@ -5,7 +5,7 @@
 //! checksums off.
 
 #[cfg(not(fuzzing))]
-pub(crate) use xxhash_rust::xxh3::Xxh3;
+pub(crate) use xxhash_rust::xxh3::xxh3_64;
 
 #[cfg(not(fuzzing))]
 pub use crc32c::{crc32c, crc32c_append};
@@ -37,21 +37,7 @@ mod fuzzing {
         if BLIND.get() { 0 } else { crc32c::crc32c_append(crc, bytes) }
     }
 
-    /// XXH3 of what it is fed.
-    #[derive(Default)]
-    pub(crate) struct Xxh3(xxhash_rust::xxh3::Xxh3);
-
-    impl Xxh3 {
-        pub(crate) fn new() -> Self {
-            Self::default()
-        }
-
-        pub(crate) fn update(&mut self, bytes: &[u8]) {
-            self.0.update(bytes);
-        }
-
-        pub(crate) fn digest(&self) -> u64 {
-            if BLIND.get() { 0 } else { self.0.digest() }
-        }
+    pub(crate) fn xxh3_64(bytes: &[u8]) -> u64 {
+        if BLIND.get() { 0 } else { xxhash_rust::xxh3::xxh3_64(bytes) }
     }
 }

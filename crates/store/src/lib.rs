@@ -17,6 +17,7 @@ pub use db::checkpoint::{CheckpointDone, CheckpointJob};
 pub use db::compact::CompactJob;
 pub use db::page_check::PageCheck;
 pub use db::pinned::PinnedValue;
+pub use db::prefetch::PREFETCH_KEYS;
 pub use db::scan::Scan;
 pub use db::snapshot::{PinnedCheckpoint, Receiver};
 pub use db::txn::{Pairs, Txn};

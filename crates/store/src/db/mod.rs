@@ -22,6 +22,7 @@ pub(crate) mod page;
 pub mod page_check;
 pub(crate) mod pinned;
 mod pool;
+pub(crate) mod prefetch;
 mod promise;
 pub mod quarantine;
 pub mod scan;

@@ -58,6 +58,7 @@ pub const VALUE_INLINE: usize = 1024;
 pub const KEY_MAX: usize = 4096 + 64;
 /// Longest value.
 pub const VALUE_MAX: usize = 16 << 20;
+const CACHE_LINE: usize = 64;
 const RUN: usize = 12;
 const LEAF_HEAD: usize = 8;
 const BRANCH_HEAD: usize = 16;
@@ -288,10 +289,23 @@ impl<'a> View<'a> {
         PAGE.saturating_sub(upper) + 2 * self.count()
     }
 
+    /// Reads one byte of each cache line that has cells. The result means nothing.
+    pub(crate) fn touch(&self) -> u8 {
+        let upper = u16_at(self.bytes, 24).map_or(0, usize::from);
+        let (lines, _) = self.bytes.as_chunks::<CACHE_LINE>();
+        lines.iter().skip(upper / CACHE_LINE).fold(0, |sum, [first, ..]| sum ^ first)
+    }
+
+    /// The offsets of all cells.
+    #[inline]
+    pub(crate) fn offsets(&self) -> Option<&'a [[u8; 2]]> {
+        self.bytes.get(HEADER..)?.as_chunks().0.get(..self.count())
+    }
+
     /// Decodes only the key of a cell, which is all that a search needs.
     #[inline]
-    pub(crate) fn key(&self, index: usize, kind: Kind) -> Option<Key<'a>> {
-        let cell = self.bytes.get(self.offset(index)?..)?;
+    pub(crate) fn key_at(&self, offset: [u8; 2], kind: Kind) -> Option<Key<'a>> {
+        let cell = self.bytes.get(usize::from(u16::from_le_bytes(offset))..)?;
         let head = match kind {
             Kind::Leaf => LEAF_HEAD,
             Kind::Branch => BRANCH_HEAD,

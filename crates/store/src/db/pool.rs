@@ -26,15 +26,9 @@ impl Pool {
         }
     }
 
-    /// A page of zeros.
-    pub(crate) fn zeros(&mut self) -> Box<HeapPage> {
-        match self.0.pop() {
-            Some(mut spare) => {
-                spare.fill(0);
-                spare
-            }
-            None => HeapPage::new(vec![0; PAGE].into_boxed_slice()),
-        }
+    /// A page with any content.
+    pub(crate) fn any(&mut self) -> Box<HeapPage> {
+        self.0.pop().unwrap_or_else(|| HeapPage::new(vec![0; PAGE].into_boxed_slice()))
     }
 
     /// Puts a page that is no longer needed into the pool.
@@ -61,12 +55,11 @@ mod tests {
     #[test]
     fn pages_go_round() {
         let mut pool = Pool::default();
-        let mut page = pool.copy(&[7; PAGE]);
-        page[9] = 1;
+        let page = pool.copy(&[1; PAGE]);
         let place = page.as_ptr();
         pool.give(page);
-        let page = pool.zeros();
-        assert_eq!((page.as_ptr(), &page[..]), (place, &[0; PAGE][..]));
+        let page = pool.any();
+        assert_eq!(page.as_ptr(), place);
         pool.give(page);
         assert_eq!(pool.copy(&[7; PAGE])[..], [7; PAGE], "not a page of a tree: all of it");
         let run = HeapPage::new(vec![3; 2 * PAGE].into_boxed_slice());

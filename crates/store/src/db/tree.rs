@@ -89,7 +89,7 @@ fn compare<S: PageSource>(
     wanted: &[u8],
 ) -> Result<Ordering, StoreError> {
     match key {
-        Key::Short(key) => Ok((*key).cmp(wanted)),
+        Key::Short(key) => Ok(compare_bytes(key, wanted)),
         Key::Long { prefix, run } => {
             let start = wanted.get(..prefix.len()).unwrap_or(wanted);
             match (*prefix).cmp(start) {
@@ -98,6 +98,21 @@ fn compare<S: PageSource>(
             }
         }
     }
+}
+
+/// The order of slices. Most keys differ within a few words, so a call of `memcmp` costs more.
+#[inline]
+#[expect(clippy::big_endian_bytes, reason = "such words sort as their bytes do")]
+fn compare_bytes(mut left: &[u8], mut right: &[u8]) -> Ordering {
+    while let (Some((a, a_rest)), Some((b, b_rest))) =
+        (left.split_first_chunk(), right.split_first_chunk())
+    {
+        if a != b {
+            return u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b));
+        }
+        (left, right) = (a_rest, b_rest);
+    }
+    left.iter().cmp(right)
 }
 
 /// Binary search for `wanted` among the cells of a page. `Ok(Err(index))`: not found, it would be
@@ -111,11 +126,12 @@ pub(crate) fn search<S: PageSource>(
 ) -> Result<Result<usize, usize>, StoreError> {
     // The first key of a branch is empty and stands for everything below the second.
     let first = usize::from(kind == Kind::Branch);
-    let (mut low, mut high) = (first.min(view.count()), view.count());
+    let offsets = view.offsets().ok_or_else(|| damaged(source, view))?;
+    let (mut low, mut high) = (first.min(offsets.len()), offsets.len());
     while low < high {
         let middle = low.midpoint(high);
-        let key = view.key(middle, kind).ok_or_else(|| damaged(source, view))?;
-        match compare(source, &key, wanted)? {
+        let key = offsets.get(middle).and_then(|offset| view.key_at(*offset, kind));
+        match compare(source, &key.ok_or_else(|| damaged(source, view))?, wanted)? {
             Ordering::Less => low = middle + 1,
             Ordering::Greater => high = middle,
             Ordering::Equal => return Ok(Ok(middle)),
@@ -137,6 +153,7 @@ pub(crate) fn child_index<S: PageSource>(
     })
 }
 
+#[cold]
 pub(crate) fn damaged<S: PageSource>(source: &S, view: &View<'_>) -> StoreError {
     corrupt(source.name(), view.page().unwrap_or(0), "a cell is out of bounds")
 }
@@ -355,7 +372,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
     /// Allocates an empty page.
     fn new_page(&mut self, kind: Kind) -> Result<u64, StoreError> {
         let page = self.allocate(1)?;
-        let mut bytes = self.batch.pool.zeros();
+        let mut bytes = self.batch.pool.any();
         page::blank(&mut bytes, kind, page);
         self.batch.pages.insert(page, bytes);
         Ok(page)
@@ -724,4 +741,25 @@ fn middle(cells: &[Vec<u8>]) -> usize {
         }
     }
     cells.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_have_the_order_of_their_bytes() {
+        let mut keys = Vec::new();
+        for len in 0..20 {
+            keys.push(vec![0x80; len]);
+            for (at, other) in (0..len).flat_map(|at| [(at, 0), (at, 0xff)]) {
+                keys.push((0..len).map(|place| if place == at { other } else { 0x80 }).collect());
+            }
+        }
+        for left in &keys {
+            for right in &keys {
+                assert_eq!(compare_bytes(left, right), left.cmp(right), "{left:?}, {right:?}");
+            }
+        }
+    }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::count;
 use super::meta::{MEMBERSHIP_MAX, ROOTS, Root};
 use super::page::{KEY_MAX, VALUE_MAX};
+use super::prefetch::prefetch;
 use super::scan::Cursor;
 use super::tree::{self, PageBatch, TreeWriter};
 use super::{Db, DbState, Snapshot, Tree};
@@ -79,6 +80,12 @@ impl Txn<'_> {
             let Some(value) = tree::find(work, root, key)? else { return Ok(None) };
             tree::whole_value(work, &value).map(look).map(Some)
         })
+    }
+
+    /// Prepares quick access to these keys, and passes their short values to `found`. It may leave
+    /// out any of them.
+    pub fn prefetch(&mut self, tree: Tree, keys: &[impl AsRef<[u8]>], found: impl FnMut(&[u8])) {
+        drop(self.change(tree, |work, root| Ok(prefetch(work, root, keys, found))));
     }
 
     /// Copies up to `most` keys between two bounds with their values, in order and including the

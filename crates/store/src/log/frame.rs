@@ -19,7 +19,7 @@
 //! is damaged. Two logs are equal up to an index if and only if they have the same chain there. No
 //! input makes the decoder panic.
 
-use crate::checksum::{Xxh3, crc32c};
+use crate::checksum::{crc32c, xxh3_64};
 use raft::types::{EntryKind, Index, LogId, Term};
 
 /// Bytes before the payload.
@@ -112,9 +112,7 @@ fn chain_of(prev: u64, id: LogId, kind: u8, len: u32, pcrc: u32, time_ms: u64) -
     bytes[28..32].copy_from_slice(&len.to_le_bytes());
     bytes[32..36].copy_from_slice(&pcrc.to_le_bytes());
     bytes[40..48].copy_from_slice(&time_ms.to_le_bytes());
-    let mut hash = Xxh3::new();
-    hash.update(&bytes);
-    hash.digest()
+    xxh3_64(&bytes)
 }
 
 fn u32_at(header: &[u8; HEADER], at: usize) -> u32 {

@@ -426,6 +426,30 @@ fn what_came_in_order_goes_in_order() {
 }
 
 #[test]
+fn prefetching_finds_the_short_values_also_of_the_batch() {
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+    let mut db = Db::open(disk, options(Path::new("/d/db")), IDENTITY).unwrap();
+    let (mut rng, mut model) = (Rng::new(1), Model::new());
+    for round in 0..100 {
+        let mut txn = db.begin();
+        for _ in 0..round {
+            let (key, value) = (any_key(&mut rng), any_value(&mut rng));
+            txn.put(Tree::Kv, &key, &value).unwrap();
+            model.insert(key, value);
+        }
+        let keys: Vec<_> = (0..rng.index(40)).map(|_| any_key(&mut rng)).collect();
+        let mut found = Vec::new();
+        txn.prefetch(Tree::Kv, &keys, |value| found.push(value.to_vec()));
+        // Whether a longer value has pages of its own depends on its key.
+        let is_short = |value: &&Vec<u8>| value.len() < 700;
+        let wanted = keys.iter().filter_map(|key| model.get(key));
+        assert!(found.iter().filter(is_short).eq(wanted.filter(is_short)), "round {round}");
+        txn.commit().unwrap();
+    }
+    same(&db.published().snapshot(), &model);
+}
+
+#[test]
 fn a_full_database_refuses_puts_and_goes_on() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(&dir.path().join("mmapd.db"));
