@@ -461,7 +461,7 @@ impl Request {
     /// Encodes the payload of a log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(64);
+        let mut out = Vec::with_capacity(512); // most requests fit, and are copied once
         if self.wall_ms != 0 {
             out.push(WALL);
             self.wall_ms.put(&mut out);

@@ -25,6 +25,7 @@ mod locks;
 mod meter;
 mod outcome;
 mod past;
+mod prefetch;
 mod query;
 mod range_set;
 mod record;
@@ -61,11 +62,12 @@ pub use txn_check::BadTxn;
 pub use view::{Item, LeaseView, LockView, Range, View, keys};
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
+use prefetch::prefetch;
 use raft::types::{EntryKind, Rules};
 use state::{Current, State};
-use store::{Entry, StoreError, Tree};
+use store::{Entry, PREFETCH_KEYS, StoreError, Tree};
 
 /// Applies one committed entry to the state, inside the batch `txn`. Returns what the command did,
 /// if the entry is a command. Entries change the state in no other way.
@@ -73,8 +75,39 @@ use store::{Entry, StoreError, Tree};
 /// # Errors
 /// Errors of the store. All are fatal: a replica that cannot apply an entry must stop.
 pub fn follow(txn: &mut store::Txn<'_>, entry: &Entry) -> Result<Option<Applied>, StoreError> {
+    follow_decoded(txn, entry, request_of(entry).as_ref())
+}
+
+/// Like [`follow`] for each of these entries, but faster.
+///
+/// # Errors
+/// As for [`follow`].
+pub fn follow_all(
+    txn: &mut store::Txn<'_>,
+    entries: &[Entry],
+) -> Result<Vec<Option<Applied>>, StoreError> {
+    let mut outcomes = Vec::with_capacity(entries.len());
+    for group in entries.chunks(PREFETCH_KEYS) {
+        let requests: Vec<Option<Request>> = group.iter().map(request_of).collect();
+        prefetch(txn, requests.iter().filter_map(|request| request.as_ref()?.command.likely_key()));
+        for (entry, request) in group.iter().zip(&requests) {
+            outcomes.push(follow_decoded(txn, entry, request.as_ref())?);
+        }
+    }
+    Ok(outcomes)
+}
+
+fn request_of(entry: &Entry) -> Option<Request> {
+    (entry.kind == EntryKind::Command).then(|| Request::decode(&entry.payload))?
+}
+
+fn follow_decoded(
+    txn: &mut store::Txn<'_>,
+    entry: &Entry,
+    request: Option<&Request>,
+) -> Result<Option<Applied>, StoreError> {
     let applied = match entry.kind {
-        EntryKind::Command => Some(apply(txn, entry)?),
+        EntryKind::Command => Some(apply_decoded(txn, entry, request)?),
         EntryKind::Config => {
             txn.state_mut().membership = entry.payload.to_vec();
             None
@@ -98,18 +131,26 @@ pub fn follow(txn: &mut store::Txn<'_>, entry: &Entry) -> Result<Option<Applied>
 /// # Errors
 /// As for [`follow`].
 pub fn apply(txn: &mut store::Txn<'_>, entry: &Entry) -> Result<Applied, StoreError> {
+    apply_decoded(txn, entry, Request::decode(&entry.payload).as_ref())
+}
+
+fn apply_decoded(
+    txn: &mut store::Txn<'_>,
+    entry: &Entry,
+    request: Option<&Request>,
+) -> Result<Applied, StoreError> {
     let state = txn.state_mut();
     state.time_ms = state.time_ms.max(entry.time_ms);
     // An older program cannot decode what needs newer rules, and all nodes must decide alike.
-    let request = Request::decode(&entry.payload).filter(|it| it.command.rules() <= state.rules);
+    let request = request.filter(|it| it.command.rules() <= state.rules);
     let Some(request) = request else { return Ok(Applied::Unknown) };
-    let mut state = State::new(txn, entry.id.index.0, &request)?;
+    let mut state = State::new(txn, entry.id.index.0, request)?;
     if let Some(idempotency) = &request.once
         && let Some(outcome) = state.stored_outcome(idempotency)?
     {
         return Ok(outcome);
     }
-    let outcome = state.execute(&request)?;
+    let outcome = state.execute(request)?;
     if let Some(idempotency) = &request.once {
         state.store_outcome(idempotency, &outcome)?;
     }
@@ -146,8 +187,14 @@ impl State<'_, '_> {
             Command::Unlock { name, ticket } => self.unlock(name, *ticket),
             Command::Txn(txn) => self.transact(txn),
             Command::Batch(writes) => {
-                let outcomes = writes.iter().map(|write| self.apply_write(write));
-                Ok(Applied::Batch { outcomes: outcomes.collect::<Result<_, _>>()? })
+                let mut outcomes = Vec::with_capacity(writes.len());
+                for group in writes.chunks(PREFETCH_KEYS) {
+                    prefetch(self.txn, group.iter().map(|write| &write.key[..]));
+                    for write in group {
+                        outcomes.push(self.apply_write(write)?);
+                    }
+                }
+                Ok(Applied::Batch { outcomes })
             }
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Compact { revision } => Ok(self.compact(*revision)),
@@ -258,11 +305,13 @@ pub fn digest(tree: Tree, key: &[u8], stored: &[u8]) -> u128 {
     } else {
         (tree, key)
     };
+    let parts = [&[tree as u8][..], &(key.len() as u64).to_le_bytes(), key, stored];
+    // Both ways have the same result. For a short pair, a copy costs less than a hasher.
+    if stored.len() <= store::VALUE_INLINE {
+        return xxh3_128(&parts.concat());
+    }
     let mut hash = Xxh3::new();
-    hash.update(&[tree as u8]);
-    hash.update(&(key.len() as u64).to_le_bytes());
-    hash.update(key);
-    hash.update(stored);
+    parts.into_iter().for_each(|part| hash.update(part));
     hash.digest128()
 }
 

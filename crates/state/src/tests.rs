@@ -63,17 +63,15 @@ impl Machine {
     fn apply_all(&mut self, entries: &[(u64, Request)]) -> Vec<Applied> {
         let next = self.next();
         let mut txn = self.db.begin();
-        let mut outcomes = Vec::new();
-        for (index, (time_ms, request)) in (next..).zip(entries) {
+        let entry = |(index, (time_ms, request)): (u64, &(u64, Request))| {
             let id = LogId { term: Term(1), index: Index(index) };
             let payload = request.encode();
-            let entry =
-                Entry { id, kind: EntryKind::Command, time_ms: *time_ms, chain: 0, payload };
-            outcomes.push(apply(&mut txn, &entry).unwrap());
-            txn.state_mut().applied = id;
-        }
+            Entry { id, kind: EntryKind::Command, time_ms: *time_ms, chain: 0, payload }
+        };
+        let entries: Vec<Entry> = (next..).zip(entries).map(entry).collect();
+        let outcomes = follow_all(&mut txn, &entries).unwrap();
         txn.commit().unwrap();
-        outcomes
+        outcomes.into_iter().map(Option::unwrap).collect()
     }
 
     fn ask(&mut self, request: Request) -> Applied {
@@ -161,5 +159,16 @@ fn keep_all() -> Sweep {
         once_ms: most,
         once_count: most,
         once_bytes: most,
+    }
+}
+
+#[test]
+fn the_digest_of_a_pair_is_one_hash_whatever_its_length() {
+    for len in 0..2 * store::VALUE_INLINE {
+        let stored: Vec<u8> = (0..=250).cycle().take(len).collect();
+        let mut hash = Xxh3::new();
+        hash.update(b"\x01\x03\0\0\0\0\0\0\0key");
+        hash.update(&stored);
+        assert_eq!(digest(Tree::History, b"key", &stored), hash.digest128(), "{len} bytes");
     }
 }

@@ -11,7 +11,7 @@ use raft::types::{Index, LogId};
 use store::db::compact::CompactJob;
 use store::db::discard;
 use store::disk::throttle::{Background, Throttle};
-use store::{Db, Disk, LogReader, StoreError, is_no_space};
+use store::{Db, Disk, Entry, LogReader, StoreError, is_no_space};
 
 /// Entries that one step applies. The limit keeps heartbeats flowing while a restarted node replays
 /// its log.
@@ -34,15 +34,13 @@ pub(crate) fn apply_batch(
     log: &LogReader,
     upto: Index,
 ) -> Result<Option<Outcomes>, StoreError> {
-    let mut outcomes = Vec::new();
-    let from = db.state().applied.index.0;
+    let indexes = db.state().applied.index.0 + 1..=upto.0;
+    let entries: Option<Vec<Entry>> = indexes.map(|index| log.entry(Index(index))).collect();
+    let Some(entries) = entries else { return Ok(None) };
     let mut txn = db.begin();
-    for index in from + 1..=upto.0 {
-        let Some(entry) = log.entry(Index(index)) else { return Ok(None) };
-        outcomes.push((entry.id, state::follow(&mut txn, &entry)?));
-    }
+    let outcomes = state::follow_all(&mut txn, &entries)?;
     txn.commit()?;
-    Ok(Some(outcomes))
+    Ok(Some(entries.iter().map(|entry| entry.id).zip(outcomes).collect()))
 }
 
 /// The result of a compaction.
