@@ -23,6 +23,7 @@ pub mod logs;
 pub mod metrics;
 pub mod node;
 pub mod peers;
+mod repoll;
 #[cfg(test)]
 mod testing;
 pub mod tls;

@@ -13,11 +13,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use reqwest::{RequestBuilder, Response};
+use hyper::{HeaderMap, Response};
+use reqwest::RequestBuilder;
 use tokio::sync::mpsc;
 
+use super::connection::Connection;
 use super::{Dialer, Lost, PacketParts};
 use crate::metrics::VERSION;
+use crate::repoll::SharedTask;
 use raft::types::NodeId;
 
 /// Pauses between attempts to connect. The first ones are short, so that a restarted peer is
@@ -45,6 +48,22 @@ const SLOW_RATE: u64 = 128 << 10;
 /// After this many failures in a row, the stream tries another URL once.
 const ALTERNATE_EVERY: usize = 4;
 
+/// Where packets enter a lane.
+pub(super) struct Queue {
+    pub(super) packets: mpsc::Sender<PacketParts>,
+    /// Writes them to the connection.
+    pub(super) task: Arc<SharedTask>,
+}
+
+impl Queue {
+    /// Writes a short packet at once if the connection has room. `false`: the queue is full.
+    pub(super) fn push(&self, packet: PacketParts) -> bool {
+        let is_short = packet.len() == 1;
+        let push = || self.packets.try_send(packet).is_ok();
+        if is_short { self.task.poll_after(push) } else { push() }
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Lane {
     pub(super) peer: NodeId,
@@ -63,8 +82,8 @@ impl Lane {
     }
 
     /// Reports it if a node of another cluster refused the request.
-    fn report_other_cluster(&self, response: &Response) {
-        let cluster = response.headers().get(super::CLUSTER).and_then(|id| id.to_str().ok());
+    fn report_other_cluster(&self, headers: &HeaderMap) {
+        let cluster = headers.get(super::CLUSTER).and_then(|id| id.to_str().ok());
         let cluster = cluster.and_then(|id| u128::from_str_radix(id, 16).ok());
         if let Some(cluster) = cluster.filter(|cluster| *cluster != self.cluster) {
             self.lost.other_cluster(cluster);
@@ -81,16 +100,28 @@ impl Lane {
 
     /// Keeps one streaming request open while there are packets. Ends when the sender of the queue
     /// is dropped.
-    pub(super) async fn run(self, queue: mpsc::Receiver<PacketParts>) {
-        let mut queue = queue;
+    pub(super) async fn run(self, queue: mpsc::Receiver<PacketParts>, task: Arc<SharedTask>) {
+        let connection = Connection::new(Arc::clone(&task));
+        tokio::select! {
+            () = self.send_streams(queue, connection) => {}
+            () = task.run() => {}
+        }
+    }
+
+    async fn send_streams(
+        &self,
+        mut queue: mpsc::Receiver<PacketParts>,
+        mut connection: Connection,
+    ) {
         let mut failures = 0;
         // Connect only once there is a packet to send.
         while let Some(first) = queue.recv().await {
             let shared = Arc::new(Mutex::new(Stream::new(queue, first)));
             let body = reqwest::Body::wrap(StreamBody(shared.clone()));
             let url = self.next_url(failures);
+            let request = self.request(url, "append").body(body);
             let response = tokio::select! {
-                result = self.request(url, "append").body(body).send() => result.ok(),
+                result = connection.send(request, self.client.certificates.now()) => result.ok(),
                 () = hangs(&shared) => {
                     tracing::debug!(peer = %self.peer, %url, "a connection hangs");
                     self.client.forget_connections();
@@ -100,7 +131,7 @@ impl Lane {
             let status = response.as_ref().map(Response::status);
             let refused = status.filter(|status| !status.is_success());
             if let (Some(response), Some(status)) = (&response, refused) {
-                self.report_other_cluster(response);
+                self.report_other_cluster(response.headers());
                 tracing::warn!(peer = %self.peer, %url, %status, "peer refused our stream");
             }
             drop(response);
@@ -111,6 +142,7 @@ impl Lane {
             if status.is_some() && !is_refused && progress.ended_at.is_some() {
                 continue; // the peer has read everything
             }
+            connection.close();
             // The queued packets are out of date by now. The protocol sends again what is still
             // needed.
             while queue.try_recv().is_ok() {}
@@ -132,7 +164,7 @@ impl Lane {
                         tracing::debug!(peer = %self.peer, %error, "an election message was lost");
                     }
                     Ok(response) if !response.status().is_success() => {
-                        self.report_other_cluster(&response);
+                        self.report_other_cluster(response.headers());
                         let status = response.status();
                         tracing::warn!(peer = %self.peer, %url, %status, "peer refused our message");
                     }
@@ -205,11 +237,6 @@ impl Stream {
     }
 }
 
-/// Each part becomes a chunk, which the peer handles by itself. A short copy costs less.
-fn is_worth_joining(parts: &[Bytes]) -> bool {
-    parts.len() > 1 && parts.iter().map(Bytes::len).sum::<usize>() <= 16 << 10
-}
-
 /// The body of one request.
 struct StreamBody(Arc<Mutex<Stream>>);
 
@@ -229,9 +256,6 @@ impl Body for StreamBody {
                 return Poll::Ready(None);
             }
             match stream.queue.poll_recv(context) {
-                Poll::Ready(Some(packet)) if is_worth_joining(&packet) => {
-                    stream.parts.push_back(packet.concat().into());
-                }
                 Poll::Ready(Some(packet)) => stream.parts = packet.into(),
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Pending => {

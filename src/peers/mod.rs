@@ -13,6 +13,7 @@
 //! Packets are never retried. If a connection breaks, its queue is dropped, and the protocol sends
 //! again what is still needed.
 
+mod connection;
 mod forward;
 mod founder;
 mod handover;
@@ -43,6 +44,7 @@ pub use ship::{Incoming, IncomingError, Shipped, SnapshotHead, split_head};
 use crate::auth::Access;
 use crate::config::Config;
 use crate::logs::Trace;
+use crate::repoll::SharedTask;
 use crate::tls::{Material, Tls};
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
@@ -55,8 +57,9 @@ const CONTROL_QUEUE: usize = 1024;
 const BULK_QUEUE: usize = 256;
 /// Election messages that can wait for one peer.
 const VOTE_QUEUE: usize = 32;
-/// Up to this many bytes, frames are copied into the buffer of their head.
-const COPY_MAX: usize = 16 << 10;
+/// Up to this many bytes, frames are copied into the buffer of their head, and the thread that has
+/// such a packet writes it.
+const COPY_MAX: usize = 128 << 10;
 /// How long connecting may take. A look-up of the host goes on after that, and the next attempt has
 /// its answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,6 +68,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// closed. The kernel's own limit is much longer, and would delay the recovery from a network
 /// partition.
 const TCP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Probes without an answer that close a connection.
+const TCP_RETRIES: u32 = 2;
+/// A connection that was idle for longer is not used again, because the peer may be closing it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parts of one packet, in order.
 type PacketParts = Vec<Bytes>;
@@ -93,12 +100,12 @@ struct Inner {
     url: String,
     /// For requests on behalf of clients, and for snapshots.
     client: Dialer,
-    /// For packets. Its connections are its own, because the runtime that opens a connection also
-    /// serves it, and a runtime with work for clients would delay heartbeats.
+    /// For messages of elections. Its connections are its own, because the runtime that opens a connection also
+    /// serves it, and a runtime with work for clients would delay them.
     packets: Dialer,
     lost: Arc<dyn Lost>,
     runtime: tokio::runtime::Handle,
-    peers: RwLock<BTreeMap<NodeId, Peer>>,
+    peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// The addresses of members from the settings. Those that the cluster has recorded take
     /// precedence.
     listed: BTreeMap<NodeId, String>,
@@ -106,11 +113,10 @@ struct Inner {
     versions: RwLock<BTreeMap<NodeId, String>>,
 }
 
-#[derive(Clone)]
 struct Peer {
     url: String,
-    control: mpsc::Sender<PacketParts>,
-    bulk: mpsc::Sender<PacketParts>,
+    control: lane::Queue,
+    bulk: lane::Queue,
     vote: mpsc::Sender<PacketParts>,
 }
 
@@ -141,9 +147,23 @@ fn builder() -> reqwest::ClientBuilder {
         .tcp_user_timeout(TCP_TIMEOUT)
         .tcp_keepalive(TCP_TIMEOUT)
         .tcp_keepalive_interval(TCP_TIMEOUT)
-        .tcp_keepalive_retries(2)
+        .tcp_keepalive_retries(TCP_RETRIES)
         .tcp_nodelay(true)
-        .pool_idle_timeout(Duration::from_secs(30))
+        .pool_idle_timeout(IDLE_TIMEOUT)
+}
+
+/// The settings of TLS for these certificates, and whether connections without it are forbidden.
+fn tls_of(material: Option<&Material>) -> (rustls::ClientConfig, bool) {
+    match material {
+        // Client certificates and node credentials must not go to a server without TLS, unless the
+        // cluster is still moving to TLS.
+        Some(material) => (material.client(), !material.also_plain()),
+        None => (client::tls_config(&[]).expect("nobody is trusted"), false),
+    }
+}
+
+fn is_same(one: Option<&Arc<Material>>, other: Option<&Arc<Material>>) -> bool {
+    one.map(Arc::as_ptr) == other.map(Arc::as_ptr)
 }
 
 /// Makes requests with the credentials of a node.
@@ -163,13 +183,7 @@ struct CachedClient {
 
 impl CachedClient {
     fn new(material: Option<Arc<Material>>) -> Result<Self, reqwest::Error> {
-        let config = match &material {
-            Some(material) => material.client(),
-            None => client::tls_config(&[]).expect("nobody is trusted"),
-        };
-        // Client certificates and node credentials must not go to a server without TLS, unless the
-        // cluster is still moving to TLS.
-        let https_only = material.as_ref().is_some_and(|material| !material.also_plain());
+        let (config, https_only) = tls_of(material.as_deref());
         let client = builder().tls_backend_preconfigured(config).https_only(https_only);
         let client = client.build()?;
         Ok(Self { client, material })
@@ -187,11 +201,7 @@ impl Dialer {
     fn client(&self) -> reqwest::Client {
         let now = self.certificates.now();
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_same = match (&cached.material, &now) {
-            (Some(material), Some(now)) => Arc::ptr_eq(material, now),
-            (material, now) => material.is_none() && now.is_none(),
-        };
-        if !is_same {
+        if !is_same(cached.material.as_ref(), now.as_ref()) {
             match CachedClient::new(now) {
                 Ok(new) => *cached = new,
                 Err(error) => tracing::error!(%error, "the previous certificates stay in use"),
@@ -269,8 +279,6 @@ impl Peers {
     /// Adds the peer `id`, or changes its address to `url`.
     pub fn add(&self, id: NodeId, url: &str) {
         let url = self.reachable_url(url.trim_end_matches('/'));
-        let (control, control_queue) = mpsc::channel(CONTROL_QUEUE);
-        let (bulk, bulk_queue) = mpsc::channel(BULK_QUEUE);
         let (vote, vote_queue) = mpsc::channel(VOTE_QUEUE);
         let lane = lane::Lane {
             peer: id,
@@ -280,12 +288,14 @@ impl Peers {
             sender_url: self.inner.url.clone(),
             lost: self.inner.lost.clone(),
         };
-        for queue in [control_queue, bulk_queue] {
-            self.inner.runtime.spawn(lane.clone().run(queue));
-        }
+        let [control, bulk] = [CONTROL_QUEUE, BULK_QUEUE].map(|capacity| {
+            let ((packets, queue), task) = (mpsc::channel(capacity), Arc::<SharedTask>::default());
+            self.inner.runtime.spawn(lane.clone().run(queue, Arc::clone(&task)));
+            lane::Queue { packets, task }
+        });
         self.inner.runtime.spawn(lane.run_votes(vote_queue));
         let peer = Peer { url, control, bulk, vote };
-        self.write().insert(id, peer);
+        self.write().insert(id, Arc::new(peer));
     }
 
     /// The URL to use for a peer. A node without certificates uses http, also for peers that have
@@ -341,14 +351,14 @@ impl Peers {
     /// Queues one packet, given as its parts. This never waits.
     pub fn send(&self, to: NodeId, way: Way, head: Vec<u8>, frames: Vec<Bytes>) {
         let Some(peer) = self.peer(to) else { return };
-        let queue = match way {
-            Way::Control => &peer.control,
-            Way::Bulk => &peer.bulk,
-            Way::Vote => &peer.vote,
+        let packet = packet_parts(head, frames);
+        let is_queued = match way {
+            Way::Control => peer.control.push(packet),
+            Way::Bulk => peer.bulk.push(packet),
+            Way::Vote => peer.vote.try_send(packet).is_ok(),
         };
-        let sent = queue.try_send(packet_parts(head, frames));
-        self.inner.lost.counted(to, sent.is_ok());
-        if sent.is_err() && way == Way::Bulk {
+        self.inner.lost.counted(to, is_queued);
+        if !is_queued && way == Way::Bulk {
             self.inner.lost.lost(to);
         }
     }
@@ -356,7 +366,7 @@ impl Peers {
     /// The address of a peer.
     #[must_use]
     pub fn url(&self, id: NodeId) -> Option<String> {
-        self.peer(id).map(|peer| peer.url)
+        self.peer(id).map(|peer| peer.url.clone())
     }
 
     /// Checks that member `id` of this cluster answers at `url`.
@@ -435,11 +445,11 @@ impl Peers {
         ship::ship(client, us, to, &url, (term, meta), pinned, resumed).await
     }
 
-    fn peer(&self, id: NodeId) -> Option<Peer> {
+    fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.inner.peers.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
     }
 
-    fn write(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<NodeId, Peer>> {
+    fn write(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
         self.inner.peers.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use super::waiting::WaitingConnections;
 use super::{Client, Remote, forbid_embedding, http2};
 use crate::config::Config;
 use crate::metrics;
+use crate::repoll::repolled;
 use crate::tls::Material;
 
 /// Pause after `accept` failed, for example because the process is out of file descriptors.
@@ -114,8 +116,8 @@ pub(crate) async fn accept(
                 client.mark(request.extensions_mut());
                 answer(router.clone(), request, InProgress::begin(&progress))
             });
-            let connection = watcher.watch(http.serve_connection(io, service));
-            if let Err(error) = connection.await {
+            let connection = pin!(watcher.watch(http.serve_connection(io, service)));
+            if let Err(error) = repolled(connection).await {
                 tracing::debug!(%error, "a connection ended early");
             }
         };

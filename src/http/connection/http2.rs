@@ -33,11 +33,11 @@ use super::deadlines::{AHEAD_MAX, DisconnectSignal, LINGER, WriteStall, read_by}
 use super::framing::CutHead;
 use super::in_flight::InFlightPermit;
 use super::limits::ConnectionPermit;
-use super::repoll::repolled;
 use super::stream::Stream;
 use super::{Client, forbid_embedding};
 use crate::config::Config;
 use crate::node::wall_ms;
+use crate::repoll::repolled;
 
 /// How the preface of a client begins (RFC 9113, 3.4). No method of HTTP/1.1 does.
 pub(super) const PREFACE: &[u8] = b"PRI";

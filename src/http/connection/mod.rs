@@ -8,7 +8,6 @@ mod http2;
 mod in_flight;
 mod limits;
 mod origin;
-mod repoll;
 mod stream;
 mod waiting;
 
