@@ -2,6 +2,7 @@
 //! It checks the answers, and prints one line of JSON. Any error ends it.
 
 // etcd's client in Go also sends the calls that are ready with one write.
+#[expect(dead_code, reason = "only the service flushes early")]
 #[path = "../src/http/connection/cork.rs"]
 mod cork;
 
@@ -91,7 +92,7 @@ impl Channel {
         builder.initial_window_size(4 << 20).initial_connection_window_size(16 << 20);
         let (tcp, flusher) = cork::cork(tcp);
         let (sender, connection) = builder.handshake(tcp).await.expect("HTTP/2");
-        tokio::spawn(flusher.run(connection));
+        tokio::spawn(async move { flusher.run(connection).await });
         Self(sender)
     }
 

@@ -27,18 +27,31 @@ pub(super) fn cork<S: AsyncWrite>(stream: S) -> (Corked<S>, Flusher<S>) {
 
 impl<S: AsyncWrite + Unpin> Flusher<S> {
     /// Runs the future that uses the stream, and flushes whenever it waits.
-    pub(super) async fn run<T>(self, future: impl Future<Output = T>) -> T {
+    pub(super) async fn run<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         poll_fn(|context| {
             let polled = future.as_mut().poll(context);
-            if let Some(stream) = self.0.upgrade().map(Corked) {
-                // Also if the future has used up tokio's budget. After an error its next read or
-                // write finds the connection closed.
-                drop(pin!(unconstrained(stream.lock().flush())).poll(context));
-            }
+            self.flush(context);
             polled
         })
         .await
+    }
+
+    /// Sends as much as the socket takes now.
+    pub(super) async fn flush_now(&self) {
+        poll_fn(|context| {
+            self.flush(context);
+            Poll::Ready(())
+        })
+        .await;
+    }
+
+    fn flush(&self, context: &mut Context<'_>) {
+        if let Some(stream) = self.0.upgrade().map(Corked) {
+            // Also if the future has used up tokio's budget. After an error its next read or write
+            // finds the connection closed.
+            drop(pin!(unconstrained(stream.lock().flush())).poll(context));
+        }
     }
 }
 

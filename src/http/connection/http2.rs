@@ -5,7 +5,7 @@
 //! then, so a client cannot start more work by resetting streams.
 //!
 //! The handlers run in the task of the connection. So calls that arrive together share one batch of
-//! the log, and their answers one write. In return, a connection uses one core at a time.
+//! the log, and their answers few writes. In return, a connection uses one core at a time.
 //!
 //! `h2` limits header lists, and frames that carry nothing. It reads no further frame while it
 //! cannot send the answer to a `PING` or to `SETTINGS`.
@@ -18,7 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::http::{HeaderValue, Method, Request, Response, header};
+use axum::http::{HeaderName, HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use h2::server::{Builder, SendResponse};
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tower::ServiceExt as _;
 
-use super::cork::{Corked, cork};
+use super::cork::{Corked, Flusher, cork};
 use super::deadlines::{AHEAD_MAX, DisconnectSignal, LINGER, WriteStall, read_by};
 use super::framing::CutHead;
 use super::in_flight::InFlightPermit;
@@ -36,6 +36,7 @@ use super::limits::ConnectionPermit;
 use super::stream::Stream;
 use super::{Client, forbid_embedding};
 use crate::config::Config;
+use crate::logs::REQUEST_ID;
 use crate::node::wall_ms;
 use crate::repoll::repolled;
 
@@ -47,6 +48,9 @@ const WINDOWS: (u32, u32) = (128 << 10, 1 << 20);
 const SMALL_FRAMES: usize = 4 << 20;
 /// Bytes of one response that may wait for the socket.
 const SEND_BUFFER: usize = 256 << 10;
+/// So many answers leave at once, although more are ready. The client then works on them while the
+/// node makes the next ones.
+const ANSWERS: usize = 16;
 
 /// Serves requests until the client goes, the connection has been idle for too long, or `stopping`
 /// turns true and all requests are answered.
@@ -62,12 +66,13 @@ pub(super) async fn serve(
     stream.limit_silence(Some(config.http.write_timeout + AHEAD_MAX));
     stream.repair_authority();
     let (stream, flusher) = cork(stream);
-    let requests = pin!(take_requests(stream, router, client, config, permit, stopping));
+    let requests = pin!(take_requests(stream, &flusher, router, client, config, permit, stopping));
     flusher.run(repolled(requests)).await
 }
 
 async fn take_requests(
     stream: Corked<Stream>,
+    flusher: &Flusher<Stream>,
     router: Router,
     client: Client,
     config: Arc<Config>,
@@ -92,6 +97,7 @@ async fn take_requests(
     let wait = if permit.is_beyond() { http.header_timeout } else { http.idle_timeout };
     let (mut idle, mut is_closing) = (pin!(sleep(wait)), false);
     let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
+    let mut has_answers = false;
     let ending = loop {
         let is_idle = handlers.is_empty();
         let closes = tokio::select! {
@@ -115,9 +121,17 @@ async fn take_requests(
                 Some(Ok(_)) | None => break Ok(()),
                 Some(Err(error)) => break Err(error),
             },
-            _ = handlers.by_ref().count(), if !is_idle => {
-                permit.begin_wait();
-                idle.as_mut().reset(Instant::now() + if is_closing { LINGER } else { wait });
+            // `accept` has written the answers.
+            () = flusher.flush_now(), if has_answers => {
+                has_answers = false;
+                false
+            }
+            _ = handlers.by_ref().take(ANSWERS).count(), if !is_idle => {
+                has_answers = !handlers.is_empty();
+                if !has_answers {
+                    permit.begin_wait();
+                    idle.as_mut().reset(Instant::now() + if is_closing { LINGER } else { wait });
+                }
                 false
             }
         };
@@ -157,6 +171,11 @@ async fn answer(
         .remove()
         .unwrap_or_else(|| WriteStall { limit: write_timeout, cut_off: metrics::Counter::noop() });
     head.headers.remove(header::CONNECTION);
+    // No other answer has this id. So it is kept out of the table of HPACK, where it would push out
+    // the headers that do repeat.
+    if let Some(id) = head.headers.get_mut(const { HeaderName::from_static(REQUEST_ID) }) {
+        id.set_sensitive(true);
+    }
     // No browser and no cache sees an answer of gRPC. A stored value may have its type, too.
     if !is_post
         || head.headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/grpc")
