@@ -279,12 +279,9 @@ impl Handle {
             };
             if let Some(leader) = leader {
                 let left = deadline.saturating_duration_since(Instant::now());
-                match self
-                    .shared
-                    .peers
-                    .forward(leader, payload.clone(), left, self.trace.as_deref())
-                    .await
-                {
+                let (peers, trace) = (&self.shared.peers, self.trace.as_deref());
+                // Boxed, so that writes on the leader do not pay for its size.
+                match Box::pin(peers.forward(leader, payload.clone(), left, trace)).await {
                     Ok(Reply::Applied(applied, seen)) => {
                         self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
                         return Ok((applied, seen));

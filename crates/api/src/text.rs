@@ -75,8 +75,7 @@ fn lines_in(text: &[u8]) -> u64 {
 /// `is_start`: a line begins with it.
 fn plain(text: &str, is_start: bool) -> Cow<'_, str> {
     let text = if is_start { text.strip_prefix(MARK).unwrap_or(text) } else { text };
-    let mut rest = text.bytes().zip(text.bytes().skip(1).chain([0]));
-    let has_lone_cr = rest.any(|(byte, next)| byte == b'\r' && next != b'\n');
+    let has_lone_cr = text.split('\r').skip(1).any(|rest| !rest.starts_with('\n'));
     if !has_lone_cr && !text.contains("\n\u{feff}") {
         return Cow::Borrowed(text);
     }

@@ -192,8 +192,26 @@ impl Framing {
                 return at + 1;
             }
             at += 1;
+            if self.length > 0 {
+                at += self.continue_line(&bytes[at..]);
+            }
         }
         at
+    }
+
+    /// Takes at once what [`Self::head`] would take byte by byte: the rest of a line, as far as no
+    /// limit is reached. Returns the number of bytes.
+    fn continue_line(&mut self, bytes: &[u8]) -> usize {
+        let room = usize::try_from(self.limits.0.saturating_sub(self.size.0)).unwrap_or(usize::MAX);
+        let room = room.min(TARGET.saturating_sub(self.length)).min(bytes.len());
+        let taken = memchr::memchr(b'\n', &bytes[..room]).unwrap_or(room);
+        if let Some(free) = self.line.get_mut(self.length..) {
+            let kept = free.len().min(taken);
+            free[..kept].copy_from_slice(&bytes[..kept]);
+        }
+        self.length += taken;
+        self.size.0 += taken as u64;
+        taken
     }
 
     fn head(&mut self, byte: u8) -> State {
@@ -403,6 +421,24 @@ mod tests {
                 assert_eq!(state, State::Lost, "{lines:?}");
                 assert!(passed <= bytes.len() - 2, "{lines:?}: the end of the head was passed on");
             }
+        }
+    }
+
+    #[test]
+    fn a_head_is_cut_at_the_same_byte_however_it_arrives() {
+        let long = format!("GET /{} HTTP/1.1\r\n\r\n", "a".repeat(TARGET));
+        let short = head(&format!("Long: {}\r\nContent-Length: 2\r\n", "b".repeat(2 * LINE)));
+        let limits = (0..short.len() as u64 + 2).map(|limit| (&short[..], limit));
+        for (bytes, limit) in limits.chain([(long.as_bytes(), u64::MAX)]) {
+            let [bytewise, others @ ..] = [1, 5, bytes.len()].map(|part| {
+                let (mut framing, mut bytes, mut passed) =
+                    (Framing::new(limit, 9), bytes.to_vec(), 0);
+                for part in bytes.chunks_mut(part) {
+                    passed += if framing.is_lost() { 0 } else { framing.check(part) };
+                }
+                (passed, format!("{framing:?}"))
+            });
+            assert!(others.iter().all(|other| *other == bytewise), "{limit}: {others:?}");
         }
     }
 

@@ -2,7 +2,7 @@
 //! So no node keeps a session, and every node accepts it.
 
 use axum::extract::Request;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderName, HeaderValue, header};
 
 use super::call::{Call, Reply};
 use super::error::{AUTH_FAILED, AUTH_OFF, Error, Result};
@@ -13,6 +13,8 @@ use crate::node::wall_ms;
 use etcd::messages::{
     AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
 };
+
+const TOKEN: HeaderName = HeaderName::from_static("token");
 
 pub(super) async fn authenticate(
     call: Call,
@@ -44,7 +46,7 @@ pub(super) fn as_bearer(request: &mut Request) {
     let headers = request.headers_mut();
     if logs_in {
         headers.remove(header::AUTHORIZATION);
-    } else if let Some(given) = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION))
+    } else if let Some(given) = headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION))
         && !given.is_empty()
         && !given.as_bytes().contains(&b' ')
         && let Ok(bearer) = HeaderValue::from_bytes(&[b"Bearer ", given.as_bytes()].concat())

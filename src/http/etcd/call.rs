@@ -4,8 +4,8 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::time::Duration;
 
-use axum::http::HeaderMap;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
@@ -18,6 +18,9 @@ use etcd::messages::ResponseHeader;
 use etcd::{Codec, Message};
 use state::{Command, Cost, Meter, Stopped, View};
 
+const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+const GATEWAY_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 /// How long a read of this replica waits for the writes that this node has acknowledged.
 const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
 /// For how many election time-outs a stream that requires a leader may be without one.
@@ -70,13 +73,13 @@ impl<A> Reply<A> {
 impl Call {
     pub(super) fn new(edge: Edge, codec: Codec, head: &mut Parts) -> Result<Self> {
         let limits = &edge.config.limits;
-        let given = head.headers.get("grpc-timeout").map(|value| {
+        let given = head.headers.get(TIMEOUT).map(|value| {
             let wrong =
                 || ApiError::BadRequest("header grpc-timeout: expected a time such as 5S".into());
             value.to_str().ok().and_then(parse_timeout).ok_or_else(wrong)
         });
         let patience = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
-        let name = if codec == Codec::Grpc { "hasleader" } else { "grpc-metadata-hasleader" };
+        let name = if codec == Codec::Grpc { HAS_LEADER } else { GATEWAY_HAS_LEADER };
         let requires_leader = head.headers.get(name).is_some_and(|value| value == "true");
         if requires_leader && edge.handle.status().leader.is_none() {
             return Err(ReadError::NoLeader.into());

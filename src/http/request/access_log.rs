@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::extract::{MatchedPath, Request};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tracing::Span;
 
 use super::is_probe;
@@ -160,7 +160,7 @@ fn millis(time: Duration) -> f64 {
 /// headers are joined.
 fn trace(headers: &HeaderMap, id: &HeaderValue) -> Trace {
     let id = id.to_str().unwrap_or_default().to_owned();
-    let mut parents = headers.get_all(TRACEPARENT).iter();
+    let mut parents = headers.get_all(const { HeaderName::from_static(TRACEPARENT) }).iter();
     let parent = parents.next().filter(|_| parents.next().is_none());
     let Some(parent) = parent.and_then(|parent| parent.to_str().ok()) else {
         return Trace::new(id, None, None);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, Method, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
 use super::access_log::RequestLog;
 use super::edge::Edge;
@@ -16,10 +16,10 @@ use crate::http::connection::Remote;
 use crate::node::wall_ms;
 
 /// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
-const FETCH_SITE: &str = "sec-fetch-site";
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Tells what a browser wants to use the answer for (Fetch Metadata).
-const FETCH_DEST: &str = "sec-fetch-dest";
+const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 /// The uses of [`FETCH_DEST`] that run the answer, or let it change a page.
 const CODE: [&str; 8] = [
     "audioworklet",

@@ -76,8 +76,8 @@ pub(crate) struct ByteShare {
 }
 
 impl ByteShare {
-    /// Requests up to this length always have room, and answers up to it are not counted.
-    /// `limits.in_flight` is enough to limit them.
+    /// Requests and answers up to this length are not counted. `limits.in_flight` is enough to limit
+    /// them.
     pub(crate) const SMALL: usize = 4 << 10;
 
     /// Grows the share to `bytes` in total. The only request of a client may use the whole budget.
@@ -85,21 +85,20 @@ impl ByteShare {
     /// # Errors
     /// `TooManyBytes`: the budget is too small. The share stays as it was.
     pub(crate) fn grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
-        let more = bytes.saturating_sub(self.bytes);
-        if more == 0 {
+        if bytes <= self.bytes.max(Self::SMALL as u64) {
+            self.bytes = self.bytes.max(bytes);
             return Ok(());
         }
-        let (limit, mut used) = (self.of.limit, self.of.used());
+        let (limit, own, mut used) = (self.of.limit, counted(self.bytes), self.of.used());
         let of_client = used.clients.get(&self.client).copied().unwrap_or(0);
-        let part = if of_client == self.bytes { limit } else { self.of.part };
-        let is_small = bytes <= Self::SMALL as u64;
+        let part = if of_client == own { limit } else { self.of.part };
         for (limit, before) in [(limit, used.total), (part, of_client)] {
-            let actual = before.saturating_add(more);
-            if actual > limit && !is_small {
+            let actual = before.saturating_add(bytes - own);
+            if actual > limit {
                 return Err(ApiError::TooManyBytes { limit, actual });
             }
         }
-        used.change(self.client, self.bytes, bytes);
+        used.change(self.client, own, bytes);
         self.bytes = bytes;
         Ok(())
     }
@@ -140,16 +139,22 @@ impl ByteShare {
     }
 
     fn set(&mut self, bytes: u64) {
-        self.of.used().change(self.client, self.bytes, bytes);
+        let (before, after) = (counted(self.bytes), counted(bytes));
+        if before != after {
+            self.of.used().change(self.client, before, after);
+        }
         self.bytes = bytes;
     }
 }
 
+/// What a share of this size takes of the budget. A small one needs no lock.
+fn counted(bytes: u64) -> u64 {
+    if bytes <= ByteShare::SMALL as u64 { 0 } else { bytes }
+}
+
 impl Drop for ByteShare {
     fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.set(0);
-        }
+        self.set(0);
     }
 }
 
@@ -242,6 +247,18 @@ mod tests {
         drop(two);
         assert_eq!(of.used().total, 0);
         assert!(of.used().clients.is_empty(), "no client is remembered");
+    }
+
+    #[test]
+    fn small_steps_count_once_they_add_up() {
+        let of = Arc::new(ByteBudget::new(100_000, 100_000));
+        let (mut other, mut list) = (of.share(None), of.share(None));
+        assert_eq!((other.grow_to(50_000), list.reserve(1000)), (Ok(()), Ok(())));
+        assert_eq!(of.used().total, 50_000);
+        assert_eq!((0..100).take_while(|_| list.reserve(1000).is_ok()).count(), 49);
+        assert_eq!(of.used().total, 100_000);
+        list.shrink_to(1000);
+        assert_eq!(of.used().total, 50_000);
     }
 
     #[test]

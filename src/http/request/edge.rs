@@ -160,9 +160,8 @@ impl Edge {
         wanted: Option<bool>,
         uri: &Uri,
     ) -> Result<Option<Response>, ApiError> {
-        let status = self.handle.status();
         if wanted != Some(true)
-            || status.leader == Some(self.handle.id())
+            || self.handle.status().leader == Some(self.handle.id())
             || self.origin.caller.has_token()
         {
             return Ok(None);

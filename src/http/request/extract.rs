@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Uri, header};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
@@ -18,6 +18,9 @@ pub(crate) const BODY_RATE: u64 = 64 << 10;
 
 /// Decodes `%XX`, once. With `plus`, `+` means a space, as in queries.
 pub(crate) fn percent_decode(text: &str, plus: bool) -> Result<Vec<u8>, ApiError> {
+    if memchr::memchr2(b'%', b'+', text.as_bytes()).is_none() {
+        return Ok(text.into());
+    }
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();
     let bad = || ApiError::BadRequest(format!("'%' is not followed by two hex digits in {text:?}"));
@@ -220,7 +223,7 @@ pub(crate) async fn counted_body(
             return Err(ApiError::TooLarge { limit, actual: None });
         }
         count((whole.len() + data.len()) as u64)?;
-        if whole.is_empty() && length == Some(data.len() as u64) {
+        if whole.is_empty() && (length == Some(data.len() as u64) || body.is_end_stream()) {
             return Ok(data);
         }
         // Memory that no bytes have reached costs nothing, and a buffer that grows is copied.

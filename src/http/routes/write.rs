@@ -19,6 +19,8 @@ use state::{
     ONCE_MAX, Op, Range, Request, TTL_MAX_MS, View,
 };
 
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const FENCE: HeaderName = HeaderName::from_static("mmapd-fence");
 /// Says that a repeated answer lacks values, because they were too long to be kept.
 const WITHOUT_VALUES: HeaderName = HeaderName::from_static("mmapd-without-values");
 
@@ -212,7 +214,7 @@ fn header(name: &str, about: &str) -> Parameter {
 /// Reads `Idempotency-Key`. The fingerprint covers everything that the request would do, so that
 /// the same key with another request is noticed.
 fn once(headers: &HeaderMap, request: &Request) -> Result<Option<Idempotency>, ApiError> {
-    let Some(value) = single(headers, "idempotency-key")? else { return Ok(None) };
+    let Some(value) = single(headers, &IDEMPOTENCY_KEY)? else { return Ok(None) };
     if value.is_empty() || value.len() > ONCE_MAX {
         return Err(ApiError::BadRequest(format!(
             "header idempotency-key: expected 1 to {ONCE_MAX} bytes"
@@ -224,7 +226,7 @@ fn once(headers: &HeaderMap, request: &Request) -> Result<Option<Idempotency>, A
 
 /// Reads `Mmapd-Fence: NAME;TOKEN`. The name is percent-encoded as in a path.
 pub(crate) fn fence(headers: &HeaderMap) -> Result<Option<Fence>, ApiError> {
-    let Some(value) = single(headers, "mmapd-fence")? else { return Ok(None) };
+    let Some(value) = single(headers, &FENCE)? else { return Ok(None) };
     let wrong = || {
         ApiError::BadRequest(
             "header mmapd-fence: expected the lock's name, a semicolon and its token".into(),
@@ -240,7 +242,7 @@ pub(crate) fn fence(headers: &HeaderMap) -> Result<Option<Fence>, ApiError> {
     Ok(Some(Fence { name: name.into(), token }))
 }
 
-fn single<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a [u8]>, ApiError> {
+fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a [u8]>, ApiError> {
     let mut values = headers.get_all(name).iter();
     let first = values.next().map(HeaderValue::as_bytes);
     if values.next().is_some() {
