@@ -37,10 +37,14 @@ fn an_answer_that_is_not_read_counts_and_a_write_is_refused_before_it_happens() 
         });
     }
 
-    let mut stalled = TcpStream::connect(node.addr).expect("it listens");
     let head = "GET /v1/keys/large HTTP/1.1\r\nHost: localhost\r\nAccept: application/json\r\n\r\n";
-    stalled.write_all(head.as_bytes()).expect("it reads");
-    stalled.read_exact(&mut [0; 12]).expect("an answer");
+    let stalled = wait("room for the answer that is not read", || {
+        let (mut stalled, mut status) =
+            (TcpStream::connect(node.addr).expect("it listens"), [0; 12]);
+        stalled.write_all(head.as_bytes()).expect("it reads");
+        stalled.read_exact(&mut status).expect("an answer");
+        (&status == b"HTTP/1.1 200").then_some(stalled)
+    });
     let before = client.get("/v1/status").expect("an answer").json()["revision"].clone();
     for (method, path, body) in [
         ("GET", "/v1/keys/large", &b""[..]),
