@@ -9,6 +9,9 @@ time: the same requests take the same instructions, whatever else the machine do
 some of each kind of request on one connection, which warms caches and tables, and every other run
 many more of one kind; the difference is theirs. A figure above the committed one by more than the
 tolerance is a regression; one below it by as much is good news that should be committed.
+
+The serial part of a put is what it takes within the steps of the node, which only one thread at a
+time may run. It limits a machine with many cores. Callgrind counts it, with many puts at once.
 """
 
 import argparse
@@ -27,7 +30,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 FIGURES = HERE.parent / "benches" / "instructions.json"
 # The clock of the node ticks on while valgrind is slow, and threads take turns as they like.
 TOLERANCE = 0.15
-WARM, COUNTED, KEYS = 100, 1000, 100
+WARM, COUNTED, KEYS = 100, 4000, 100
 DEADLINE = 120
 VALUE = b"v" * 256
 
@@ -42,6 +45,9 @@ def request(kind, number):
 
 
 KINDS = ("put", "linearizable get", "local get")
+WHOLE = ["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"]
+SERIAL = ["--tool=callgrind", "--callgrind-out-file=/dev/null", "--toggle-collect=*NodeLoop as *Runnable>::run"]
+AT_ONCE = 50
 
 
 class Connection:
@@ -51,8 +57,7 @@ class Connection:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=DEADLINE)
         self.rest = b""
 
-    def ask(self, sent):
-        self.socket.sendall(sent)
+    def status(self):
         while b"\r\n\r\n" not in self.rest:
             self.rest += self.receive()
         head, _, self.rest = self.rest.partition(b"\r\n\r\n")
@@ -70,7 +75,7 @@ class Connection:
         return got
 
 
-def instructions(binary, requests):
+def instructions(binary, requests, tool=WHOLE, at_once=1):
     """What a node's whole life takes, with these requests in it."""
     with tempfile.TemporaryDirectory() as folder, socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -79,12 +84,12 @@ def instructions(binary, requests):
         log = pathlib.Path(folder) / "log"
         with open(log, "wb") as errors:
             process = subprocess.Popen(
-                ["valgrind", "--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null", binary, "--port",
-                 str(port), "--log-level", "error"], cwd=folder, stdin=subprocess.DEVNULL, stdout=errors, stderr=errors,
+                ["valgrind", *tool, binary, "--port", str(port), "--log-level", "error"],
+                cwd=folder, stdin=subprocess.DEVNULL, stdout=errors, stderr=errors,
                 # valgrind has less room for maps than a process has alone.
                 env={**os.environ, "MMAPD_STORAGE__MAP_MAX": "1GiB", "MMAPD_STORAGE__QUOTA": "256MiB"})
             try:
-                drive(process, port, requests)
+                drive(process, port, requests, at_once)
                 process.terminate()
                 code = process.wait(DEADLINE)
             finally:
@@ -97,7 +102,7 @@ def instructions(binary, requests):
         return int(found.group(1).replace(",", ""))
 
 
-def drive(process, port, requests):
+def drive(process, port, requests, at_once):
     connection, end = None, time.monotonic() + DEADLINE
     while connection is None:
         if process.poll() is not None or time.monotonic() > end:
@@ -106,17 +111,27 @@ def drive(process, port, requests):
             connection = Connection(port)
         except OSError:
             time.sleep(0.2)
-    for kind, number in requests:
-        status = connection.ask(request(kind, number))
-        if status >= 300:
-            sys.exit(f"{kind}: {status}")
+    connections = [connection, *(Connection(port) for _ in range(1, at_once))]
+    for first in range(0, len(requests), at_once):
+        asked = list(zip(connections, requests[first:first + at_once]))
+        for connection, (kind, number) in asked:
+            connection.socket.sendall(request(kind, number))
+        for connection, (kind, _) in asked:
+            status = connection.status()
+            if status >= 300:
+                sys.exit(f"{kind}: {status}")
 
 
 def measure(binary):
     warm = [(kind, number) for kind in KINDS for number in range(WARM)]
     least = instructions(binary, warm)
     more = {kind: instructions(binary, warm + [(kind, number) for number in range(COUNTED)]) for kind in KINDS}
-    return {kind: (all_of_it - least) // COUNTED for kind, all_of_it in more.items()}
+    figures = {kind: (all_of_it - least) // COUNTED for kind, all_of_it in more.items()}
+    few, many = (instructions(binary, [("put", number) for number in range(count)], SERIAL, AT_ONCE)
+                 for count in (2 * WARM, 2 * WARM + COUNTED))
+    if not few:
+        sys.exit(f"callgrind found no steps of the node: {SERIAL[-1]}")
+    return figures | {"serial part of a put": (many - few) // COUNTED}
 
 
 def main():
