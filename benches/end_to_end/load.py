@@ -9,6 +9,7 @@ import pathlib
 import re
 import subprocess
 import sys
+import threading
 import time
 import urllib.parse
 
@@ -148,28 +149,37 @@ def fill(service):
 
 def put_many(service, number, node=1):
     """So many different keys, many at once, some requests beside each other. Returns the seconds it took."""
-    size, url, one, wrap, said = (2000, "/v1/batch", line, "\n".join, batch_said) if isinstance(service, Mmapd) else (
-        100, "/v3/kv/txn", put_of_v3, lambda puts: '{"success":[' + ",".join(puts) + "]}", lambda body, lines: True)
-    address = urllib.parse.urlsplit(service.bases[node])
-    firsts = iter(range(0, number, size))
+    size, one = (2000, line) if isinstance(service, Mmapd) else (100, put_of_v3)
+    start = time.monotonic()
+    post_batches(service, ([one(n) for n in range(first, min(first + size, number))]
+                           for first in range(0, number, size)), node)
+    return time.monotonic() - start
+
+
+def post_batches(service, batches, node):
+    """Sends each list of writes as one request, four at a time. Returns the number of writes."""
+    url, wrap, said = ("/v1/batch", "\n".join, batch_said) if isinstance(service, Mmapd) else (
+        "/v3/kv/txn", lambda puts: '{"success":[' + ",".join(puts) + "]}", lambda body, lines: True)
+    address, lock = urllib.parse.urlsplit(service.bases[node]), threading.Lock()
+
+    def take():
+        with lock:
+            return next(batches, None)
 
     def write(_):
-        connection = http.client.HTTPConnection(address.hostname, address.port, timeout=120)
-        # Shared: each takes what nobody took yet.
-        for first in firsts:
-            lines = [one(n) for n in range(first, min(first + size, number))]
+        connection, written = http.client.HTTPConnection(address.hostname, address.port, timeout=120), 0
+        while lines := take():
             connection.request("POST", url, wrap(lines), {"Content-Type": "application/x-ndjson"})
             answer = connection.getresponse()
             body = answer.read()
             if answer.status != 200 or not said(body, lines):
                 raise SystemExit(f"{url} was answered {answer.status}: {body[:300]}")
+            written += len(lines)
         connection.close()
+        return written
 
-    start = time.monotonic()
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
-        for _ in pool.map(write, range(4)):
-            pass
-    return time.monotonic() - start
+        return sum(pool.map(write, range(4)))
 
 
 def line(n, value="v" * SIZE):

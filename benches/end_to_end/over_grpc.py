@@ -7,7 +7,7 @@ from typing import Any
 
 from figures import middle, three
 from load import Sample, measured
-from systems import EtcdGrpc, Mmapd, OtherEtcdGrpc, settled
+from systems import EtcdGrpc, Mmapd, OtherEtcdGrpc, its_turn
 from throughput import table
 
 WORK = {"put": "Put", "txn": "Txn", "get": "linearizable Range", "local": "serializable Range",
@@ -17,16 +17,13 @@ OBJECT_BYTES, WATCHERS, WATCHED = 1024, 50, 2000
 
 def drive(setup: Any, service: Any, work: str, **options: int) -> Sample:
     def run() -> Sample:
-        said = json.loads(subprocess.check_output(command))
-        # A checkpoint that was put off counts here, and does not disturb the next service.
-        if isinstance(service, Mmapd) and work in ("create", "put", "txn"):
-            settled(service)
+        address = service.bases[service.leader()].removeprefix("http://")
+        said = json.loads(subprocess.check_output([setup.grpc, address, work, *flags]))
         return Sample(said["operations"] / said["seconds"], said["p50"], said["p99"], 0, said["operations"])
 
-    address = service.bases[service.leader()].removeprefix("http://")
     flags = [f"--{name}={value}" for name, value in {"keys": setup.objects, **options}.items()]
-    command = [setup.grpc, address, work, *flags]
-    sample: Sample = measured(service, setup.device, run)
+    with its_turn(service):
+        sample: Sample = measured(service, setup.device, run)
     setup.say(f"{service.name} {work} {options}: {sample.rate:.1f}/s, {sample.cpu:.0f} us each")
     return sample
 

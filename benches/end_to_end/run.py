@@ -33,10 +33,12 @@ from stores import restart, sizes, values
 from systems import Bare, Mmapd, OtherEtcdGrpc
 from throughput import throughput
 from watch import watch
+from writes import writes
 
 HERE = pathlib.Path(__file__).resolve().parent
 PARTS = {"throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
-         "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects}
+         "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
+         "writes": writes}
 
 
 class Setup:
@@ -115,7 +117,7 @@ def main():
     parser.add_argument("--connections", default="1,16,64,256")
     parser.add_argument("--repetitions", type=int)
     parser.add_argument("--seconds", type=int, help="of one measure")
-    parser.add_argument("--keys", type=int, help="stored keys of grpc and objects")
+    parser.add_argument("--keys", type=int, help="stored keys of grpc, objects and writes")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
     parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")
     parser.add_argument("--other-etcd", type=pathlib.Path, help="a second etcd for grpc, of version 3.4 or 3.5")

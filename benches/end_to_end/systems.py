@@ -66,6 +66,18 @@ def settled(service):
     await_that(f"{service.name} is at rest", same, pause=1)
 
 
+@contextlib.contextmanager
+def its_turn(service):
+    """mmapd stands still outside of its turns. So a checkpoint that it has put off slows down its own next turn."""
+    nodes = list(service.processes) if isinstance(service, Mmapd) else []
+    for node in nodes:
+        service.signal(node, signal.SIGCONT)
+    await_that(f"{service.name} has a leader", service.leader)
+    yield
+    for node in nodes:
+        service.signal(node, signal.SIGSTOP)
+
+
 def process_figures(pid):
     """Processor seconds, and bytes of memory by kind, of one process."""
     fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
