@@ -122,17 +122,23 @@ mod tests {
                 tracing_subscriber::fmt().with_ansi(false).with_writer(move || Stderr(queue));
             tracing::subscriber::with_default(lines.finish(), || queue.run(Pipe(pipe)));
         });
+        let line = |number: usize| format!("{number:.<width$}\n", width = LINE - 1);
+        // The thread is stuck with these before a line is dropped, so there is only one report.
+        let first = ROOM / LINE;
+        let many: String = (0..first).map(line).collect();
+        Stderr(queue).write_all(many.as_bytes()).expect("it never fails");
+        let mut reader = BufReader::new(reader);
+        reader.fill_buf().expect("the thread writes");
         // More than the pipe, the thread and the queue take together.
         let written = 4 * ROOM / LINE;
-        for number in 0..written {
-            let line = format!("{number:.<width$}\n", width = LINE - 1);
-            Stderr(queue).write_all(line.as_bytes()).expect("it never fails");
+        for number in first..written {
+            Stderr(queue).write_all(line(number).as_bytes()).expect("it never fails");
         }
         queue.flush(Duration::from_millis(1)); // it returns, although no client reads
         let dropped = usize::try_from(queue.dropped()).expect("few");
         assert!(dropped > 0 && dropped < written);
 
-        let mut lines = BufReader::new(reader).lines().map(|line| line.expect("text"));
+        let mut lines = reader.lines().map(|line| line.expect("text"));
         let (mut seen, mut report) = (Vec::new(), None);
         while report.is_none() {
             let line = lines.next().expect("the pipe stays open");
