@@ -203,7 +203,7 @@ async fn start(
 /// wait.
 async fn wait_for_cluster(
     listener: TcpListener,
-    needed: Need,
+    mut needed: Need,
     config: &Config,
     probes: Option<&Probes>,
 ) -> Result<TcpListener, Fatal> {
@@ -211,7 +211,7 @@ async fn wait_for_cluster(
         Need::Nothing | Need::Alone { listens: false } => false,
         Need::Join | Need::Found(_) | Need::Alone { listens: true } | Need::Data(_) => true,
     };
-    let waiting = Arc::new(Waiting::new(config));
+    let waiting = Arc::new(Waiting::begin(&mut needed, config)?);
     if !waits {
         settle(needed, config, &waiting).await?;
         return Ok(listener);

@@ -4,6 +4,7 @@
 use crate::support;
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -85,6 +86,17 @@ fn nodes_without_their_volumes_found_no_second_cluster() {
         assert_eq!(node.client().read("a").expect("an answer").text(), "1");
         assert_eq!(cluster_id(node), id);
     }
+}
+
+#[test]
+fn the_first_answer_of_a_founder_names_whom_it_waits_for() {
+    let mut cluster = Cluster::new(3, "");
+    // It never answers, so the first round of questions lasts until its time-out.
+    let _silent = TcpListener::bind(cluster.nodes[2].addr).expect("its port is free");
+    cluster.nodes[0].spawn();
+    let first = wait("an answer", || cluster.nodes[0].client().get("/readyz").ok());
+    let silent = format!("node 3 at http://{}", cluster.nodes[2].addr);
+    assert!(first.text().contains(&silent), "{}", first.text());
 }
 
 #[test]

@@ -177,7 +177,7 @@ impl Founder {
         Some(format!("{} {why}", self.named(id)))
     }
 
-    fn named(&self, id: u64) -> String {
+    pub(super) fn named(&self, id: u64) -> String {
         let url = self.members.get(&id).map_or("", String::as_str);
         format!("node {id} at {url}")
     }

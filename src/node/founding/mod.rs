@@ -101,10 +101,28 @@ struct WaitingState {
 }
 
 impl Waiting {
-    /// The state of a node with these settings before it begins to wait.
-    #[must_use]
-    pub fn new(config: &Config) -> Self {
-        Self { state: Mutex::new(WaitingState { id: config.node.id, ..WaitingState::default() }) }
+    /// Begins to wait for what the node needs. The first request already gets a reason, and an
+    /// operator can already leave founders out.
+    ///
+    /// # Errors
+    /// See [`NoPlace`].
+    pub fn begin(need: &mut Need, config: &Config) -> Result<Self, NoPlace> {
+        let state = WaitingState { id: config.node.id, ..WaitingState::default() };
+        let waiting = Self { state: Mutex::new(state) };
+        match need {
+            Need::Nothing | Need::Alone { listens: false } => {}
+            Need::Join => waiting.say(asks_to_join(&config.cluster.join_urls())),
+            Need::Found(founder) => {
+                waiting.publish(founder, config)?;
+                let others: Vec<_> = founder.others().map(|(id, _)| founder.named(id)).collect();
+                waiting.say(format!("it asks the other founders: {}", others.join("; ")));
+            }
+            Need::Alone { listens: true } => waiting.say(
+                "it waits to see whether other nodes take it for a member of their cluster".into(),
+            ),
+            Need::Data(why) => waiting.say(why.clone()),
+        }
+        Ok(waiting)
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, WaitingState> {
@@ -289,10 +307,7 @@ pub async fn settle(need: Need, config: &Config, waiting: &Waiting) -> Result<()
             discard(&LinuxDisk::new(None), &note(config, "founder"))?;
             Ok(())
         }
-        Need::Data(why) => {
-            waiting.say(why);
-            until_data(config).await
-        }
+        Need::Data(_) => until_data(config).await,
     }
 }
 
@@ -302,6 +317,10 @@ async fn until_data(config: &Config) -> Result<(), NoPlace> {
         sleep(LONG_PAUSE).await;
     }
     Ok(())
+}
+
+fn asks_to_join(urls: &[String]) -> String {
+    format!("it asks {} to let it join", urls.join(", "))
 }
 
 /// Asks the members at `urls` to accept this node, and notes the answer.
@@ -314,7 +333,7 @@ async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(
         role,
         incarnation: format!("{incarnation:016x}"),
     };
-    waiting.say(format!("it asks {} to let it join", urls.join(", ")));
+    waiting.say(asks_to_join(&urls));
     let (cluster, membership) = ask(&urls, &request, config).await?;
     Joined { cluster, incarnation, membership }.save(config)?;
     // Removes the notes of the previous incarnation.
@@ -328,7 +347,6 @@ async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(
 /// would accept writes that no other node sees.
 async fn listen(config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
     let until = Instant::now() + LISTENS;
-    waiting.say("it waits to see whether other nodes take it for a member of their cluster".into());
     while Instant::now() < until {
         let claimed = waiting.state().claimed;
         if let Some(cluster) = claimed {
