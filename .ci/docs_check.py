@@ -217,6 +217,9 @@ class Nodes:
             for node in self.known:
                 self.settle(node, f'id = "{cluster}"')
             fetch(f"{self.known[1].url}/v1/keys/greeting", b"hello")
+            # A majority is enough for the write, but an example may take the files of any node.
+            for node in self.known.values():
+                fetch(f"{node.url}/v1/keys/greeting")
 
     def peer(self, node):
         return f'{{id = {node}, url = "http://127.0.0.1:{self.ports[node - 1]}"}}'
@@ -433,7 +436,7 @@ def fetch(url, value=None):
     opener = urllib.request.build_opener(
         urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=lenient))
     request = urllib.request.Request(url, value, method="GET" if value is None else "PUT")
-    with opener.open(request, timeout=PATIENCE if value else 1) as answer:
+    with opener.open(request, timeout=PATIENCE) as answer:
         return answer.read()
 
 
