@@ -1,7 +1,7 @@
 //! mmapd: a distributed, strongly consistent key-value store served over plain HTTP.
 //!
-//! This crate is the service. The protocol, the store and the replicated state machine are crates of
-//! their own. `ARCHITECTURE.md` is a tour of all of them.
+//! This crate is the service. The protocol, the store, the replicated state machine and the settings
+//! are crates of their own. `ARCHITECTURE.md` is a tour of all of them.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -15,22 +15,20 @@
 //! Programs use [`client`], the client of the service, and [`linear`], which judges whether a history
 //! of requests is linearizable.
 
-pub mod auth;
 pub mod cli;
-pub mod config;
 pub mod http;
-pub mod logs;
-pub mod metrics;
 pub mod node;
 pub mod peers;
 mod repoll;
 #[cfg(test)]
 mod testing;
-pub mod tls;
 
 #[doc(inline)]
 pub use ::client;
+pub use credentials::{auth, tls};
 pub use ctl::linear;
+pub use settings as config;
+pub use telemetry::{logs, metrics};
 
 /// The examples of the manual compile.
 #[cfg(doctest)]

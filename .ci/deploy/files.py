@@ -242,7 +242,7 @@ SUFFIXES = ("_bucket", "_sum", "_count")
 
 
 def declared():
-    source = (ROOT / "src/metrics/mod.rs").read_text()
+    source = (ROOT / "crates/telemetry/src/metrics/mod.rs").read_text()
     return set(re.findall(r'"(mmapd_\w+)"', source))
 
 
@@ -255,7 +255,7 @@ def metrics_in(text):
 
 def only_declared(where, names):
     for name in names:
-        need(name in METRICS, f"{where}: src/metrics/mod.rs declares no {name}")
+        need(name in METRICS, f"{where}: crates/telemetry/src/metrics/mod.rs declares no {name}")
 
 
 METRICS = declared()

@@ -97,9 +97,10 @@ fn reach(imports: &[BTreeSet<usize>]) -> Vec<BTreeSet<usize>> {
 #[test]
 fn no_circle_of_imports_between_folders() {
     let mut complaints = Vec::new();
-    let crates = ["api", "client", "ctl", "etcd", "raft", "state", "store", "wire"];
-    let crates = crates.map(|name| format!("crates/{name}/src"));
-    for root in crates.iter().map(String::as_str).chain(["src"]) {
+    let all = sources("crates");
+    let crates: BTreeSet<&str> =
+        all.iter().filter_map(|it| it.path.strip_suffix("/lib.rs")).collect();
+    for root in crates.into_iter().chain(["src"]) {
         let files: Vec<Source> = sources(root).into_iter().filter(|it| !it.is_test()).collect();
         assert!(!files.is_empty(), "{root} has moved: change this test");
         let modules: BTreeMap<_, _> =

@@ -13,7 +13,7 @@ const UNSAFE_BLOCKS: usize = 15;
 
 /// Files outside of the store that may touch the file system.
 const FILES_OUTSIDE_STORE: &[&str] =
-    &["src/config", "src/cli", "crates/ctl", "crates/dashboard/build.rs"];
+    &["crates/settings", "src/cli", "crates/ctl", "crates/dashboard/build.rs"];
 
 /// What the protocol does without, so that it answers the same twice and lives a year in a second.
 const IMPURE: &[&str] = &["std::time", "std::thread", "std::fs", "std::net", "std::env", "std::io"];
@@ -214,7 +214,7 @@ fn metrics_have_one_home_and_are_documented() {
     let mut names = BTreeSet::new();
     for source in product() {
         for (number, name) in metric_names(&source) {
-            if source.path.starts_with("src/metrics") {
+            if source.path.starts_with("crates/telemetry/src/metrics") {
                 names.insert(name);
             } else {
                 let path = &source.path;

@@ -175,8 +175,12 @@ impl Audit {
         let problem = self.problem();
         let mut reported = lock(&log.reported);
         match (&*reported, &problem) {
-            (None, Some(why)) => tracing::error!(why, "the audit log cannot be written"),
-            (Some(_), None) => tracing::info!("the audit log can be written again"),
+            (None, Some(why)) => {
+                tracing::error!(target: "mmapd::logs::audit", why, "the audit log cannot be written")
+            }
+            (Some(_), None) => {
+                tracing::info!(target: "mmapd::logs::audit", "the audit log can be written again")
+            }
             (None, None) | (Some(_), Some(_)) => {}
         }
         *reported = problem;

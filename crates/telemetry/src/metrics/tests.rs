@@ -206,7 +206,7 @@ fn manual_rows() -> String {
 /// `UPDATE=1 cargo test --lib manual` writes the table after a change of the metrics.
 #[test]
 fn the_manual_says_what_the_help_texts_say() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
     let old = std::fs::read_to_string(&path).expect("it is there");
     let head = "| metric | type | labels | what |\n|---|---|---|---|\n";
     let (before, table) = old.split_once(head).expect("a table of metrics");

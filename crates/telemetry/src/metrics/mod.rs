@@ -9,8 +9,6 @@
 //!
 //! No label has a value that a client can choose. Routes are patterns, and peers are members.
 
-#![forbid(unsafe_code)]
-
 pub mod load;
 mod requests;
 

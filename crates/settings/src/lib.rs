@@ -30,9 +30,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tracing::level_filters::LevelFilter;
 
-use crate::auth::Access;
-use crate::logs::{Audit, Filter, Switch};
-use crate::tls::Tls;
+use credentials::auth::Access;
+use credentials::tls::Tls;
+use telemetry::logs::{Audit, Filter, Switch};
 
 use api::units;
 pub use api::{parse_duration, parse_size, show_duration, show_size};

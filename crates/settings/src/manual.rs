@@ -21,7 +21,7 @@ const WIDTH: usize = 100;
 /// The paragraphs of each setting's comment, by `section.key`.
 fn comments() -> BTreeMap<String, Vec<String>> {
     let (mut section, mut lines, mut found) = (None, Vec::new(), BTreeMap::new());
-    for line in include_str!("mod.rs").lines() {
+    for line in include_str!("lib.rs").lines() {
         if let Some(name) = line.strip_prefix("/// `[").and_then(|rest| rest.strip_suffix("]`")) {
             section = Some(name);
             lines.clear();
@@ -127,7 +127,7 @@ fn manual(old: &str) -> String {
 
 #[test]
 fn the_manual_and_the_reference_say_what_the_comments_say() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for (name, write) in [
         ("config.toml", &(|_: &str| reference()) as &dyn Fn(&str) -> String),
         ("docs/configuration.md", &manual),

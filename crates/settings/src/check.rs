@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::load::{Loaded, describe, host_problem};
 use super::{Config, ConfigError};
-use crate::auth::is_secret;
+use credentials::auth::is_secret;
 
 use api::node_url;
 use api::units::{show_duration, show_size};

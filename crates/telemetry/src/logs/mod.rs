@@ -5,8 +5,6 @@
 //! `cli` installs the subscriber that writes the lines, and opens the audit log. A process without
 //! them has no logs, and they cost it nothing.
 
-#![forbid(unsafe_code)]
-
 mod audit;
 mod filter;
 mod queue;

@@ -14,12 +14,12 @@ use super::check::{check, check_change, check_paths, complete};
 use super::paths::{Settled, settle};
 use super::spelling::{bare, bare_word, flag, with_small_flags};
 use super::{Auth, Config, ConfigError, Peer};
-use crate::auth::{
+use api::text::read_text;
+use credentials::auth::{
     Access, Certificate, Directory, SECRET_MIN, is_secret, read_secrets, without_quotes,
 };
-use crate::logs::Switch;
-use crate::tls::{Files, Material, Tls, TlsError};
-use api::text::read_text;
+use credentials::tls::{Files, Material, Tls, TlsError};
+use telemetry::logs::Switch;
 
 const DEFAULT: &str = "default";
 

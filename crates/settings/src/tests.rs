@@ -3,7 +3,7 @@ use std::path::Path;
 
 use super::*;
 
-const REFERENCE: &str = include_str!("../../config.toml");
+const REFERENCE: &str = include_str!("../../../config.toml");
 
 fn sources(files: &[&Path], env: &[(&str, &str)], flags: &[Flag]) -> Sources {
     Sources {
@@ -40,7 +40,7 @@ fn nothing_given_is_one_node_on_port_3001() {
 
 #[test]
 fn the_shipped_nodes_form_one_cluster() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
     let [a, b, c] = [1, 2, 3].map(|id| {
         let path = dir.join(format!("node{id}.toml"));
         let config = load(&sources(&[&path], &[], &[])).unwrap().config;

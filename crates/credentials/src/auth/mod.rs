@@ -12,8 +12,6 @@
 //! This module does not read files. The caller reads them, and provides a new [`Directory`] when
 //! they change.
 
-#![forbid(unsafe_code)]
-
 mod certificate;
 mod file;
 mod hosts;
