@@ -9,6 +9,7 @@
 
 mod connection;
 mod declared;
+mod docs;
 mod etcd;
 mod openapi;
 mod probes;

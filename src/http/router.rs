@@ -1,21 +1,15 @@
 //! The table of routes: which handler answers which method and path.
 
 use axum::Router;
-use axum::extract::Request;
 use axum::handler::Handler as _;
 use axum::http::{HeaderValue, Method, Uri, header};
-use axum::middleware::{Next, from_fn_with_state, map_response};
-use axum::response::{IntoResponse, Response};
-use utoipa_swagger_ui::{Config as UiConfig, SwaggerUi, Url};
+use axum::middleware::map_response;
+use axum::response::Response;
 
 use super::request::layer::{RouteLayer, unmatched};
 use super::routes::{self, ops, raft};
-use super::{etcd, ui};
-use crate::http::request::{ApiError, Edge, Need, Verb};
-
-/// The pages of `/docs` may load their own files, and inline images and styles.
-const DOCS_POLICY: &str = "default-src 'self'; img-src 'self' data:; \
-    style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
+use super::{docs, etcd, ui};
+use crate::http::request::{ApiError, Edge};
 
 /// All routes.
 pub(super) fn router(edge: Edge) -> Router {
@@ -23,7 +17,7 @@ pub(super) fn router(edge: Edge) -> Router {
         .fold(Router::new(), |router, declared| declared.route(router, &edge))
         .merge(etcd::router(&edge))
         .merge(ui::slash(&edge))
-        .merge(docs(&edge).layer(RouteLayer::any(&edge)))
+        .merge(docs::router(&edge).layer(RouteLayer::any(&edge)))
         .fallback(no_route.layer(RouteLayer::any(&edge)))
         .method_not_allowed_fallback(no_method.layer(RouteLayer::any(&edge)))
         .with_state(edge)
@@ -45,35 +39,6 @@ pub(super) fn overload_router(edge: Edge) -> Router {
         .with_state(edge)
 }
 
-/// The pages of `/docs`. They load nothing from other servers: there is no validator, and all files
-/// are part of this program. Browsers revalidate them, since the next version may have other files.
-fn docs(edge: &Edge) -> Router<Edge> {
-    let descriptions = [
-        Url::with_primary("API", "/v1/openapi.json", true),
-        Url::new("API with old and internal routes", "/openapi.json"),
-    ];
-    let config = UiConfig::new(descriptions).validator_url("none");
-    let ui = SwaggerUi::new("/docs").config(config);
-    let permission_check = from_fn_with_state(edge.clone(), public);
-    Router::<Edge>::from(ui).layer(permission_check).layer(map_response(
-        async |mut response: Response| {
-            let headers = response.headers_mut();
-            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-            headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(DOCS_POLICY));
-            headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-            response
-        },
-    ))
-}
-
-/// Checks permissions for routes that have no handler here and serve the same content to everyone.
-async fn public(edge: Edge, request: Request, next: Next) -> Response {
-    match edge.allow(&[Need::all(Verb::Probe)]) {
-        Ok(()) => next.run(request).await,
-        Err(error) => error.into_response(),
-    }
-}
-
 async fn no_route(method: Method, uri: Uri) -> Response {
     unmatched(&method, ApiError::NotFound(format!("there is no route {}", uri.path())))
 }
@@ -87,6 +52,7 @@ mod tests {
     use std::time::Duration;
 
     use axum::body::Body;
+    use axum::extract::Request;
     use http_body_util::BodyExt as _;
     use serde_json::Value;
     use tower::ServiceExt as _;
