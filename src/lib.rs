@@ -20,6 +20,7 @@ pub mod http;
 pub mod node;
 pub mod peers;
 mod repoll;
+mod tasks;
 #[cfg(test)]
 mod testing;
 

@@ -34,6 +34,7 @@ use crate::logs::Audit;
 use crate::metrics::{self, Metrics};
 use crate::node::Node;
 use crate::node::founding::{Need, Waiting, need, settle};
+use crate::tasks;
 use store::StoreError;
 
 /// How long the requests may take that are still open when the node joins its cluster.
@@ -98,7 +99,7 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
     private::close_folders(&config);
     // The clones share their certificates and tokens, so a reload affects all of them.
     let shared = config.clone();
-    tokio::spawn(run_upkeep(config.audit.clone()));
+    tasks::spawn(run_upkeep(config.audit.clone()));
     let needed = need(&config)?;
     let is_new = !matches!(needed, Need::Nothing);
     let listener = tokio::select! {
@@ -124,7 +125,7 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
         tracing::info!("the node has a cluster; its settings may say so: cluster.id = \"{id}\"");
     }
     let (stop, stopping) = watch::channel(false);
-    let edge = nodes.spawn({
+    let edge = tasks::spawn_on(nodes, {
         let (handle, config, clients) = (handle.clone(), config.clone(), Handle::current());
         async move { serve_apart(listener, handle, config, stopping, Some(&clients)).await }
     });
@@ -224,7 +225,7 @@ async fn wait_for_cluster(
         TcpListener::from_std(listener.try_clone().map_err(port_failure)?).map_err(port_failure)?;
     let (stop, stopping) = watch::channel(false);
     let answers = crate::http::serve_waiting(other, waiting.clone(), config.clone(), stopping);
-    let answers = tokio::spawn(answers);
+    let answers = tasks::spawn(answers);
     // Without this, a supervisor would take the waiting process for one that hangs.
     notify("READY=1\nSTATUS=waits for its cluster");
     settle(needed, config, &waiting).await?;

@@ -36,6 +36,7 @@ use routes::waiting;
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::founding::Waiting;
+use crate::tasks;
 
 /// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
 /// caller limits how long that may take.
@@ -64,7 +65,7 @@ pub async fn serve_apart(
     let edge = Edge::new(handle.clone(), config);
     let admission =
         Admission::new(&edge.config, router(edge.clone()), overload_router(edge.clone()));
-    let refresh_task = tokio::spawn(admission.members.clone().refresh_forever(handle.clone()));
+    let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
     let graceful = accept(listener, &edge.config, &admission, stopping, clients).await;
     refresh_task.abort();
     // Streams from peers never end by themselves, and requests in flight may wait for what they

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::handle::Handle;
 use super::messages::{Event, Task};
+use crate::tasks;
 use raft::types::NodeId;
 
 /// Pauses before each attempt to connect. A dying process may close its listener after its
@@ -46,7 +47,7 @@ impl Drop for LeaderProbe {
             return;
         };
         let handle = self.handle.clone();
-        runtime.spawn(async move {
+        tasks::spawn_on(&runtime, async move {
             for pause in PAUSES {
                 tokio::time::sleep(pause).await;
                 if handle.shared.peers.is_refused(peer).await {

@@ -19,6 +19,7 @@ use super::handle::{Handle, PeerError};
 use super::status::Status;
 use super::throttle::ReceivePace;
 use crate::peers::{RemoteKeys, Wanted, decode_forwarded, encode_found};
+use crate::tasks;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use store::db::compact::compacting;
@@ -56,7 +57,7 @@ impl Handle {
             .ok_or_else(|| PeerError::Malformed("not a range of keys".into()))?;
         let (disk, path) = (Arc::clone(&self.shared.disk), quarantined(&self.shared.db));
         let (sender, pieces) = mpsc::channel(READ_AHEAD);
-        tokio::task::spawn_blocking(move || {
+        let reading = tasks::spawn_blocking(move || {
             let send = |piece: BytesMut| {
                 let sent = sender.blocking_send(Ok(piece.freeze()));
                 sent.map_err(|_| StoreError::Ended)
@@ -74,6 +75,8 @@ impl Handle {
             }
             send(piece)
         });
+        // It goes on. The receiver sees a failure by the missing end.
+        drop(reading);
         Ok(pieces)
     }
 
@@ -123,7 +126,7 @@ impl Handle {
         let (others, pace) = (others.collect(), ReceivePace(Arc::clone(&self.shared.pace)));
         let log = status.first_log_index..=status.commit_index;
         let making = move || make(mend, &damaged, &log, others, &pace);
-        let made = tokio::task::spawn_blocking(making).await.map_err(|error| error.to_string())?;
+        let made = tasks::spawn_blocking(making).await.map_err(|error| error.to_string())?;
         let state = made.map_err(|error| error.to_string())?;
         let state = state.ok_or("`quarantine` has no database that the log continues")?;
         let membership =

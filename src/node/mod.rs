@@ -70,6 +70,7 @@ use crate::peers::Peers;
 pub use crate::peers::{
     CLUSTER, NotHandedOver, RELAYED, Relayed, SENDER_URL, SENDER_VERSION, STRANGER, Seen, Sender,
 };
+use crate::tasks;
 
 use executor::Inbox;
 use foreign_clusters::ForeignClusters;
@@ -153,7 +154,7 @@ impl Node {
         };
         let recent = config.watch.recent;
         let changes = Changes::new(core.published(), applied.clone(), &metrics.watch, recent);
-        runtime.spawn(Arc::clone(&changes).follow());
+        tasks::spawn_on(&runtime, Arc::clone(&changes).follow());
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,
@@ -182,8 +183,8 @@ impl Node {
             trace: None,
         };
         let stopping = handle.shared.stopping.subscribe();
-        runtime.spawn(Arc::clone(&scrubber.pace).keep_reserve(stopping));
-        runtime.spawn(handle.clone().mend_when_needed(db_options(config)));
+        tasks::spawn_on(&runtime, Arc::clone(&scrubber.pace).keep_reserve(stopping));
+        tasks::spawn_on(&runtime, handle.clone().mend_when_needed(db_options(config)));
         report_resident_bytes(&runtime, metrics, config, handle.shared.stopping.subscribe());
         let context = threads::Context {
             tasks,
@@ -227,7 +228,7 @@ impl Node {
         self.handle.end_streams();
         let stop = self.handle.shared.inbox.send(Task::Stop).await;
         let thread = self.thread;
-        let joined = tokio::task::spawn_blocking(move || thread.join()).await;
+        let joined = tasks::spawn_blocking(move || thread.join()).await;
         if let Ok(fatal) = self.fatal.try_recv() {
             return Err(fatal);
         }
@@ -247,7 +248,7 @@ fn report_resident_bytes(
     mut stopping: sync::watch::Receiver<bool>,
 ) {
     let (db, log) = (config.storage.db.clone(), config.storage.log.clone());
-    runtime.spawn(async move {
+    tasks::spawn_on(runtime, async move {
         let mut due = tokio::time::interval(RESIDENT_INTERVAL);
         loop {
             tokio::select! {
@@ -259,7 +260,7 @@ fn report_resident_bytes(
                 metrics.log_file.set_resident(resident_bytes(&log));
                 metrics.db_file.set_resident(resident_bytes(&db));
             };
-            if tokio::task::spawn_blocking(look).await.is_err() {
+            if tasks::spawn_blocking(look).await.is_err() {
                 return;
             }
         }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::handle::{Handle, WriteError};
 use super::waiter::Proposed;
+use crate::tasks;
 use state::{Applied, Command, Request};
 
 /// The pause between two entries with renewals.
@@ -93,7 +94,7 @@ impl Handle {
         let (reply, outcome) = oneshot::channel();
         if self.shared.renewals.add(Renewal { ids, deadline, reply }) {
             // A task of its own, because the client may close the connection.
-            tokio::spawn(self.clone().write_renewals());
+            tasks::spawn(self.clone().write_renewals());
         }
         match timeout_at(deadline, outcome).await {
             Ok(Ok(outcome)) => outcome,

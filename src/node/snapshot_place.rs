@@ -19,6 +19,7 @@ use super::messages::{Arrived, Event};
 use super::throttle::{DiskPace, ReceivePace};
 use super::waiter::Waiter;
 use crate::peers::{Incoming, IncomingError, SnapshotHead, split_head};
+use crate::tasks;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use store::db::discard;
@@ -130,7 +131,7 @@ impl Handle {
         // node is done with it.
         let install = tokio::spawn(async move {
             let (chunks, received) = mpsc::channel(AHEAD);
-            let writing = tokio::task::spawn_blocking(move || write(incoming, received));
+            let writing = tasks::spawn_blocking(move || write(incoming, received));
             let whole = pump(begun, body, chunks, ended).await;
             let incoming = match writing.await.map_err(|_| stopped())?.map_err(PeerError::from) {
                 Ok(incoming) => incoming,
@@ -148,7 +149,7 @@ impl Handle {
                 file.kept = Some(incoming);
                 return Err(PeerError::Malformed(why.into()));
             }
-            let finishing = tokio::task::spawn_blocking(move || incoming.finish());
+            let finishing = tasks::spawn_blocking(move || incoming.finish());
             this.install(finishing.await.map_err(|_| stopped())??).await
         });
         install.await.map_err(|_| stopped())?

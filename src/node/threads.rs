@@ -36,6 +36,7 @@ use super::throttle::DiskPace;
 use super::ticks::Ticks;
 use super::waiter::Waiter;
 use crate::peers::{Peers, Shipped};
+use crate::tasks;
 use raft::types::NodeId;
 use store::{CheckpointJob, SpareJob, StoreError, SyncJob};
 
@@ -470,7 +471,7 @@ impl NodeLoop {
             let recorder = self.context.recorder.clone();
             let (scrubs, scrubbing) =
                 (self.context.scrubs.clone(), Arc::clone(&self.context.scrubbing));
-            self.context.runtime.spawn(async move {
+            tasks::spawn_on(&self.context.runtime, async move {
                 let Shipment { to, term, meta, pinned } = shipment;
                 let shipped = peers.ship(to, term, &meta, pinned, recorder.resumes()).await;
                 tracing::info!(peer = %to, snapshot = %meta.last, ?shipped, "snapshot sent");

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use crate::tasks;
 use store::disk::throttle::SYNC_EVERY;
 use store::{Reserve, Throttle};
 
@@ -142,7 +143,7 @@ impl DiskPace {
             }
             if !self.has_reserve.load(Ordering::Relaxed) {
                 let pace = Arc::clone(&self);
-                if tokio::task::spawn_blocking(move || pace.hold_reserve()).await.is_err() {
+                if tasks::spawn_blocking(move || pace.hold_reserve()).await.is_err() {
                     return;
                 }
             }

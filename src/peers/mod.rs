@@ -45,6 +45,7 @@ use crate::auth::Access;
 use crate::config::Config;
 use crate::logs::Trace;
 use crate::repoll::SharedTask;
+use crate::tasks;
 use crate::tls::{Material, Tls};
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
@@ -290,10 +291,10 @@ impl Peers {
         };
         let [control, bulk] = [CONTROL_QUEUE, BULK_QUEUE].map(|capacity| {
             let ((packets, queue), task) = (mpsc::channel(capacity), Arc::<SharedTask>::default());
-            self.inner.runtime.spawn(lane.clone().run(queue, Arc::clone(&task)));
+            tasks::spawn_on(&self.inner.runtime, lane.clone().run(queue, Arc::clone(&task)));
             lane::Queue { packets, task }
         });
-        self.inner.runtime.spawn(lane.run_votes(vote_queue));
+        tasks::spawn_on(&self.inner.runtime, lane.run_votes(vote_queue));
         let peer = Peer { url, control, bulk, vote };
         self.write().insert(id, Arc::new(peer));
     }

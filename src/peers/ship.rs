@@ -17,6 +17,7 @@ use reqwest::StatusCode;
 use tokio::sync::mpsc;
 
 use super::Dialer;
+use crate::tasks;
 use raft::message::{Envelope, Message, SnapshotMeta};
 use raft::types::{Index, LogId, NodeId, Rules, Term};
 use store::{DbState, Disk, Identity, PinnedCheckpoint, Receiver, StoreError, Throttle};
@@ -114,7 +115,7 @@ async fn send(
     let (sender, receiver) = mpsc::channel::<Bytes>(READ_AHEAD);
     let (head, pinned) = (head.clone(), Arc::clone(pinned));
     // Pages may have to be read from the disk, which would block the async runtime.
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = tasks::spawn_blocking(move || {
         sender.blocking_send(head).ok()?;
         for index in first.. {
             let chunk = pinned.chunk(index).ok()??;

@@ -30,6 +30,7 @@ use super::{Client, Remote, forbid_embedding, http2};
 use crate::config::Config;
 use crate::metrics;
 use crate::repoll::repolled;
+use crate::tasks;
 use crate::tls::Material;
 
 /// Pause after `accept` failed, for example because the process is out of file descriptors.
@@ -122,12 +123,12 @@ pub(crate) async fn accept(
             }
         };
         let task = match clients.cloned() {
-            None => tokio::spawn(serve(stream)),
+            None => tasks::spawn(serve(stream)),
             Some(clients) => {
                 let (limit, connection) = (config.http.header_timeout, connection.clone());
                 let is_member = admission.members.contains(remote.ip());
                 let mut stopping = stopping.clone();
-                tokio::spawn(async move {
+                tasks::spawn(async move {
                     let is_from_node = tokio::select! {
                         is_from_node = is_from_node(&stream, is_member, limit) => is_from_node,
                         _ = stopping.wait_for(|stopping| *stopping) => return,
@@ -136,7 +137,7 @@ pub(crate) async fn accept(
                         Ok(true) => serve(stream).await,
                         Ok(false) => {
                             let Ok(stream) = stream.into_std() else { return };
-                            let task = clients.spawn(async move {
+                            let task = tasks::spawn_on(&clients, async move {
                                 if let Ok(stream) = TcpStream::from_std(stream) {
                                     serve(stream).await;
                                 }

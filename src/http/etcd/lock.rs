@@ -12,6 +12,7 @@ use super::kv::{run_step, span, write_key};
 use super::lease::granted;
 use super::watcher::Watcher;
 use crate::http::request::{ApiError, Need, Verb};
+use crate::tasks;
 use etcd::messages::{
     LeaderKey, LeaseGrantRequest, LockRequest, LockResponse, PutRequest, UnlockRequest,
     UnlockResponse,
@@ -115,7 +116,7 @@ impl Drop for Place {
         call.timeout = call.config.limits.request_timeout;
         let if_match = Some(Tags::Revisions(vec![revision]));
         let conditions = Conditions { if_match, if_none_match: None };
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             // If this fails too, the key ends with its lease.
             let failed = match call.write(Command::Delete { key, conditions, prev: false }).await {
                 Ok(done) if matches!(done.applied, Applied::Deleted { .. }) => None,

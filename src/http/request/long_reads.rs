@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::edge::Edge;
 use super::error::ApiError;
+use crate::tasks;
 
 /// How long one turn of a read that can be interrupted should last.
 pub(crate) const SLICE: Duration = Duration::from_millis(50);
@@ -42,7 +43,7 @@ impl LongReads {
             let _turn = turn;
             read()
         };
-        tokio::task::spawn_blocking(run).await.map_err(|_| stopping())?
+        tasks::spawn_blocking(run).await.map_err(|_| stopping())?
     }
 }
 

@@ -24,6 +24,7 @@ use crate::http::request::parameters::{Reading, parameters, query};
 use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::node::backup::{Backup, Description};
 use crate::node::{BackupRefused, Consistency, Handle};
+use crate::tasks;
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::other(routes!(backup))]
@@ -97,7 +98,7 @@ impl Edge {
         let backup = self.handle.backup().await?;
         let (description, count) = (backup.description().clone(), backup.pieces());
         let (sender, pieces) = mpsc::channel(READ_AHEAD);
-        tokio::spawn(send(backup, sender, self.handle.clone(), self.until_revoked(needs.into())));
+        tasks::spawn(send(backup, sender, self.handle.clone(), self.until_revoked(needs.into())));
         Ok((description, count, pieces))
     }
 }
@@ -125,7 +126,7 @@ async fn send(
     let sending = async {
         loop {
             // Pages may have to be read from the disk, which would block the async runtime.
-            let read = tokio::task::spawn_blocking(move || {
+            let read = tasks::spawn_blocking(move || {
                 let piece = backup.piece();
                 (backup, piece)
             });

@@ -10,6 +10,7 @@ use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{ApiError, Edge, Need, Verb, extract, json_body};
 use crate::logs::{Filter, Now};
+use crate::tasks;
 use api::answers::LogBody;
 use api::parse_duration;
 use api::requests::LogRequest;
@@ -75,7 +76,7 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Json<LogBody>, A
     tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "the log filter is changed");
     let change = switch.set(filter, duration);
     if let Some(duration) = duration {
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             tokio::time::sleep(duration).await;
             if switch.expire(change) {
                 let filter = switch.now().filter;

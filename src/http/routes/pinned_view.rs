@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 
 use crate::http::request::Edge;
 use crate::node::Handle;
+use crate::tasks;
 use state::View;
 
 /// The pause between two looks at how much was written.
@@ -69,7 +70,7 @@ impl PinnedView {
         let pinned = Pinned { view, revision, handle, end, limit, is_given_up, is_within_value };
         let pinned = Arc::new(Mutex::new(pinned));
         let kept = pinned.clone();
-        let timer = tokio::spawn(async move {
+        let timer = tasks::spawn(async move {
             // Only entries write pages.
             while applied.changed().await.is_ok() && lock(&kept).renew() {
                 tokio::time::sleep(PAUSE).await;

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
 use crate::metrics::WatchMetrics;
+use crate::tasks;
 use hub::Hub;
 use state::{Change, ChangeBudget, ChangePosition, Gone, KeyRange, View};
 use store::{Published, StoreError};
@@ -223,7 +224,7 @@ impl Changes {
             applied.mark_unchanged();
             // Reading pages may block on the disk, so it happens outside the async threads.
             let changes = Arc::clone(&self);
-            let next = match tokio::task::spawn_blocking(move || changes.step()).await {
+            let next = match tasks::spawn_blocking(move || changes.step()).await {
                 Ok(Ok(next)) => next,
                 Ok(Err(error)) => {
                     if reported != Some(error.to_string()) {
@@ -455,7 +456,7 @@ impl Changes {
                 let (changes, selectors) = (Arc::clone(&self), Arc::clone(&selectors));
                 let (from, view) = (from.clone(), view.clone());
                 let read = move || changes.read_past(&selectors, &from, view);
-                tokio::task::spawn_blocking(read).await
+                tasks::spawn_blocking(read).await
             };
             match read.map_err(|_| PastError::Stopping)?? {
                 Some(past) if past.reached != from => return Ok(past),

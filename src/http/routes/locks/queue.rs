@@ -19,6 +19,7 @@ use crate::http::connection::DisconnectSignal;
 use crate::http::request::ApiError;
 use crate::http::request::access_log::log_late;
 use crate::node::{Consistency, Handle, ReadError, WriteError};
+use crate::tasks;
 use state::{Applied, Claim, Command};
 
 /// Pause before the next attempt to leave the queue, if the node could not take the command.
@@ -178,7 +179,7 @@ impl Drop for QueuedLock {
         {
             let release = self.release();
             let trace = self.handle.trace();
-            runtime.spawn(async move {
+            tasks::spawn_on(&runtime, async move {
                 if let Err(error) = release.await {
                     log_late!(
                         warn, trace, %error,
