@@ -17,8 +17,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use raft::Raft;
 use raft::config::{Config, Restored};
 use raft::message::EntryRun;
@@ -27,7 +25,7 @@ use store::db::compact::compacting;
 use store::db::quarantine::quarantine_file;
 use store::db::{discard, unfinished};
 use store::disk::parent;
-use store::log::frame;
+use store::log::frame::Verified;
 use store::{
     Db, DbOptions, Disk, Identity, Log, LogOptions, PendingInstall, Recovered, StoreError,
 };
@@ -282,13 +280,12 @@ pub(super) fn membership_of(stored: &[u8], or: &Membership) -> Membership {
 }
 
 /// Describes received frames for the protocol: indexes, terms and configurations, but no payloads.
-/// Returns `None` if they are damaged or do not follow `prev`.
+/// Returns `None` if they do not follow `prev`, or if a configuration is malformed.
 #[must_use]
-pub(super) fn describe(prev: LogId, frames: &Bytes) -> Option<EntryRun> {
+pub(super) fn describe(prev: LogId, frames: &Verified<'_>) -> Option<EntryRun> {
     let mut run = EntryRun { last: prev.index, ..EntryRun::default() };
     let mut term = None;
-    for entry in frame::Frames::new(frames) {
-        let entry = entry.ok()?;
+    for entry in frames.frames() {
         if entry.id.index != run.last.next() || entry.id.term < prev.term {
             return None;
         }

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use raft::message::{EntryRun, Envelope, Message};
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId, Rules, Term};
 use store::log::frame;
-use store::log::frame::Frames;
+use store::log::frame::{Frames, Verified};
 use wire::{Address, Content, Maintenance, Packet};
 
 use super::set_blind;
@@ -29,7 +29,7 @@ pub fn run(data: &[u8]) {
 }
 
 fn frames(data: &[u8]) {
-    let (mut at, mut before) = (0, None);
+    let (mut at, mut before, verified) = (0, None, Verified::new(data));
     for found in Frames::new(data) {
         let Ok(found) = found else { break };
         // The same bytes again, but for what depends on the chain before.
@@ -39,7 +39,10 @@ fn frames(data: &[u8]) {
         assert_eq!((&again[4..24], &again[32..37]), (&bytes[4..24], &bytes[32..37]));
         assert_eq!(again[40..], bytes[40..]);
         assert!(before.is_none_or(|before: LogId| before.index.0 + 1 == found.id.index.0));
-        assert!(frame::offset_of(data, found.id.index).is_some_and(|first| first <= at));
+        if let Ok(all) = &verified {
+            let (rest, bytes) = all.starting_at(found.id.index).expect("it is among them");
+            assert_eq!((rest[0], bytes), (found, &data[at..]));
+        }
         before = Some(found.id);
         at += found.size;
     }

@@ -73,7 +73,7 @@ use raft::message::{
 };
 use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
 use state::Sweep;
-use store::log::frame;
+use store::log::frame::Verified;
 use store::{Db, Disk, Log, LogReader, Published, StoreError};
 use wire::Address;
 
@@ -498,7 +498,7 @@ impl<W> Core<W> {
             .collect();
         self.effects.proposed = None;
         let own = (EntryKind::Command, &payloads[..]);
-        self.step_raft_with(Input::Propose { sizes }, &Bytes::new(), own, actions)?;
+        self.step_raft_with(Input::Propose { sizes }, &Verified::default(), own, actions)?;
         match self.effects.proposed.take() {
             Some(Ok(first)) => self.wait_for(first, waiters, actions),
             Some(Err(refusal)) => {
@@ -524,7 +524,12 @@ impl<W> Core<W> {
     ) -> Result<Option<LogId>, StoreError> {
         let sizes = vec![u32::try_from(payload.len()).expect("it is a few numbers")];
         self.effects.proposed = None;
-        self.step_raft_with(Input::Propose { sizes }, &Bytes::new(), (kind, &[payload]), actions)?;
+        self.step_raft_with(
+            Input::Propose { sizes },
+            &Verified::default(),
+            (kind, &[payload]),
+            actions,
+        )?;
         Ok(self.effects.proposed.take().and_then(Result::ok))
     }
 
@@ -544,7 +549,7 @@ impl<W> Core<W> {
 
     /// Passes an input without payload to the protocol.
     fn step_raft(&mut self, input: Input, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        self.step_raft_with(input, &Bytes::new(), (EntryKind::Noop, &[]), actions)
+        self.step_raft_with(input, &Verified::default(), (EntryKind::Noop, &[]), actions)
     }
 
     /// Passes an input to the protocol and carries out or stages what it decides. `frames` are
@@ -552,7 +557,7 @@ impl<W> Core<W> {
     fn step_raft_with(
         &mut self,
         input: Input,
-        frames: &Bytes,
+        frames: &Verified<'_>,
         own: (EntryKind, &[Bytes]),
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
@@ -615,7 +620,7 @@ impl<W> Core<W> {
     fn stage(
         &mut self,
         append: Append,
-        frames: &Bytes,
+        frames: &Verified<'_>,
         (kind, payloads): (EntryKind, &[Bytes]),
     ) -> Result<(), StoreError> {
         // Entries carry the replicated clock. It must not go back along the log.
@@ -652,15 +657,8 @@ impl<W> Core<W> {
                 }
             }
             AppendSource::Received => {
-                let from =
-                    frame::offset_of(frames, append.first).ok_or_else(|| StoreError::Corrupt {
-                        file: "a received append".into(),
-                        what: "frames",
-                        offset: 0,
-                        why: format!("entry {} is not among them", append.first),
-                    })?;
-                self.log.stage_frames(append.first, frames.get(from..).unwrap_or_default())?;
-                self.time_ms = self.time_ms.max(frame::newest_time(frames));
+                self.log.stage_frames(append.first, frames)?;
+                self.time_ms = self.time_ms.max(frames.frames().last().map_or(0, |it| it.time_ms));
                 self.clock.hear(self.time_ms);
             }
         }
@@ -695,9 +693,10 @@ impl<W> Core<W> {
             let took = self.now.mono_us.saturating_sub(sent);
             actions.measured.round_trips_us.push((envelope.from, took));
         }
+        // An append with damaged frames is dropped here, before it reaches the log.
+        let Ok(frames) = Verified::new(&frames) else { return Ok(()) };
         let term = envelope.term;
         if let Message::Append { prev, entries, .. } = &mut envelope.message {
-            // An append with damaged frames is dropped here, before it reaches the log.
             match super::open::describe(*prev, &frames) {
                 Some(run) => *entries = run,
                 None => return Ok(()),

@@ -240,28 +240,35 @@ impl<'a> Iterator for Frames<'a> {
     }
 }
 
-/// The offset of the frame with this index among verified frames.
-#[must_use]
-pub fn offset_of(run: &[u8], index: Index) -> Option<usize> {
-    let mut at = 0;
-    while let Ok(frame) = decode(run.get(at..)?) {
-        if frame.id.index == index {
-            return Some(at);
-        }
-        at += frame.size;
-    }
-    None
+/// Consecutive frames that were checked as [`Frames`] does, so that nobody has to do it again.
+#[derive(Clone, Debug, Default)]
+pub struct Verified<'a> {
+    bytes: &'a [u8],
+    frames: Vec<Frame<'a>>,
 }
 
-/// The time of the last of these verified frames; 0 if there is none.
-#[must_use]
-pub fn newest_time(run: &[u8]) -> u64 {
-    let (mut at, mut newest) = (0, 0);
-    while let Some(Ok(frame)) = run.get(at..).map(head) {
-        newest = frame.time_ms;
-        at += frame.size;
+impl<'a> Verified<'a> {
+    /// Checks all frames in `bytes`.
+    ///
+    /// # Errors
+    /// What is wrong with the first frame that is not right.
+    pub fn new(bytes: &'a [u8]) -> Result<Self, FrameError> {
+        Ok(Self { bytes, frames: Frames::new(bytes).collect::<Result<_, _>>()? })
     }
-    newest
+
+    /// All frames.
+    #[must_use]
+    pub fn frames(&self) -> &[Frame<'a>] {
+        &self.frames
+    }
+
+    /// The frames from the one with this index on, and their bytes. `None`: it is not among them.
+    #[must_use]
+    pub fn starting_at(&self, index: Index) -> Option<(&[Frame<'a>], &'a [u8])> {
+        let at = self.frames.iter().position(|frame| frame.id.index == index)?;
+        let (before, rest) = self.frames.split_at(at);
+        Some((rest, self.bytes.get(before.iter().map(|frame| frame.size).sum::<usize>()..)?))
+    }
 }
 
 #[cfg(test)]

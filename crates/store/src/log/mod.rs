@@ -36,7 +36,7 @@ use super::disk::map::{AppendMap, Appender};
 use super::disk::{Disk, Region};
 use super::error::{StoreError, is_no_space};
 use crate::identity::Identity;
-use frame::{FrameError, Frames};
+use frame::{FrameError, Verified};
 use hard_state::{HardStateFile, NotedMembers, PendingInstall};
 use raft::message::IoToken;
 use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Rules};
@@ -313,36 +313,26 @@ impl Log {
         self.staged.entries.push((id, at, chain));
     }
 
-    /// Appends frames from the leader, the first of which has the index `first`. They replace the
+    /// Appends frames from the leader, from the one with the index `first` on. They replace the
     /// entry at that index and all after it.
     ///
     /// # Errors
-    /// `Corrupt` if the frames are damaged, or if they do not continue this log although the leader
+    /// `Corrupt` if that frame is missing, or if it does not continue this log although the leader
     /// says that both logs agree up to `first`: then the histories have diverged.
-    pub fn stage_frames(&mut self, first: Index, frames: &[u8]) -> Result<(), StoreError> {
-        let mut prev_chain = self.begin_at(first);
-        let mut at = self.staged.frames.len();
-        let mut entries = Vec::new();
-        for (entry, index) in Frames::new(frames).zip(first.0..) {
-            let entry = match entry {
-                Ok(entry)
-                    if entry.id.index.0 == index
-                        && prev_chain.is_none_or(|chain| entry.continues(chain)) =>
-                {
-                    entry
-                }
-                Ok(entry) => return Err(diverged(FrameError::Chain(entry.id))),
-                Err(error) => return Err(diverged(error)),
-            };
-            prev_chain = Some(entry.chain);
-            self.note_rules(entry.id.index, entry.kind, entry.payload);
-            entries.push((entry.id, at, entry.chain));
-            at += entry.size;
+    pub fn stage_frames(&mut self, first: Index, run: &Verified<'_>) -> Result<(), StoreError> {
+        let (frames, bytes) = run.starting_at(first).ok_or_else(|| diverged(FrameError::Short))?;
+        if let (Some(chain), Some(frame)) = (self.begin_at(first), frames.first())
+            && !frame.continues(chain)
+        {
+            return Err(diverged(FrameError::Chain(frame.id)));
         }
-        // All frames were checked before any is staged, so an error leaves no entries without
-        // bytes.
-        self.staged.entries.extend(entries);
-        self.staged.frames.extend_from_slice(frames);
+        let mut at = self.staged.frames.len();
+        for frame in frames {
+            self.note_rules(frame.id.index, frame.kind, frame.payload);
+            self.staged.entries.push((frame.id, at, frame.chain));
+            at += frame.size;
+        }
+        self.staged.frames.extend_from_slice(bytes);
         Ok(())
     }
 

@@ -192,7 +192,7 @@ impl Run {
         }
         // Every other term we follow: the same bytes come from a leader.
         if !term.is_multiple_of(2) {
-            self.log().stage_frames(Index(first), &frames).unwrap();
+            self.log().stage_frames(Index(first), &frame::Verified::new(&frames).unwrap()).unwrap();
         }
     }
 

@@ -405,7 +405,7 @@ fn a_leader_supersedes_damaged_entries() {
         let (_, before) = want.log.at(first - 1).unwrap();
         let mut frames = Vec::new();
         frame::encode(id, EntryKind::Command, 5, before, &[4; 9000], &mut frames);
-        log.stage_frames(id.index, &frames).unwrap();
+        log.stage_frames(id.index, &frame::Verified::new(&frames).unwrap()).unwrap();
         let job = log.write(IoToken(1)).unwrap().unwrap();
         log.synced(job.run().unwrap());
         let left = (hurt_at < first).then_some((Index(hurt_at), Index(hurt_at)));
