@@ -143,6 +143,8 @@ pub(super) struct Shared {
     pub(super) us: Address,
     pub(super) inbox: Inbox,
     pub(super) status: watch::Receiver<Arc<Status>>,
+    /// The term of the status. Each answer names it, and a read takes no lock for that.
+    pub(super) term: Arc<AtomicU64>,
     pub(super) published: Published,
     /// The newest entry that readers find applied.
     pub(super) applied: watch::Receiver<u64>,
@@ -208,7 +210,7 @@ impl Handle {
     /// The current term of this node.
     #[must_use]
     pub fn term(&self) -> u64 {
-        self.shared.status.borrow().term
+        self.shared.term.load(Ordering::Relaxed)
     }
 
     /// What this node and the other founders of its cluster agreed on.

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc as std_mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -99,6 +99,7 @@ pub(super) struct Context {
     /// The length of a tick, the unit of logical time.
     pub(super) tick: Duration,
     pub(super) status: watch::Sender<Arc<Status>>,
+    pub(super) term: Arc<AtomicU64>,
     /// The newest entry that readers find applied.
     pub(super) applied: watch::Sender<u64>,
     pub(super) peers: Peers,
@@ -522,6 +523,7 @@ impl NodeLoop {
                 "role or leader changed"
             );
         }
+        self.context.term.store(status.term, Ordering::Relaxed);
         self.context.status.send_replace(Arc::new(status));
     }
 }

@@ -34,8 +34,10 @@ pub mod walk;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+
+use arc_swap::ArcSwap;
 
 use super::disk::heap::HeapPages;
 use super::disk::map::{FileWriter, PAGE, PageMap, Pin};
@@ -175,16 +177,16 @@ pub struct Db {
 /// A handle to the newest snapshot. Cloning it is cheap.
 #[derive(Clone, Debug)]
 pub struct Published {
-    newest: Arc<RwLock<Arc<Snapshot>>>,
+    newest: Arc<ArcSwap<Snapshot>>,
     withheld: Arc<AtomicBool>,
     written_pages: Arc<AtomicU64>,
 }
 
 impl Published {
-    /// The newest snapshot.
+    /// The newest snapshot. This takes no lock.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.newest.read().unwrap_or_else(PoisonError::into_inner))
+        self.newest.load_full()
     }
 
     /// Marks the state as incomplete while it is rebuilt. Readers must not answer from it.
@@ -206,10 +208,7 @@ impl Published {
     }
 
     pub(super) fn set(&self, snapshot: Arc<Snapshot>) {
-        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
-        let old = std::mem::replace(&mut *newest, snapshot);
-        drop(newest);
-        drop(old);
+        self.newest.store(snapshot);
     }
 }
 
@@ -547,7 +546,7 @@ impl Db {
         space.keep(kept.into_iter().flatten().map(|kept| Arc::clone(&kept.bitmap)).collect());
         let current = Arc::new(Snapshot::at(&map, meta));
         let published = Published {
-            newest: Arc::new(RwLock::new(Arc::clone(&current))),
+            newest: Arc::new(ArcSwap::new(Arc::clone(&current))),
             withheld: Arc::new(AtomicBool::new(false)),
             written_pages: Arc::new(AtomicU64::new(0)),
         };
