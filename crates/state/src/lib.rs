@@ -107,7 +107,7 @@ fn follow_decoded(
     request: Option<&Request>,
 ) -> Result<Option<Applied>, StoreError> {
     let applied = match entry.kind {
-        EntryKind::Command => Some(apply_decoded(txn, entry, request)?),
+        EntryKind::Command => Some(apply(txn, entry, request)?),
         EntryKind::Config => {
             txn.state_mut().membership = entry.payload.to_vec();
             None
@@ -126,15 +126,7 @@ fn follow_decoded(
     Ok(applied)
 }
 
-/// Applies one committed entry whose payload is a [`Request`], inside the batch `txn`.
-///
-/// # Errors
-/// As for [`follow`].
-pub fn apply(txn: &mut store::Txn<'_>, entry: &Entry) -> Result<Applied, StoreError> {
-    apply_decoded(txn, entry, Request::decode(&entry.payload).as_ref())
-}
-
-fn apply_decoded(
+fn apply(
     txn: &mut store::Txn<'_>,
     entry: &Entry,
     request: Option<&Request>,

@@ -28,8 +28,11 @@ impl Command {
 
 /// Reads the records of these keys, and the events that their next events will be linked to.
 pub(super) fn prefetch<'k>(txn: &mut Txn<'_>, keys: impl Iterator<Item = &'k [u8]>) {
+    if txn.entries(Tree::Kv) < CACHED_KEYS {
+        return;
+    }
     let keys: Vec<&[u8]> = keys.collect();
-    if keys.len() < 2 || txn.entries(Tree::Kv) < CACHED_KEYS {
+    if keys.len() < 2 {
         return;
     }
     let gone = txn.state().compact_revision;

@@ -640,7 +640,7 @@ fn an_invalid_entry_changes_nothing() {
     let payload = Bytes::from_static(b"\xff");
     let entry = Entry { id, kind: EntryKind::Command, time_ms: 9, chain: 0, payload };
     let mut txn = machine.db.begin();
-    assert_eq!(apply(&mut txn, &entry).unwrap(), Applied::Unknown);
+    assert_eq!(follow(&mut txn, &entry).unwrap(), Some(Applied::Unknown));
     txn.commit().unwrap();
     assert_eq!((machine.digest(), machine.view().time_ms()), (0, 9), "only the time goes on");
 }
