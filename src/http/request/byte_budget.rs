@@ -85,7 +85,7 @@ impl ByteShare {
     /// # Errors
     /// `TooManyBytes`: the budget is too small. The share stays as it was.
     pub(crate) fn grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
-        if bytes <= self.bytes.max(Self::SMALL as u64) {
+        if counted(bytes) <= counted(self.bytes) {
             self.bytes = self.bytes.max(bytes);
             return Ok(());
         }

@@ -19,7 +19,7 @@ use state::{
     ONCE_MAX, Op, Range, Request, TTL_MAX_MS, View,
 };
 
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const FENCE: HeaderName = HeaderName::from_static("mmapd-fence");
 /// Says that a repeated answer lacks values, because they were too long to be kept.
 const WITHOUT_VALUES: HeaderName = HeaderName::from_static("mmapd-without-values");

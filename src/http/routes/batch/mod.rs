@@ -30,7 +30,7 @@ use crate::http::request::extract::{self, BODY_RATE};
 use crate::http::request::lazy_body::{self, Step};
 use crate::http::request::parameters::{parameters, query};
 use crate::http::request::{ApiError, ByteShare, Edge, Verb};
-use crate::http::routes::write::{FenceHeader, fence};
+use crate::http::routes::write::{FenceHeader, IDEMPOTENCY_KEY, fence};
 use api::answers::BatchAnswer;
 use api::requests::BatchLine;
 use line::{line_refused, line_result, read, weight};
@@ -97,7 +97,7 @@ pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiE
     fence(&head.headers)?;
     // The keys are in the body. A caller that may write no key need not send it.
     edge.precheck_any(&[Verb::Write])?;
-    if head.headers.contains_key("idempotency-key") {
+    if head.headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(ApiError::Unprocessable(
             "Idempotency-Key is not supported for batches; put conditions on the writes".into(),
         ));

@@ -16,7 +16,7 @@ use crate::http::request::accept;
 use crate::http::request::extract;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Reading, parameters, query};
-use crate::http::request::{ApiError, ByteShare, Edge, Need, Verb, etag};
+use crate::http::request::{ApiError, Edge, Need, Verb, etag};
 use crate::node::Consistency;
 use api::answers::Envelope;
 use state::{Conditions, KeyRange, Record, Tags, View};
@@ -150,9 +150,7 @@ impl KeyLookup {
         }
         if self.wants_envelope(&record) {
             let mut share = self.edge.share();
-            if record.value.len() > ByteShare::SMALL {
-                share.reserve(record.value.len() as u64)?;
-            }
+            share.reserve(record.value.len() as u64)?;
             let envelope = shown_entry(&self.key, &record, view.time_ms(), true);
             return Ok(share.hold((tag, Json(envelope)).into_response()));
         }

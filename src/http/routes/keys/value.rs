@@ -58,9 +58,7 @@ pub(crate) fn response(
         };
         return Ok(Response::new(Body::new(body)));
     }
-    if part.len() > ByteShare::SMALL {
-        share.reserve(part.len() as u64)?;
-    }
+    share.reserve(part.len() as u64)?;
     let copy = record.value.get(part).unwrap_or_default().to_vec();
     Ok(share.hold(Response::new(Body::from(copy))))
 }
