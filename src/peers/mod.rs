@@ -101,9 +101,9 @@ struct Inner {
     url: String,
     /// For requests on behalf of clients, and for snapshots.
     client: Dialer,
-    /// For messages of elections. Its connections are its own, because the runtime that opens a connection also
-    /// serves it, and a runtime with work for clients would delay them.
-    packets: Dialer,
+    /// For messages of elections. Its connections are its own, because the runtime that opens a
+    /// connection also serves it, and a runtime with work for clients would delay them.
+    votes: Dialer,
     lost: Arc<dyn Lost>,
     runtime: tokio::runtime::Handle,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
@@ -270,10 +270,10 @@ impl Peers {
         runtime: tokio::runtime::Handle,
     ) -> Result<Self, reqwest::Error> {
         let url = config.node.advertise.clone();
-        let (client, packets) = (Dialer::new(config)?, Dialer::new(config)?);
+        let (client, votes) = (Dialer::new(config)?, Dialer::new(config)?);
         let (peers, versions) = (RwLock::default(), RwLock::default());
         let listed = config.members().into_iter().map(|(id, url)| (NodeId(id), url)).collect();
-        let inner = Inner { us, url, client, packets, lost, runtime, peers, listed, versions };
+        let inner = Inner { us, url, client, votes, lost, runtime, peers, listed, versions };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -285,7 +285,7 @@ impl Peers {
             peer: id,
             urls: self.candidate_urls(id, &url),
             cluster: self.inner.us.cluster,
-            client: self.inner.packets.clone(),
+            client: self.inner.votes.clone(),
             sender_url: self.inner.url.clone(),
             lost: self.inner.lost.clone(),
         };

@@ -35,7 +35,7 @@ pub use exit::{Failure, HELP, USAGE, program, set_program};
 
 /// The future of a command. The crate that polls an `async fn` compiles it, with all that it awaits.
 /// The box keeps that work here, where it runs beside the build of the service.
-pub type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
+pub type Running<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), Failure>> + 'a>>;
 
 /// The longest time for one attempt, if there are other nodes to try.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -265,7 +265,7 @@ impl Command {
     ///
     /// # Errors
     /// See [`Failure`].
-    pub fn run(self, common: &Common) -> Boxed<'_, ()> {
+    pub fn run(self, common: &Common) -> Running<'_> {
         Box::pin(async {
             self.perform(common).await.map_err(|failure| failure.with_advice(&common.endpoints))
         })
