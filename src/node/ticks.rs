@@ -43,10 +43,11 @@ pub(super) struct Ticks {
 }
 
 impl Ticks {
+    /// The first tick is due at once: with it, a node that is alone begins to lead.
     pub(super) fn new(unit: Duration, now: Instant) -> Self {
         Self {
             unit,
-            last: now,
+            last: now.checked_sub(unit).unwrap_or(now),
             quiet: 0,
             planned: now,
             calm: 0,
@@ -129,7 +130,7 @@ mod tests {
     /// A node that has been idle since `start`, and whose own thread has passed the ticks of that
     /// time.
     fn idle(start: Instant) -> (Ticks, Instant) {
-        let mut ticks = Ticks::new(UNIT, start);
+        let mut ticks = Ticks::new(UNIT, start + UNIT);
         let mut now = start;
         for _ in 0..CALM_TICKS {
             now += UNIT;
@@ -143,6 +144,7 @@ mod tests {
     fn a_busy_node_gets_each_tick_from_its_own_thread() {
         let start = Instant::now();
         let mut ticks = Ticks::new(UNIT, start);
+        assert_eq!(ticks.take_elapsed(start, Runner::NodeThread), 1, "the first is due at once");
         assert!(
             !ticks.plan(Runner::NodeThread, || 100),
             "the tick is quiet, but the node is not idle yet"
