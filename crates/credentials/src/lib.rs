@@ -1,5 +1,7 @@
 //! What proves who somebody is: tokens and secrets, with their rights ([`auth`]), and certificates
 //! ([`tls`]).
+//!
+//! Log lines name their target, since operators filter by paths that begin with `mmapd::`.
 
 #![forbid(unsafe_code)]
 

@@ -19,6 +19,8 @@ use super::queue::{Output, Queue};
 use super::repeated::Repeated;
 use crate::metrics;
 
+const TARGET: &str = "mmapd::logs::audit";
+
 /// How long one write may take before that is a problem.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The pause before another attempt after an error.
@@ -176,10 +178,10 @@ impl Audit {
         let mut reported = lock(&log.reported);
         match (&*reported, &problem) {
             (None, Some(why)) => {
-                tracing::error!(target: "mmapd::logs::audit", why, "the audit log cannot be written")
+                tracing::error!(target: TARGET, why, "the audit log cannot be written")
             }
             (Some(_), None) => {
-                tracing::info!(target: "mmapd::logs::audit", "the audit log can be written again")
+                tracing::info!(target: TARGET, "the audit log can be written again")
             }
             (None, None) | (Some(_), Some(_)) => {}
         }

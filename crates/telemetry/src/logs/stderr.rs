@@ -78,7 +78,11 @@ impl<W: Write> Output for Pipe<W> {
     }
 
     fn report(&mut self, dropped: u64) {
-        tracing::warn!(target: "mmapd::logs::stderr", lines = dropped, "log lines were dropped: standard error was full");
+        tracing::warn!(
+            target: "mmapd::logs::stderr",
+            lines = dropped,
+            "log lines were dropped: standard error was full"
+        );
     }
 }
 
