@@ -1,6 +1,6 @@
 //! The replicated state machine: the commands, and how each one changes the database.
 //!
-//! The state machine is deterministic. [`apply`] reads only the database and one entry. It uses no
+//! The state machine is deterministic. [`follow`] reads only the database and one entry. It uses no
 //! clock, no random numbers and no unordered maps. So two nodes that applied the same entries store
 //! the same bytes, and their digests are equal.
 //!
