@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Changes the node in one small place after the other, and runs its tests. Which change does none notice?
 
-    python3 .ci/node_mutants.py                 all of src/node/core
+    python3 .ci/node_mutants.py                 all of crates/replica/src/node/core
     python3 .ci/node_mutants.py health damage   some of its files
 
 cargo-mutants says what to change. It would build the node once for each of these mutants, which takes a
@@ -33,6 +33,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 WORK = ROOT / "target/mutants-node"
 COPY = WORK / "source"
+PACKAGE = "mmapd-replica"
+CRATE = "crates/replica"
+CORE = f"{CRATE}/src/node/core"
 # How the tests end that do not notice a mutant.
 SURVIVED = ("survives", "unreached")
 # The test programs.
@@ -90,7 +93,7 @@ def copy_sources(skipped: set[int], mutants: Path) -> list[int]:
         for name in names:
             (new / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(ROOT / name, new / name)
-        with (new / "src/lib.rs").open("a") as lib:
+        with (new / CRATE / "src/lib.rs").open("a") as lib:
             lib.write(SWITCH)
         skip = WORK / "skipped"
         skip.write_text("\n".join(map(str, sorted(skipped))))
@@ -110,7 +113,7 @@ def copy_sources(skipped: set[int], mutants: Path) -> list[int]:
 def unviable() -> set[int]:
     """The mutants on which the compiler stops."""
     found: set[int] = set()
-    for line in cargo("check", "--quiet", "--lib", "--message-format=json").splitlines():
+    for line in cargo("check", "--quiet", "--package", PACKAGE, "--message-format=json").splitlines():
         message = json.loads(line).get("message") or {}
         if message.get("level") != "error":
             continue
@@ -134,7 +137,7 @@ def build(mutants: Path) -> list[int]:
         if not wrong:
             break
         skipped |= wrong
-    tests = ["test", "--quiet", "--release", "--package", "mmapd", "--lib", "--test", "node", "--no-run"]
+    tests = ["test", "--quiet", "--release", "-p", "mmapd", "-p", PACKAGE, "--lib", "--test", "node", "--no-run"]
     for line in cargo(*tests, "--message-format=json").splitlines():
         artifact = json.loads(line)
         if artifact.get("executable") and artifact["profile"]["test"]:
@@ -191,9 +194,9 @@ def digest(files: str) -> str:
 
 def main() -> None:
     """See the head of this file."""
-    files = [arg for name in sys.argv[1:] or ["**/*"] for arg in ("--file", f"src/node/core/{name}.rs")]
+    files = [arg for name in sys.argv[1:] or ["**/*"] for arg in ("--file", f"{CORE}/{name}.rs")]
     WORK.mkdir(parents=True, exist_ok=True)
-    listing = ["mutants", "--list", "--json", "--package", "mmapd", "--config", "/dev/null", *files]
+    listing = ["mutants", "--list", "--json", "--package", PACKAGE, "--config", "/dev/null", *files]
     listed = cargo(*listing, cwd=ROOT)
     mutants = WORK / "mutants.json"
     if not mutants.exists() or mutants.read_text() != listed:
@@ -203,7 +206,7 @@ def main() -> None:
     numbers = build(mutants)
     tests = [test for program in PROGRAMS for test in measure(program)]
 
-    results = WORK / f"results-{digest('src/node/core/**/*.rs')}"
+    results = WORK / f"results-{digest(CORE + '/**/*.rs')}"
     known = dict(line.split("\t") for line in results.read_text().splitlines()) if results.exists() else {}
     met = WORK / "tests.json"
     modules = {path.stem: digest(f"tests/node/{path.stem}*/**/*.rs") + digest(f"tests/node/{path.name}")

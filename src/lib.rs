@@ -1,7 +1,7 @@
 //! mmapd: a distributed, strongly consistent key-value store served over plain HTTP.
 //!
-//! This crate is the service. The protocol, the store, the replicated state machine and the settings
-//! are crates of their own. `ARCHITECTURE.md` is a tour of all of them.
+//! This crate is the service. The node, the protocol, the store, the replicated state machine and the
+//! settings are crates of their own. `ARCHITECTURE.md` is a tour of all of them.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -17,17 +17,13 @@
 
 pub mod cli;
 pub mod http;
-pub mod node;
-pub mod peers;
-mod repoll;
-mod tasks;
-#[cfg(test)]
-mod testing;
 
 #[doc(inline)]
 pub use ::client;
 pub use credentials::{auth, tls};
 pub use ctl::linear;
+pub use replica::{node, peers};
+use replica::{repoll, tasks};
 pub use settings as config;
 pub use telemetry::{logs, metrics};
 

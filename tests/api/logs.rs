@@ -148,6 +148,17 @@ fn tells(node: &Node, id: &str) {
 }
 
 #[test]
+fn targets_are_below_mmapd_whichever_crate_writes_the_line() {
+    let cluster = alone();
+    let targets = || -> Vec<String> {
+        let target = |line: &Json| line["target"].as_str().expect("a target").to_owned();
+        lines(&cluster.nodes[0]).iter().map(target).collect()
+    };
+    wait("the node logs", || targets().iter().any(|it| it == "mmapd::node").then_some(()));
+    assert!(targets().iter().all(|it| it.starts_with("mmapd::")), "{:?}", targets());
+}
+
+#[test]
 fn the_filter_changes_while_the_node_runs() {
     let cluster = alone();
     let node = &cluster.nodes[0];

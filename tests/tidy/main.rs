@@ -110,7 +110,7 @@ fn the_protocol_is_pure() {
     for source in sources("crates/raft/src") {
         for (number, line) in source.code() {
             if let Some(what) = IMPURE.iter().find(|what| line.contains(**what)) {
-                complaints.push(format!("{}:{number}: {what} belongs to src/node", source.path));
+                complaints.push(format!("{}:{number}: {what} belongs to the node", source.path));
             }
         }
     }
@@ -231,6 +231,20 @@ fn metrics_have_one_home_and_are_documented() {
         .collect();
     for name in names.iter().filter(|name| !manual.contains(*name) && !deploy.contains(*name)) {
         complaints.push(format!("{name}: add it to the metrics table of docs/metrics.md"));
+    }
+    tidy(&complaints);
+}
+
+#[test]
+fn log_lines_of_all_crates_have_targets_below_mmapd() {
+    let macros = ["error", "warn", "info", "debug", "trace"].map(|it| format!("tracing::{it}"));
+    let mut complaints = Vec::new();
+    for source in sources("crates") {
+        for (number, line) in source.code() {
+            if macros.iter().any(|name| line.contains(name)) {
+                complaints.push(format!("{}:{number}: use telemetry::log!", source.path));
+            }
+        }
     }
     tidy(&complaints);
 }

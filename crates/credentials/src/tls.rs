@@ -203,8 +203,8 @@ impl Material {
     /// Warns the operator about the risk of `tls.also_plain`, if it is set.
     pub fn warn_of_plain(&self) {
         if self.also_plain {
-            tracing::warn!(
-                target: "mmapd::tls",
+            telemetry::log!(
+                WARN,
                 "tls.also_plain: the port answers http as well, so what is sent can be read and \
                  changed on its way; remove the setting once all nodes and clients use https"
             );

@@ -1,6 +1,6 @@
 //! What a node tells its operators: [`logs`] and [`metrics`].
 //!
-//! Log lines name their target, since operators filter by paths that begin with `mmapd::`.
+//! Crates below `mmapd` write their lines with [`log!`].
 
 #![forbid(unsafe_code)]
 

@@ -11,7 +11,7 @@ use super::handover;
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{ApiError, Edge, Need, Verb};
-use crate::node::{MemberStatus, NodeId, RELAYED, RoleName, WaitsFor};
+use crate::node::{MemberStatus, NodeId, RELAYED, WaitsFor};
 use api::answers::{ClusterBody, ClusterStatus, Leader, Member, Replaced, Role, StatusBody};
 use state::RULES;
 
@@ -22,17 +22,6 @@ pub(crate) fn routes() -> Vec<Declared> {
         Declared::other(routes!(statuses)),
         Declared::other(routes!(leader, handover::hand_over)),
     ]
-}
-
-impl From<RoleName> for Role {
-    fn from(role: RoleName) -> Self {
-        match role {
-            RoleName::Leader => Self::Leader,
-            RoleName::Follower => Self::Follower,
-            RoleName::Candidate => Self::Candidate,
-            RoleName::Learner => Self::Learner,
-        }
-    }
 }
 
 /// Status of this node
@@ -94,12 +83,6 @@ fn own_status(edge: &Edge) -> StatusBody {
         rules: status.rules,
         knows_rules: RULES.0,
         uptime_seconds: status.uptime_ms / 1000,
-    }
-}
-
-impl From<&crate::node::Replaced> for Replaced {
-    fn from(it: &crate::node::Replaced) -> Self {
-        Self { node: it.node.0, first_index: it.first.0, last_index: it.last.0 }
     }
 }
 

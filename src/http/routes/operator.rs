@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::Request;
-use axum::http::{HeaderValue, StatusCode, Uri, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::Uri;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
@@ -68,17 +67,5 @@ impl OperatorRequest {
         }
         edge.handle.news(self.deadline).await;
         Ok(None)
-    }
-}
-
-impl IntoResponse for Relayed {
-    fn into_response(self) -> Response {
-        let mut response = Response::new(self.body.into());
-        *response.status_mut() =
-            StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        if let Ok(kind) = HeaderValue::from_str(&self.content_type) {
-            response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        }
-        response
     }
 }

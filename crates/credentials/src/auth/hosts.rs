@@ -51,8 +51,8 @@ impl Directory {
     /// Warns the operator if more callers may use the node than the settings seem to say.
     pub fn warn(&self) {
         if self.nodes.as_ref().is_some_and(|nodes| nodes.0.is_empty()) {
-            tracing::warn!(
-                target: "mmapd::auth::hosts",
+            telemetry::log!(
+                WARN,
                 "tls.ca: everyone with a certificate of this authority is taken for a node, which \
                  may do everything; set tls.names to the names in the certificates of nodes"
             );
@@ -64,15 +64,15 @@ impl Directory {
         if some.len() > 1
             && let Some(token) = some.iter().find(|token| token.owner.is_empty())
         {
-            tracing::warn!(
-                target: "mmapd::auth::hosts",
-                token = %token.name,
-                "auth.tokens: the leases of this token belong to everyone; give it an owner"
-            );
+            telemetry::log!(
+            WARN,
+            token = %token.name,
+                            "auth.tokens: the leases of this token belong to everyone; give it an owner"
+                        );
         }
         if !self.has_tokens && self.accepts_any_host() {
-            tracing::warn!(
-                target: "mmapd::auth::hosts",
+            telemetry::log!(
+                WARN,
                 "auth.open: a page in the browser of anyone who reaches this node can read and \
                  change everything here, if its owner lets a name point to this node; set \
                  http.hosts to the names that clients use"

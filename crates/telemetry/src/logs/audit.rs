@@ -19,8 +19,6 @@ use super::queue::{Output, Queue};
 use super::repeated::Repeated;
 use crate::metrics;
 
-const TARGET: &str = "mmapd::logs::audit";
-
 /// How long one write may take before that is a problem.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The pause before another attempt after an error.
@@ -178,10 +176,10 @@ impl Audit {
         let mut reported = lock(&log.reported);
         match (&*reported, &problem) {
             (None, Some(why)) => {
-                tracing::error!(target: TARGET, why, "the audit log cannot be written")
+                crate::log!(ERROR, why, "the audit log cannot be written")
             }
             (Some(_), None) => {
-                tracing::info!(target: TARGET, "the audit log can be written again")
+                crate::log!(INFO, "the audit log can be written again")
             }
             (None, None) | (Some(_), Some(_)) => {}
         }

@@ -11,6 +11,8 @@ mod queue;
 mod repeated;
 mod stderr;
 mod switch;
+#[doc(hidden)]
+pub mod target;
 mod trace;
 
 pub use audit::{Audit, Line};

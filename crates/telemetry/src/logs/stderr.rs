@@ -78,11 +78,7 @@ impl<W: Write> Output for Pipe<W> {
     }
 
     fn report(&mut self, dropped: u64) {
-        tracing::warn!(
-            target: "mmapd::logs::stderr",
-            lines = dropped,
-            "log lines were dropped: standard error was full"
-        );
+        crate::log!(WARN, lines = dropped, "log lines were dropped: standard error was full");
     }
 }
 

@@ -143,7 +143,7 @@ mod tests {
 
     use super::*;
     use crate::http::request::ByteBudget;
-    use crate::testing::empty_db;
+    use store::testing::empty_db;
     use store::{Db, Snapshot, Tree};
 
     const KEY: Bytes = Bytes::from_static(b"k");

@@ -1,0 +1,86 @@
+//! What a node does about damage that the scrubber has found on its disk.
+//!
+//! * *Log entries*: an entry that memory still has intact is written again. Other entries are
+//!   fetched from the peers, as after a start.
+//! * *The database*: it is written again from memory. If memory is damaged as well, the database is
+//!   rebuilt from the peers.
+//! * *A meta page*: the other meta page is intact, and the next checkpoint but one overwrites the
+//!   damaged one.
+
+use super::Core;
+use super::health::bad_database;
+use crate::node::messages::Actions;
+use raft::types::Index;
+use store::{Finding, Scrub, StoreError};
+
+impl<W> Core<W> {
+    /// Hands out what one pass of the scrubber has to read.
+    pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.health.scrubbed = self.db.generation();
+        actions.scrub = Some(Scrub::new(self.reader.clone(), self.db.pin()?));
+        Ok(())
+    }
+
+    /// Decides what to do about one finding of the scrubber.
+    pub(super) fn handle_finding(&mut self, finding: &Finding) {
+        self.health.disk_damage = true;
+        match finding {
+            Finding::Log { first, last, .. } => {
+                let held = first.0.max(self.log.first().0)..=last.0.min(self.raft.last().index.0);
+                for index in held.map(Index) {
+                    if self.reader.frames(index, index, usize::MAX).is_some() {
+                        self.health.rewrite.insert(index);
+                    } else if self.others().is_empty() {
+                        telemetry::log!(ERROR, entry = %index, "it cannot be repaired: there is no other copy");
+                    } else {
+                        self.log.mark_damaged(index, index);
+                    }
+                }
+            }
+            Finding::Db { page, .. } => {
+                if self.health.scrubbed == self.db.generation() && !self.is_rebuilding() {
+                    self.db.doubt(*page);
+                    self.distrust_copy();
+                    self.health.rewrite_db = true;
+                }
+            }
+            Finding::Meta { .. } => self.checkpoint_wanted = true,
+        }
+    }
+
+    /// Handles a compaction that failed to write the database again, because memory is damaged as
+    /// well.
+    pub(super) fn cannot_rewrite(
+        &mut self,
+        why: String,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        if self.others().is_empty() {
+            telemetry::log!(ERROR, %why, "the database cannot be repaired: there is no other copy");
+            return Ok(());
+        }
+        self.rebuild_database(bad_database("page", why), actions)
+    }
+
+    /// Writes the entries again that are damaged on the disk and intact in memory. They are marked
+    /// as damaged and repaired in one step, so that a leader does not step down because of them.
+    pub(super) fn rewrite_damaged_entries(
+        &mut self,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        if self.health.rewrite.is_empty() || self.syncing || self.log.has_staged() {
+            return Ok(());
+        }
+        let mut copies = Vec::new();
+        for index in std::mem::take(&mut self.health.rewrite) {
+            if let Some((frames, _)) = self.reader.frames(index, index, usize::MAX) {
+                for frame in frames {
+                    copies.extend_from_slice(&frame);
+                }
+                self.log.mark_damaged(index, index);
+            }
+        }
+        actions.measured.repaired += self.log.repair(&copies)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! Detects nodes of other clusters that send packets to this one, or that answer at the address of
+//! one of its members.
+//!
+//! This happens when an operator forgets an old machine, restores a backup beside the old cluster,
+//! or reuses an address. Clients that know both clusters then read old data from one and new data
+//! from the other. So both sides raise an alarm.
+//!
+//! A node that founded its cluster alone may itself be in the wrong place, because its volume was
+//! not mounted and no other node was up to object. If an authenticated node takes it for a member
+//! of another cluster, it stops serving clients until its settings name its cluster (`cluster.id`).
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::founder::note;
+use settings::Config;
+use store::StoreError;
+use store::db::discard;
+use store::disk::LinuxDisk;
+use store::disk::note::{read_note, write_note};
+
+/// How long the alarm lasts after the last sign of another cluster.
+const ALARM: Duration = Duration::from_secs(10);
+
+/// What this node knows about other clusters nearby.
+#[derive(Debug)]
+pub(super) struct ForeignClusters {
+    config: Config,
+    last: Mutex<Option<Instant>>,
+    /// Whether this node has stopped serving clients.
+    isolated: AtomicBool,
+}
+
+impl ForeignClusters {
+    /// Includes what was noted before this start, unless the settings have named the cluster since.
+    pub(super) fn new(config: &Config) -> Result<Self, StoreError> {
+        let (disk, path) = (LinuxDisk::new(None), note(config, "claimed"));
+        let isolated = read_note(&disk, &path)?.is_some();
+        if isolated && !config.cluster.id.is_empty() {
+            discard(&disk, &path)?;
+        }
+        let isolated = AtomicBool::new(isolated && config.cluster.id.is_empty());
+        Ok(Self { config: config.clone(), last: Mutex::default(), isolated })
+    }
+
+    /// Notes that a node of `cluster` sent a packet, or answered at the address of a member.
+    pub(super) fn note_foreign(&self, cluster: u128) {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_none_or(|last| last.elapsed() > ALARM) {
+            telemetry::log!(
+                WARN,
+                cluster = format!("{cluster:032x}"),
+                "a node of another cluster is where one of this cluster should be"
+            );
+        }
+        *last = Some(Instant::now());
+    }
+
+    /// Notes that another node takes this one, which has no other members, for a member of
+    /// `cluster`.
+    pub(super) fn note_claim(&self, cluster: u128) {
+        let Config { cluster: settings, access, .. } = &self.config;
+        let is_told = !settings.id.is_empty() || !settings.peers.is_empty();
+        // Without authentication between nodes, any client could stop this node.
+        if is_told || !access.now().knows_nodes() || self.isolated.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let id = format!("{cluster:032x}");
+        telemetry::log!(
+            ERROR,
+            "this node founded a cluster alone, and others take it for a member of cluster {id}, so \
+             it serves no clients: if its volume is not mounted, stop it and mount that"
+        );
+        if let Err(error) =
+            write_note(&LinuxDisk::new(None), &note(&self.config, "claimed"), id.as_bytes())
+        {
+            telemetry::log!(ERROR, %error, "this could not be saved, so a restart forgets it");
+        }
+    }
+
+    /// Was there a sign of another cluster lately?
+    pub(super) fn is_alarm(&self) -> bool {
+        let last = *self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_isolated() || last.is_some_and(|last| last.elapsed() < ALARM)
+    }
+
+    /// Has this node stopped serving clients?
+    pub(super) fn is_isolated(&self) -> bool {
+        self.isolated.load(Ordering::Acquire)
+    }
+}

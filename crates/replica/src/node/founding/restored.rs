@@ -1,0 +1,98 @@
+//! The first start of a node whose data comes from a backup.
+//!
+//! `mmapd restore` does not know the other machines on which the same backup is restored. So when
+//! the nodes first start, they agree, like any founders, on the id of their cluster and on where
+//! its log begins. Then each node rewrites its files accordingly. A crash in between does no harm:
+//! until the files are complete, the note says that they have to be rewritten.
+
+use std::sync::Arc;
+
+use super::super::OpenOptions;
+use super::super::import::DraftFiles;
+use super::super::options::open_options;
+use super::super::restore::{Beginning, make_log, rebase};
+use super::{Founder, Need, NoPlace};
+use raft::types::{LogId, NodeId};
+use settings::Config;
+use store::{Db, Disk, Identity, StoreError};
+
+/// The name of the new log's directory until it is complete.
+const DRAFT: &str = "restoring";
+
+/// Decides what a restored node needs before it can start.
+pub(super) fn need(config: &Config, mut founder: Founder) -> Result<Need, NoPlace> {
+    let settings = |why: &str| Err(NoPlace::Settings(why.to_owned()));
+    let cluster = &config.cluster;
+    if !cluster.join.is_empty() {
+        return settings(
+            "the data was restored from a backup, for a new cluster, and cluster.join names a \
+             running one: remove cluster.join, or the data",
+        );
+    }
+    if !cluster.id.is_empty() {
+        return settings(
+            "the data was restored from a backup, and cluster.id names the cluster that it was \
+             taken from: remove cluster.id; the new one is logged when it is founded",
+        );
+    }
+    let given = std::mem::take(&mut founder.members);
+    founder.members = config.members();
+    if !given.is_empty() {
+        if !cluster.peers.is_empty() && given != founder.members {
+            let (given, listed) = (super::agree::listed(&given), founder.list());
+            return settings(&format!(
+                "the backup was restored for the members {given}, and the settings name {listed}: \
+                 make them equal, or restore it again"
+            ));
+        }
+        founder.members = given;
+    }
+    if founder.members.len() > 1 {
+        founder.name.clone_from(&cluster.name);
+        return Ok(Need::Found(Box::new(founder)));
+    }
+    Ok(Need::Alone { listens: config.is_networked() && cluster.peers.is_empty() })
+}
+
+/// Rewrites the files of a restored node for the cluster that it has founded, unless that is done.
+pub(in crate::node) fn settle_files(
+    disk: &Arc<dyn Disk>,
+    config: &Config,
+) -> Result<(), StoreError> {
+    let Some(mut founder) = Founder::load(config)? else { return Ok(()) };
+    let Some(source) = &mut founder.restored else { return Ok(()) };
+    if !founder.founded || source.settled {
+        return Ok(());
+    }
+    source.settled = true;
+    let index = raft::types::Index(source.first);
+    let mut place = founder.place();
+    // This database names the members, so no leader has to add this node.
+    place.membership.incarnations.insert(NodeId(founder.id), founder.incarnation);
+    let OpenOptions { db, mut log, .. } = open_options(config)?;
+    let identity = Identity {
+        cluster: place.cluster,
+        node: NodeId(config.node.id),
+        incarnation: place.incarnation,
+    };
+    let term = Db::take_over(disk.clone(), db.clone(), identity)?.state().applied.term;
+    let beginning = Beginning {
+        identity,
+        base: LogId { term, index },
+        // All nodes of the cluster compute the same value, and no other cluster does.
+        chain: xxhash_rust::xxh3::xxh3_64(&place.cluster.to_le_bytes()),
+        membership: wire::encode_membership(&place.membership),
+    };
+    rebase(disk, db, &beginning)?;
+    let files = DraftFiles::of(config, DRAFT);
+    files.empty_log(&**disk)?;
+    log.dir.clone_from(&files.draft_log);
+    make_log(disk, log, &beginning)?;
+    for name in disk.list(&config.storage.log)? {
+        if name != "LOCK" && name != DRAFT {
+            disk.remove(&config.storage.log.join(name))?;
+        }
+    }
+    files.publish_log(&**disk)?;
+    founder.save(config)
+}

@@ -1,0 +1,699 @@
+//! The interface of a running node for the HTTP service. Every question goes to the core as a task
+//! and comes back through a channel. Clients of a follower are served here too: their writes are
+//! forwarded to the leader once, and their reads wait for a read index.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::backup::Backup;
+use super::clock::wall_ms;
+use super::core::compaction_job::{Compacted, NotCompacted};
+use super::executor::{Inbox, SubmitError};
+use super::foreign_clusters::ForeignClusters;
+use super::founder::Founder;
+use super::messages::{Event, Task};
+use super::renewals::Renewals;
+use super::scrub::{ScrubError, ScrubRequest, Scrubbed};
+use super::snapshot_place::SnapshotPlace;
+use super::status::{RoleName, Status};
+use super::throttle::DiskPace;
+use super::waiter::{Proposed, Readable, Waiter};
+use super::watch::{Changes, WatchPermit};
+use crate::peers::{self, ForwardError, Peers, Reply, Seen};
+use state::{Applied, Request, View};
+use store::{Disk, Published};
+use telemetry::logs::Trace;
+use wire::Address;
+
+/// How current a read must be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Consistency {
+    /// Sees every write that any node acknowledged before the read began (thesis 6.4).
+    #[default]
+    Linearizable,
+    /// The same guarantee without a round trip while the leader's lease is valid. That relies on
+    /// clocks (thesis 6.4.1).
+    Lease,
+    /// Reads this replica as it is.
+    Stale,
+}
+
+/// Why a write was not confirmed. Only after [`WriteError::Unknown`] may it have taken effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    /// No node leads, or this node cannot reach the leader.
+    #[error("the cluster has no leader that this node can reach")]
+    NoLeader,
+    /// This node is shutting down.
+    #[error("this node is shutting down")]
+    Draining,
+    /// Too many writes are waiting.
+    #[error("too many writes are in flight")]
+    Overloaded,
+    /// The database has reached its quota.
+    #[error("the database reached its quota of {limit} bytes with {actual}")]
+    Full {
+        /// Bytes allowed.
+        limit: u64,
+        /// Bytes used.
+        actual: u64,
+    },
+    /// The disk of the leader is full, and so are those of the others.
+    #[error("the disk is full")]
+    NoSpace,
+    /// The write was proposed but not confirmed in time. It may have taken effect, or may do so
+    /// later.
+    #[error("the write was proposed and not confirmed: {0}")]
+    Unknown(&'static str),
+}
+
+/// Why a read was not served.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// No node leads, or this node cannot reach the leader.
+    #[error("the cluster has no leader that this node can reach")]
+    NoLeader,
+    /// This node is shutting down.
+    #[error("this node is shutting down")]
+    Draining,
+    /// Too many reads are waiting.
+    #[error("too many reads are in flight")]
+    Overloaded,
+    /// The read was not confirmed before the deadline.
+    #[error("the read was not confirmed in time")]
+    TimedOut,
+    /// This node's database was damaged and is being rebuilt.
+    #[error("this node's database was damaged and is being made anew")]
+    Rebuilding,
+}
+
+/// Why the database was not compacted. It is unchanged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CompactError {
+    /// The node refused, with a reason.
+    Refused(NotCompacted),
+    /// The node is stopping or has stopped.
+    Stopping,
+}
+
+/// Why there is no backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupRefused {
+    /// This node's database was damaged and is being rebuilt.
+    Rebuilding,
+    /// The node is stopping or has stopped.
+    Stopping,
+    /// No checkpoint became durable in time.
+    TooSlow,
+}
+
+/// Largest body of `POST /v1/raft/propose`: a command with the longest key and value.
+pub const FORWARDED_MAX: u64 = wire::FRAMES_MAX as u64;
+/// How often a request that found no leader tries again if no new leader shows up before.
+const LEADER_POLL: Duration = Duration::from_millis(50);
+
+/// How long a node that led waits after the next leader is known here. The new leader announces
+/// itself to all nodes at once, but some may hear it later, or may still have commands under way to
+/// this node.
+const LEADER_SPREAD: Duration = Duration::from_millis(100);
+
+/// The leader's disk is full. Version 0.1.0 takes it for a quota, of which nothing is in use, and
+/// answers 507 too.
+const NO_SPACE: Reply = Reply::Full(0, 0);
+
+/// How long a backup waits for a durable checkpoint, and how often it asks for one.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
+const CHECKPOINT_POLL: Duration = Duration::from_millis(5);
+
+/// A handle to a running node: cheap to clone, safe to share.
+#[derive(Clone)]
+pub struct Handle {
+    pub(super) shared: Arc<Shared>,
+    /// The request that uses this handle.
+    pub(super) trace: Option<Arc<Trace>>,
+}
+
+pub(super) struct Shared {
+    pub(super) us: Address,
+    pub(super) inbox: Inbox,
+    pub(super) status: watch::Receiver<Arc<Status>>,
+    /// The term of the status. Each answer names it, and a read takes no lock for that.
+    pub(super) term: Arc<AtomicU64>,
+    pub(super) published: Published,
+    /// The newest entry that readers find applied.
+    pub(super) applied: watch::Receiver<u64>,
+    /// The newest revision that a leader sent along with an answer. This replica may be behind it.
+    pub(super) leader_revision: AtomicU64,
+    pub(super) peers: Peers,
+    pub(super) foreign_clusters: Arc<ForeignClusters>,
+    /// What this node answers other founders of its cluster.
+    pub(super) founder: Option<Founder>,
+    /// Becomes `true` when the node begins to shut down.
+    pub(super) draining: watch::Sender<bool>,
+    pub(super) quota: u64,
+    /// Where received snapshots are written.
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) snapshots: SnapshotPlace,
+    pub(super) pace: Arc<DiskPace>,
+    pub(super) map_max: u64,
+    /// The database file.
+    pub(super) db: PathBuf,
+    /// Becomes `true` when the streams of peers must end.
+    pub(super) stopping: watch::Sender<bool>,
+    /// Sends requests to the scrubber.
+    pub(super) scrubs: std::sync::mpsc::Sender<ScrubRequest>,
+    /// Whether the scrubber is reading the disk.
+    pub(super) scrubbing: Arc<AtomicBool>,
+    pub(super) changes: Arc<Changes>,
+    /// The replicated clock in milliseconds.
+    pub(super) time_ms: Arc<AtomicU64>,
+    pub(super) renewals: Renewals,
+}
+
+impl std::fmt::Debug for Handle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Handle").field("us", &self.shared.us).finish_non_exhaustive()
+    }
+}
+
+impl Handle {
+    /// A handle for one request. Requests to other nodes then carry its trace.
+    #[must_use]
+    pub fn on_behalf_of(&self, trace: Arc<Trace>) -> Self {
+        Self { shared: Arc::clone(&self.shared), trace: Some(trace) }
+    }
+
+    /// Does this node serve no clients because it may be in the wrong place?
+    #[must_use]
+    pub fn is_claimed(&self) -> bool {
+        self.shared.foreign_clusters.is_isolated()
+    }
+
+    /// The cluster's id, in hexadecimal.
+    #[must_use]
+    pub fn cluster_id(&self) -> String {
+        format!("{:032x}", self.shared.us.cluster)
+    }
+
+    /// The cluster's id where only 64 bits fit.
+    #[must_use]
+    pub fn short_cluster_id(&self) -> u64 {
+        u64::try_from(self.shared.us.cluster >> 64).unwrap_or_default()
+    }
+
+    /// The current term of this node.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.shared.term.load(Ordering::Relaxed)
+    }
+
+    /// What this node and the other founders of its cluster agreed on.
+    #[must_use]
+    pub fn founder(&self) -> Option<Founder> {
+        self.shared.founder.clone()
+    }
+
+    /// The request that uses this handle, for log lines that are written after it.
+    #[must_use]
+    pub fn trace(&self) -> Option<Arc<Trace>> {
+        self.trace.clone()
+    }
+
+    /// Replicates a command and returns its result, once a majority has it on disk and the leader
+    /// has applied it. A follower forwards it to the leader, once. While no node leads, the command
+    /// waits here, not yet proposed, until `timeout`.
+    ///
+    /// # Errors
+    /// See [`WriteError`]; all but `Unknown` mean that nothing was changed.
+    pub async fn propose(
+        &self,
+        request: impl Into<Request>,
+        timeout: Duration,
+    ) -> Result<Applied, WriteError> {
+        self.propose_seen(request, timeout).await.map(|(applied, _)| applied)
+    }
+
+    /// Like [`Handle::propose`], and also returns the revision and time of the state where the
+    /// command was applied.
+    ///
+    /// # Errors
+    /// As [`Handle::propose`].
+    pub async fn propose_seen(
+        &self,
+        request: impl Into<Request>,
+        timeout: Duration,
+    ) -> Result<(Applied, Seen), WriteError> {
+        let mut request = request.into();
+        if request.command.grows() {
+            self.within_quota()?;
+        }
+        if self.stale_view().takes_time_and_owner() {
+            request.wall_ms = wall_ms();
+        } else {
+            request.owner = None;
+        }
+        let payload = request.encode();
+        let grows = request.command.grows();
+        let renewed = self.renewed_by(&request);
+        // A long value is in memory once, not twice, while the others write it.
+        drop(request);
+        let deadline = Instant::now() + timeout;
+        let mut status = self.shared.status.clone();
+        loop {
+            status.mark_unchanged();
+            self.wait_for_room(grows, renewed.is_some(), deadline).await?;
+            let proposed = self.propose_or_renew(payload.clone(), renewed.as_deref(), deadline);
+            let leader = match proposed.await? {
+                Proposed::Applied(applied) => return Ok((applied, self.seen())),
+                Proposed::NotLeader(leader) => {
+                    leader.filter(|leader| *leader != self.shared.us.node)
+                }
+                Proposed::Overloaded => return Err(WriteError::Overloaded),
+                Proposed::Unknown => {
+                    return Err(WriteError::Unknown("leadership changed while it was replicated"));
+                }
+            };
+            if let Some(leader) = leader {
+                let left = deadline.saturating_duration_since(Instant::now());
+                let (peers, trace) = (&self.shared.peers, self.trace.as_deref());
+                // Boxed, so that writes on the leader do not pay for its size.
+                match Box::pin(peers.forward(leader, payload.clone(), left, trace)).await {
+                    Ok(Reply::Applied(applied, seen)) => {
+                        self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
+                        return Ok((applied, seen));
+                    }
+                    Ok(Reply::Overloaded) => return Err(WriteError::Overloaded),
+                    Ok(Reply::Full(0, 0)) => return Err(WriteError::NoSpace),
+                    Ok(Reply::Full(limit, actual)) => {
+                        return Err(WriteError::Full { limit, actual });
+                    }
+                    Ok(Reply::Unknown) => {
+                        return Err(WriteError::Unknown("the leader could not confirm it"));
+                    }
+                    Err(ForwardError::Lost) => {
+                        return Err(WriteError::Unknown("the leader did not answer"));
+                    }
+                    // The command was certainly not applied, so the next leader may get it.
+                    Ok(Reply::NotLeader) | Err(ForwardError::Unreachable) => {}
+                }
+            }
+            if !wait_for_leader(&mut status, deadline).await {
+                return Err(WriteError::NoLeader);
+            }
+        }
+    }
+
+    /// Revision and time of the state on this node.
+    fn seen(&self) -> Seen {
+        let view = self.stale_view();
+        Seen { revision: view.revision(), time_ms: view.time_ms() }
+    }
+
+    /// The newest revision that this node knows of. It has applied it, or a leader sent it along
+    /// with the answer to a forwarded command.
+    #[must_use]
+    pub fn known_revision(&self) -> u64 {
+        self.stale_view().revision().max(self.shared.leader_revision.load(Ordering::Relaxed))
+    }
+
+    /// Refuses writes that grow the database, if it has reached its quota. While an operator's
+    /// alarm is raised, the quota is 0.
+    ///
+    /// # Errors
+    /// `Full`.
+    pub fn within_quota(&self) -> Result<(), WriteError> {
+        // The history does not count: it has limits of its own, and a delete must make room at
+        // once.
+        let view = self.stale_view();
+        let actual = self.shared.status.borrow().db_live_bytes.saturating_sub(view.past_bytes());
+        let is_stopped = view.alarms().is_ok_and(|raised| !raised.is_empty());
+        let limit = if is_stopped { 0 } else { self.shared.quota };
+        if actual >= limit { Err(WriteError::Full { limit, actual }) } else { Ok(()) }
+    }
+
+    /// Refuses what the disk of this node has no room for, if this node has to lead. While it asks
+    /// another node to take over, the request waits, so that it does not use up the last room.
+    async fn wait_for_room(
+        &self,
+        grows: bool,
+        only_renews: bool,
+        deadline: Instant,
+    ) -> Result<(), WriteError> {
+        while !self.has_room(grows, only_renews) {
+            if self.shared.pace.must_lead() || Instant::now() >= deadline {
+                return Err(WriteError::NoSpace);
+            }
+            tokio::time::sleep(LEADER_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Has the disk of this node room for a command, if this node leads? A full follower forwards
+    /// everything: the leader may have room.
+    fn has_room(&self, grows: bool, only_renews: bool) -> bool {
+        let pace = &self.shared.pace;
+        if only_renews || !pace.no_space() {
+            return true;
+        }
+        let status = self.shared.status.borrow();
+        let refuses = if grows {
+            pace.refuses_growth(status.db_size_bytes, status.db_live_bytes)
+        } else {
+            pace.is_exhausted()
+        };
+        !refuses || status.role != RoleName::Leader
+    }
+
+    /// Proposes a command to this node, without forwarding it. If it only renews leases, and this
+    /// node leads, it becomes a part of one entry with others.
+    async fn propose_or_renew(
+        &self,
+        payload: Bytes,
+        renewed: Option<&[u64]>,
+        deadline: Instant,
+    ) -> Result<Proposed, WriteError> {
+        match renewed {
+            Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
+                self.renew(ids.to_vec(), deadline).await
+            }
+            Some(_) | None => self.propose_here(payload, deadline).await,
+        }
+    }
+
+    /// Proposes a command to this node, without forwarding it.
+    pub(super) async fn propose_here(
+        &self,
+        payload: Bytes,
+        deadline: Instant,
+    ) -> Result<Proposed, WriteError> {
+        let (waiter, answer) = Waiter::new(Waiter::Command);
+        let task = Task::Propose(waiter, payload);
+        self.shared.inbox.submit(task).await.map_err(|error| match error {
+            SubmitError::Full => WriteError::Overloaded,
+            SubmitError::Stopped => WriteError::Draining,
+        })?;
+        match timeout_at(deadline, answer).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(_)) => Err(WriteError::Unknown("the node stopped")),
+            Err(_) => Err(WriteError::Unknown("not confirmed in time")),
+        }
+    }
+
+    /// The state to read from. While no node leads, a linearizable read waits until `timeout`.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub async fn view(
+        &self,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<View, ReadError> {
+        if consistency == Consistency::Stale {
+            let withheld = self.shared.published.is_withheld();
+            return if withheld { Err(ReadError::Rebuilding) } else { Ok(self.stale_view()) };
+        }
+        let deadline = Instant::now() + timeout;
+        let mut status = self.shared.status.clone();
+        loop {
+            status.mark_unchanged();
+            let (waiter, answer) = Waiter::new(Waiter::Read);
+            let task = if consistency == Consistency::Lease {
+                Task::LeaseRead(waiter)
+            } else {
+                Task::Read(waiter)
+            };
+            self.shared.inbox.submit(task).await.map_err(|error| match error {
+                SubmitError::Full => ReadError::Overloaded,
+                SubmitError::Stopped => ReadError::Draining,
+            })?;
+            match timeout_at(deadline, answer).await {
+                Ok(Ok(Readable::Yes)) => return Ok(self.stale_view()),
+                Ok(Ok(Readable::No)) => {}
+                Ok(Err(_)) => return Err(ReadError::Draining),
+                Err(_) if status.borrow().leader.is_none() => return Err(ReadError::NoLeader),
+                Err(_) => return Err(ReadError::TimedOut),
+            }
+            if !wait_for_leader(&mut status, deadline).await {
+                return Err(ReadError::NoLeader);
+            }
+        }
+    }
+
+    /// Waits until this replica has applied entry `revision`. Returns `false` if that takes longer
+    /// than `timeout`.
+    pub async fn reached(&self, revision: u64, timeout: Duration) -> bool {
+        self.until(timeout, |view| view.applied().0 >= revision).await
+    }
+
+    /// Waits until this replica is like this. Returns `false` if that takes longer than `timeout`.
+    pub async fn until(&self, timeout: Duration, is: impl Fn(&View) -> bool) -> bool {
+        let (deadline, mut applied) = (Instant::now() + timeout, self.applied());
+        while !is(&self.stale_view()) {
+            if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Follows the index of the newest applied entry.
+    #[must_use]
+    pub fn applied(&self) -> watch::Receiver<u64> {
+        self.shared.applied.clone()
+    }
+
+    /// This replica as it is, without waiting.
+    #[must_use]
+    pub fn stale_view(&self) -> View {
+        View::new(self.shared.published.snapshot()).at(self.shared.time_ms.load(Ordering::Relaxed))
+    }
+
+    /// See [`Published::written_bytes`].
+    #[must_use]
+    pub fn written_bytes(&self) -> u64 {
+        self.shared.published.written_bytes()
+    }
+
+    /// The newest status of the node.
+    #[must_use]
+    pub fn status(&self) -> Arc<Status> {
+        Arc::clone(&self.shared.status.borrow()).now()
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.shared.us.node.0
+    }
+
+    /// The URL of the leader, for redirects; `None` if it is unknown.
+    #[must_use]
+    pub fn leader_url(&self) -> Option<String> {
+        let status = self.status();
+        let leader = status.leader?;
+        status.members.iter().find(|member| member.id == leader).map(|member| member.url.clone())
+    }
+
+    /// Compacts this node's database, and waits until that is done.
+    ///
+    /// # Errors
+    /// See [`CompactError`].
+    pub async fn compact(&self) -> Result<Compacted, CompactError> {
+        let (waiter, answer) = Waiter::new(Waiter::Compaction);
+        let task = Task::Event(Event::Compact(waiter));
+        self.shared.inbox.send(task).await.map_err(|_| CompactError::Stopping)?;
+        let mut stopping = self.shared.stopping.subscribe();
+        let answer = tokio::select! {
+            answer = answer => answer,
+            // A node that stops ends the compaction instead of waiting for it.
+            _ = stopping.wait_for(|stopping| *stopping) => return Err(CompactError::Stopping),
+        };
+        match answer {
+            Ok(outcome) => outcome.map_err(CompactError::Refused),
+            Err(_) => Err(CompactError::Stopping),
+        }
+    }
+
+    /// Reads the whole disk and verifies all checksums. Damage is repaired if possible.
+    ///
+    /// # Errors
+    /// See [`ScrubError`].
+    pub async fn scrub(&self) -> Result<Scrubbed, ScrubError> {
+        if self.shared.scrubbing.swap(true, Ordering::AcqRel) {
+            return Err(ScrubError::Busy);
+        }
+        let (reply, answer) = oneshot::channel();
+        self.shared.scrubs.send(ScrubRequest::Run(reply)).map_err(|_| ScrubError::Stopping)?;
+        let mut stopping = self.shared.stopping.subscribe();
+        tokio::select! {
+            answer = answer => answer.unwrap_or(Err(ScrubError::Stopping)),
+            _ = stopping.wait_for(|stopping| *stopping) => Err(ScrubError::Stopping),
+        }
+    }
+
+    /// A backup of everything that this replica has applied by now.
+    ///
+    /// # Errors
+    /// See [`BackupRefused`].
+    pub async fn backup(&self) -> Result<Backup, BackupRefused> {
+        let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
+        let upto = self.stale_view().applied();
+        loop {
+            if self.is_draining() {
+                return Err(BackupRefused::Stopping);
+            }
+            if self.shared.published.is_withheld() {
+                return Err(BackupRefused::Rebuilding);
+            }
+            let (reply, answer) = oneshot::channel();
+            let sent = self.shared.inbox.send(Task::Backup(upto, reply)).await;
+            sent.map_err(|_| BackupRefused::Stopping)?;
+            match answer.await {
+                Ok(Some(pinned)) => return Ok(Backup::new(self.shared.us.cluster, pinned)),
+                Ok(None) if Instant::now() >= deadline => return Err(BackupRefused::TooSlow),
+                Ok(None) => tokio::time::sleep(CHECKPOINT_POLL).await,
+                Err(_) => return Err(BackupRefused::Stopping),
+            }
+        }
+    }
+
+    /// A permit for one more watch, if there are fewer than `limit`.
+    #[must_use]
+    pub fn watch(&self, limit: u32) -> Option<WatchPermit> {
+        self.shared.changes.permit(limit)
+    }
+
+    /// Waits until the node stops.
+    pub async fn stopped(&self) {
+        let mut stopping = self.shared.stopping.subscribe();
+        // An error means that the node is gone.
+        drop(stopping.wait_for(|stopping| *stopping).await);
+    }
+
+    /// Is this node shutting down?
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        *self.shared.draining.borrow()
+    }
+
+    /// Waits until this node begins to shut down.
+    pub async fn draining(&self) {
+        let mut draining = self.shared.draining.subscribe();
+        // An error means that the node is gone.
+        drop(draining.wait_for(|draining| *draining).await);
+    }
+
+    /// Ends watches and the streams of peers. They would otherwise never end by themselves, and the
+    /// listener waits for all connections.
+    pub fn end_streams(&self) {
+        self.shared.changes.end();
+        self.shared.stopping.send_replace(true);
+    }
+
+    /// Prepares the shutdown: `/readyz` fails, watches end, and leadership is handed over. Other
+    /// requests are still served.
+    ///
+    /// If this node led, it returns only when its followers had time to learn of the next leader.
+    /// If they still had commands on the way to this node when its connections close, the outcome
+    /// of those commands would be unknown.
+    pub async fn drain(&self) {
+        self.shared.draining.send_replace(true);
+        self.shared.changes.end();
+        let led = self.status().role == RoleName::Leader;
+        let step_down = Task::Event(Event::StepDown);
+        if self.shared.inbox.send(step_down).await.is_err() {
+            return;
+        }
+        let mut status = self.shared.status.clone();
+        let alone = |status: &Arc<Status>| status.members.iter().filter(|m| m.voter).count() < 2;
+        let handed_over = status.wait_for(|status| {
+            let another = status.role != RoleName::Leader && (!led || status.leader.is_some());
+            another || alone(status)
+        });
+        // If the transfer fails, the protocol gives it up, and the others elect a leader.
+        let outcome = tokio::time::timeout(Duration::from_secs(2), handed_over).await;
+        if led && outcome.is_ok_and(|status| status.is_ok_and(|status| !alone(&status))) {
+            tokio::time::sleep(LEADER_SPREAD).await;
+        }
+    }
+}
+
+/// Waits until the leader changes, or for a short while. Returns `false` if the deadline has
+/// passed.
+pub(super) async fn wait_for_leader(
+    status: &mut watch::Receiver<Arc<Status>>,
+    deadline: Instant,
+) -> bool {
+    let leader = status.borrow().leader;
+    let until = deadline.min(Instant::now() + LEADER_POLL);
+    let changed = status.wait_for(|status| status.leader != leader);
+    drop(timeout_at(until, changed).await);
+    Instant::now() < deadline
+}
+
+/// Why a request of a peer failed. The HTTP service turns it into a status code.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PeerError {
+    /// The request was meant for another cluster or another node: 421.
+    #[error("{0}")]
+    Misdirected(String),
+    /// The body is not a valid message: 400.
+    #[error("{0}")]
+    Malformed(String),
+    /// A snapshot arrived damaged: 422.
+    #[error("{0}")]
+    Damaged(String),
+    /// The disk of this node has no room for a snapshot: 507.
+    #[error("the disk of this node has no room for the snapshot")]
+    NoRoom,
+    /// The node cannot do it now, for the given reason: 503.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl Handle {
+    /// Handles `POST /v1/raft/propose`, a command that a follower forwarded, and returns the
+    /// encoded reply. It is never forwarded again.
+    ///
+    /// # Errors
+    /// See [`PeerError`].
+    pub async fn peer_propose(&self, body: Bytes) -> Result<Bytes, PeerError> {
+        let (payload, timeout) =
+            peers::decode_forwarded(self.shared.us, body).ok_or_else(|| {
+                PeerError::Misdirected(
+                    "not a command forwarded to this node of this cluster".into(),
+                )
+            })?;
+        let request = Request::decode(&payload)
+            .ok_or_else(|| PeerError::Malformed("not a command of this version".into()))?;
+        if request.command.grows()
+            && let Err(WriteError::Full { limit, actual }) = self.within_quota()
+        {
+            return Ok(peers::encode_reply(&Reply::Full(limit, actual)));
+        }
+        let deadline = Instant::now() + timeout;
+        let renewed = self.renewed_by(&request);
+        let grows = request.command.grows();
+        if self.wait_for_room(grows, renewed.is_some(), deadline).await.is_err() {
+            return Ok(peers::encode_reply(&NO_SPACE));
+        }
+        let proposed = self.propose_or_renew(payload, renewed.as_deref(), deadline);
+        let reply = match proposed.await {
+            Ok(Proposed::Applied(applied)) => Reply::Applied(applied, self.seen()),
+            Ok(Proposed::NotLeader(_)) | Err(WriteError::NoLeader | WriteError::Draining) => {
+                Reply::NotLeader
+            }
+            Ok(Proposed::Overloaded) | Err(WriteError::Overloaded) => Reply::Overloaded,
+            Err(WriteError::Full { limit, actual }) => Reply::Full(limit, actual),
+            Err(WriteError::NoSpace) => NO_SPACE,
+            Ok(Proposed::Unknown) | Err(WriteError::Unknown(_)) => Reply::Unknown,
+        };
+        Ok(peers::encode_reply(&reply))
+    }
+}

@@ -1,0 +1,62 @@
+//! Notices that the leader's process has ended. The kernel closes the connections of a dead process
+//! at once, so its followers need not wait for their election time-out.
+//!
+//! A connection may also end because a network device dropped it while the leader still works. So
+//! the end of a stream alone proves nothing. The protocol is notified only if the leader's address
+//! refuses connections. If the whole machine is down or cut off, there is no such refusal, and the
+//! election time-out decides.
+
+use std::time::Duration;
+
+use super::handle::Handle;
+use super::messages::{Event, Task};
+use crate::tasks;
+use raft::types::NodeId;
+
+/// Pauses before each attempt to connect. A dying process may close its listener after its
+/// connections, so at first it may still seem to listen.
+const PAUSES: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_millis(5),
+    Duration::from_millis(20),
+    Duration::from_millis(50),
+];
+
+/// Watches one stream from a peer. The server drops the future that reads the stream as soon as the
+/// connection ends, and this value with it.
+pub(super) struct LeaderProbe {
+    handle: Handle,
+    /// The peer that sends on the stream, once known.
+    pub(super) from: Option<NodeId>,
+}
+
+impl LeaderProbe {
+    pub(super) fn new(handle: Handle) -> Self {
+        Self { handle, from: None }
+    }
+}
+
+impl Drop for LeaderProbe {
+    fn drop(&mut self) {
+        let shared = &self.handle.shared;
+        let leader = shared.status.borrow().leader.map(NodeId);
+        if self.from.is_none() || self.from != leader || *shared.stopping.borrow() {
+            return;
+        }
+        let (Some(peer), Ok(runtime)) = (self.from, tokio::runtime::Handle::try_current()) else {
+            return;
+        };
+        let handle = self.handle.clone();
+        tasks::spawn_on(&runtime, async move {
+            for pause in PAUSES {
+                tokio::time::sleep(pause).await;
+                if handle.shared.peers.is_refused(peer).await {
+                    telemetry::log!(INFO, %peer, "the leader's process is gone");
+                    let gone = Task::Event(Event::LeaderGone(peer));
+                    drop(handle.shared.inbox.send(gone).await);
+                    return;
+                }
+            }
+        });
+    }
+}

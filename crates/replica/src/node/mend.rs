@@ -1,0 +1,165 @@
+//! What happens when every node has lost its database.
+//!
+//! A node gives up a damaged database, because the others have it as well. If they have lost theirs
+//! too, nobody can send a snapshot. But disks fail in different places. So a node that gets no
+//! database for a while makes one from its own damaged file and from what the files of the others
+//! still have. The digest tells whether the result is the state after the last entry of its file.
+//! The log has all later entries.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::handle::{Handle, PeerError};
+use super::status::Status;
+use super::throttle::ReceivePace;
+use crate::peers::{RemoteKeys, Wanted, decode_forwarded, encode_found};
+use crate::tasks;
+use raft::message::SnapshotMeta;
+use raft::types::{NodeId, Term};
+use store::db::compact::compacting;
+use store::db::mend::{Found, KeySource, Mend};
+use store::db::quarantine::quarantined;
+use store::inspect::{DbInspector, Findings};
+use store::{DbOptions, DbState, Identity, StoreError};
+use wire::Address;
+
+/// How often a node looks whether it is still without a database.
+const LOOK: Duration = Duration::from_secs(2);
+/// How many looks in a row must find nothing new. A leader with a database sends it sooner.
+const PATIENCE: u32 = 5;
+/// The longest pause after an attempt that failed, in looks.
+const PAUSE_MAX: u32 = 300;
+/// Bytes of keys and values that are sent as one piece.
+const PIECE: usize = 64 << 10;
+/// Pieces that are read ahead of the connection.
+const READ_AHEAD: usize = 4;
+
+/// Pieces of an answer to a peer.
+pub(crate) type KeyPieces = mpsc::Receiver<std::io::Result<Bytes>>;
+
+impl Handle {
+    /// Handles `POST /v1/raft/keys`: returns what the damaged database that this node gave up still
+    /// has of a range of keys.
+    ///
+    /// # Errors
+    /// See [`PeerError`].
+    pub fn peer_keys(&self, body: Bytes) -> Result<KeyPieces, PeerError> {
+        let (wanted, _) = decode_forwarded(self.shared.us, body).ok_or_else(|| {
+            PeerError::Misdirected("not a question to this node of this cluster".into())
+        })?;
+        let wanted = Wanted::decode(wanted)
+            .ok_or_else(|| PeerError::Malformed("not a range of keys".into()))?;
+        let (disk, path) = (Arc::clone(&self.shared.disk), quarantined(&self.shared.db));
+        let (sender, pieces) = mpsc::channel(READ_AHEAD);
+        let reading = tasks::spawn_blocking(move || {
+            let send = |piece: BytesMut| {
+                let sent = sender.blocking_send(Ok(piece.freeze()));
+                sent.map_err(|_| StoreError::Ended)
+            };
+            let found = DbInspector::open(&*disk, &path, &mut Findings::default())?;
+            let Some(file) = found else { return Ok(()) };
+            let (mut piece, high) = (BytesMut::new(), wanted.high.as_deref());
+            let is_read =
+                (&file).read(wanted.tree, &wanted.low, high, &mut |found: Found<'_>| {
+                    encode_found(Some(found), &mut piece);
+                    if piece.len() >= PIECE { send(std::mem::take(&mut piece)) } else { Ok(()) }
+                })?;
+            if is_read {
+                encode_found(None, &mut piece);
+            }
+            send(piece)
+        });
+        // It goes on. The receiver sees a failure by the missing end.
+        drop(reading);
+        Ok(pieces)
+    }
+
+    /// Makes a database from damaged ones whenever this node has none and gets none.
+    pub(super) async fn mend_when_needed(self, options: DbOptions) {
+        let mut stopping = self.shared.stopping.subscribe();
+        let (mut since, mut applied, mut pause) = (0, 0, PATIENCE);
+        loop {
+            tokio::select! {
+                () = sleep(LOOK) => {}
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+            }
+            let status = self.shared.status.borrow().clone();
+            let is_rebuilding = status.alarms.iter().any(|alarm| alarm == "database-rebuilding");
+            let is_stuck = is_rebuilding
+                && status.applied_index == applied
+                && !self.shared.snapshots.is_receiving();
+            applied = status.applied_index;
+            if !is_rebuilding {
+                pause = PATIENCE;
+            }
+            since = if is_stuck { since + 1 } else { 0 };
+            if since < pause {
+                continue;
+            }
+            since = 0;
+            if let Err(why) = self.mend(options.clone(), &status).await {
+                pause = (2 * pause).min(PAUSE_MAX);
+                telemetry::log!(WARN, %why, "no database could be made from the damaged ones");
+            }
+        }
+    }
+
+    async fn mend(&self, options: DbOptions, status: &Status) -> Result<(), String> {
+        let us = self.shared.us;
+        let damaged = quarantined(&options.path);
+        let path = compacting(&options.path);
+        let Address { cluster, node, incarnation, .. } = us;
+        let mend = Mend {
+            disk: Arc::clone(&self.shared.disk),
+            options: DbOptions { path: path.clone(), ..options },
+            identity: Identity { cluster, node, incarnation },
+            digest: state::digest,
+        };
+        let others = status.members.iter().filter(|member| !member.is_self);
+        let others = others.filter_map(|member| self.shared.peers.remote_keys(NodeId(member.id)));
+        let (others, pace) = (others.collect(), ReceivePace(Arc::clone(&self.shared.pace)));
+        let log = status.first_log_index..=status.commit_index;
+        let making = move || make(mend, &damaged, &log, others, &pace);
+        let made = tasks::spawn_blocking(making).await.map_err(|error| error.to_string())?;
+        let state = made.map_err(|error| error.to_string())?;
+        let state = state.ok_or("`quarantine` has no database that the log continues")?;
+        let membership =
+            wire::decode_membership(&state.membership).map_err(|error| error.to_string())?;
+        let meta = SnapshotMeta { last: state.applied, membership };
+        let installed = self.install((us.node, Term(status.term), meta, state, path)).await;
+        installed.map(drop).map_err(|error| error.to_string())?;
+        telemetry::log!(WARN, "the database is whole again");
+        Ok(())
+    }
+}
+
+/// Makes the database. `None`: there is no damaged one, or the log does not have all entries that
+/// follow it, because the file is from long ago.
+fn make(
+    mend: Mend,
+    damaged: &Path,
+    log: &RangeInclusive<u64>,
+    mut others: Vec<RemoteKeys>,
+    pace: &ReceivePace,
+) -> Result<Option<DbState>, StoreError> {
+    let found = DbInspector::open(&*mend.disk, damaged, &mut Findings::default())?;
+    let Some(damaged) = found else { return Ok(None) };
+    let last = damaged.state().map_or(0, |state| state.applied.index.0);
+    if last + 1 < *log.start() || last > *log.end() {
+        return Ok(None);
+    }
+    telemetry::log!(
+        WARN,
+        file = damaged.name(),
+        "no node sends a database, so one is made from damaged ones"
+    );
+    let mut others: Vec<&mut dyn KeySource> =
+        others.iter_mut().map(|other| other as &mut dyn KeySource).collect();
+    mend.run(&damaged, &mut others, pace).map(Some)
+}

@@ -1,0 +1,280 @@
+//! What goes into [`super::core::Core`] and what comes out: events, and the actions they lead to.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
+use super::membership::{MemberChange, NotChanged};
+use super::waiter::Waiter;
+use crate::peers::{NotHandedOver, Way};
+use raft::message::SnapshotMeta;
+use raft::types::{Index, LogId, NodeId, Term};
+use state::Applied;
+use store::{
+    CheckpointDone, CheckpointJob, Db, Finding, HeapPages, PinnedCheckpoint, Scrub, SpareDone,
+    SpareJob, StoreError, SyncJob, Synced,
+};
+use wire::Packet;
+
+/// How long a committed entry may wait to be applied before the node raises an alarm.
+pub(super) const APPLY_LAG_MAX: Duration = Duration::from_secs(10);
+
+/// Everything that can happen to a node. `W` identifies a waiting client: a channel in the service,
+/// a number in the simulator.
+#[derive(Debug)]
+pub enum Event<W> {
+    /// One unit of logical time has elapsed.
+    Tick,
+    /// A peer sent this packet.
+    Packet(Packet),
+    /// A member announces its address. The number is the incarnation of its data folder.
+    Located(NodeId, u64, String),
+    /// A member reports that this node does not belong to the cluster.
+    Disowned,
+    /// Clients propose these commands, in this order.
+    Propose(Vec<(W, Bytes)>),
+    /// An operator asks for a change of the membership.
+    ChangeMembers(W, MemberChange),
+    /// Clients ask for linearizable reads.
+    Read(Vec<W>),
+    /// Clients ask for reads that the leader's lease may answer.
+    LeaseRead(Vec<W>),
+    /// A [`SyncJob`] is done.
+    Synced(Synced),
+    /// A [`CheckpointJob`] is done.
+    Checkpointed(Box<CheckpointDone>),
+    /// A [`CheckpointJob`] ended without a result: the disk was full until the node had to stop.
+    CheckpointGivenUp,
+    /// A [`SpareJob`] is done.
+    SpareMade(SpareDone),
+    /// An operator asks for a compaction of the database, which writes it to a new file without
+    /// holes.
+    Compact(W),
+    /// A [`CompactionJob`] is done.
+    Compacted(CompactionDone),
+    /// The transport lost messages to this peer.
+    Unreachable(NodeId),
+    /// This peer led, and its address refuses connections now.
+    LeaderGone(NodeId),
+    /// A snapshot was received. It is verified and lies in a file beside the database.
+    SnapshotArrived(Arrived<W>),
+    /// The transfer of a snapshot to this peer has ended. If the peer installed it, the second
+    /// field is the last entry in it.
+    SnapshotSent(NodeId, Option<LogId>),
+    /// This peer refused a snapshot, for example because its disk is full.
+    SnapshotRefused(NodeId),
+    /// A [`CheckpointJob`] found the database damaged.
+    CheckpointFailed(StoreError),
+    /// The scrubber asks for what it has to read.
+    ScrubWanted,
+    /// The scrubber found this damage.
+    Damaged(Finding),
+    /// The scrubber has finished one pass.
+    Scrubbed {
+        /// It read everything and found no damage.
+        clean: bool,
+    },
+    /// A client asks to move leadership to this voter, or to the one that is most caught up.
+    HandOver(Option<NodeId>, W),
+    /// This node shuts down and should hand leadership to the most caught-up voter.
+    StepDown,
+}
+
+/// A received snapshot.
+#[derive(Debug)]
+pub struct Arrived<W> {
+    /// Gets the answer [`Answer::Installed`].
+    pub waiter: W,
+    /// The leader that sent it.
+    pub from: NodeId,
+    /// Its term.
+    pub term: Term,
+    /// What the snapshot holds.
+    pub meta: SnapshotMeta,
+    /// The chain value of its last entry.
+    pub chain: u64,
+    /// The verified database file.
+    pub path: PathBuf,
+}
+
+/// How a request ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The command was applied here.
+    Written(Applied),
+    /// Nothing was changed, and nothing will be. The leader, if this node knows one.
+    NotLeader(Option<NodeId>),
+    /// Nothing was changed: too many proposals wait to be committed.
+    Overloaded,
+    /// The command may or may not have been applied: this node installed a snapshot that covers its
+    /// entry.
+    Unknown,
+    /// This node has applied everything that a linearizable read must see.
+    Readable,
+    /// The read could not be confirmed. The leader, if this node knows one.
+    NotReadable(Option<NodeId>),
+    /// The last entry of the installed snapshot; `None` if the snapshot was refused as stale.
+    Installed(Option<LogId>),
+    /// The entry that changed the membership, or why it was not changed.
+    Changed(Result<Index, NotChanged>),
+    /// The result of the compaction, or why there is none.
+    Compacted(Result<Compacted, NotCompacted>),
+    /// The voter that leadership is being moved to, or why it is not moved.
+    HandingOver(Result<NodeId, NotHandedOver>),
+}
+
+/// A packet to send. The frames are slices of the mapped log, so they are sent without a copy.
+#[derive(Clone, Debug)]
+pub struct Outgoing {
+    /// The receiver.
+    pub to: NodeId,
+    /// The connection to use.
+    pub way: Way,
+    /// The encoded packet without its frames.
+    pub head: Vec<u8>,
+    /// Frames exactly as they are in the log.
+    pub frames: Vec<Bytes>,
+}
+
+/// A snapshot to send.
+#[derive(Debug)]
+pub struct Shipment {
+    /// The receiver.
+    pub to: NodeId,
+    /// The sender's term.
+    pub term: Term,
+    /// What the snapshot contains.
+    pub meta: SnapshotMeta,
+    /// The checkpoint that its chunks are read from.
+    pub pinned: PinnedCheckpoint,
+}
+
+/// Large objects that take long to drop, so another thread has to drop them.
+#[derive(Debug)]
+pub enum Garbage {
+    /// A database that was replaced.
+    Db(Box<Db>),
+    /// The pages that a checkpoint has written.
+    Pages(HeapPages),
+}
+
+/// What the caller of the core must do after a step. All of it may be done in any order and on any
+/// thread, because the core has already done everything whose order matters.
+#[derive(Debug)]
+pub struct Actions<W> {
+    /// Packets to send.
+    pub packets: Vec<Outgoing>,
+    /// A job to run. Its result comes back as [`Event::Synced`].
+    pub sync: Option<SyncJob>,
+    /// A job to run. Its result comes back as [`Event::Checkpointed`].
+    pub checkpoint: Option<CheckpointJob>,
+    /// A job to run. Its result comes back as [`Event::SpareMade`].
+    pub spare: Option<SpareJob>,
+    /// A job to run. Its result comes back as [`Event::Compacted`].
+    pub compaction: Option<CompactionJob>,
+    /// A job to run. Each damage that it finds comes back as [`Event::Damaged`], and its end as
+    /// [`Event::Scrubbed`].
+    pub scrub: Option<Scrub>,
+    /// Objects to drop.
+    pub garbage: Vec<Garbage>,
+    /// Answers to send to waiting clients.
+    pub answers: Vec<(W, Answer)>,
+    /// Snapshots to send.
+    pub snapshots: Vec<Shipment>,
+    /// There is more to apply: run another step soon, with or without events.
+    pub again: bool,
+    /// Numbers for the metrics.
+    pub measured: Measured,
+}
+
+/// Numbers of one step for the metrics.
+#[derive(Clone, Debug, Default)]
+pub struct Measured {
+    /// Entries in the batch that was written to the log; 0 if no batch was written.
+    pub batch_entries: u64,
+    /// Microseconds from proposal to application, for each proposal of this node that was applied.
+    pub commit_latency_us: Vec<u64>,
+    /// Microseconds from a heartbeat to its reply, by peer.
+    pub round_trips_us: Vec<(NodeId, u64)>,
+    /// Members that are silent from now on (`true`), and those that are not missed any more.
+    pub silence: Vec<(NodeId, bool)>,
+    /// Entries applied.
+    pub applied: u64,
+    /// Whether a snapshot was installed.
+    pub installed: bool,
+    /// Damaged entries of the log that were repaired.
+    pub repaired: u64,
+    /// Comparisons that found a peer with a different state.
+    pub digest_mismatches: u64,
+    /// Why a damaged database was moved away, for each one.
+    pub lost_databases: Vec<String>,
+    /// How long the compaction took whose file has now replaced the database.
+    pub compaction_us: Option<u64>,
+}
+
+impl<W> Default for Actions<W> {
+    fn default() -> Self {
+        Self {
+            packets: Vec::new(),
+            sync: None,
+            checkpoint: None,
+            spare: None,
+            compaction: None,
+            scrub: None,
+            garbage: Vec::new(),
+            answers: Vec::new(),
+            snapshots: Vec::new(),
+            again: false,
+            measured: Measured::default(),
+        }
+    }
+}
+
+/// Committed entries of one member that the other members have replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Replaced {
+    /// The member. It has ended, and its files still contain the entries.
+    pub node: NodeId,
+    /// The first entry that differs.
+    pub first: Index,
+    /// The last entry that the member knows to be committed.
+    pub last: Index,
+}
+
+impl From<&Replaced> for api::answers::Replaced {
+    fn from(it: &Replaced) -> Self {
+        Self { node: it.node.0, first_index: it.first.0, last_index: it.last.0 }
+    }
+}
+
+/// The time, read once per step.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Now {
+    /// Milliseconds since 1970, for the timestamps of entries.
+    pub wall_ms: u64,
+    /// Microseconds of a clock that never jumps and that continues while the machine sleeps. Used
+    /// for measurements and leases.
+    pub mono_us: u64,
+}
+
+/// What other threads submit to the inbox of a node.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "moved once; a box would be an allocation a packet")]
+pub(crate) enum Task {
+    /// A client's command, encoded.
+    Propose(Waiter, Bytes),
+    /// A client's linearizable read.
+    Read(Waiter),
+    /// A client's read that a lease may answer.
+    LeaseRead(Waiter),
+    /// Any other event.
+    Event(Event<Waiter>),
+    /// A backup needs a checkpoint that contains this entry. The reply is `None` if there is none
+    /// yet.
+    Backup(Index, oneshot::Sender<Option<PinnedCheckpoint>>),
+    /// Finish what is running and end.
+    Stop,
+}

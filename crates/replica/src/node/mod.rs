@@ -1,0 +1,315 @@
+//! The node: protocol, log and database, and the [`Handle`] that the HTTP service uses.
+//!
+//! `core` makes all decisions and knows nothing about threads, `threads` runs it, and [`open()`]
+//! makes the files consistent before either starts. Start reading at `core/mod.rs`.
+
+pub mod backup;
+mod clock;
+mod core;
+mod executor;
+mod foreign_clusters;
+mod founder;
+pub mod founding;
+mod handle;
+mod handover;
+pub mod import;
+pub mod join;
+mod leader_probe;
+mod members;
+mod membership;
+mod mend;
+mod messages;
+pub mod offline;
+mod open;
+mod options;
+mod peer_streams;
+mod random;
+mod renewals;
+pub mod restore;
+mod scrub;
+mod snapshot_place;
+mod status;
+mod threads;
+mod throttle;
+mod ticks;
+mod waiter;
+pub mod watch;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::sync::{self, mpsc};
+
+pub use self::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
+pub use self::core::{Core, CoreOptions};
+pub use clock::wall_ms;
+pub use handle::{
+    BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, PeerError, ReadError,
+    WriteError,
+};
+pub use handover::HandoverError;
+pub use members::RelayError;
+pub use membership::{MemberChange, NotChanged};
+pub use messages::{
+    Actions, Answer, Arrived, Event, Garbage, Measured, Now, Outgoing, Replaced, Shipment,
+};
+pub use open::{OpenOptions, Parts, node_ids, open};
+pub use raft::WaitsFor;
+pub use raft::types::NodeId;
+pub use random::chance;
+pub use renewals::RENEWALS_MAX;
+pub use scrub::{ScrubError, Scrubbed};
+pub use status::{MemberStatus, RoleName, Status};
+pub use threads::Fatal;
+
+use crate::peers::Peers;
+pub use crate::peers::{
+    CLUSTER, NotHandedOver, RELAYED, Relayed, SENDER_URL, SENDER_VERSION, STRANGER, Seen, Sender,
+};
+use crate::tasks;
+use settings::Config;
+use telemetry::metrics::Metrics;
+
+use executor::Inbox;
+use foreign_clusters::ForeignClusters;
+use founder::Founder;
+use handle::Shared;
+use messages::Task;
+use options::{Locks, core_options, db_options, lock, open_options};
+use renewals::Renewals;
+use snapshot_place::SnapshotPlace;
+use status::{FileObserver, MetricsRecorder, PeerObserver};
+use store::db::unfinished;
+use store::disk::map::name_faults;
+use store::disk::{LinuxDisk, beside};
+use store::{Disk, Recovered, Reserve, StoreError, resident_bytes};
+use watch::Changes;
+
+/// Tasks that may wait for a step.
+const INBOX: usize = 8192;
+
+/// How often the kernel is asked how much of the mapped files is in memory.
+const RESIDENT_INTERVAL: Duration = Duration::from_secs(15);
+
+/// A running node.
+#[derive(Debug)]
+pub struct Node {
+    handle: Handle,
+    thread: JoinHandle<()>,
+    fatal: mpsc::UnboundedReceiver<Fatal>,
+    /// Keep other processes away from the files.
+    _locks: Locks,
+}
+
+impl Node {
+    /// Opens the files of a node and starts it. Call it inside a tokio runtime.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn start(config: &Config, metrics: &'static Metrics) -> Result<Self, StoreError> {
+        name_faults();
+        let observer = Arc::new(FileObserver(metrics));
+        let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(Some(observer)));
+        let locks = lock(&*disk, config)?;
+        founding::settle_files(&disk, config)?;
+        let options = open_options(config)?;
+        let has_place = options.joined.is_some();
+        let (parts, recovered) = open(disk.clone(), options)?;
+        check_cluster_id(&parts, config)?;
+        if has_place {
+            founding::note_start(config)?;
+        }
+        log_recovery(&parts, &recovered, metrics);
+        let us = parts.us;
+        let foreign_clusters = Arc::new(ForeignClusters::new(config)?);
+        let (inbox, tasks) = Inbox::new(INBOX);
+        let runtime = tokio::runtime::Handle::current();
+        let recorder = MetricsRecorder::new(metrics, us.cluster, config);
+        let observer = PeerObserver {
+            peers: recorder.peers(),
+            inbox: inbox.clone(),
+            foreign_clusters: Arc::clone(&foreign_clusters),
+        };
+        let peers =
+            Peers::new(us, config, Arc::new(observer), runtime.clone()).map_err(|error| {
+                StoreError::io("make the HTTP client of", "peers")(std::io::Error::other(error))
+            })?;
+        let mut core = Core::new(parts, core_options(config));
+        core.locate(us.node, us.incarnation, config.node.advertise.clone());
+        let (status_sender, status) = sync::watch::channel(Arc::default());
+        let (applied_sender, applied) = sync::watch::channel(core.applied().0);
+        let (fatal_sender, fatal) = mpsc::unbounded_channel();
+        let (scrubs, scrub_requests) = std::sync::mpsc::channel();
+        let reserve = Reserve::new(Arc::clone(&disk), beside(&config.storage.db, "reserve"));
+        let scrubber = scrub::Scrubber {
+            interval: config.storage.scrub_interval,
+            rate: config.storage.scrub_rate,
+            requests: scrub_requests,
+            busy: Arc::default(),
+            inbox: inbox.clone(),
+            pace: Arc::new(throttle::DiskPace::new(Some(reserve))),
+            metrics,
+        };
+        let recent = config.watch.recent;
+        let changes = Changes::new(core.published(), applied.clone(), &metrics.watch, recent);
+        tasks::spawn_on(&runtime, Arc::clone(&changes).follow());
+        let handle = Handle {
+            shared: Arc::new(Shared {
+                us,
+                inbox: inbox.clone(),
+                status,
+                term: Arc::default(),
+                published: core.published(),
+                applied,
+                leader_revision: AtomicU64::new(0),
+                peers: peers.clone(),
+                foreign_clusters: foreign_clusters.clone(),
+                founder: Founder::load(config)?.filter(|founder| founder.founded),
+                draining: sync::watch::Sender::new(false),
+                quota: config.storage.quota,
+                disk,
+                snapshots: SnapshotPlace::new(unfinished(&config.storage.db), &scrubber.pace),
+                pace: Arc::clone(&scrubber.pace),
+                map_max: config.storage.map_max,
+                db: config.storage.db.clone(),
+                stopping: sync::watch::Sender::new(false),
+                scrubs: scrubs.clone(),
+                scrubbing: Arc::clone(&scrubber.busy),
+                changes,
+                time_ms: core.time_ms(),
+                renewals: Renewals::default(),
+            }),
+            trace: None,
+        };
+        let stopping = handle.shared.stopping.subscribe();
+        tasks::spawn_on(&runtime, Arc::clone(&scrubber.pace).keep_reserve(stopping));
+        tasks::spawn_on(&runtime, handle.clone().mend_when_needed(db_options(config)));
+        report_resident_bytes(&runtime, metrics, config, handle.shared.stopping.subscribe());
+        let context = threads::Context {
+            tasks,
+            inbox,
+            tick: config.raft.tick,
+            status: status_sender,
+            term: Arc::clone(&handle.shared.term),
+            applied: applied_sender,
+            peers,
+            runtime,
+            recorder,
+            pace: Arc::clone(&scrubber.pace),
+            foreign_clusters,
+            fatal: fatal_sender,
+            scrubs,
+            scrubbing: Arc::clone(&scrubber.busy),
+        };
+        let thread = threads::start(core, context, scrubber)?;
+        Ok(Self { handle, thread, fatal, _locks: locks })
+    }
+
+    /// The handle for the HTTP service.
+    #[must_use]
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
+    }
+
+    /// Waits until the node cannot go on. Then the process must end at once.
+    pub async fn failed(&mut self) -> Fatal {
+        match self.fatal.recv().await {
+            Some(fatal) => fatal,
+            // The threads own the senders. If they ended without a message, they ended normally.
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Finishes the running work, makes it durable and ends the threads.
+    ///
+    /// # Errors
+    /// Why the threads ended, if it was not because of this call.
+    pub async fn stop(mut self) -> Result<(), Fatal> {
+        self.handle.end_streams();
+        let stop = self.handle.shared.inbox.send(Task::Stop).await;
+        let thread = self.thread;
+        let joined = tasks::spawn_blocking(move || thread.join()).await;
+        if let Ok(fatal) = self.fatal.try_recv() {
+            return Err(fatal);
+        }
+        match (stop, joined) {
+            (Ok(()), Ok(Ok(()))) => Ok(()),
+            _ => Err(Fatal::Panicked("node")),
+        }
+    }
+}
+
+/// Reports at intervals how much of the mapped files is in memory. The question may be slow, so it
+/// runs on a blocking thread.
+fn report_resident_bytes(
+    runtime: &tokio::runtime::Handle,
+    metrics: &'static Metrics,
+    config: &Config,
+    mut stopping: sync::watch::Receiver<bool>,
+) {
+    let (db, log) = (config.storage.db.clone(), config.storage.log.clone());
+    tasks::spawn_on(runtime, async move {
+        let mut due = tokio::time::interval(RESIDENT_INTERVAL);
+        loop {
+            tokio::select! {
+                _ = due.tick() => {}
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+            }
+            let (db, log) = (db.clone(), log.clone());
+            let look = move || {
+                metrics.log_file.set_resident(resident_bytes(&log));
+                metrics.db_file.set_resident(resident_bytes(&db));
+            };
+            if tasks::spawn_blocking(look).await.is_err() {
+                return;
+            }
+        }
+    });
+}
+
+/// Checks that the files belong to the cluster that the settings name.
+fn check_cluster_id(parts: &Parts, config: &Config) -> Result<(), StoreError> {
+    let wanted = &config.cluster.id;
+    let found = format!("{:032x}", parts.us.cluster);
+    if wanted.is_empty() || *wanted == found {
+        return Ok(());
+    }
+    Err(StoreError::Foreign {
+        file: config.storage.log.display().to_string(),
+        found: format!("cluster {found}"),
+        wanted: format!("cluster {wanted}, which cluster.id names"),
+    })
+}
+
+/// Logs what was found in the files.
+fn log_recovery(parts: &Parts, recovered: &Recovered, metrics: &Metrics) {
+    if let Some(cut) = &recovered.cut {
+        telemetry::log!(WARN, %cut, "a torn tail of the log was cut off; nothing of it was acknowledged");
+    }
+    if !recovered.damaged.is_empty() {
+        let entries = &recovered.damaged;
+        telemetry::log!(
+            ERROR,
+            ?entries,
+            "entries of the log are damaged; other nodes are asked for them"
+        );
+    }
+    if let Some(lost) = &recovered.lost {
+        let kept = &recovered.quarantined;
+        telemetry::log!(ERROR, %lost, ?kept, "entries of the log are lost; the leader has them");
+    }
+    if let Some(lost) = &parts.lost {
+        metrics.lost_databases.increment(1);
+        telemetry::log!(ERROR, %lost, "the database is damaged and is being rebuilt");
+    }
+    telemetry::log!(
+        INFO,
+        node = %parts.us.node,
+        cluster = format!("{:032x}", parts.us.cluster),
+        last = %recovered.last,
+        applied = %parts.db.state().applied,
+        "log and database are open"
+    );
+}

@@ -1,0 +1,113 @@
+//! Turns the settings into options of the files and the core, and takes the locks that keep other
+//! processes away from the files.
+
+use std::time::Duration;
+
+use raft::types::NodeId;
+use state::Sweep;
+use store::disk::{beside, parent};
+use store::{DbOptions, Disk, Identity, LogOptions, Shrink, StoreError};
+
+use super::core::CoreOptions;
+use super::founder::Founder;
+use super::join::Joined;
+use super::open::{OpenOptions, node_ids};
+use super::random::{chance, draw_cluster};
+use settings::Config;
+
+/// How long the log keeps entries for a member that gets a snapshot and does not answer.
+const SHIPMENT_PATIENCE: Duration = Duration::from_mins(5);
+
+/// Bytes of changes in memory after which a checkpoint of a small store is due.
+const DIRTY: u64 = 24 << 20;
+/// Nodes compare their states at every multiple of this index.
+const DIGEST_ENTRIES: u64 = 4096;
+/// How many bytes the database file grows by at a time.
+const DB_GROW: u64 = 16 << 20;
+
+pub(super) struct Locks(#[expect(dead_code, reason = "held, not read")] [Box<dyn Send + Sync>; 2]);
+
+impl std::fmt::Debug for Locks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Locks")
+    }
+}
+
+pub(super) fn lock(disk: &dyn Disk, config: &Config) -> Result<Locks, StoreError> {
+    let (db, log) = (&config.storage.db, &config.storage.log);
+    disk.make_dir(&parent(db))?;
+    disk.make_dir(log)?;
+    let locks = [disk.lock(&beside(db, "lock"))?, disk.lock(&log.join("LOCK"))?];
+    Ok(Locks(locks))
+}
+
+pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
+    let founded = Founder::load(config)?.filter(|founder| founder.founded);
+    let joined = Joined::load(config)?.or_else(|| founded.map(|founder| founder.place()));
+    let members = node_ids(&config.members());
+    let node = NodeId(config.node.id);
+    let mut raft = raft::config::Config::new(node, chance());
+    raft.election_ticks = config.raft.election_ticks();
+    raft.heartbeat_ticks = config.raft.heartbeat_ticks();
+    raft.max_inflight = usize::try_from(config.raft.max_inflight).unwrap_or(usize::MAX);
+    raft.max_uncommitted_bytes = config.raft.max_uncommitted;
+    let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
+    raft.lease = config.raft.lease_span().map(micros);
+    let fresh = match &joined {
+        Some(joined) => Identity { cluster: joined.cluster, node, incarnation: joined.incarnation },
+        None => Identity { cluster: draw_cluster(), node, incarnation: chance() },
+    };
+    Ok(OpenOptions {
+        fresh,
+        log: LogOptions {
+            dir: config.storage.log.clone(),
+            segment_bytes: config.storage.segment,
+            repairable: members.len() > 1 || joined.is_some(),
+        },
+        members,
+        joined: joined.map(|joined| joined.membership),
+        db: db_options(config),
+        raft,
+        rules: state::RULES,
+    })
+}
+
+pub(super) fn db_options(config: &Config) -> DbOptions {
+    DbOptions {
+        path: config.storage.db.clone(),
+        map_max: config.storage.map_max,
+        // The HTTP service enforces the quota. A committed entry is always applied.
+        quota: u64::MAX,
+        grow_step: DB_GROW,
+        shrink: Shrink::default(),
+    }
+}
+
+pub(super) fn core_options(config: &Config) -> CoreOptions {
+    let tick = config.raft.tick.as_millis().max(1);
+    let interval = config.storage.checkpoint_interval.as_millis() / tick;
+    CoreOptions {
+        batch_bytes: usize::try_from(config.raft.max_batch).unwrap_or(usize::MAX),
+        inflight_bytes: usize::try_from(config.raft.max_inflight_bytes).unwrap_or(usize::MAX),
+        checkpoint_log_bytes: config.storage.checkpoint_log,
+        checkpoint_dirty_bytes: DIRTY,
+        checkpoint_ticks: u64::try_from(interval).unwrap_or(u64::MAX),
+        active_ticks: 4 * config.raft.election_ticks(),
+        shipment_ticks: u32::try_from(SHIPMENT_PATIENCE.as_millis() / tick).unwrap_or(u32::MAX),
+        clock_step_us: u64::try_from(config.raft.election_timeout.as_micros()).unwrap_or(u64::MAX),
+        mark_ticks: u64::try_from(50_u128.div_ceil(tick)).map_or(2, |ticks| ticks.max(2)),
+        log_retain_bytes: config.storage.log_retain,
+        digest_entries: DIGEST_ENTRIES,
+        history_age_us: u64::try_from(config.storage.history_age.as_micros()).unwrap_or(u64::MAX),
+        tidy: Sweep {
+            young: None,
+            expire: true,
+            history_events: config.storage.history,
+            history_bytes: config.storage.history_bytes,
+            once_ms: u64::try_from(config.storage.idempotency_window.as_millis())
+                .unwrap_or(u64::MAX),
+            once_count: u64::MAX,
+            once_bytes: config.storage.idempotency_bytes,
+        },
+    }
+}

@@ -1,0 +1,12 @@
+//! The node's only source of randomness, for the ids of clusters, data folders and leases.
+
+/// A random id for a cluster that one node founds alone.
+pub(super) fn draw_cluster() -> u128 {
+    u128::from(chance()) << 64 | u128::from(chance())
+}
+
+/// Sixty-four unpredictable bits. They come from the keys of the standard library's hasher.
+pub fn chance() -> u64 {
+    use std::hash::BuildHasher;
+    std::hash::RandomState::new().hash_one(0)
+}

@@ -1,0 +1,276 @@
+//! Makes the files of a new node from a backup, for `mmapd restore`.
+//!
+//! The result is a new cluster, different from the one that was backed up and from that of any
+//! other restore. It has a new id, so that nodes of other clusters do not talk to it. Its log
+//! begins far after the end of the old one, so that no revision has two meanings. It begins at
+//! least at the current number of microseconds since 1970. So a later restore begins after the
+//! revisions of an earlier one without knowing them. Until 2255, programs that use floating point
+//! can represent these numbers exactly.
+//!
+//! Nodes that are restored for one cluster agree on its id and beginning when they first start, as
+//! founders do (`founding/restored.rs`). The files that are made here can be used by a single node
+//! as they are.
+//!
+//! As for an import, everything is made beside the configured files, and renamed when all of it is
+//! durable: the database first and `hard.state` last.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::backup::{BackupError, BackupReader, Description};
+use super::clock::wall_ms;
+use super::founder::{Founder, Source};
+use super::import::{DraftFiles, ImportError, claim};
+use super::join::Joined;
+use super::open::OpenOptions;
+use super::options::open_options;
+use super::random::{chance, draw_cluster};
+use raft::message::IoToken;
+use raft::types::{HardState, Index, LogId, Membership, NodeId, Term};
+use settings::Config;
+use store::disk::LinuxDisk;
+use store::{
+    Db, DbOptions, DbState, Disk, Identity, Log, LogOptions, PendingInstall, Receiver, StoreError,
+};
+
+/// The name of the files until they are complete.
+const DRAFT: &str = "restoring";
+
+/// The result of a restore.
+#[derive(Clone, Copy, Debug)]
+pub struct Restored {
+    /// Number of keys in the store.
+    pub keys: u64,
+    /// The revision of the new store.
+    pub revision: u64,
+    /// The revision in the backup.
+    pub was: u64,
+    /// The id of the new cluster, if it has a single node.
+    pub cluster: u128,
+    /// How many members were named.
+    pub members: usize,
+}
+
+/// Why nothing was restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup cannot be read.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The backup does not fit these settings.
+    #[error("{0}")]
+    Unfit(String),
+    /// There is a store already, or its files cannot be written.
+    #[error(transparent)]
+    Place(#[from] ImportError),
+}
+
+impl From<StoreError> for RestoreError {
+    fn from(error: StoreError) -> Self {
+        Self::Place(error.into())
+    }
+}
+
+/// Files that an interrupted restore may have left: a directory to remove with its content, and a
+/// file. They are not part of a store.
+#[must_use]
+pub fn leftovers(config: &Config) -> (PathBuf, PathBuf) {
+    let files = DraftFiles::of(config, DRAFT);
+    (files.draft_log, files.draft_db)
+}
+
+/// Where the new cluster begins.
+pub(super) struct Beginning {
+    pub(super) identity: Identity,
+    pub(super) base: LogId,
+    pub(super) chain: u64,
+    pub(super) membership: Vec<u8>,
+}
+
+/// Makes the files of a node from a backup. The new revisions begin at least `bump` after the last
+/// entry in the backup.
+///
+/// # Errors
+/// See [`RestoreError`]. The configured files do not exist then; remove the [`leftovers`].
+pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored, RestoreError> {
+    let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(None));
+    let _locks = claim(&*disk, config)?;
+    if !config.cluster.join.is_empty() || Joined::load(config)?.is_some() {
+        let why = "a node that joins gets its data from the cluster; name the members with \
+                   cluster.peers instead of cluster.join";
+        return Err(RestoreError::Unfit(why.into()));
+    }
+    if !config.cluster.id.is_empty() {
+        let why = "every restore makes a new cluster, and cluster.id names another one: remove it \
+                   from the settings; the new id is logged when the cluster is founded";
+        return Err(RestoreError::Unfit(why.into()));
+    }
+    let files = DraftFiles::of(config, DRAFT);
+    let mut reader = BackupReader::open(input)?;
+    let OpenOptions { mut db, mut log, members, .. } = open_options(config)?;
+    db.path.clone_from(&files.draft_db);
+    log.dir.clone_from(&files.draft_log);
+    let node = NodeId(config.node.id);
+    let membership = Membership::of(members);
+    let beginning = Beginning::after(reader.description(), node, &membership, bump)?;
+
+    files.empty_log(&*disk)?;
+    receive(&disk, &mut reader, &db, beginning.identity)?;
+    let was = reader.description().revision;
+    let keys = rebase(&disk, db, &beginning)?;
+    make_log(&disk, log, &beginning)?;
+    // The note must exist before the data. Without it, the data would look like that of a running
+    // cluster.
+    founder(config, reader.description(), &beginning).save(config)?;
+    files.publish(&*disk)?;
+    Ok(Restored {
+        keys,
+        revision: beginning.base.index.0,
+        was,
+        cluster: beginning.identity.cluster,
+        members: membership.members().len(),
+    })
+}
+
+/// What the node tells the others when it first starts.
+fn founder(config: &Config, old: &Description, beginning: &Beginning) -> Founder {
+    let mut hash = xxhash_rust::xxh3::Xxh3::new();
+    hash.update(&old.cluster.to_le_bytes());
+    hash.update(&old.digest.to_le_bytes());
+    hash.update(&old.chain.to_le_bytes());
+    hash.update(&old.applied.index.0.to_le_bytes());
+    let mut founder = Founder::new(config);
+    founder.incarnation = beginning.identity.incarnation;
+    if config.cluster.peers.is_empty() {
+        founder.members.clear(); // the settings of the first start may name them
+    }
+    let (backup, revision) = (format!("{:032x}", hash.digest128()), old.revision);
+    founder.restored =
+        Some(Source { backup, revision, first: beginning.base.index.0, settled: false });
+    founder
+}
+
+impl Beginning {
+    fn after(
+        old: &Description,
+        node: NodeId,
+        membership: &Membership,
+        bump: u64,
+    ) -> Result<Self, RestoreError> {
+        let newest = old.applied.index.0.max(old.revision);
+        let micros = wall_ms().saturating_mul(1000);
+        let index = newest.checked_add(bump).map(|index| index.max(micros));
+        let term = old.applied.term.0.checked_add(1);
+        let (Some(term), Some(index)) = (term, index) else {
+            return Err(RestoreError::Unfit("no revisions are left after that of it".into()));
+        };
+        let base = LogId { term: Term(term), index: Index(index) };
+        let encoded = wire::encode_membership(membership);
+        if encoded.len() > wire::MEMBERSHIP_MAX {
+            return Err(RestoreError::Unfit("the members' names and URLs are too long".into()));
+        }
+        let identity = Identity { cluster: draw_cluster(), node, incarnation: chance() };
+        Ok(Self { identity, base, chain: chance(), membership: encoded })
+    }
+
+    fn state(&self, old: &DbState) -> DbState {
+        DbState {
+            applied: self.base,
+            chain: self.chain,
+            revision: self.base.index.0,
+            // A client that has seen later changes of the old cluster must get an error instead of
+            // continuing here.
+            compact_revision: self.base.index.0,
+            membership: self.membership.clone(),
+            ..old.clone()
+        }
+    }
+}
+
+/// Writes the database of the backup to its draft file and verifies it.
+fn receive(
+    disk: &Arc<dyn Disk>,
+    reader: &mut BackupReader<impl Read>,
+    options: &DbOptions,
+    identity: Identity,
+) -> Result<(), RestoreError> {
+    let receiver = Receiver::create(disk.clone(), &options.path, identity, options.map_max)?;
+    let mut receiver = receiver.from_cluster(reader.description().cluster);
+    let mut chunk = Vec::new();
+    loop {
+        let at = reader.at();
+        if !reader.next(&mut chunk)? {
+            break;
+        }
+        receiver.push(&chunk).map_err(|error| its_fault(at, error))?;
+    }
+    let state = receiver.finish().map_err(|error| its_fault(reader.at(), error))?;
+    if !reader.description().fits(&state) {
+        let why = "the database in it is another one than it describes".to_owned();
+        return Err(BackupError::Damaged { at: 0, why }.into());
+    }
+    Ok(())
+}
+
+/// Attributes damage that is found while the database is made to the backup.
+fn its_fault(at: u64, error: StoreError) -> RestoreError {
+    match error {
+        StoreError::Corrupt { what, why, .. } => {
+            BackupError::Damaged { at, why: format!("{what}: {why}") }.into()
+        }
+        StoreError::Foreign { found, wanted, .. } => {
+            let why = format!("it says that it is of {wanted}, and the database is of {found}");
+            BackupError::Damaged { at, why }.into()
+        }
+        error @ (StoreError::Full { .. }
+        | StoreError::Locked { .. }
+        | StoreError::BeingRead { .. }
+        | StoreError::Invalid { .. }
+        | StoreError::Outdated { .. }
+        | StoreError::Replaced { .. }
+        | StoreError::Ended
+        | StoreError::Io { .. }) => error.into(),
+    }
+}
+
+/// Changes the database so that it continues from the new beginning. Returns the number of keys.
+pub(super) fn rebase(
+    disk: &Arc<dyn Disk>,
+    options: DbOptions,
+    beginning: &Beginning,
+) -> Result<u64, StoreError> {
+    let mut db = Db::take_over(disk.clone(), options, beginning.identity)?;
+    // This runs twice, because the file keeps two checkpoints, and neither may be from the old
+    // cluster.
+    for _ in 0..2 {
+        let mut state = beginning.state(db.state());
+        state.time_ms = state.time_ms.saturating_add(1);
+        let mut txn = db.begin();
+        *txn.state_mut() = state;
+        txn.commit()?;
+        if let Some(job) = db.begin_checkpoint()? {
+            drop(db.finish_checkpoint(job.run()?)?);
+        }
+    }
+    Ok(state::keys(&db.published().snapshot()))
+}
+
+/// Makes a log that begins where the database ends.
+pub(super) fn make_log(
+    disk: &Arc<dyn Disk>,
+    options: LogOptions,
+    beginning: &Beginning,
+) -> Result<(), StoreError> {
+    let Beginning { identity, base, chain, .. } = beginning;
+    let (mut log, _) = Log::open(disk.clone(), options, identity.node, || *identity)?;
+    // No node was elected in the term of the last entry, so this node cannot have voted in it.
+    log.stage_hard_state(HardState { term: base.term, vote: None });
+    if let Some(job) = log.write(IoToken(1))? {
+        log.synced(job.run()?);
+    }
+    log.begin_install(PendingInstall { last: *base, chain: *chain })?;
+    log.reset(*base, *chain)?;
+    log.end_install()?;
+    log.mark_clean()
+}

@@ -1,0 +1,261 @@
+//! Receives snapshots from leaders, in one file, so one at a time.
+//!
+//! A sender can vanish without a word, when its machine loses power or its process hangs. Then the
+//! next leader has to send its own snapshot, and perhaps nothing can be written before this node has
+//! it. So a transfer ends if nothing arrives for a while, and at once for a leader of a newer term.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::body::BodyDataStream;
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use tokio::sync::{OwnedMutexGuard, mpsc, watch};
+use tokio::time::timeout;
+
+use super::handle::{Handle, PeerError};
+use super::messages::{Arrived, Event};
+use super::throttle::{DiskPace, ReceivePace};
+use super::waiter::Waiter;
+use crate::peers::{Incoming, IncomingError, SnapshotHead, split_head};
+use crate::tasks;
+use raft::message::SnapshotMeta;
+use raft::types::{NodeId, Term};
+use store::db::discard;
+use store::{DbState, Throttle};
+
+/// Chunks of a snapshot that wait for the disk.
+const AHEAD: usize = 4;
+/// How long a sender may send nothing. It sends again what is missing then.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// How long a transfer that was told to end may take for it. The disk may be busy with a chunk.
+const YIELD_MAX: Duration = Duration::from_secs(5);
+
+/// The place for received snapshots.
+#[derive(Debug)]
+pub(super) struct SnapshotPlace {
+    file: Arc<tokio::sync::Mutex<SnapshotFile>>,
+    /// The last transfer that had the file.
+    last: Mutex<Option<Transfer>>,
+}
+
+/// Where a received snapshot is written.
+#[derive(Debug)]
+struct SnapshotFile {
+    path: PathBuf,
+    /// What had arrived when the connection broke.
+    kept: Option<Incoming>,
+    /// The disk had no room for the last snapshot. A sender that lost the connection before it read
+    /// this answer asks again.
+    is_full: bool,
+    /// The pace at which it is written.
+    pace: Arc<dyn Throttle>,
+}
+
+#[derive(Debug)]
+struct Transfer {
+    head: SnapshotHead,
+    /// Ends the transfer.
+    end: watch::Sender<bool>,
+}
+
+impl SnapshotPlace {
+    /// A place for one snapshot at a time, in the file `path`.
+    pub(super) fn new(path: PathBuf, pace: &Arc<DiskPace>) -> Self {
+        let pace = Arc::new(ReceivePace(Arc::clone(pace)));
+        let file = SnapshotFile { path, kept: None, is_full: false, pace };
+        Self { file: Arc::new(tokio::sync::Mutex::new(file)), last: Mutex::default() }
+    }
+
+    /// Locks the file. If another transfer has it and `supersedes` says so, that transfer ends.
+    async fn lock(
+        &self,
+        supersedes: impl Fn(&SnapshotHead) -> bool,
+    ) -> Result<OwnedMutexGuard<SnapshotFile>, PeerError> {
+        if let Ok(file) = Arc::clone(&self.file).try_lock_owned() {
+            return Ok(file);
+        }
+        let busy = || PeerError::Unavailable("another snapshot is being received".into());
+        let ends = match &*self.last.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(transfer) if supersedes(&transfer.head) => !transfer.end.send_replace(true),
+            Some(_) | None => return Err(busy()),
+        };
+        if ends {
+            telemetry::log!(
+                INFO,
+                "the transfer of a snapshot ends, because its sender has begun another"
+            );
+        }
+        timeout(YIELD_MAX, Arc::clone(&self.file).lock_owned()).await.map_err(|_| busy())
+    }
+
+    /// Is a snapshot under way?
+    pub(super) fn is_receiving(&self) -> bool {
+        self.file.try_lock().is_err()
+    }
+
+    /// Notes who has the file now. The receiver says when the transfer has to end.
+    fn begin(&self, head: SnapshotHead) -> watch::Receiver<bool> {
+        let (end, ended) = watch::channel(false);
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(Transfer { head, end });
+        ended
+    }
+}
+
+impl Handle {
+    /// Handles `POST /v1/raft/snapshot`: a whole snapshot or, with `resume`, the missing rest of
+    /// one whose connection broke. Returns the last entry in it once it is installed.
+    ///
+    /// # Errors
+    /// See [`PeerError`].
+    pub async fn peer_snapshot(
+        &self,
+        mut body: BodyDataStream,
+        resume: bool,
+    ) -> Result<Bytes, PeerError> {
+        let shared = self.shared.clone();
+        let (head, begun) = read_head(shared.us, &mut body).await?;
+        let term = head.1;
+        let mut file = shared.snapshots.lock(|(_, older, _)| *older < term).await?;
+        let ended = shared.snapshots.begin(head);
+        file.is_full = false;
+        let kept = file.kept.take();
+        let incoming = match kept.filter(|_| resume) {
+            Some(kept) => kept.resume(),
+            None => {
+                let (disk, path) = (shared.disk.clone(), file.path.clone());
+                Incoming::new(shared.us, disk, path, shared.map_max, file.pace.clone())
+            }
+        };
+        let this = self.clone();
+        // This runs in a task of its own because the server drops this future when the sender
+        // disconnects. The file must stay locked until the received chunks are written and the
+        // node is done with it.
+        let install = tokio::spawn(async move {
+            let (chunks, received) = mpsc::channel(AHEAD);
+            let writing = tasks::spawn_blocking(move || write(incoming, received));
+            let whole = pump(begun, body, chunks, ended).await;
+            let incoming = match writing.await.map_err(|_| stopped())?.map_err(PeerError::from) {
+                Ok(incoming) => incoming,
+                Err(why) => {
+                    file.is_full = why == PeerError::NoRoom;
+                    if file.is_full {
+                        this.shared.pace.snapshot(false);
+                    }
+                    // The log needs the room that is left.
+                    discard(&*this.shared.disk, &file.path).map_err(IncomingError::Store)?;
+                    return Err(why);
+                }
+            };
+            if let Err(why) = whole {
+                file.kept = Some(incoming);
+                return Err(PeerError::Malformed(why.into()));
+            }
+            let finishing = tasks::spawn_blocking(move || incoming.finish());
+            this.install(finishing.await.map_err(|_| stopped())??).await
+        });
+        install.await.map_err(|_| stopped())?
+    }
+
+    /// Handles `POST /v1/raft/snapshot?ask=true`: returns how many chunks this node has kept of the
+    /// snapshot with this header.
+    ///
+    /// # Errors
+    /// See [`PeerError`].
+    pub async fn peer_snapshot_kept(&self, head: &[u8]) -> Result<Bytes, PeerError> {
+        let us = self.shared.us;
+        let asked = split_head(us, &mut BytesMut::from(head))?;
+        // Who asks has lost the connection, which may still look open from here.
+        let file = self.shared.snapshots.lock(|same| Some(same) == asked.as_ref()).await?;
+        if file.is_full {
+            return Err(PeerError::NoRoom);
+        }
+        let kept = Incoming::kept(us, head, file.kept.as_ref())?;
+        Ok(Bytes::copy_from_slice(&kept.to_le_bytes()))
+    }
+
+    /// Waits until the node has installed a database, or does not want it.
+    pub(super) async fn install(
+        &self,
+        (from, term, meta, state, path): (NodeId, Term, SnapshotMeta, DbState, PathBuf),
+    ) -> Result<Bytes, PeerError> {
+        let (waiter, answer) = Waiter::new(Waiter::Snapshot);
+        let arrived = Arrived { waiter, from, term, meta, chain: state.chain, path };
+        self.deliver(Event::SnapshotArrived(arrived)).await?;
+        match answer.await.map_err(|_| stopped())? {
+            Some(last) => {
+                let mut body = BytesMut::with_capacity(16);
+                body.put_u64_le(last.term.0);
+                body.put_u64_le(last.index.0);
+                Ok(body.freeze())
+            }
+            None => {
+                Err(PeerError::Unavailable("the snapshot is older than what this node has".into()))
+            }
+        }
+    }
+}
+
+fn stopped() -> PeerError {
+    PeerError::Unavailable("the node stopped".into())
+}
+
+/// The next bytes of a body; `None` at its end.
+async fn chunk(body: &mut BodyDataStream) -> Result<Option<Bytes>, &'static str> {
+    match timeout(SILENCE_MAX, body.next()).await {
+        Ok(Some(Ok(chunk))) => Ok(Some(chunk)),
+        Ok(None) => Ok(None),
+        Ok(Some(Err(_))) => Err("the connection broke"),
+        Err(_) => Err("nothing has arrived for 10 seconds"),
+    }
+}
+
+/// Reads a body until its header is complete. Returns the header, and all bytes that were read.
+async fn read_head(
+    us: wire::Address,
+    body: &mut BodyDataStream,
+) -> Result<(SnapshotHead, Bytes), PeerError> {
+    let mut begun = BytesMut::new();
+    loop {
+        let read = chunk(body).await.map_err(|why| PeerError::Malformed(why.into()))?;
+        let read = read.ok_or_else(|| PeerError::Malformed("it ended in its header".into()))?;
+        begun.extend_from_slice(&read);
+        if let Some(head) = split_head(us, &mut begun.clone())? {
+            return Ok((head, begun.freeze()));
+        }
+    }
+}
+
+/// Passes a body to the thread that writes it. The error says why the rest did not arrive.
+async fn pump(
+    begun: Bytes,
+    mut body: BodyDataStream,
+    chunks: mpsc::Sender<Bytes>,
+    mut ended: watch::Receiver<bool>,
+) -> Result<(), &'static str> {
+    let passing = async {
+        let mut next = Some(begun);
+        while let Some(bytes) = next {
+            if chunks.send(bytes).await.is_err() {
+                return Ok(()); // the writer has failed and reports why
+            }
+            next = chunk(&mut body).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        passed = passing => passed,
+        Ok(_) = ended.wait_for(|ended| *ended) => Err("another transfer has taken its place"),
+    }
+}
+
+fn write(
+    mut incoming: Incoming,
+    mut received: mpsc::Receiver<Bytes>,
+) -> Result<Incoming, IncomingError> {
+    while let Some(chunk) = received.blocking_recv() {
+        incoming.push(&chunk)?;
+    }
+    Ok(incoming)
+}

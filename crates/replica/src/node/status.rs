@@ -1,0 +1,574 @@
+//! What a running node reports about itself: metrics after each step, and the status behind
+//! `/v1/status`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use super::core::Core;
+use super::core::compaction_job::NotCompacted;
+use super::foreign_clusters::ForeignClusters;
+use super::messages::{APPLY_LAG_MAX, Answer, Measured};
+use crate::peers::{Lost, Peers};
+use raft::types::NodeId;
+use raft::{Raft, RoleKind, WaitsFor};
+use settings::Config;
+use state::View;
+use store::disk::{FileKind, Observer};
+use telemetry::metrics::{self, Metrics, PeerMetrics};
+
+/// The role of a node in the current term.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RoleName {
+    /// Follows a leader, or waits for one.
+    #[default]
+    Follower,
+    /// Campaigns for leadership, or asks whether it should.
+    Candidate,
+    /// Leads the cluster.
+    Leader,
+    /// Receives the log and does not vote.
+    Learner,
+}
+
+impl From<RoleName> for api::answers::Role {
+    fn from(role: RoleName) -> Self {
+        match role {
+            RoleName::Leader => Self::Leader,
+            RoleName::Follower => Self::Follower,
+            RoleName::Candidate => Self::Candidate,
+            RoleName::Learner => Self::Learner,
+        }
+    }
+}
+
+/// One member, as this node knows it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct MemberStatus {
+    /// Its id.
+    pub id: u64,
+    /// Its address.
+    pub url: String,
+    /// Whether it votes. Learners do not.
+    pub voter: bool,
+    /// Whether it leads, as far as this node knows.
+    pub leader: bool,
+    /// Whether it is this node.
+    pub is_self: bool,
+    /// The incarnation of its data folder in hexadecimal; `None` if not known yet.
+    pub incarnation: Option<String>,
+    /// The last entry known to be on its disk. Only the leader knows it.
+    pub match_index: Option<u64>,
+    /// The next entry that the leader will send. Only the leader knows it.
+    pub next_index: Option<u64>,
+    /// How many entries it lacks. Only the leader knows it.
+    pub lag: Option<u64>,
+    /// Milliseconds since its last message; `None` if not known.
+    pub last_contact_ms: Option<u64>,
+    /// The version of its program; `None` before its first message to this node.
+    pub version: Option<String>,
+    /// The newest rules that its program knows; `None` before its first message to this node.
+    pub knows_rules: Option<u8>,
+    /// What it waits for before it gets its vote.
+    pub waits_for: Option<WaitsFor>,
+}
+
+/// The status of a node. It is updated when the role or leader changes, at every tick while there
+/// is activity, and every few ticks otherwise.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Status {
+    /// This node's id.
+    pub id: u64,
+    /// The cluster's id in hexadecimal.
+    pub cluster_id: String,
+    /// Its role.
+    pub role: RoleName,
+    /// Its term.
+    pub term: u64,
+    /// The node that it voted for in that term.
+    pub voted_for: Option<u64>,
+    /// The leader, if this node knows one.
+    pub leader: Option<u64>,
+    /// Last entry known to be committed.
+    pub commit_index: u64,
+    /// Last entry applied.
+    pub applied_index: u64,
+    /// The store's revision.
+    pub revision: u64,
+    /// Last entry in the log.
+    pub last_log_index: u64,
+    /// First entry in the log.
+    pub first_log_index: u64,
+    /// Bytes of log files.
+    pub log_size_bytes: u64,
+    /// Bytes of the database file.
+    pub db_size_bytes: u64,
+    /// Bytes of the database file that contain live data.
+    pub db_live_bytes: u64,
+    /// Keys stored.
+    pub keys: u64,
+    /// Problems that an operator should know: `no-space`, `disk-damage` and so on.
+    pub alarms: Vec<String>,
+    /// Whether it knows a leader and applies what is committed soon enough to serve clients.
+    pub caught_up: bool,
+    /// Milliseconds since it started.
+    pub uptime_ms: u64,
+    /// Whether a change of the membership is between its two steps.
+    pub joint: bool,
+    /// The rules that apply to the next entry.
+    pub rules: u8,
+    /// Committed entries that the cluster has replaced, by the member that still has them.
+    pub replaced: Vec<super::messages::Replaced>,
+    /// All members.
+    pub members: Vec<MemberStatus>,
+    /// Members that this node should hear, and does not.
+    pub silent: Vec<u64>,
+    /// When this status was made.
+    made_at: Option<Instant>,
+}
+
+impl Status {
+    /// The status as it is now. While a node applies one entry, it makes no new status. So if the
+    /// last one is old, applying has fallen behind.
+    pub(super) fn now(self: Arc<Self>) -> Arc<Self> {
+        let is_old = self.made_at.is_some_and(|made_at| made_at.elapsed() >= APPLY_LAG_MAX);
+        let alarm = "apply-lag".to_owned();
+        if !is_old || self.alarms.contains(&alarm) {
+            return self;
+        }
+        let mut status = Self::clone(&self);
+        status.caught_up = false;
+        status.alarms.push(alarm);
+        Arc::new(status)
+    }
+}
+
+/// Records the metrics of one node.
+#[derive(Clone, Debug)]
+pub(super) struct MetricsRecorder {
+    metrics: &'static Metrics,
+    peers: PeerSeries,
+    cluster_id: String,
+    tick: Duration,
+    last: Last,
+}
+
+/// The metrics of each peer. Peers come and go.
+#[derive(Clone, Debug)]
+pub(super) struct PeerSeries {
+    metrics: &'static Metrics,
+    series: Arc<RwLock<BTreeMap<NodeId, PeerMetrics>>>,
+}
+
+impl PeerSeries {
+    /// The metrics of one peer, if it is known.
+    fn of(&self, peer: NodeId) -> Option<PeerMetrics> {
+        self.series.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
+    }
+
+    /// Begins to record metrics for this peer.
+    pub(super) fn add(&self, peer: NodeId) {
+        let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
+        series.entry(peer).or_insert_with(|| self.metrics.peer(peer.0));
+    }
+
+    /// Sets how many entries each peer lacks. Only the leader knows that, and only for members. All
+    /// other peers get 0, because an old value would otherwise stay for ever.
+    fn set_lags(&self, lags: &BTreeMap<NodeId, u64>) {
+        for (peer, series) in &*self.series.read().unwrap_or_else(PoisonError::into_inner) {
+            series.lag_entries.set(metrics::lossy(lags.get(peer).copied().unwrap_or(0)));
+        }
+    }
+}
+
+/// Role and leader after the last step, to detect changes.
+#[derive(Clone, Debug, Default)]
+struct Last {
+    role: RoleName,
+    leader: Option<NodeId>,
+}
+
+/// The role of this node by its public name.
+pub(super) fn role_name(raft: &Raft) -> RoleName {
+    match raft.role() {
+        RoleKind::Follower if raft.membership().is_voter(raft.id()) => RoleName::Follower,
+        RoleKind::Follower => RoleName::Learner,
+        RoleKind::PreCandidate | RoleKind::Candidate => RoleName::Candidate,
+        RoleKind::Leader => RoleName::Leader,
+    }
+}
+
+impl MetricsRecorder {
+    pub(super) fn new(metrics: &'static Metrics, cluster: u128, config: &Config) -> Self {
+        metrics.process_start.set(metrics::lossy(super::wall_ms() / 1000));
+        metrics.idempotency_limit.set(metrics::lossy(config.storage.idempotency_bytes));
+        let settings = &metrics.settings;
+        settings.quota.set(metrics::lossy(config.storage.quota));
+        settings.watches.set(config.limits.watches);
+        settings.scrub_interval.set(config.storage.scrub_interval.as_secs_f64());
+        metrics.name_node(config.node.id);
+        let peers = PeerSeries { metrics, series: Arc::default() };
+        let cluster_id = format!("{cluster:032x}");
+        Self { metrics, peers, cluster_id, tick: config.raft.tick, last: Last::default() }
+    }
+
+    pub(super) fn peers(&self) -> PeerSeries {
+        self.peers.clone()
+    }
+
+    /// Records what happened in a step. If `gauges` is set, the current values are recorded as
+    /// well.
+    pub(super) fn record_step<W>(&mut self, core: &Core<W>, measured: &Measured, gauges: bool) {
+        let metrics = self.metrics;
+        let raft = core.raft();
+        let (role, leader) = (role_name(raft), raft.leader());
+        if role != self.last.role {
+            match role {
+                RoleName::Candidate => metrics.elections_started.increment(1),
+                RoleName::Leader => metrics.elections_won.increment(1),
+                RoleName::Follower | RoleName::Learner => {}
+            }
+        }
+        if leader.is_some() && leader != self.last.leader {
+            metrics.leader_changes.increment(1);
+        }
+        self.last.role = role;
+        self.last.leader = leader.or(self.last.leader);
+        if measured.batch_entries > 0 {
+            metrics.log_batch_entries.record(metrics::lossy(measured.batch_entries));
+        }
+        for micros in &measured.commit_latency_us {
+            metrics.commit_latency.record(Duration::from_micros(*micros).as_secs_f64());
+        }
+        for (peer, micros) in &measured.round_trips_us {
+            if let Some(series) = self.peers.of(*peer) {
+                series.round_trip.record(Duration::from_micros(*micros).as_secs_f64());
+            }
+        }
+        for (peer, is_silent) in &measured.silence {
+            if *is_silent {
+                telemetry::log!(WARN, %peer, "a member is silent; the alarm peer-silent lasts until it answers");
+            } else {
+                telemetry::log!(INFO, %peer, "a member is not missed any more");
+            }
+        }
+        if measured.applied > 0 {
+            metrics.applied_batches.increment(1);
+            metrics.applied_entries.increment(measured.applied);
+        }
+        if measured.installed {
+            metrics.snapshots.received.increment(1);
+        }
+        if let Some(micros) = measured.compaction_us {
+            let took = Duration::from_micros(micros).as_secs_f64();
+            metrics.db_compactions.duration.record(took);
+        }
+        metrics.repaired_entries.increment(measured.repaired);
+        metrics.digest_mismatches.increment(measured.digest_mismatches);
+        for why in &measured.lost_databases {
+            metrics.lost_databases.increment(1);
+            telemetry::log!(ERROR, %why, "the database was moved away and is being rebuilt");
+        }
+        if measured.repaired > 0 {
+            telemetry::log!(
+                WARN,
+                entries = measured.repaired,
+                "damaged entries of the log are repaired"
+            );
+        }
+        if gauges {
+            self.gauges(core);
+        }
+    }
+
+    fn gauges<W>(&self, core: &Core<W>) {
+        let (metrics, raft) = (self.metrics, core.raft());
+        let role: u32 = match role_name(raft) {
+            RoleName::Follower => 0,
+            RoleName::Candidate => 1,
+            RoleName::Leader => 2,
+            RoleName::Learner => 3,
+        };
+        metrics.role.set(role);
+        metrics.term.set(metrics::lossy(raft.term().0));
+        metrics.has_leader.set(u32::from(raft.leader().is_some()));
+        metrics.commit_index.set(metrics::lossy(raft.commit().0));
+        metrics.applied_index.set(metrics::lossy(core.applied().0));
+        let now = Duration::from_millis(super::wall_ms());
+        metrics.caught_up_time.set(now.saturating_sub(core.apply_lag()).as_secs_f64());
+        let snapshot = core.published().snapshot();
+        metrics.rules.set(u32::from(snapshot.state().rules.0));
+        metrics.kv_revision.set(metrics::lossy(snapshot.state().revision));
+        metrics.kv_keys.set(metrics::lossy(state::keys(&snapshot)));
+        metrics.idempotency_bytes.set(metrics::lossy(snapshot.state().session_bytes));
+        metrics.log_size_bytes.set(metrics::lossy(core.log().size_bytes()));
+        metrics.db_size_bytes.set(metrics::lossy(core.db().size_bytes()));
+        metrics.db_live_bytes.set(metrics::lossy(core.db().live_bytes()));
+        // As `Handle::within_quota` counts them.
+        let past = View::new(snapshot).past_bytes();
+        let counted = core.db().live_bytes().saturating_sub(past);
+        metrics.db_quota_used_bytes.set(metrics::lossy(counted));
+        let last = raft.last().index.0;
+        let lag = |matched: u64| last.saturating_sub(matched);
+        let lags = raft.progress().map(|(id, progress)| (id, lag(progress.matched.0))).collect();
+        self.peers.set_lags(&lags);
+    }
+
+    /// Counts and logs an answer to a client.
+    pub(super) fn answered(&self, answer: &Answer) {
+        match answer {
+            Answer::Written(_) => self.metrics.proposals_applied.increment(1),
+            Answer::NotLeader(_) | Answer::Overloaded => {
+                self.metrics.proposals_refused.increment(1);
+            }
+            Answer::Unknown => self.metrics.proposals_unknown.increment(1),
+            Answer::Compacted(Ok(done)) => {
+                self.metrics.db_compactions.done.increment(1);
+                telemetry::log!(
+                    INFO,
+                    before_bytes = done.before_bytes,
+                    after_bytes = done.after_bytes,
+                    revision = done.revision,
+                    "the database was compacted"
+                );
+            }
+            Answer::Compacted(Err(NotCompacted::Busy)) => {}
+            Answer::Compacted(Err(why)) => {
+                self.metrics.db_compactions.failed.increment(1);
+                telemetry::log!(
+                    ERROR,
+                    ?why,
+                    "the database was not compacted; its file is as it was"
+                );
+            }
+            Answer::Changed(Ok(index)) => {
+                telemetry::log!(INFO, %index, "the membership was changed")
+            }
+            Answer::HandingOver(outcome) => match outcome {
+                Ok(to) => telemetry::log!(INFO, %to, "leadership is handed over on request"),
+                Err(why) => telemetry::log!(INFO, ?why, "leadership is not handed over"),
+            },
+            Answer::Changed(Err(_))
+            | Answer::Readable
+            | Answer::NotReadable(_)
+            | Answer::Installed(_) => {}
+        }
+    }
+
+    /// Records how long a checkpoint took.
+    pub(super) fn checkpoint(&self, micros: u64) {
+        self.metrics.db_checkpoint_duration.record(Duration::from_micros(micros).as_secs_f64());
+    }
+
+    /// Counts a snapshot that was sent and installed.
+    pub(super) fn shipped(&self, installed: bool) {
+        if installed {
+            self.metrics.snapshots.sent.increment(1);
+        }
+    }
+
+    /// The counter of snapshots that continued after their connection broke.
+    pub(super) fn resumes(&self) -> &'static ::metrics::Counter {
+        &self.metrics.snapshots.resumes
+    }
+
+    /// Makes a new status.
+    pub(super) fn status<W>(&self, core: &Core<W>, peers: &Peers, now_us: u64) -> Status {
+        let raft = core.raft();
+        let snapshot = core.published().snapshot();
+        let leads = raft.is_leader();
+        let last = raft.last().index.0;
+        let tick_ms = u64::try_from(self.tick.as_millis()).unwrap_or(u64::MAX);
+        let membership = raft.membership();
+        let members = membership
+            .members()
+            .into_iter()
+            .map(|id| {
+                let is_self = id == raft.id();
+                let peer =
+                    raft.progress().find(|(peer, _)| *peer == id).map(|(_, progress)| progress);
+                let matched = if is_self && leads {
+                    Some(raft.durable().0)
+                } else {
+                    peer.map(|peer| peer.matched.0)
+                };
+                MemberStatus {
+                    id: id.0,
+                    url: core.address(id).unwrap_or_default().to_owned(),
+                    voter: membership.is_voter(id),
+                    incarnation: membership
+                        .incarnations
+                        .get(&id)
+                        .map(|incarnation| format!("{incarnation:016x}")),
+                    leader: raft.leader() == Some(id),
+                    is_self,
+                    match_index: matched,
+                    next_index: peer.map(|peer| peer.next.0),
+                    lag: matched.map(|matched| last.saturating_sub(matched)),
+                    last_contact_ms: if is_self {
+                        Some(0)
+                    } else {
+                        peer.map(|peer| u64::from(peer.silent_ticks).saturating_mul(tick_ms))
+                    },
+                    version: if is_self {
+                        Some(metrics::VERSION.to_owned())
+                    } else {
+                        peers.version(id)
+                    },
+                    knows_rules: core.known_rules(id).map(|rules| rules.0),
+                    waits_for: raft.waits_for(id),
+                }
+            })
+            .collect();
+        let caught_up = raft.leader().is_some()
+            && core.keeps_up()
+            && (!leads || raft.terms().at(raft.commit()) == Some(raft.term()));
+        Status {
+            id: raft.id().0,
+            cluster_id: self.cluster_id.clone(),
+            role: role_name(raft),
+            term: raft.term().0,
+            voted_for: raft.voted_for().map(|vote| vote.0),
+            leader: raft.leader().map(|leader| leader.0),
+            commit_index: raft.commit().0,
+            applied_index: core.applied().0,
+            revision: snapshot.state().revision,
+            last_log_index: last,
+            first_log_index: core.log().first().0,
+            log_size_bytes: core.log().size_bytes(),
+            db_size_bytes: core.db().size_bytes(),
+            db_live_bytes: core.db().live_bytes(),
+            keys: state::keys(&snapshot),
+            alarms: core.alarms().into_iter().map(str::to_owned).collect(),
+            caught_up,
+            uptime_ms: now_us / 1000,
+            joint: membership.is_joint(),
+            rules: snapshot.state().rules.0,
+            replaced: core.replaced(),
+            members,
+            silent: core.silent().map(|id| id.0).collect(),
+            made_at: Some(Instant::now()),
+        }
+    }
+}
+
+/// Records syncs and mappings of the files.
+#[derive(Debug)]
+pub(super) struct FileObserver(pub(super) &'static Metrics);
+
+impl FileObserver {
+    fn file(&self, kind: FileKind) -> &metrics::FileMetrics {
+        match kind {
+            FileKind::Log => &self.0.log_file,
+            FileKind::Db => &self.0.db_file,
+        }
+    }
+}
+
+impl Observer for FileObserver {
+    fn synced(&self, kind: FileKind, bytes: u64, took: Duration) {
+        self.file(kind).synced(bytes, took);
+    }
+
+    fn sync_failed(&self, kind: FileKind) {
+        self.file(kind).sync_failed();
+    }
+
+    fn mapped(&self, kind: FileKind, bytes: u64) {
+        self.file(kind).mapped(bytes);
+    }
+
+    fn unmapped(&self, kind: FileKind, bytes: u64) {
+        self.file(kind).unmapped(bytes);
+    }
+}
+
+/// Gets the events of the peer connections: counts packets, and reports lost ones to the node.
+#[derive(Debug)]
+pub(super) struct PeerObserver {
+    pub(super) peers: PeerSeries,
+    pub(super) inbox: super::executor::Inbox,
+    pub(super) foreign_clusters: Arc<ForeignClusters>,
+}
+
+impl Lost for PeerObserver {
+    fn lost(&self, peer: NodeId) {
+        // If the inbox is full, the event is dropped. The protocol notices the missing answers
+        // anyway.
+        let event = super::messages::Event::Unreachable(peer);
+        drop(self.inbox.try_send(super::messages::Task::Event(event)));
+    }
+
+    fn other_cluster(&self, cluster: u128) {
+        self.foreign_clusters.note_foreign(cluster);
+    }
+
+    fn disowned(&self) {
+        drop(self.inbox.try_send(super::messages::Task::Event(super::messages::Event::Disowned)));
+    }
+
+    fn counted(&self, peer: NodeId, sent: bool) {
+        if let Some(series) = self.peers.of(peer) {
+            if sent { &series.messages_sent } else { &series.messages_dropped }.increment(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The lag of a peer in the text that Prometheus scrapes.
+    fn lag(peer: u64) -> String {
+        let series = format!("mmapd_raft_peer_lag_entries{{peer=\"{peer}\"}} ");
+        let text = metrics::render();
+        let number = text.lines().find_map(|line| line.strip_prefix(&series));
+        number.expect("a series of the peer").to_owned()
+    }
+
+    #[test]
+    fn the_lag_of_a_peer_ends_with_leadership_and_with_its_membership() {
+        let peers = PeerSeries { metrics: metrics::install(), series: Arc::default() };
+        // No other test of this process has peers of these names.
+        let [a, b] = [NodeId(7_001), NodeId(7_002)];
+        peers.add(a);
+        peers.add(b);
+        peers.set_lags(&BTreeMap::from([(a, 20_000), (b, 5)]));
+        assert_eq!((lag(a.0), lag(b.0)), ("20000".into(), "5".into()));
+        peers.set_lags(&BTreeMap::from([(b, 6)]));
+        assert_eq!((lag(a.0), lag(b.0)), ("0".into(), "6".into()), "a is no member any more");
+        peers.set_lags(&BTreeMap::new());
+        assert_eq!((lag(a.0), lag(b.0)), ("0".into(), "0".into()), "this node does not lead");
+    }
+
+    #[test]
+    fn a_node_that_makes_no_status_is_behind() {
+        let made = |ago| {
+            let made_at = Instant::now().checked_sub(ago);
+            Arc::new(Status { caught_up: true, made_at, ..Status::default() }).now()
+        };
+        assert!(made(Duration::ZERO).caught_up);
+        let old = made(APPLY_LAG_MAX);
+        assert_eq!((old.caught_up, &old.alarms[..]), (false, &["apply-lag".to_owned()][..]));
+    }
+
+    /// This test reads the source files: an alarm that no one declared would be missing in
+    /// `/metrics`.
+    #[test]
+    fn each_alarm_of_a_node_is_a_metric() {
+        let mut named = vec!["quota", "audit"]; // raised by the HTTP service
+        for (source, before, after) in [
+            (include_str!("core/health.rs"), "let alarms = [", "];"),
+            (include_str!("threads.rs"), "status.alarms.push(", ")"),
+        ] {
+            for part in source.split(before).skip(1) {
+                let list = part.split(after).next().unwrap_or_default();
+                named.extend(list.split('"').skip(1).step_by(2));
+            }
+        }
+        named.sort_unstable();
+        let mut declared = metrics::ALARMS.to_vec();
+        declared.sort_unstable();
+        assert_eq!(named, declared);
+    }
+}

@@ -1,0 +1,530 @@
+//! The threads around the core.
+//!
+//! | thread | does | why it is a thread of its own |
+//! |---|---|---|
+//! | `node` | the long steps of the core, and what callers leave to it | callers have requests to serve |
+//! | `sync` | runs sync jobs, one at a time | a slow disk must not delay heartbeats |
+//! | `checkpoint` | runs checkpoint jobs | they take longer than a sync |
+//! | `compact` | makes spare segments, compacts the database, drops large objects | checkpoints must go on meanwhile, or memory would fill |
+//! | `scrub` | reads the disk for damage | it takes hours |
+//! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
+//! | `clients` | connections of clients | |
+//!
+//! Any thread that submits a task may run a step of the node (see `executor.rs`), but only one
+//! thread at a time. A step takes the tasks from the inbox, passes them to the core and starts the
+//! actions that the core returns. It waits for none of them. The inbox is bounded: when it is full,
+//! requests of clients are refused and the streams of peers wait.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc as std_mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{mpsc, watch};
+
+use super::clock::Clock;
+use super::core::Core;
+use super::core::compaction_job::CompactionJob;
+use super::executor::{COMMANDS, Inbox, READS, Remaining, Runnable, Runner};
+use super::foreign_clusters::ForeignClusters;
+use super::messages::{Actions, Event, Garbage, Measured, Shipment, Task};
+use super::scrub::{ScrubRequest, Scrubber};
+use super::status::{MetricsRecorder, Status, role_name};
+use super::throttle::DiskPace;
+use super::ticks::Ticks;
+use super::waiter::Waiter;
+use crate::peers::{Peers, Shipped};
+use crate::tasks;
+use raft::types::NodeId;
+use store::{CheckpointJob, SpareJob, StoreError, SyncJob};
+
+/// Tasks that one step takes from the inbox.
+const STEP_TASKS: usize = 1024;
+/// Entries that a caller applies in its step. If there are more, the node's own thread applies
+/// them.
+const CALLER_APPLIES: u64 = 64;
+
+/// Why a node cannot go on. The process must end without acknowledging anything else.
+#[derive(Debug, thiserror::Error)]
+pub enum Fatal {
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// A thread of the node found a broken invariant.
+    #[error("a broken invariant stopped the {0} thread")]
+    Panicked(&'static str),
+}
+
+/// Where the threads report that they cannot go on.
+pub(super) type FatalSender = mpsc::UnboundedSender<Fatal>;
+
+/// Reports a panic of the thread that drops it.
+struct PanicReporter {
+    thread: &'static str,
+    fatal: FatalSender,
+}
+
+impl Drop for PanicReporter {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            drop(self.fatal.send(Fatal::Panicked(self.thread)));
+        }
+    }
+}
+
+/// Starts a thread that runs `body` to its end. An error or a panic is reported to `fatal`.
+fn spawn(
+    name: &'static str,
+    fatal: &FatalSender,
+    body: impl FnOnce() -> Result<(), StoreError> + Send + 'static,
+) -> Result<thread::JoinHandle<()>, StoreError> {
+    let reporter = PanicReporter { thread: name, fatal: fatal.clone() };
+    thread::Builder::new()
+        .name(name.into())
+        .spawn(move || {
+            if let Err(error) = body() {
+                drop(reporter.fatal.send(Fatal::Store(error)));
+            }
+        })
+        .map_err(StoreError::io("start thread", name))
+}
+
+/// What a step needs besides the core.
+pub(super) struct Context {
+    /// The receiving end of the inbox.
+    pub(super) tasks: mpsc::Receiver<Task>,
+    pub(super) inbox: Inbox,
+    /// The length of a tick, the unit of logical time.
+    pub(super) tick: Duration,
+    pub(super) status: watch::Sender<Arc<Status>>,
+    pub(super) term: Arc<AtomicU64>,
+    /// The newest entry that readers find applied.
+    pub(super) applied: watch::Sender<u64>,
+    pub(super) peers: Peers,
+    pub(super) runtime: tokio::runtime::Handle,
+    pub(super) recorder: MetricsRecorder,
+    pub(super) pace: Arc<DiskPace>,
+    pub(super) foreign_clusters: Arc<ForeignClusters>,
+    pub(super) fatal: FatalSender,
+    pub(super) scrubs: std_mpsc::Sender<ScrubRequest>,
+    /// Whether the scrubber is reading the disk.
+    pub(super) scrubbing: Arc<AtomicBool>,
+}
+
+impl Context {
+    /// Starts a scrub at once, because a peer found damage in data from this node's disk.
+    fn request_scrub(scrubs: &std_mpsc::Sender<ScrubRequest>, scrubbing: &AtomicBool) {
+        if !scrubbing.swap(true, Ordering::AcqRel) {
+            let (unused, _) = tokio::sync::oneshot::channel();
+            drop(scrubs.send(ScrubRequest::Run(unused)));
+        }
+    }
+}
+
+/// Starts the threads of a node. Join the returned handle after sending [`Task::Stop`].
+pub(super) fn start(
+    core: Core<Waiter>,
+    context: Context,
+    scrubber: Scrubber,
+) -> Result<thread::JoinHandle<()>, StoreError> {
+    let (syncs, checkpoints, compactions) =
+        (spawn_sync(&context)?, spawn_checkpoint(&context)?, spawn_compact(&context)?);
+    spawn("scrub", &context.fatal, move || {
+        scrubber.run();
+        Ok(())
+    })?;
+    let (fatal, inbox, tick) = (context.fatal.clone(), context.inbox.clone(), context.tick);
+    let mut node = NodeLoop {
+        core,
+        context,
+        syncs,
+        checkpoints,
+        compactions,
+        members: BTreeMap::new(),
+        clock: Clock::new(),
+        tasks: Vec::with_capacity(STEP_TASKS),
+        actions: Actions::default(),
+        ticks: Ticks::new(tick, Instant::now()),
+        stopping: false,
+        ended: None,
+    };
+    node.follow_members();
+    spawn("node", &fatal, move || match inbox.run_until_end(node) {
+        Ended::Stopped => Ok(()),
+        Ended::Failed(error) => Err(error),
+        // The thread that panicked has reported it.
+        Ended::Panicked => Ok(()),
+    })
+}
+
+/// Starts the thread that makes the log durable.
+fn spawn_sync(context: &Context) -> Result<std_mpsc::Sender<SyncJob>, StoreError> {
+    let (syncs, sync_queue) = std_mpsc::channel::<SyncJob>();
+    let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
+    spawn("sync", &context.fatal, move || {
+        for job in sync_queue {
+            let done = Task::Event(Event::Synced(job.run()?));
+            pace.log_synced();
+            if inbox.synced(done).is_err() {
+                break;
+            }
+        }
+        Ok(())
+    })?;
+    Ok(syncs)
+}
+
+/// Starts the thread that writes checkpoints.
+fn spawn_checkpoint(context: &Context) -> Result<std_mpsc::Sender<CheckpointJob>, StoreError> {
+    let (checkpoints, checkpoint_queue) = std_mpsc::channel::<CheckpointJob>();
+    let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
+    let recorder = context.recorder.clone();
+    spawn("checkpoint", &context.fatal, move || {
+        let clock = Clock::new();
+        for job in checkpoint_queue {
+            let start = clock.now().mono_us;
+            let done = match job.run_paced(&*pace) {
+                Ok(done) => done
+                    .map_or(Event::CheckpointGivenUp, |done| Event::Checkpointed(Box::new(done))),
+                // Damage is not fatal here: the core can rebuild the database from other nodes.
+                Err(error @ StoreError::Corrupt { .. }) => Event::CheckpointFailed(error),
+                Err(error) => return Err(error),
+            };
+            recorder.checkpoint(clock.now().mono_us - start);
+            if inbox.blocking_send(Task::Event(done)).is_err() {
+                break;
+            }
+        }
+        Ok(())
+    })?;
+    Ok(checkpoints)
+}
+
+/// Starts the thread for long work that no client waits for.
+fn spawn_compact(context: &Context) -> Result<std_mpsc::Sender<BackgroundJob>, StoreError> {
+    let (compactions, compaction_queue) = std_mpsc::channel::<BackgroundJob>();
+    let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
+    spawn("compact", &context.fatal, move || {
+        for job in compaction_queue {
+            match job {
+                BackgroundJob::Spare(job) => {
+                    let done = job.run(&*pace)?;
+                    if inbox.blocking_send(Task::Event(Event::SpareMade(done))).is_err() {
+                        break;
+                    }
+                }
+                BackgroundJob::Compact(job) => {
+                    let done = Task::Event(Event::Compacted(job.run(&*pace)?));
+                    if inbox.blocking_send(done).is_err() {
+                        break;
+                    }
+                }
+                BackgroundJob::Drop(garbage) => drop(garbage),
+            }
+        }
+        Ok(())
+    })?;
+    Ok(compactions)
+}
+
+/// Long work that no client waits for.
+enum BackgroundJob {
+    Spare(SpareJob),
+    Compact(CompactionJob),
+    Drop(Garbage),
+}
+
+/// The core and everything that its steps need.
+pub(super) struct NodeLoop {
+    core: Core<Waiter>,
+    context: Context,
+    syncs: std_mpsc::Sender<SyncJob>,
+    checkpoints: std_mpsc::Sender<CheckpointJob>,
+    compactions: std_mpsc::Sender<BackgroundJob>,
+    /// The members that packets can go to, and their addresses.
+    members: BTreeMap<NodeId, String>,
+    clock: Clock,
+    /// The buffers of `step`, which reuses their memory. Empty between steps.
+    tasks: Vec<Task>,
+    actions: Actions<Waiter>,
+    ticks: Ticks,
+    stopping: bool,
+    /// Set when the node has ended. No step runs after that.
+    ended: Option<Ended>,
+}
+
+/// How a node ended.
+#[derive(Debug)]
+pub(super) enum Ended {
+    /// It was asked to stop, and all its work was finished.
+    Stopped,
+    /// Its store failed.
+    Failed(StoreError),
+    /// A thread panicked during a step.
+    Panicked,
+}
+
+impl std::fmt::Debug for NodeLoop {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeLoop").field("ended", &self.ended).finish_non_exhaustive()
+    }
+}
+
+impl Runnable for NodeLoop {
+    fn due(&self) -> Instant {
+        self.ticks.due()
+    }
+
+    /// Runs one step. A store error ends the node, and the node's own thread reports it.
+    #[inline(never)] // `.ci/instructions.py` counts the serial part of a write by this name
+    fn run(&mut self, runner: Runner) -> Remaining {
+        let _reporter = PanicReporter { thread: "node", fatal: self.context.fatal.clone() };
+        if self.ended.is_some() {
+            return Remaining::Work;
+        }
+        match self.step(runner) {
+            Ok(remaining) => remaining,
+            Err(error) => {
+                self.ended = Some(Ended::Failed(error));
+                Remaining::Work
+            }
+        }
+    }
+
+    fn batching(&self) -> u8 {
+        let commands = if self.core.batches_commands() { COMMANDS } else { 0 };
+        let reads = if self.core.batches_reads() { READS } else { 0 };
+        commands | reads
+    }
+
+    fn has_tasks(&self) -> bool {
+        !self.context.tasks.is_empty()
+    }
+
+    fn ended(&mut self) -> Option<Ended> {
+        self.ended.take()
+    }
+}
+
+impl NodeLoop {
+    /// Runs one step. The core writes and sends in its first half and applies in its second. The
+    /// actions of the first half start before the second, so that the disk and the followers work
+    /// while this node applies.
+    fn step(&mut self, runner: Runner) -> Result<Remaining, StoreError> {
+        let (mut tasks, mut actions) =
+            (std::mem::take(&mut self.tasks), std::mem::take(&mut self.actions));
+        while tasks.len() < STEP_TASKS
+            && let Ok(task) = self.context.tasks.try_recv()
+        {
+            tasks.push(task);
+        }
+        let full = tasks.len() == STEP_TASKS;
+        let ticks = self.ticks.take_elapsed(Instant::now(), runner);
+        tasks.iter().for_each(|task| self.ticks.note_task(task));
+        self.core.set_now(self.clock.now());
+        self.core.set_full(self.context.pace.no_space());
+        if self.handle_tasks(ticks, &mut tasks, &mut actions)? {
+            self.stopping = true;
+            self.context.pace.end();
+            drop(self.context.scrubs.send(ScrubRequest::End));
+        }
+        self.core.begin_turn(&mut actions)?;
+        self.note_room();
+        let syncs = actions.sync.is_some();
+        self.perform(&mut actions);
+        let runs_second_half = match runner {
+            Runner::NodeThread => true,
+            Runner::Caller => self.core.end_turn_is_short(CALLER_APPLIES),
+            Runner::SyncThread => {
+                self.core.end_turn_is_short(if syncs { 0 } else { CALLER_APPLIES })
+            }
+        };
+        if runs_second_half {
+            self.core.end_turn(&mut actions)?;
+            let applied = self.core.applied().0;
+            let update = |newest: &mut u64| std::mem::replace(newest, applied) != applied;
+            self.context.applied.send_if_modified(update);
+            self.perform(&mut actions);
+        }
+        if actions.measured.applied > 0 {
+            // A heartbeat does not count as activity, but it can commit entries.
+            self.ticks.note_activity();
+        }
+        let is_status_due = self.ticks.take_status_due(ticks);
+        self.context.recorder.record_step(&self.core, &actions.measured, is_status_due);
+        actions.measured = Measured::default();
+        self.publish(is_status_due);
+        let remaining = match (actions.again, full) {
+            (true, _) => Remaining::Work,
+            (false, true) => Remaining::Tasks,
+            (false, false) => Remaining::Nothing,
+        };
+        (self.tasks, self.actions) = (tasks, actions);
+        let wakes_node_thread = self.ticks.plan(runner, || self.core.quiet_ticks());
+        if wakes_node_thread || self.stopping && runner != Runner::NodeThread {
+            return Ok(Remaining::Work);
+        }
+        if self.stopping && self.core.is_idle() {
+            self.core.stop()?;
+            self.ended = Some(Ended::Stopped);
+        }
+        Ok(remaining)
+    }
+
+    /// Tells the other threads whether the log has room, and whether this node leads without any.
+    fn note_room(&self) {
+        let pace = &self.context.pace;
+        pace.spare(!self.core.log().lacks_spare());
+        pace.segment(!self.core.log_waits_for_room());
+        pace.lead_although_full(self.core.must_lead_although_full());
+    }
+
+    /// Passes the tasks of one step to the core, in this order:
+    ///
+    /// 1. Messages of peers, so that after a pause of this process the core sees the leader's
+    ///    heartbeats before its election time-out expires.
+    /// 2. The last tick. If several ticks have elapsed, the others are known to lead to nothing, so
+    ///    they come before everything else.
+    /// 3. Requests of clients, all proposals as one batch.
+    ///
+    /// Returns whether the node must stop.
+    fn handle_tasks(
+        &mut self,
+        ticks: u32,
+        tasks: &mut Vec<Task>,
+        actions: &mut Actions<Waiter>,
+    ) -> Result<bool, StoreError> {
+        let mut stop = false;
+        for _ in 1..ticks {
+            self.core.handle(Event::Tick, actions)?;
+        }
+        let (mut proposals, mut reads, mut lease_reads) = (Vec::new(), Vec::new(), Vec::new());
+        for item in tasks.drain(..) {
+            match item {
+                Task::Propose(waiter, payload) => proposals.push((waiter, payload)),
+                Task::Read(waiter) => reads.push(waiter),
+                Task::LeaseRead(waiter) => lease_reads.push(waiter),
+                Task::Event(event) => self.core.handle(event, actions)?,
+                Task::Backup(upto, reply) => {
+                    // If the requester is gone, this unpins the pages at once.
+                    drop(reply.send(self.core.pin_for_backup(upto)?));
+                }
+                Task::Stop => stop = true,
+            }
+        }
+        if ticks > 0 {
+            self.core.handle(Event::Tick, actions)?;
+        }
+        if !proposals.is_empty() {
+            self.core.handle(Event::Propose(proposals), actions)?;
+        }
+        if !reads.is_empty() {
+            self.core.handle(Event::Read(reads), actions)?;
+        }
+        if !lease_reads.is_empty() {
+            self.core.handle(Event::LeaseRead(lease_reads), actions)?;
+        }
+        Ok(stop)
+    }
+
+    /// Adds connections for new members and new addresses. Connections to former members stay: they
+    /// cost nothing.
+    fn follow_members(&mut self) {
+        let us = self.core.raft().id();
+        for (id, url) in self.core.addresses() {
+            if id != us && self.members.get(&id).is_none_or(|known| known != url) {
+                self.context.recorder.peers().add(id);
+                self.context.peers.add(id, url);
+                self.members.insert(id, url.to_owned());
+            }
+        }
+    }
+
+    /// Starts the actions of the core, the sync first, because the disk is the slowest part.
+    fn perform(&mut self, actions: &mut Actions<Waiter>) {
+        self.follow_members();
+        // If a worker thread has ended, it has reported why, and the process is about to end.
+        if let Some(job) = actions.sync.take() {
+            drop(self.syncs.send(job));
+        }
+        for packet in actions.packets.drain(..) {
+            self.context.peers.send(packet.to, packet.way, packet.head, packet.frames);
+        }
+        for (waiter, answer) in actions.answers.drain(..) {
+            self.context.recorder.answered(&answer);
+            waiter.answer(answer);
+        }
+        if let Some(job) = actions.checkpoint.take() {
+            drop(self.checkpoints.send(job));
+        }
+        if let Some(scrub) = actions.scrub.take() {
+            drop(self.context.scrubs.send(ScrubRequest::Read(Box::new(scrub))));
+        }
+        let spare = actions.spare.take().map(BackgroundJob::Spare).into_iter();
+        let jobs = spare.chain(actions.compaction.take().map(BackgroundJob::Compact));
+        for job in jobs.chain(actions.garbage.drain(..).map(BackgroundJob::Drop)) {
+            drop(self.compactions.send(job));
+        }
+        for shipment in actions.snapshots.drain(..) {
+            let (peers, inbox) = (self.context.peers.clone(), self.context.inbox.clone());
+            let recorder = self.context.recorder.clone();
+            let (scrubs, scrubbing) =
+                (self.context.scrubs.clone(), Arc::clone(&self.context.scrubbing));
+            tasks::spawn_on(&self.context.runtime, async move {
+                let Shipment { to, term, meta, pinned } = shipment;
+                let shipped = peers.ship(to, term, &meta, pinned, recorder.resumes()).await;
+                telemetry::log!(INFO, peer = %to, snapshot = %meta.last, ?shipped, "snapshot sent");
+                let outcome = match shipped {
+                    Shipped::Installed(last) => Event::SnapshotSent(to, Some(last)),
+                    Shipped::Lost => Event::SnapshotSent(to, None),
+                    Shipped::Refused => Event::SnapshotRefused(to),
+                    Shipped::Damaged => {
+                        Context::request_scrub(&scrubs, &scrubbing);
+                        Event::SnapshotRefused(to)
+                    }
+                };
+                recorder.shipped(matches!(shipped, Shipped::Installed(_)));
+                drop(inbox.send(Task::Event(outcome)).await);
+            });
+        }
+    }
+
+    /// Publishes a new status if one is due, or if the role, the term or the leader has changed.
+    fn publish(&mut self, is_due: bool) {
+        let old = self.context.status.borrow().clone();
+        let raft = self.core.raft();
+        let changed = old.term != raft.term().0
+            || old.leader != raft.leader().map(|leader| leader.0)
+            || old.role != role_name(raft);
+        if !changed && !is_due {
+            return;
+        }
+        let mut status = {
+            let Context { recorder, peers, .. } = &self.context;
+            recorder.status(&self.core, peers, self.clock.now().mono_us)
+        };
+        if status.caught_up {
+            self.context.pace.snapshot(true);
+        }
+        if self.context.pace.no_space() {
+            status.alarms.push("no-space".to_owned());
+        }
+        if self.context.foreign_clusters.is_alarm() {
+            status.alarms.push("other-cluster".to_owned());
+        }
+        if changed {
+            telemetry::log!(
+                INFO,
+                term = status.term,
+                role = ?status.role,
+                leader = status.leader,
+                last_log_index = status.last_log_index,
+                "role or leader changed"
+            );
+        }
+        self.context.term.store(status.term, Ordering::Relaxed);
+        self.context.status.send_replace(Arc::new(status));
+    }
+}

@@ -1,0 +1,304 @@
+//! How checkpoints and compactions leave time for the log's syncs, and how they wait when the disk
+//! is full.
+//!
+//! A file keeps some room for that time (`store::Reserve`). Whoever finds the disk full gives it
+//! up. From then on clients may only write what takes no room, until the file can be made again.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use crate::tasks;
+use store::disk::throttle::SYNC_EVERY;
+use store::{Reserve, Throttle};
+
+/// How long the log counts as busy after a sync.
+const BUSY: Duration = Duration::from_millis(100);
+/// The longest rest.
+const REST_MAX: Duration = Duration::from_millis(100);
+/// How often a writer tries again when the disk is full.
+const RETRY: Duration = Duration::from_millis(500);
+/// How often the node looks whether the disk has room for the reserve again.
+const LOOK: Duration = Duration::from_secs(1);
+/// A database file with 1/`FREE_PART` of free pages takes new keys although it cannot grow.
+const FREE_PART: u64 = 4;
+
+/// What the threads of a node know about each other's use of the disk.
+#[derive(Debug)]
+pub(super) struct DiskPace {
+    start: Instant,
+    /// Microseconds from `start` to the end of the last sync of the log; 0 before the first one.
+    log_synced_us: AtomicU64,
+    /// A checkpoint is waiting for disk space.
+    no_space: AtomicBool,
+    /// There was no room to prepare the next segment of the log.
+    no_spare: AtomicBool,
+    /// There was no room for a snapshot that the leader sent.
+    no_snapshot: AtomicBool,
+    /// There was no room to continue the log at all.
+    no_segment: AtomicBool,
+    reserve: Option<Reserve>,
+    /// The reserve occupies its room.
+    has_reserve: AtomicBool,
+    /// The reserve was given up, or there was no room for it.
+    no_reserve: AtomicBool,
+    /// This node leads although its disk is full, because no other node can take over.
+    must_lead: AtomicBool,
+    ending: Mutex<bool>,
+    ended: Condvar,
+}
+
+impl DiskPace {
+    pub(super) fn new(reserve: Option<Reserve>) -> Self {
+        Self {
+            start: Instant::now(),
+            log_synced_us: AtomicU64::new(0),
+            no_space: AtomicBool::new(false),
+            no_spare: AtomicBool::new(false),
+            no_snapshot: AtomicBool::new(false),
+            no_segment: AtomicBool::new(false),
+            reserve,
+            has_reserve: AtomicBool::new(false),
+            no_reserve: AtomicBool::new(false),
+            must_lead: AtomicBool::new(false),
+            ending: Mutex::new(false),
+            ended: Condvar::new(),
+        }
+    }
+
+    /// Notes that the log was synced just now.
+    pub(super) fn log_synced(&self) {
+        let us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.log_synced_us.store(us.max(1), Ordering::Relaxed);
+    }
+
+    fn log_is_busy(&self) -> bool {
+        let last = self.log_synced_us.load(Ordering::Relaxed);
+        last > 0 && self.start.elapsed() < Duration::from_micros(last) + BUSY
+    }
+
+    /// Is the disk too full for a checkpoint, the log, a snapshot of the leader or the reserve?
+    pub(super) fn no_space(&self) -> bool {
+        let all =
+            [&self.no_space, &self.no_spare, &self.no_snapshot, &self.no_segment, &self.no_reserve];
+        all.iter().any(|lacks| lacks.load(Ordering::Relaxed))
+    }
+
+    /// Notes whether there was room for a snapshot, or that none is needed any more.
+    pub(super) fn snapshot(&self, has_room: bool) {
+        note(
+            &self.no_snapshot,
+            has_room,
+            "the snapshot of the leader needs no more room",
+            "the disk is full: the snapshot of the leader has no room",
+        );
+    }
+
+    /// Does something wait for room although the reserve is used up? Then not even a deletion can
+    /// be made durable.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.no_space.load(Ordering::Relaxed) || self.no_segment.load(Ordering::Relaxed)
+    }
+
+    /// Must this node refuse writes that need room? `size` and `live` are the bytes of the database
+    /// file and those in use: free pages in the file are as good as room on the disk.
+    pub(super) fn refuses_growth(&self, size: u64, live: u64) -> bool {
+        let has_pages = size.saturating_sub(live) >= size / FREE_PART;
+        let lacks_pages = self.no_reserve.load(Ordering::Relaxed) && !has_pages;
+        lacks_pages || self.no_spare.load(Ordering::Relaxed) || self.is_exhausted()
+    }
+
+    /// Does this node lead although its disk is full? Until then another node may take over.
+    pub(super) fn must_lead(&self) -> bool {
+        self.must_lead.load(Ordering::Relaxed)
+    }
+
+    /// Notes whether this node has to lead although its disk is full.
+    pub(super) fn lead_although_full(&self, must: bool) {
+        self.must_lead.store(must, Ordering::Relaxed);
+    }
+
+    /// Notes whether the log found room to continue. If not, it gets that of the reserve.
+    pub(super) fn segment(&self, is_made: bool) {
+        note(
+            &self.no_segment,
+            is_made,
+            "the log goes on: the disk has room again",
+            "the disk is full: the log waits for room",
+        );
+        if !is_made {
+            self.use_reserve();
+        }
+    }
+
+    /// Keeps the reserve, and makes it again when there is room. It runs until the node stops.
+    pub(super) async fn keep_reserve(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        let mut due = tokio::time::interval(LOOK);
+        loop {
+            tokio::select! {
+                _ = due.tick() => {}
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+            }
+            if !self.has_reserve.load(Ordering::Relaxed) {
+                let pace = Arc::clone(&self);
+                if tasks::spawn_blocking(move || pace.hold_reserve()).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
+    fn hold_reserve(&self) {
+        let Some(reserve) = &self.reserve else { return };
+        // A checkpoint or the log that waits needs the room more.
+        let is_held = !self.is_exhausted()
+            && reserve.hold().unwrap_or_else(|error| {
+                telemetry::log!(WARN, %error, "no room can be reserved for a full disk");
+                true
+            });
+        self.has_reserve.store(is_held, Ordering::Relaxed);
+        note(&self.no_reserve, is_held, "the disk has room again", "the disk is nearly full");
+    }
+
+    /// Notes whether there was room for the next segment of the log. Without it, the log continues
+    /// in the open segment, and then in the room of the reserve.
+    pub(super) fn spare(&self, is_made: bool) {
+        note(
+            &self.no_spare,
+            is_made,
+            "the disk has room again for the log",
+            "the disk is full: the next segment of the log has no room",
+        );
+    }
+
+    /// Ends all rests and waits, because the node stops.
+    pub(super) fn end(&self) {
+        *self.ending.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.ended.notify_all();
+    }
+
+    /// Sleeps, but not longer than the node runs. Returns `false` if the node stops.
+    pub(super) fn sleep(&self, time: Duration) -> bool {
+        let ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
+        let slept = self.ended.wait_timeout_while(ending, time, |ending| !*ending);
+        !*slept.unwrap_or_else(PoisonError::into_inner).0
+    }
+}
+
+/// Notes whether there is room for something. Only a change is logged.
+fn note(lacks: &AtomicBool, has_room: bool, again: &str, full: &str) {
+    if lacks.swap(!has_room, Ordering::Relaxed) == has_room {
+        if has_room {
+            telemetry::log!(INFO, "{again}");
+        } else {
+            telemetry::log!(ERROR, "{full}");
+        }
+    }
+}
+
+impl Throttle for DiskPace {
+    /// Leaves half of the time to the log while it is in use.
+    fn rest(&self, took: Duration) {
+        if self.log_is_busy() {
+            self.sleep(took.min(REST_MAX));
+        }
+    }
+
+    fn sync_every(&self) -> u64 {
+        if self.log_is_busy() { SYNC_EVERY } else { u64::MAX }
+    }
+
+    fn use_reserve(&self) -> bool {
+        self.has_reserve.store(false, Ordering::Relaxed);
+        // Also if this process has not looked yet: an earlier one may have left it.
+        let given_up = self.reserve.as_ref().map_or(Ok(false), Reserve::give_up);
+        let given_up = given_up.unwrap_or_else(|error| {
+            telemetry::log!(ERROR, %error, "the reserved room cannot be used");
+            false
+        });
+        if given_up {
+            self.no_reserve.store(true, Ordering::Relaxed);
+            telemetry::log!(
+                ERROR,
+                "the disk is full: the node uses the room that it kept for this"
+            );
+        }
+        given_up
+    }
+
+    fn wait_for_room(&self) -> bool {
+        if !self.no_space.swap(true, Ordering::Relaxed) {
+            telemetry::log!(ERROR, "the disk is full: the checkpoint waits for room");
+        }
+        self.sleep(RETRY)
+    }
+
+    fn has_room(&self) {
+        if self.no_space.swap(false, Ordering::Relaxed) {
+            telemetry::log!(INFO, "the disk has room again: the checkpoint goes on");
+        }
+    }
+
+    fn is_ending(&self) -> bool {
+        *self.ending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The pace at which a received snapshot is written. This node's log is idle meanwhile, but other
+/// programs may use the same disk, and a snapshot is less urgent than a write.
+#[derive(Debug)]
+pub(super) struct ReceivePace(pub(super) Arc<DiskPace>);
+
+impl Throttle for ReceivePace {
+    fn rest(&self, took: Duration) {
+        self.0.sleep(took.min(REST_MAX));
+    }
+
+    fn sync_every(&self) -> u64 {
+        SYNC_EVERY
+    }
+
+    /// Gives up at once. The sender gets an error and tries again.
+    fn wait_for_room(&self) -> bool {
+        false
+    }
+
+    fn has_room(&self) {}
+
+    fn is_ending(&self) -> bool {
+        self.0.is_ending()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_ends_every_wait() {
+        let pace = DiskPace::new(None);
+        assert!(!pace.is_ending() && !pace.no_space());
+        pace.end();
+        assert!(!pace.wait_for_room(), "no wait begins any more");
+        assert!(pace.is_ending() && pace.no_space());
+        pace.has_room();
+        assert!(!pace.no_space(), "the alarm ends");
+    }
+
+    #[test]
+    fn the_alarm_ends_when_all_have_room() {
+        let pace = DiskPace::new(None);
+        pace.end(); // no wait takes any time
+        pace.spare(true);
+        assert!(!pace.no_space());
+        pace.spare(false);
+        assert!(pace.no_space(), "the log's next segment has no room");
+        pace.wait_for_room();
+        pace.spare(true);
+        assert!(pace.no_space(), "a checkpoint still waits");
+        pace.has_room();
+        assert!(!pace.no_space());
+    }
+}

@@ -1,0 +1,128 @@
+//! Asks the members of a running cluster to add this node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Dialer;
+use raft::types::{Membership, NodeId};
+use settings::Config;
+
+/// How long a member may take to answer. It has to commit the change first.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// Pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The body of `POST /v1/cluster/members`.
+#[derive(Clone, Debug, Serialize)]
+pub struct JoinRequest {
+    /// The id of the new node.
+    pub id: u64,
+    /// The address of the new node.
+    pub url: String,
+    /// `voter`, which takes effect once the node is caught up, or `learner`.
+    pub role: &'static str,
+    /// The incarnation of its data folder, in hexadecimal.
+    pub incarnation: String,
+}
+
+/// The cluster refuses this node, and will do so until the configuration changes.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct JoinError(String);
+
+#[derive(Debug, Deserialize)]
+struct Cluster {
+    cluster_id: String,
+    members: Vec<Member>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Member {
+    id: u64,
+    url: String,
+    voter: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct Refusal {
+    code: String,
+    detail: String,
+}
+
+/// Asks the members at `urls`, one after the other, until one of them has added the node. Returns
+/// the id of the cluster and its members.
+///
+/// # Errors
+/// The cluster refuses for a permanent reason.
+pub async fn join(
+    urls: &[String],
+    request: &JoinRequest,
+    config: &Config,
+) -> Result<(u128, Membership), JoinError> {
+    let client = Dialer::new(config).map_err(|error| JoinError(error.to_string()))?;
+    loop {
+        for url in urls {
+            let url = url.trim_end_matches('/');
+            match ask(&client, url, request).await? {
+                Ok(answer) => return Ok(answer),
+                Err(why) => telemetry::log!(WARN, %url, %why, "not joined yet; trying again"),
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Makes one attempt. The inner error is temporary.
+async fn ask(
+    client: &Dialer,
+    url: &str,
+    request: &JoinRequest,
+) -> Result<Result<(u128, Membership), String>, JoinError> {
+    let sent = client
+        .post(format!("{url}/v1/cluster/members"))
+        .timeout(TIMEOUT)
+        .json(request)
+        .send()
+        .await;
+    let response = match sent {
+        Ok(response) => response,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    let status = response.status();
+    if status.is_success() {
+        let cluster: Cluster = match response.json().await {
+            Ok(cluster) => cluster,
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        let answer = cluster.into_membership(request.id);
+        return answer.map(Ok).ok_or_else(|| JoinError(format!("{url} is not a node of mmapd")));
+    }
+    let refusal = response.json().await.unwrap_or_else(|_| Refusal {
+        code: status.to_string(),
+        detail: "no reason was given".into(),
+    });
+    let why = format!("{} ({})", refusal.detail, refusal.code);
+    let is_temporary = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
+    if is_temporary { Ok(Err(why)) } else { Err(JoinError(format!("{url} refuses: {why}"))) }
+}
+
+impl Cluster {
+    fn into_membership(self, us: u64) -> Option<(u128, Membership)> {
+        let cluster = u128::from_str_radix(&self.cluster_id, 16).ok()?;
+        let mut membership = Membership::default();
+        let mut addresses = BTreeMap::new();
+        for Member { id, url, voter } in self.members {
+            // A founder that joins late is a voter already.
+            let list = if voter { &mut membership.voters } else { &mut membership.learners };
+            if voter || id == us {
+                list.push(NodeId(id));
+            }
+            addresses.insert(NodeId(id), url);
+        }
+        membership.voters.sort_unstable();
+        membership.addresses = addresses;
+        Some((cluster, membership))
+    }
+}

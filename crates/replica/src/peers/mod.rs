@@ -1,0 +1,473 @@
+//! Sends packets to the other nodes, and reports the ones that are lost. It makes no decisions: the
+//! protocol handles losses.
+//!
+//! Each pair of nodes has two requests at a time to `POST /v1/raft/append` in each direction: one
+//! for heartbeats and responses (the control lane) and one for log entries (the bulk lane). The
+//! body of each is a stream of packets that lasts for seconds. This keeps their order, and a message
+//! costs one write. Messages of elections are single requests, and so are
+//! snapshots.
+//!
+//! Queues are bounded. A full queue means that the peer is slow or gone. Then the packet is dropped
+//! and the loss reported to the protocol, so a dead peer costs no memory.
+//!
+//! Packets are never retried. If a connection breaks, its queue is dropped, and the protocol sends
+//! again what is still needed.
+
+mod connection;
+mod forward;
+mod founder;
+mod handover;
+mod identify;
+mod join;
+mod lane;
+mod lost_keys;
+mod probe;
+mod ship;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::Names;
+use reqwest::header::AUTHORIZATION;
+use reqwest::{IntoUrl, Method, RequestBuilder};
+use tokio::sync::mpsc;
+
+pub use forward::{ForwardError, Relayed, Reply, Seen, decode_forwarded, encode_reply};
+pub use founder::{Asked, FounderAsker};
+pub use handover::{NotHandedOver, decode_wish, encode_handover};
+pub use join::{JoinError, JoinRequest, join};
+pub use lost_keys::{RemoteKeys, Wanted, encode_found};
+pub use ship::{Incoming, IncomingError, Shipped, SnapshotHead, split_head};
+
+use crate::repoll::SharedTask;
+use crate::tasks;
+use credentials::auth::Access;
+use credentials::tls::{Material, Tls};
+use raft::message::SnapshotMeta;
+use raft::types::{NodeId, Term};
+use settings::Config;
+use store::PinnedCheckpoint;
+use telemetry::logs::Trace;
+use wire::Address;
+
+/// Packets that can wait for the connection of a control lane.
+const CONTROL_QUEUE: usize = 1024;
+/// Packets that can wait for the connection of a bulk lane. The protocol's own window is smaller.
+const BULK_QUEUE: usize = 256;
+/// Election messages that can wait for one peer.
+const VOTE_QUEUE: usize = 32;
+/// Up to this many bytes, frames are copied into the buffer of their head, and the thread that has
+/// such a packet writes it.
+const COPY_MAX: usize = 128 << 10;
+/// How long connecting may take. A look-up of the host goes on after that, and the next attempt has
+/// its answer.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a connection may be idle before TCP probes the peer, for example while the peer
+/// installs a snapshot. Also how long sent bytes may stay unacknowledged before the connection is
+/// closed. The kernel's own limit is much longer, and would delay the recovery from a network
+/// partition.
+const TCP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Probes without an answer that close a connection.
+const TCP_RETRIES: u32 = 2;
+/// A connection that was idle for longer is not used again, because the peer may be closing it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The parts of one packet, in order.
+type PacketParts = Vec<Bytes>;
+
+/// Receives reports about the delivery of packets.
+pub trait Lost: Send + Sync + 'static {
+    /// Packets to `peer` were dropped.
+    fn lost(&self, peer: NodeId);
+    /// The address of a member leads to a node of `cluster`, which is another one.
+    fn other_cluster(&self, cluster: u128);
+    /// A member reports that this node, or this incarnation of it, is not in its cluster.
+    fn disowned(&self);
+    /// A packet to `peer` was queued (`sent`) or dropped.
+    fn counted(&self, peer: NodeId, sent: bool);
+}
+
+/// Connections to the other nodes.
+#[derive(Clone)]
+pub struct Peers {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    us: Address,
+    /// The address of this node, for peers that do not know it.
+    url: String,
+    /// For requests on behalf of clients, and for snapshots.
+    client: Dialer,
+    /// For messages of elections. Its connections are its own, because the runtime that opens a
+    /// connection also serves it, and a runtime with work for clients would delay them.
+    votes: Dialer,
+    lost: Arc<dyn Lost>,
+    runtime: tokio::runtime::Handle,
+    peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
+    /// The addresses of members from the settings. Those that the cluster has recorded take
+    /// precedence.
+    listed: BTreeMap<NodeId, String>,
+    /// The program version that each peer sent last.
+    versions: RwLock<BTreeMap<NodeId, String>>,
+}
+
+struct Peer {
+    url: String,
+    control: lane::Queue,
+    bulk: lane::Queue,
+    vote: mpsc::Sender<PacketParts>,
+}
+
+/// The lane of a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    /// Heartbeats and responses.
+    Control,
+    /// Log entries.
+    Bulk,
+    /// Messages of elections.
+    Vote,
+}
+
+impl std::fmt::Debug for Peers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Peers").field("us", &self.inner.us).finish_non_exhaustive()
+    }
+}
+
+/// The settings of connections between nodes.
+fn builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .dns_resolver(Arc::new(Names::shared()))
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_user_timeout(TCP_TIMEOUT)
+        .tcp_keepalive(TCP_TIMEOUT)
+        .tcp_keepalive_interval(TCP_TIMEOUT)
+        .tcp_keepalive_retries(TCP_RETRIES)
+        .tcp_nodelay(true)
+        .pool_idle_timeout(IDLE_TIMEOUT)
+}
+
+/// The settings of TLS for these certificates, and whether connections without it are forbidden.
+fn tls_of(material: Option<&Material>) -> (rustls::ClientConfig, bool) {
+    match material {
+        // Client certificates and node credentials must not go to a server without TLS, unless the
+        // cluster is still moving to TLS.
+        Some(material) => (material.client(), !material.also_plain()),
+        None => (client::tls_config(&[]).expect("nobody is trusted"), false),
+    }
+}
+
+fn is_same(one: Option<&Arc<Material>>, other: Option<&Arc<Material>>) -> bool {
+    one.map(Arc::as_ptr) == other.map(Arc::as_ptr)
+}
+
+/// Makes requests with the credentials of a node.
+#[derive(Clone, Debug)]
+struct Dialer {
+    cached: Arc<Mutex<CachedClient>>,
+    access: Access,
+    certificates: Tls,
+}
+
+/// An HTTP client, and the certificates that it uses.
+#[derive(Debug)]
+struct CachedClient {
+    client: reqwest::Client,
+    material: Option<Arc<Material>>,
+}
+
+impl CachedClient {
+    fn new(material: Option<Arc<Material>>) -> Result<Self, reqwest::Error> {
+        let (config, https_only) = tls_of(material.as_deref());
+        let client = builder().tls_backend_preconfigured(config).https_only(https_only);
+        let client = client.build()?;
+        Ok(Self { client, material })
+    }
+}
+
+impl Dialer {
+    fn new(config: &Config) -> Result<Self, reqwest::Error> {
+        let certificates = config.certificates.clone();
+        let cached = Arc::new(Mutex::new(CachedClient::new(certificates.now())?));
+        Ok(Self { cached, access: config.access.clone(), certificates })
+    }
+
+    /// The client with the current certificates.
+    fn client(&self) -> reqwest::Client {
+        let now = self.certificates.now();
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_same(cached.material.as_ref(), now.as_ref()) {
+            match CachedClient::new(now) {
+                Ok(new) => *cached = new,
+                Err(error) => {
+                    telemetry::log!(ERROR, %error, "the previous certificates stay in use")
+                }
+            }
+        }
+        cached.client.clone()
+    }
+
+    /// Later requests get new connections. Those under way go on.
+    fn forget_connections(&self) {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        // With the same certificates this succeeds, as it did before.
+        if let Ok(new) = CachedClient::new(cached.material.clone()) {
+            *cached = new;
+        }
+    }
+
+    fn request(&self, method: Method, url: impl IntoUrl) -> RequestBuilder {
+        let request = self.client().request(method, url);
+        match self.access.now().credentials() {
+            Some(credentials) => request.header(AUTHORIZATION, credentials),
+            None => request,
+        }
+    }
+
+    fn post(&self, url: impl IntoUrl) -> RequestBuilder {
+        self.request(Method::POST, url)
+    }
+}
+
+/// Header on the streams of peers: the address of the sender.
+pub const SENDER_URL: &str = "mmapd-sender-url";
+
+/// Header on the streams of peers: the version of the sender's program.
+pub const SENDER_VERSION: &str = "mmapd-sender-version";
+
+/// What a peer says about itself in headers.
+#[derive(Clone, Debug)]
+pub struct Sender {
+    /// The address of the peer.
+    pub url: Option<String>,
+    /// The version of the peer's program.
+    pub version: String,
+}
+
+/// Header on the response to an election message: the cluster does not know the sender, or knows
+/// another incarnation of it.
+pub const STRANGER: &str = "mmapd-stranger";
+
+/// Header on the refusal of a misdirected packet: the cluster of the node that refuses.
+pub const CLUSTER: &str = "mmapd-cluster";
+
+/// Header on relayed requests, which must not be relayed again.
+pub const RELAYED: &str = "mmapd-relayed";
+
+impl Peers {
+    /// Starts without peers. Tasks run on `runtime`.
+    ///
+    /// # Errors
+    /// The HTTP client cannot be created.
+    pub fn new(
+        us: Address,
+        config: &Config,
+        lost: Arc<dyn Lost>,
+        runtime: tokio::runtime::Handle,
+    ) -> Result<Self, reqwest::Error> {
+        let url = config.node.advertise.clone();
+        let (client, votes) = (Dialer::new(config)?, Dialer::new(config)?);
+        let (peers, versions) = (RwLock::default(), RwLock::default());
+        let listed = config.members().into_iter().map(|(id, url)| (NodeId(id), url)).collect();
+        let inner = Inner { us, url, client, votes, lost, runtime, peers, listed, versions };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Adds the peer `id`, or changes its address to `url`.
+    pub fn add(&self, id: NodeId, url: &str) {
+        let url = self.reachable_url(url.trim_end_matches('/'));
+        let (vote, vote_queue) = mpsc::channel(VOTE_QUEUE);
+        let lane = lane::Lane {
+            peer: id,
+            urls: self.candidate_urls(id, &url),
+            cluster: self.inner.us.cluster,
+            client: self.inner.votes.clone(),
+            sender_url: self.inner.url.clone(),
+            lost: self.inner.lost.clone(),
+        };
+        let [control, bulk] = [CONTROL_QUEUE, BULK_QUEUE].map(|capacity| {
+            let ((packets, queue), task) = (mpsc::channel(capacity), Arc::<SharedTask>::default());
+            tasks::spawn_on(&self.inner.runtime, lane.clone().run(queue, Arc::clone(&task)));
+            lane::Queue { packets, task }
+        });
+        tasks::spawn_on(&self.inner.runtime, lane.run_votes(vote_queue));
+        let peer = Peer { url, control, bulk, vote };
+        self.write().insert(id, Arc::new(peer));
+    }
+
+    /// The URL to use for a peer. A node without certificates uses http, also for peers that have
+    /// moved to https already: their ports accept both until all nodes have moved.
+    fn reachable_url(&self, url: &str) -> String {
+        match url.strip_prefix("https://") {
+            Some(rest) if self.inner.client.certificates.now().is_none() => {
+                format!("http://{rest}")
+            }
+            Some(_) | None => url.to_owned(),
+        }
+    }
+
+    /// All URLs where a peer may be, the likeliest first. The settings may have a newer one than
+    /// the cluster, if all members have moved at once. While a cluster moves between http and
+    /// https, each port may use either.
+    fn candidate_urls(&self, id: NodeId, url: &str) -> Vec<String> {
+        let mut candidate_urls = vec![url.to_owned()];
+        candidate_urls.extend(self.inner.listed.get(&id).cloned());
+        let material = self.inner.client.certificates.now();
+        if material.is_some_and(|material| material.also_plain()) {
+            for candidate in candidate_urls.clone() {
+                let other = match candidate.strip_prefix("http://") {
+                    Some(rest) => format!("https://{rest}"),
+                    None => candidate.replacen("https://", "http://", 1),
+                };
+                candidate_urls.push(other);
+            }
+        }
+        let mut seen = BTreeSet::new();
+        candidate_urls.retain(|candidate| seen.insert(candidate.clone()));
+        candidate_urls
+    }
+
+    /// Records what a peer says about itself. If this node has no address for it, it uses the one
+    /// from the peer: a node with an old configuration may get messages from a leader that it does
+    /// not know. The node itself decides whether to accept a new address of a known member.
+    pub fn learn(&self, id: NodeId, sender: Sender) {
+        let Sender { url, version } = sender;
+        if let Some(url) = url.filter(|_| id != self.inner.us.node && self.peer(id).is_none()) {
+            self.add(id, &url);
+        }
+        let mut versions = self.inner.versions.write().unwrap_or_else(PoisonError::into_inner);
+        versions.insert(id, version);
+    }
+
+    /// The program version that a peer sent last.
+    #[must_use]
+    pub fn version(&self, id: NodeId) -> Option<String> {
+        self.inner.versions.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+    }
+
+    /// Queues one packet, given as its parts. This never waits.
+    pub fn send(&self, to: NodeId, way: Way, head: Vec<u8>, frames: Vec<Bytes>) {
+        let Some(peer) = self.peer(to) else { return };
+        let packet = packet_parts(head, frames);
+        let is_queued = match way {
+            Way::Control => peer.control.push(packet),
+            Way::Bulk => peer.bulk.push(packet),
+            Way::Vote => peer.vote.try_send(packet).is_ok(),
+        };
+        self.inner.lost.counted(to, is_queued);
+        if !is_queued && way == Way::Bulk {
+            self.inner.lost.lost(to);
+        }
+    }
+
+    /// The address of a peer.
+    #[must_use]
+    pub fn url(&self, id: NodeId) -> Option<String> {
+        self.peer(id).map(|peer| peer.url.clone())
+    }
+
+    /// Checks that member `id` of this cluster answers at `url`.
+    ///
+    /// # Errors
+    /// Who or what is at that address, for the operator.
+    pub async fn check_address(&self, id: NodeId, url: &str) -> Result<(), String> {
+        let (url, cluster) = (self.reachable_url(url), self.inner.us.cluster);
+        identify::check(&self.inner.client, &url, cluster, id).await
+    }
+
+    /// Whether the machine of `id` refuses connections, so that no process listens there.
+    pub async fn is_refused(&self, id: NodeId) -> bool {
+        match self.url(id) {
+            Some(url) => probe::is_refused(&url).await,
+            None => false,
+        }
+    }
+
+    /// Forwards a command to the leader, on behalf of a client's request, and returns the reply.
+    ///
+    /// # Errors
+    /// See [`ForwardError`].
+    pub async fn forward(
+        &self,
+        leader: NodeId,
+        command: Bytes,
+        timeout: Duration,
+        trace: Option<&Trace>,
+    ) -> Result<Reply, ForwardError> {
+        let url = self.url(leader).ok_or(ForwardError::Unreachable)?;
+        let (client, us) = (&self.inner.client, self.inner.us);
+        forward::forward(client, us, leader, &url, command, timeout, trace).await
+    }
+
+    /// Relays an operator's request to another node, at the same path, and returns the response.
+    ///
+    /// # Errors
+    /// See [`ForwardError`].
+    pub async fn relay(
+        &self,
+        to: NodeId,
+        method: &str,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+        trace: Option<&Trace>,
+    ) -> Result<Relayed, ForwardError> {
+        let url = self.url(to).ok_or(ForwardError::Unreachable)?;
+        let method =
+            Method::from_bytes(method.as_bytes()).map_err(|_| ForwardError::Unreachable)?;
+        let request = self.inner.client.request(method, format!("{url}{path}"));
+        let request = request.timeout(timeout).header(RELAYED, "1").body(body);
+        let response = forward::with_trace(request, trace).send().await.map_err(|error| {
+            if error.is_connect() { ForwardError::Unreachable } else { ForwardError::Lost }
+        })?;
+        let status = response.status().as_u16();
+        let content_type = response.headers().get("content-type");
+        let content_type =
+            content_type.and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
+        let body = response.bytes().await.map_err(|_| ForwardError::Lost)?;
+        Ok(Relayed { status, content_type, body })
+    }
+
+    /// Sends a snapshot, and continues it after a broken connection. `resumed` counts how often.
+    pub async fn ship(
+        &self,
+        to: NodeId,
+        term: Term,
+        meta: &SnapshotMeta,
+        pinned: PinnedCheckpoint,
+        resumed: &::metrics::Counter,
+    ) -> Shipped {
+        let Some(url) = self.url(to) else { return Shipped::Lost };
+        let (client, us) = (&self.inner.client, self.inner.us);
+        ship::ship(client, us, to, &url, (term, meta), pinned, resumed).await
+    }
+
+    fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
+        self.inner.peers.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+    }
+
+    fn write(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
+        self.inner.peers.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Joins small packets into one buffer, since a copy is cheaper than another chunk. Large frames
+/// are sent from the memory map without a copy.
+fn packet_parts(head: Vec<u8>, frames: Vec<Bytes>) -> PacketParts {
+    let bytes: usize = frames.iter().map(Bytes::len).sum();
+    if bytes > COPY_MAX {
+        return std::iter::once(Bytes::from(head)).chain(frames).collect();
+    }
+    let mut whole = head;
+    whole.reserve(bytes);
+    for part in frames {
+        whole.extend_from_slice(&part);
+    }
+    vec![whole.into()]
+}
