@@ -7,7 +7,6 @@ use super::call::{Call, Reply, compacted, readable};
 use super::error::{Code, Error, NO_LEADER, Result, Status};
 use crate::http::request::{Edge, Need, Verb};
 use crate::node::RoleName;
-use api::answers::StatusBody;
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, StatusRequest,
@@ -59,8 +58,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
 /// The alarms of operators, and those of all members that answer.
 async fn all_alarms(call: &Call) -> Result<Vec<AlarmMember>> {
     let by_hand = call.view(false).await?.alarms()?;
-    let (others, _) =
-        call.ask_others("/v1/status", |_| true, |it: &StatusBody, id| it.id == id).await;
+    let (others, _) = call.statuses_of_others().await;
     let members = others.into_iter().map(|it| (it.id, it.alarms));
     let mut all: Vec<_> = by_hand.iter().map(|id| (*id, AlarmType::NoSpace)).collect();
     for (id, names) in members.chain([(call.handle.id(), call.alarms())]) {

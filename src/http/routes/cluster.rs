@@ -52,10 +52,8 @@ pub(crate) async fn statuses(
 ) -> Result<Json<ClusterStatus>, ApiError> {
     edge.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let own = own_status(&edge);
-    let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
-    let (mut members, missing) = edge.ask_others("/v1/status", |_| true, is_from).await;
-    members.push(own);
+    let (mut members, missing) = edge.statuses_of_others().await;
+    members.push(own_status(&edge));
     members.sort_by_key(|member| member.id);
     Ok(Json(ClusterStatus { members, missing }))
 }
@@ -113,6 +111,13 @@ impl Edge {
         }
         missing.sort_unstable();
         (answers, missing)
+    }
+
+    /// What the other members say of themselves, and the ids of those without an answer.
+    pub(crate) async fn statuses_of_others(&self) -> (Vec<StatusBody>, Vec<u64>) {
+        let own = self.handle.status();
+        let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
+        self.ask_others("/v1/status", |_| true, is_from).await
     }
 
     /// The alarms of the node, and those about its service.
