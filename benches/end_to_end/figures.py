@@ -24,6 +24,18 @@ def device_of(folder):
     return pathlib.Path(source).resolve().name
 
 
+def processor_ticks():
+    """Of all cores so far: the ticks that the host of a virtual machine gave to others, and all ticks."""
+    ticks = [int(field) for field in pathlib.Path("/proc/stat").read_text().split()[1:9]]
+    return ticks[7], sum(ticks)
+
+
+def stolen_since(before):
+    """The part of the cores' time that the host has taken since `before`, a result of `processor_ticks`."""
+    stolen, passed = (now - then for now, then in zip(processor_ticks(), before))
+    return stolen / max(1, passed)
+
+
 def quantile(values, part):
     """The smallest value that so large a part of all does not exceed."""
     ordered = sorted(values)

@@ -23,12 +23,12 @@ import tempfile
 
 import results
 from failover import failover
-from figures import device_of, machine
+from figures import device_of, machine, processor_ticks, stolen_since
 from idle import idle
 from leases import leases
 from load import KEYS, SIZE
 from over_grpc import WORK, calls, objects
-from stalls import stalls
+from stalls import CASES, stalls
 from stores import restart, sizes, values
 from systems import Bare, Mmapd, OtherEtcdGrpc
 from throughput import throughput
@@ -52,6 +52,7 @@ class Setup:
         self.seconds = arguments.seconds or (2 if quick else 5)
         self.objects = arguments.keys or (10_000 if quick else 100_000)
         self.calls, self.separate = arguments.calls.split(","), arguments.separate
+        self.cases = arguments.cases.split(",")
         self.kills = 3 if quick else 10
         self.many = 50_000 if quick else 1_000_000
         self.sizes = [10_000, 100_000] if quick else [100_000, 1_000_000, 10_000_000]
@@ -119,6 +120,7 @@ def main():
     parser.add_argument("--seconds", type=int, help="of one measure")
     parser.add_argument("--keys", type=int, help="stored keys of grpc, objects and writes")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
+    parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
     parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")
     parser.add_argument("--other-etcd", type=pathlib.Path, help="a second etcd for grpc, of version 3.4 or 3.5")
     parser.add_argument("--out", type=pathlib.Path, default=HERE.parent / "results")
@@ -136,6 +138,8 @@ def main():
         parser.error(f"there is no part {', '.join(sorted(unknown))}")
     if unknown := set(arguments.calls.split(",")) - set(WORK):
         parser.error(f"there is no call {', '.join(sorted(unknown))}")
+    if unknown := set(arguments.cases.split(",")) - set(CASES):
+        parser.error(f"there is no case {', '.join(sorted(unknown))}")
     if arguments.other_etcd:
         OtherEtcdGrpc.binary = str(arguments.other_etcd.resolve())
     Mmapd.binary = arguments.binary.resolve()
@@ -151,9 +155,12 @@ def main():
     try:
         for part in parts:
             print(f"{part} ...", file=sys.stderr)
+            before = processor_ticks()
+            measured = PARTS[part](setup)
             lines = [f"* `{command(part)}`", *machine(Mmapd.binary),
+                     f"* The host took {stolen_since(before):.0%} of the cores' time.",
                      f"* Values of {SIZE} bytes, {KEYS} keys where not said otherwise, all nodes on one disk.",
-                     *PARTS[part](setup)]
+                     *measured]
             # What was measured is kept whatever becomes of the next part.
             results.replace(arguments.out / "end_to_end.md", part, lines, list(PARTS))
             print("\n".join(["", f"## {part}", "", *lines]), flush=True)

@@ -16,8 +16,6 @@ from figures import three, verdict
 from load import SIZE, Paced, put_many
 from systems import DEADLINE, Etcd, Mmapd, ask, await_that, settled
 
-# p99 may be so many times the quiet one.
-WITHIN = 3
 # Of the log that a follower may be behind before it needs a snapshot; small, so that one is soon due.
 RETAIN = 16 << 20
 # How long a slow follower stands still, and then goes on. Below raft.election_timeout: it is slow, not lost.
@@ -212,8 +210,10 @@ def slow(setup, service):
     return pair
 
 
-CASES = {"checkpoints": checkpoints, "compaction of the leader": compactions, "a snapshot to a follower": snapshot,
-         "a dead follower": dead, "a slow follower": slow}
+# For each case: what goes on, its measure, and how many times the quiet p99 its own may be.
+CASES = {"checkpoints": ("checkpoints", checkpoints, 1.5), "compaction": ("compaction of the leader", compactions, 1.5),
+         "snapshot": ("a snapshot to a follower", snapshot, 1.5), "dead": ("a dead follower", dead, 3),
+         "slow": ("a slow follower", slow, 3)}
 
 
 def stalls(setup):
@@ -221,9 +221,11 @@ def stalls(setup):
     ours = setup.start(Mmapd, 3, MMAPD_STORAGE__LOG_RETAIN=f"{RETAIN}B")
     theirs = setup.start(Etcd, 3)
     put_many(ours, setup.stored, ours.leader())
+    cases = [CASES[case] for case in setup.cases]
+    within = {name: times for name, _, times in cases}
     pairs, failed = {}, {}
     for _ in range(setup.repetitions):
-        for name, case in CASES.items():
+        for name, case, _ in cases:
             for service in (ours, theirs) if case in (dead, slow) else (ours,):
                 try:
                     pair = case(setup, service)
@@ -240,8 +242,8 @@ def stalls(setup):
              f"{setup.stored} keys of {SIZE} bytes, 16 connections; a latency counts from when a request was due. Medians "
              f"of {setup.repetitions} repetitions; a ratio is of one. Quiet is just before, in the first row between.", "",
              "| during | service | quiet p50 / p99 / max ms | p50 / p99 / max ms | p99 to quiet: min / median / max "
-             f"| within {WITHIN} | requests | errors | what happened |", "|---|---|---|---|---|---|---|---|---|"]
-    for name, service in sorted({*pairs, *failed}, key=lambda one: (list(CASES).index(one[0]), one[1] != ours.name)):
+             "| target | requests | errors | what happened |", "|---|---|---|---|---|---|---|---|---|"]
+    for name, service in sorted({*pairs, *failed}, key=lambda one: (list(within).index(one[0]), one[1] != ours.name)):
         if (name, service) in failed:
             lines.append(f"| {name} | {service} | | | ERROR | | | | {failed[name, service]} |")
             continue
@@ -249,7 +251,8 @@ def stalls(setup):
         ratios = [pair.ratio for pair in found]
         lines.append(f"| {name} | {service} | {medians([pair.quiet for pair in found])} | "
                      f"{medians([pair.during for pair in found])} | {three(ratios, 2)} | "
-                     f"{verdict(statistics.median(ratios) <= WITHIN)} | {sum(pair.requests for pair in found)} | "
+                     f"{within[name]}: {verdict(statistics.median(ratios) <= within[name])} | "
+                     f"{sum(pair.requests for pair in found)} | "
                      f"{sum(pair.errors for pair in found)} | {'; '.join(pair.evidence for pair in found)} |")
     return lines
 

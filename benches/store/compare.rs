@@ -28,8 +28,8 @@ const MEASURES: [(&str, Option<f64>, Option<f64>); 9] = [
     ("scan forward", None, None),
     ("scan reverse", None, None),
     ("sequential insert", Some(0.7), Some(1.0)),
-    ("random insert, durable every 16 batches", None, Some(1.0)),
-    ("random overwrite, durable every 16 batches", None, Some(1.0)),
+    ("random insert, durable every 16 batches", Some(0.9), Some(1.0)),
+    ("random overwrite, durable every 16 batches", Some(0.9), Some(1.0)),
 ];
 
 fn mix(n: u64) -> u64 {
