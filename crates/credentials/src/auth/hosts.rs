@@ -65,10 +65,10 @@ impl Directory {
             && let Some(token) = some.iter().find(|token| token.owner.is_empty())
         {
             telemetry::log!(
-            WARN,
-            token = %token.name,
-                            "auth.tokens: the leases of this token belong to everyone; give it an owner"
-                        );
+                WARN,
+                token = %token.name,
+                "auth.tokens: the leases of this token belong to everyone; give it an owner"
+            );
         }
         if !self.has_tokens && self.accepts_any_host() {
             telemetry::log!(

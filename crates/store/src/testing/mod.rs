@@ -1,5 +1,5 @@
-//! Disks for tests: one that can lose its power, and one that tells a test about each operation. A
-//! running node never uses them.
+//! Disks for tests: one that can lose its power, and one that tells a test about each operation. Also
+//! an empty database and random numbers. A running node never uses them.
 
 mod empty_db;
 mod hooked;
