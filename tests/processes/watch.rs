@@ -262,10 +262,11 @@ fn what_was_trimmed_is_gone_and_the_rest_is_whole() {
     assert_eq!(seen, rest);
 }
 
-/// More than the buffers of the kernel on both sides take.
-fn flood(client: &mut Client) -> Vec<u64> {
+/// Writes more than the buffers of the kernel on both sides take, and tells `written` of each revision.
+fn flood(client: &mut Client, mut written: impl FnMut(u64)) -> Vec<u64> {
     let value = vec![b'x'; 1 << 20];
-    (0..80).map(|n| put(client, &format!("big/{}", n % 3), &value)).collect()
+    let all = (0..80).map(|n| put(client, &format!("big/{}", n % 3), &value));
+    all.inspect(|revision| written(*revision)).collect()
 }
 
 #[test]
@@ -274,8 +275,9 @@ fn who_is_too_slow_is_told_where_it_can_begin_again() {
     let addr = cluster.nodes[0].addr;
     let mut client = cluster.nodes[0].client();
     let mut slow = watch(addr, "", None);
-    let mut fast = watch(addr, "key=big/0&keys_only=true", None);
-    let written = flood(&mut client);
+    let mut fast = watch(addr, "prefix=big/&keys_only=true", None);
+    // Others are not held up. The writer waits for this one, which a busy machine could let lag too.
+    let written = flood(&mut client, |revision| assert_eq!(revisions(&fast.change()), [revision]));
     // Asked for elsewhere: a watch that begins just before the history is trimmed lags too.
     wait("the history is trimmed", || {
         let past = client.get("/v1/history/big/0?limit=1").expect("an answer").json();
@@ -297,10 +299,6 @@ fn who_is_too_slow_is_told_where_it_can_begin_again() {
     assert_eq!(metric(addr, "mmapd_watch_lagged_total"), Some(1.0));
     let mut again = watch(addr, "", Some(oldest));
     assert!(revisions(&again.change())[0] > oldest);
-    // Others were not held up by it.
-    let wanted: Vec<u64> = written.iter().step_by(3).copied().collect();
-    let seen: Vec<u64> = wanted.iter().flat_map(|_| revisions(&fast.change())).collect();
-    assert_eq!(seen, wanted);
 }
 
 #[test]
@@ -308,7 +306,7 @@ fn who_takes_nothing_is_cut_off() {
     let cluster = Cluster::start(1, "[watch]\npatience = \"100ms\"\nprogress = \"20ms\"\n");
     let addr = cluster.nodes[0].addr;
     let mut stream = watch(addr, "", None);
-    flood(&mut cluster.nodes[0].client());
+    flood(&mut cluster.nodes[0].client(), drop);
     wait("it is cut off", || (metric(addr, "mmapd_watch_streams") == Some(0.0)).then_some(()));
     assert_eq!(metric(addr, "mmapd_watch_lagged_total"), Some(1.0));
     while let Ok(Some(message)) = stream.next() {
