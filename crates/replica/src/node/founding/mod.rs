@@ -115,7 +115,11 @@ impl Waiting {
             Need::Found(founder) => {
                 waiting.publish(founder, config)?;
                 let others: Vec<_> = founder.others().map(|(id, _)| founder.named(id)).collect();
-                waiting.say(format!("it asks the other founders: {}", others.join("; ")));
+                waiting.say(if others.is_empty() {
+                    "it founds a cluster of one node".into()
+                } else {
+                    format!("it asks the other founders: {}", others.join("; "))
+                });
             }
             Need::Alone { listens: true } => waiting.say(
                 "it waits to see whether other nodes take it for a member of their cluster".into(),
