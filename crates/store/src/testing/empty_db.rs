@@ -5,11 +5,17 @@ use std::sync::Arc;
 use raft::types::NodeId;
 
 use super::SimDisk;
-use crate::{Db, DbOptions, Identity, Shrink};
+use crate::{Db, DbOptions, Disk, Identity, Shrink};
 
 /// An empty database on a simulated disk of its own.
 #[must_use]
 pub fn empty_db() -> Db {
+    empty_db_on(Arc::new(SimDisk::new(1)))
+}
+
+/// An empty database on this simulated disk.
+#[must_use]
+pub fn empty_db_on(disk: Arc<dyn Disk>) -> Db {
     let options = DbOptions {
         path: "/d/db".into(),
         map_max: 64 << 20,
@@ -18,5 +24,5 @@ pub fn empty_db() -> Db {
         shrink: Shrink::default(),
     };
     let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
-    Db::open(Arc::new(SimDisk::new(1)), options, identity).expect("a database")
+    Db::open(disk, options, identity).expect("a database")
 }

@@ -2,10 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
-use raft::types::NodeId;
 use store::disk::map::PAGE;
-use store::testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk};
-use store::{Db, DbOptions, Identity, Shrink, StoreError, Tree};
+use store::testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, empty_db_on};
+use store::{Db, StoreError, Tree};
 
 const KEYS: u64 = 20_000;
 
@@ -40,15 +39,7 @@ fn checkpoint(db: &mut Db, writes: &Writes) -> Vec<u64> {
 fn filled() -> (Db, Arc<Writes>) {
     let writes = Arc::<Writes>::default();
     let disk = Arc::new(HookedDisk::new(SimDisk::new(1), writes.clone()));
-    let options = DbOptions {
-        path: "/d/db".into(),
-        map_max: 64 << 20,
-        quota: 32 << 20,
-        grow_step: 1 << 20,
-        shrink: Shrink::default(),
-    };
-    let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
-    let mut db = Db::open(disk, options, identity).unwrap();
+    let mut db = empty_db_on(disk);
     put(&mut db, 0..KEYS);
     (db, writes)
 }
