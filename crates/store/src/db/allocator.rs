@@ -223,8 +223,11 @@ impl Allocator {
     /// Sets the checkpoints whose pages must not be allocated.
     pub(crate) fn keep(&mut self, kept: Vec<Arc<Bitmap>>) {
         for old in std::mem::replace(&mut self.kept, kept) {
-            // The checkpoint may still be streamed to another node.
-            self.pinned.push(Arc::downgrade(&old));
+            // The checkpoint may still be streamed to another node. A look at a weak bitmap takes
+            // atomic instructions, and these wait for the copy of a page that precedes them.
+            if !self.kept.iter().any(|kept| Arc::ptr_eq(kept, &old)) {
+                self.pinned.push(Arc::downgrade(&old));
+            }
         }
         self.pinned.retain(|old| old.strong_count() > 0);
     }
