@@ -513,11 +513,31 @@ impl Appender {
     /// # Panics
     /// If they do not fit the reserved address space. The log begins a new segment before that.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+        self.append_part(bytes, bytes.len())
+    }
+
+    /// As [`Appender::append`]. If `bytes` begin a page, this writes zeros up to its end. For a part
+    /// of a page that is not in the cache, the kernel would first read the rest from the disk.
+    ///
+    /// # Errors
+    /// As for [`Appender::append`].
+    pub fn append_padded(&mut self, mut bytes: Vec<u8>) -> Result<(), StoreError> {
+        let (at, len) = (self.map.written(), bytes.len());
+        let end = at + len as u64;
+        if at.next_multiple_of(PAGE as u64) < end {
+            let zeros = end.next_multiple_of(PAGE as u64).min(self.map.len()).saturating_sub(end);
+            bytes.resize(len + usize::try_from(zeros).expect("below a page"), 0);
+        }
+        self.append_part(&bytes, len)
+    }
+
+    /// Writes `bytes` at the mark and makes the first `len` of them readable.
+    fn append_part(&mut self, bytes: &[u8], len: usize) -> Result<(), StoreError> {
         let at = self.map.written.load(Ordering::Relaxed); // no other writer
         let end = at.checked_add(bytes.len()).expect("no overflow");
         assert!(end <= self.map.memory.reserved(), "the caller rolls segments");
         self.map.region.write_at(at as u64, bytes)?;
-        self.map.written.store(end, Ordering::Release);
+        self.map.written.store(at + len.min(bytes.len()), Ordering::Release);
         Ok(())
     }
 

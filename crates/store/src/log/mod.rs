@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
-use super::disk::map::{AppendMap, Appender};
+use super::disk::map::{AppendMap, Appender, PAGE};
 use super::disk::{Disk, Region};
 use super::error::{StoreError, is_no_space};
 use crate::identity::Identity;
@@ -464,11 +464,11 @@ impl Log {
         // One write is faster. But long entries would need their memory twice.
         let (with_header, rest) =
             if frames.len() < COPY_MAX { (frames, &[][..]) } else { (&[][..], frames) };
-        let mut bytes = Vec::with_capacity(gap + BATCH + with_header.len());
+        let mut bytes = Vec::with_capacity(gap + BATCH + with_header.len() + PAGE);
         bytes.resize(gap, 0xff);
         bytes.extend_from_slice(&header.encode(active.header.salt));
         bytes.extend_from_slice(with_header);
-        active.appender.append(&bytes)?;
+        active.appender.append_padded(bytes)?;
         if !rest.is_empty() {
             active.appender.append(rest)?;
         }

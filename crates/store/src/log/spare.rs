@@ -155,7 +155,8 @@ fn adopt(
         file: draft.display().to_string(),
         why: "a spare segment vanished; nobody else may change this directory".into(),
     };
-    let region = disk.open(&draft, FileKind::Log, spare.len)?.ok_or_else(vanished)?;
+    // This process has synced the zeros. Appends are quicker if their pages are in the cache.
+    let region = disk.open_proven(&draft, FileKind::Log, spare.len)?.ok_or_else(vanished)?;
     header.write(&*region)?;
     disk.rename(&draft, &path)?;
     disk.sync_dir(dir)?;
