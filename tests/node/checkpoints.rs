@@ -130,6 +130,25 @@ fn entries_wait_while_a_checkpoint_takes_too_long() {
     assert!(lab.is_written(waits) && lab.nodes[&1].core.is_caught_up());
 }
 
+/// A late checkpoint does not rest, so it may still end before entries have to wait.
+#[test]
+fn a_checkpoint_is_late_before_entries_wait_for_it() {
+    let mut lab = filled();
+    lab.holds_checkpoints = true;
+    for number in 0..2 * KEYS {
+        put(&mut lab, number, 10);
+        if lab.nodes[&1].core.is_checkpoint_late() {
+            break;
+        }
+    }
+    let db = lab.nodes[&1].core.db();
+    let changed = db.dirty_bytes() + db.writing_bytes();
+    assert!((DUE * 4 / 3..DUE * 4 / 3 + WRITE).contains(&changed), "{changed}");
+    assert!(lab.nodes[&1].core.is_caught_up());
+    lab.finish_checkpoint(1);
+    assert!(!lab.nodes[&1].core.is_checkpoint_late());
+}
+
 /// Old pages that a slow reader uses take memory as well.
 #[test]
 fn pages_that_a_reader_pins_count_too() {

@@ -348,6 +348,7 @@ impl NodeLoop {
             self.context.applied.send_if_modified(update);
             self.perform(&mut actions);
         }
+        self.context.pace.checkpoint_is_late(self.core.is_checkpoint_late());
         if actions.measured.applied > 0 {
             // A heartbeat does not count as activity, but it can commit entries.
             self.ticks.note_activity();

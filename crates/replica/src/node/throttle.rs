@@ -31,6 +31,8 @@ pub(super) struct DiskPace {
     start: Instant,
     /// Microseconds from `start` to the end of the last sync of the log; 0 before the first one.
     log_synced_us: AtomicU64,
+    /// Clients change pages faster than the running checkpoint writes them.
+    is_late: AtomicBool,
     /// A checkpoint is waiting for disk space.
     no_space: AtomicBool,
     /// There was no room to prepare the next segment of the log.
@@ -55,6 +57,7 @@ impl DiskPace {
         Self {
             start: Instant::now(),
             log_synced_us: AtomicU64::new(0),
+            is_late: AtomicBool::new(false),
             no_space: AtomicBool::new(false),
             no_spare: AtomicBool::new(false),
             no_snapshot: AtomicBool::new(false),
@@ -72,6 +75,11 @@ impl DiskPace {
     pub(super) fn log_synced(&self) {
         let us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.log_synced_us.store(us.max(1), Ordering::Relaxed);
+    }
+
+    /// Notes whether the running checkpoint is late.
+    pub(super) fn checkpoint_is_late(&self, is_late: bool) {
+        self.is_late.store(is_late, Ordering::Relaxed);
     }
 
     fn log_is_busy(&self) -> bool {
@@ -204,6 +212,10 @@ impl Throttle for DiskPace {
         if self.log_is_busy() {
             self.sleep(took.min(REST_MAX));
         }
+    }
+
+    fn is_late(&self) -> bool {
+        self.is_late.load(Ordering::Relaxed)
     }
 
     fn sync_every(&self) -> u64 {

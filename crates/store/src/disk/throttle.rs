@@ -28,6 +28,11 @@ pub trait Throttle: Send + Sync + fmt::Debug {
     /// Pauses after a piece was written or synced, which took `took`.
     fn rest(&self, took: Duration);
 
+    /// Is the checkpoint so late that clients will soon wait for it? Then a rest helps nobody.
+    fn is_late(&self) -> bool {
+        false
+    }
+
     /// Bytes between two syncs, a multiple of the page size. A job that has the disk for itself is
     /// fastest with a single sync at the end.
     fn sync_every(&self) -> u64;
@@ -54,6 +59,10 @@ macro_rules! shared {
         impl<T: Throttle + ?Sized> Throttle for $shared {
             fn rest(&self, took: Duration) {
                 (**self).rest(took);
+            }
+
+            fn is_late(&self) -> bool {
+                (**self).is_late()
             }
 
             fn sync_every(&self) -> u64 {
@@ -104,8 +113,9 @@ impl Throttle for Unthrottled {
     }
 }
 
-/// The throttle of a compaction, based on another one. It pauses longer, because no client waits
-/// for a compaction. It fails when the disk is full, because the compaction itself takes the space.
+/// The throttle of a compaction, based on another one. It pauses longer and is never late, because
+/// no client waits for a compaction. It fails when the disk is full, because the compaction itself
+/// takes the space.
 #[derive(Debug)]
 pub struct Background<'a>(pub &'a dyn Throttle);
 
@@ -237,7 +247,7 @@ impl<P: Throttle> ThrottledWriter<P> {
                 self.writer.sync(at, self.end * PAGE as u64 - at)?;
                 (self.from, self.end, self.unsynced) = (u64::MAX, 0, 0);
             }
-            if is_synced || bytes.len() >= piece_len / 2 {
+            if (is_synced || bytes.len() >= piece_len / 2) && !self.throttle.is_late() {
                 self.throttle.rest(start.elapsed());
             }
         }

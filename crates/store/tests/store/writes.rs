@@ -1,10 +1,19 @@
-//! What a checkpoint asks of the disk: each page once, and few writes.
+//! What the store asks of the disk: a checkpoint writes each page once and in few writes, and the
+//! log reads nothing to append.
 
+use std::fs::{self, File};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use raft::message::IoToken;
+use raft::types::{EntryKind, Index, LogId, NodeId, Term};
+use rustix::fs::{Advice, fadvise};
+use store::disk::LinuxDisk;
 use store::disk::map::PAGE;
+use store::disk::throttle::{Background, SYNC_EVERY, Unthrottled};
 use store::testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, empty_db_on};
-use store::{Db, StoreError, Tree};
+use store::{Db, Identity, Log, LogOptions, StoreError, Throttle, Tree};
 
 const KEYS: u64 = 20_000;
 
@@ -65,4 +74,83 @@ fn pages_that_many_batches_changed_lie_together() {
         assert!(count * 3 < pages, "{count} writes for {pages} pages");
     }
     db.check().unwrap();
+}
+
+/// Counts the rests of a job.
+#[derive(Debug)]
+struct Rests {
+    count: AtomicU64,
+    is_late: bool,
+}
+
+impl Throttle for Rests {
+    fn rest(&self, _: Duration) {
+        self.count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn is_late(&self) -> bool {
+        self.is_late
+    }
+
+    fn sync_every(&self) -> u64 {
+        SYNC_EVERY
+    }
+
+    fn wait_for_room(&self) -> bool {
+        false
+    }
+
+    fn has_room(&self) {}
+
+    fn is_ending(&self) -> bool {
+        false
+    }
+}
+
+#[test]
+fn a_late_checkpoint_does_not_rest_and_a_compaction_beside_it_does() {
+    for is_late in [false, true] {
+        let ((mut db, _), rests) = (filled(), Rests { count: AtomicU64::new(0), is_late });
+        let job = db.begin_checkpoint().unwrap().unwrap();
+        db.finish_checkpoint(job.run_at(&rests).unwrap()).unwrap();
+        assert_eq!(rests.count.swap(0, Ordering::Relaxed) == 0, is_late);
+        db.begin_compaction().run(&Background(&rests)).unwrap();
+        assert!(rests.count.into_inner() > 0);
+    }
+}
+
+/// Bytes that the disk has read for this thread. `None`: the kernel does not count them.
+fn bytes_read() -> Option<u64> {
+    let counts = fs::read_to_string("/proc/thread-self/io").ok()?;
+    counts.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
+}
+
+#[test]
+fn appends_do_not_read_from_the_disk_even_if_the_cache_lost_the_zeros() {
+    const SEGMENT: u64 = 1 << 20;
+    // The usual place for temporary files may have no disk.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let options =
+        LogOptions { dir: dir.path().to_owned(), segment_bytes: SEGMENT, repairable: false };
+    let identity = Identity { cluster: 1, node: NodeId(1), incarnation: 1 };
+    let disk = Arc::new(LinuxDisk::new(None));
+    let (mut log, _) = Log::open(disk, options, identity.node, || identity).unwrap();
+    let mut appends_that_read = 0;
+    for index in 1..=3 * SEGMENT / 3000 {
+        if let Some(job) = log.spare_wanted() {
+            log.spare_ready(job.run(&Unthrottled).unwrap());
+            for file in fs::read_dir(dir.path()).unwrap() {
+                let file = File::open(file.unwrap().path()).unwrap();
+                fadvise(file, 0, None, Advice::DontNeed).unwrap();
+            }
+        }
+        let id = LogId { term: Term(1), index: Index(index) };
+        log.stage_own(id, EntryKind::Command, &[7; 3000], 0);
+        let before = bytes_read();
+        let job = log.write(IoToken(index)).unwrap().unwrap();
+        appends_that_read += u32::from(bytes_read() > before);
+        log.synced(job.run().unwrap());
+    }
+    // Only a page that was begun before it left the cache is read. The log has 768 pages.
+    assert!(appends_that_read < 30, "{appends_that_read}");
 }

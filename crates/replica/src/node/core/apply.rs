@@ -21,7 +21,9 @@ pub(super) fn unreadable(index: Index) -> StoreError {
 /// due. The reserve is there because a checkpoint spends time on checksums, and maybe on making
 /// room in the file, before it writes the first page.
 const AHEAD: (u64, u64) = (5, 3);
-/// The same limit when pages are counted that were replaced but are still pinned by a reader.
+/// From half of that reserve on, the checkpoint is late.
+const LATE: (u64, u64) = (4, 3);
+/// The limit of [`AHEAD`] when pages are counted that were replaced but that a reader pins.
 const PINNED_TIMES: u64 = 5;
 
 impl<W> Core<W> {
@@ -81,11 +83,23 @@ impl<W> Core<W> {
     /// limit that includes pinned pages is higher, because the end of the checkpoint does not free
     /// them.
     fn is_ahead_of_the_disk(&self) -> bool {
-        let due = self.dirty_due().max(self.hot_pages.waited_for);
-        let changed = self.db.dirty_bytes() + self.db.writing_bytes();
+        let (changed, due) = self.changed_and_due();
         let pinned = self.db.held_bytes();
         self.checkpointing
             && (changed >= due * AHEAD.0 / AHEAD.1 || changed + pinned >= PINNED_TIMES * due)
+    }
+
+    /// Will entries soon wait for the running checkpoint, unless it writes faster?
+    #[must_use]
+    pub fn is_checkpoint_late(&self) -> bool {
+        let (changed, due) = self.changed_and_due();
+        self.checkpointing && changed >= due * LATE.0 / LATE.1
+    }
+
+    /// The bytes that are only in memory, and those that made the running checkpoint due.
+    fn changed_and_due(&self) -> (u64, u64) {
+        let changed = self.db.dirty_bytes() + self.db.writing_bytes();
+        (changed, self.dirty_due().max(self.hot_pages.waited_for))
     }
 
     fn answer(&mut self, id: LogId, applied: Option<state::Applied>, actions: &mut Actions<W>) {
