@@ -31,9 +31,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const PREFIX: &str = "/registry/pods/";
 const END: &str = "/registry/pods0";
 const PAGE: i64 = 500;
+/// Keys in one operation of [`Work::Fill`]. etcd takes up to 128.
+const FILLED: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Work {
+    /// Writes each key once, a hundred in an operation. The other loads need these keys.
+    Fill,
     /// Creates each key once, if it does not exist, as Kubernetes does.
     Create,
     /// Writes a random key, if it exists.
@@ -162,12 +166,19 @@ struct Client {
     lease: Option<Lease>,
 }
 
+fn hash(number: u64) -> u64 {
+    xxh3_64(&number.to_le_bytes())
+}
+
+fn key_of(number: u64) -> Bytes {
+    format!("{PREFIX}{:016x}", hash(number)).into()
+}
+
 impl Load {
     async fn operate(&self, Client { channel, value, lease }: &mut Client, nth: u64) {
-        let hash = |number: u64| xxh3_64(&number.to_le_bytes());
         let number =
             if self.work == Work::Create { nth } else { hash(self.seed << 40 | nth) % self.keys };
-        let key = Bytes::from(format!("{PREFIX}{:016x}", hash(number)));
+        let key = key_of(number);
         let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         let get = RangeRequest {
             key: key.clone(),
@@ -175,6 +186,14 @@ impl Load {
             ..Default::default()
         };
         match self.work {
+            Work::Fill => {
+                let puts = (nth * FILLED..self.keys.min((nth + 1) * FILLED)).map(|number| {
+                    let put = PutRequest { key: key_of(number), ..put.clone() };
+                    RequestOp { request_put: Some(put), ..Default::default() }
+                });
+                let txn = TxnRequest { success: puts.collect(), ..Default::default() };
+                assert!(channel.call::<TxnResponse>("KV/Txn", &txn).await.succeeded);
+            }
             Work::Put => drop(channel.call::<PutResponse>("KV/Put", &put).await),
             Work::Get | Work::Local => {
                 assert_eq!(channel.call::<RangeResponse>("KV/Range", &get).await.kvs.len(), 1)

@@ -1,6 +1,7 @@
 """mmapd and etcd under the same load of gRPC (benches/grpc.rs), each on three nodes."""
 
 import json
+import math
 import subprocess
 from collections import defaultdict
 from typing import Any
@@ -13,6 +14,8 @@ from throughput import table
 WORK = {"put": "Put", "txn": "Txn", "get": "linearizable Range", "local": "serializable Range",
         "watch": "Put that 50 watchers get", "keepalive": "LeaseKeepAlive"}
 OBJECT_BYTES, WATCHERS, WATCHED = 1024, 50, 2000
+# Keys that one operation of `fill` writes.
+FILLED = 100
 
 
 def drive(setup: Any, service: Any, work: str, **options: int) -> Sample:
@@ -32,7 +35,7 @@ def calls(setup: Any) -> list[str]:
     kinds = [Mmapd, EtcdGrpc, *([OtherEtcdGrpc] if OtherEtcdGrpc.binary else [])]
     services = [setup.start(kind, 3, ETCD_QUOTA_BACKEND_BYTES=str(8 << 30)) for kind in kinds]
     for service in services:
-        drive(setup, service, "create", operations=setup.objects, clients=256)
+        drive(setup, service, "fill", operations=math.ceil(setup.objects / FILLED), clients=4)
     sharing = "each have a connection" if setup.separate else "share one connection"
     lines = ["", f"{setup.objects} stored keys. The first column counts clients, which {sharing}."]
     if OtherEtcdGrpc.binary:

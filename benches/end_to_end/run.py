@@ -134,12 +134,10 @@ def main():
         if shutil.which(program) is None:
             sys.exit(f"{program} is missing: apt-get install etcd-server redis-server redis-tools wrk")
     parts = arguments.parts.split(",")
-    if unknown := set(parts) - set(PARTS):
-        parser.error(f"there is no part {', '.join(sorted(unknown))}")
-    if unknown := set(arguments.calls.split(",")) - set(WORK):
-        parser.error(f"there is no call {', '.join(sorted(unknown))}")
-    if unknown := set(arguments.cases.split(",")) - set(CASES):
-        parser.error(f"there is no case {', '.join(sorted(unknown))}")
+    for kind, names, known in (("part", arguments.parts, PARTS), ("call", arguments.calls, WORK),
+                               ("case", arguments.cases, CASES)):
+        if unknown := set(names.split(",")) - set(known):
+            parser.error(f"there is no {kind} {', '.join(sorted(unknown))}")
     if arguments.other_etcd:
         OtherEtcdGrpc.binary = str(arguments.other_etcd.resolve())
     Mmapd.binary = arguments.binary.resolve()

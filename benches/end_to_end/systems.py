@@ -68,7 +68,11 @@ def settled(service):
 
 @contextlib.contextmanager
 def its_turn(service):
-    """mmapd stands still outside of its turns. So a checkpoint that it has put off slows down its own next turn."""
+    """No service works in the turn of another.
+
+    mmapd stands still outside of its turns, so a checkpoint that it has put off slows down its own next turn. etcd gets
+    the time to finish: its followers may have entries left to apply.
+    """
     nodes = list(service.processes) if isinstance(service, Mmapd) else []
     for node in nodes:
         service.signal(node, signal.SIGCONT)
@@ -76,6 +80,15 @@ def its_turn(service):
     yield
     for node in nodes:
         service.signal(node, signal.SIGSTOP)
+    if not nodes:
+        await_that(f"{service.name} is idle", lambda: is_idle(service))
+
+
+def is_idle(service):
+    """Does it use less than a fifth of a core?"""
+    before = service.processor_seconds()
+    time.sleep(0.2)
+    return service.processor_seconds() - before < 0.04
 
 
 def process_figures(pid):
