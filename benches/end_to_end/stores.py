@@ -8,15 +8,20 @@ from figures import three, verdict
 from load import SIZE, put_many, wrk
 from systems import Etcd, EtcdJson, Mmapd, ask, await_that, settled
 
+# Seconds without load before memory is measured again.
+REST = 15
+
 
 def restart(setup):
-    """A node with many keys: its memory, its files, and how long after kill -9 it answers again."""
+    """A node with many keys, at rest: its memory, its files, and how long after kill -9 it answers again."""
     lines = ["", f"### One node with {setup.many} keys of {SIZE} bytes", "",
-             "| service | RssAnon MB | RssFile MB | files MB | seconds from start to first read: min / median / max |",
-             "|---|---|---|---|---|"]
+             (f"| service | RssAnon MB: just loaded, {REST} s later | RssFile MB | files MB "
+              "| seconds from start to first read: min / median / max |"), "|---|---|---|---|---|"]
     for kind in (Mmapd, EtcdJson):
         service = setup.start(kind, 1)
         put_many(service, setup.many)
+        loaded = service.memory(1)
+        time.sleep(REST)
         memory, disk, taken = service.memory(1), service.bytes_on_disk(), []
         for _ in range(setup.repetitions):
             service.kill(1)
@@ -24,8 +29,8 @@ def restart(setup):
             service.launch(1)
             await_that("it answers", lambda: can_read(service), pause=0.002)
             taken.append(time.monotonic() - start)
-        lines.append(f"| {service.name} | {memory['RssAnon'] / 1e6:.0f} | {memory['RssFile'] / 1e6:.0f} | "
-                     f"{disk / 1e6:.0f} | {three(taken, 3)} |")
+        lines.append(f"| {service.name} | {loaded['RssAnon'] / 1e6:.0f}, {memory['RssAnon'] / 1e6:.0f} | "
+                     f"{memory['RssFile'] / 1e6:.0f} | {disk / 1e6:.0f} | {three(taken, 3)} |")
         service.stop()
     return lines
 

@@ -23,6 +23,7 @@ mod reload;
 mod restore;
 mod serve;
 mod token;
+mod trim;
 mod verify;
 
 use std::ffi::OsString;

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use super::exit::Fatal;
 use super::notify::notify;
 use super::reload::Reloader;
-use super::{open_files, private};
+use super::{open_files, private, trim};
 use crate::config::{Config, Loaded, Sources};
 use crate::http::{Probes, serve_apart};
 use crate::logs::Audit;
@@ -117,6 +117,8 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
         () = signals.stop(sources, &shared) => return Ok(()),
     };
     let handle = node.handle();
+    let runtimes = [Handle::current(), nodes.clone()];
+    tasks::spawn(trim::when_idle(metrics::UPKEEP_INTERVAL, handle.clone(), runtimes));
     if let Some(probes) = &probes {
         probes.show_node(handle.clone(), config.clone());
     }

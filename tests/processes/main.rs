@@ -21,6 +21,7 @@ mod hung_node;
 mod load;
 mod lost_databases;
 mod members;
+mod memory;
 mod net;
 mod overview;
 mod readers;

@@ -24,7 +24,7 @@ pub use db::txn::{Pairs, Txn};
 pub use db::{Db, DbOptions, DbState, Published, Shrink, Snapshot, Tree, VALUE_INLINE};
 pub use disk::Disk;
 pub use disk::heap::HeapPages;
-pub use disk::map::{look_up_without_modules, share_c_arena};
+pub use disk::map::{look_up_without_modules, share_c_arena, trim_heap};
 pub use disk::reserve::Reserve;
 pub use disk::resident::resident_bytes;
 pub use disk::throttle::{Throttle, Unthrottled};

@@ -203,7 +203,7 @@ fn batch_of(task: &Task) -> u8 {
     match task {
         Task::Propose(..) => COMMANDS,
         Task::Read(_) => READS,
-        Task::LeaseRead(_) | Task::Event(_) | Task::Backup(..) | Task::Stop => 0,
+        Task::LeaseRead(_) | Task::Event(_) | Task::Backup(..) | Task::Chore(_) | Task::Stop => 0,
     }
 }
 
@@ -338,7 +338,9 @@ mod tests {
                         }
                     }
                     Task::Stop => self.stopped = true,
-                    Task::Event(_) | Task::Backup(..) => unreachable!("no test sends these"),
+                    Task::Event(_) | Task::Backup(..) | Task::Chore(_) => {
+                        unreachable!("no test sends these")
+                    }
                 }
             }
             if self.syncing.is_empty() && !self.batched.is_empty() {

@@ -445,6 +445,12 @@ impl Handle {
         }
     }
 
+    /// Lets each thread of the node that runs its steps call `chore` once, unless the node is
+    /// overloaded or has stopped.
+    pub fn run_on_each_thread(&self, chore: fn()) {
+        drop(self.shared.inbox.try_send(Task::Chore(chore)));
+    }
+
     /// Waits until this replica has applied entry `revision`. Returns `false` if that takes longer
     /// than `timeout`.
     pub async fn reached(&self, revision: u64, timeout: Duration) -> bool {

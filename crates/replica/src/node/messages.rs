@@ -275,6 +275,8 @@ pub(crate) enum Task {
     /// A backup needs a checkpoint that contains this entry. The reply is `None` if there is none
     /// yet.
     Backup(Index, oneshot::Sender<Option<PinnedCheckpoint>>),
+    /// Something that each thread of the node has to do for itself.
+    Chore(fn()),
     /// Finish what is running and end.
     Stop,
 }

@@ -142,6 +142,7 @@ pub(super) fn start(
         syncs,
         checkpoints,
         compactions,
+        chore: None,
         members: BTreeMap::new(),
         clock: Clock::new(),
         tasks: Vec::with_capacity(STEP_TASKS),
@@ -159,9 +160,32 @@ pub(super) fn start(
     })
 }
 
+/// What a worker thread is given.
+enum Work<J> {
+    Job(J),
+    /// See [`Task::Chore`].
+    Chore(fn()),
+}
+
+/// The sending end of a worker's queue.
+type Worker<J> = std_mpsc::Sender<Work<J>>;
+
+/// A queue for a worker. Its receiving end yields the jobs, and calls the chores between them.
+fn queue<J>() -> (Worker<J>, impl Iterator<Item = J>) {
+    let (worker, queue) = std_mpsc::channel();
+    let jobs = queue.into_iter().filter_map(|work| match work {
+        Work::Job(job) => Some(job),
+        Work::Chore(chore) => {
+            chore();
+            None
+        }
+    });
+    (worker, jobs)
+}
+
 /// Starts the thread that makes the log durable.
-fn spawn_sync(context: &Context) -> Result<std_mpsc::Sender<SyncJob>, StoreError> {
-    let (syncs, sync_queue) = std_mpsc::channel::<SyncJob>();
+fn spawn_sync(context: &Context) -> Result<Worker<SyncJob>, StoreError> {
+    let (syncs, sync_queue) = queue::<SyncJob>();
     let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
     spawn("sync", &context.fatal, move || {
         for job in sync_queue {
@@ -177,8 +201,8 @@ fn spawn_sync(context: &Context) -> Result<std_mpsc::Sender<SyncJob>, StoreError
 }
 
 /// Starts the thread that writes checkpoints.
-fn spawn_checkpoint(context: &Context) -> Result<std_mpsc::Sender<CheckpointJob>, StoreError> {
-    let (checkpoints, checkpoint_queue) = std_mpsc::channel::<CheckpointJob>();
+fn spawn_checkpoint(context: &Context) -> Result<Worker<CheckpointJob>, StoreError> {
+    let (checkpoints, checkpoint_queue) = queue::<CheckpointJob>();
     let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
     let recorder = context.recorder.clone();
     spawn("checkpoint", &context.fatal, move || {
@@ -203,8 +227,8 @@ fn spawn_checkpoint(context: &Context) -> Result<std_mpsc::Sender<CheckpointJob>
 }
 
 /// Starts the thread for long work that no client waits for.
-fn spawn_compact(context: &Context) -> Result<std_mpsc::Sender<BackgroundJob>, StoreError> {
-    let (compactions, compaction_queue) = std_mpsc::channel::<BackgroundJob>();
+fn spawn_compact(context: &Context) -> Result<Worker<BackgroundJob>, StoreError> {
+    let (compactions, compaction_queue) = queue::<BackgroundJob>();
     let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
     spawn("compact", &context.fatal, move || {
         for job in compaction_queue {
@@ -240,9 +264,11 @@ enum BackgroundJob {
 pub(super) struct NodeLoop {
     core: Core<Waiter>,
     context: Context,
-    syncs: std_mpsc::Sender<SyncJob>,
-    checkpoints: std_mpsc::Sender<CheckpointJob>,
-    compactions: std_mpsc::Sender<BackgroundJob>,
+    syncs: Worker<SyncJob>,
+    checkpoints: Worker<CheckpointJob>,
+    compactions: Worker<BackgroundJob>,
+    /// A chore that the node's own thread has still to call.
+    chore: Option<fn()>,
     /// The members that packets can go to, and their addresses.
     members: BTreeMap<NodeId, String>,
     clock: Clock,
@@ -363,6 +389,9 @@ impl NodeLoop {
             (false, false) => Remaining::Nothing,
         };
         (self.tasks, self.actions) = (tasks, actions);
+        if let Some(chore) = self.chore.take_if(|_| runner == Runner::NodeThread) {
+            chore();
+        }
         let wakes_node_thread = self.ticks.plan(runner, || self.core.quiet_ticks());
         if wakes_node_thread || self.stopping && runner != Runner::NodeThread {
             return Ok(Remaining::Work);
@@ -412,6 +441,12 @@ impl NodeLoop {
                     // If the requester is gone, this unpins the pages at once.
                     drop(reply.send(self.core.pin_for_backup(upto)?));
                 }
+                Task::Chore(chore) => {
+                    drop(self.syncs.send(Work::Chore(chore)));
+                    drop(self.checkpoints.send(Work::Chore(chore)));
+                    drop(self.compactions.send(Work::Chore(chore)));
+                    self.chore = Some(chore);
+                }
                 Task::Stop => stop = true,
             }
         }
@@ -448,7 +483,7 @@ impl NodeLoop {
         self.follow_members();
         // If a worker thread has ended, it has reported why, and the process is about to end.
         if let Some(job) = actions.sync.take() {
-            drop(self.syncs.send(job));
+            drop(self.syncs.send(Work::Job(job)));
         }
         for packet in actions.packets.drain(..) {
             self.context.peers.send(packet.to, packet.way, packet.head, packet.frames);
@@ -458,7 +493,7 @@ impl NodeLoop {
             waiter.answer(answer);
         }
         if let Some(job) = actions.checkpoint.take() {
-            drop(self.checkpoints.send(job));
+            drop(self.checkpoints.send(Work::Job(job)));
         }
         if let Some(scrub) = actions.scrub.take() {
             drop(self.context.scrubs.send(ScrubRequest::Read(Box::new(scrub))));
@@ -466,7 +501,7 @@ impl NodeLoop {
         let spare = actions.spare.take().map(BackgroundJob::Spare).into_iter();
         let jobs = spare.chain(actions.compaction.take().map(BackgroundJob::Compact));
         for job in jobs.chain(actions.garbage.drain(..).map(BackgroundJob::Drop)) {
-            drop(self.compactions.send(job));
+            drop(self.compactions.send(Work::Job(job)));
         }
         for shipment in actions.snapshots.drain(..) {
             let (peers, inbox) = (self.context.peers.clone(), self.context.inbox.clone());

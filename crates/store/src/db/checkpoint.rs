@@ -192,7 +192,12 @@ impl Db {
         // are gone, not only after the next batch.
         self.renew_pin();
         self.count_leaves(&uncounted)?;
-        Ok(self.reclaim())
+        let mut unused = self.reclaim();
+        if self.dirty.is_empty() {
+            // No batch came during the checkpoint, so the next one may be far off.
+            self.pool.empty_into(&mut unused);
+        }
+        Ok(unused)
     }
 }
 

@@ -37,9 +37,12 @@ impl Pool {
             self.0.push(page);
         }
     }
-}
 
-impl Pool {
+    /// Gives up all pages.
+    pub(super) fn empty_into(&mut self, pages: &mut HeapPages) {
+        pages.0.append(&mut self.0);
+    }
+
     /// Puts pages into the pool until it is full, and frees the rest.
     pub(super) fn take(&mut self, pages: HeapPages) {
         for page in pages.0 {

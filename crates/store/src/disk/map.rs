@@ -36,6 +36,18 @@ pub fn share_c_arena() {
     };
 }
 
+/// Lets mimalloc give the free memory of this thread back to the system. It is inlined, so that only
+/// a program that calls it has to link mimalloc.
+#[inline]
+pub fn trim_heap() {
+    unsafe extern "C" {
+        fn mi_collect(force: bool);
+    }
+    // SAFETY: this is the signature in `mimalloc.h`. Any thread may call the function at any time,
+    // and it frees no block that is in use.
+    unsafe { mi_collect(true) }
+}
+
 /// For a program that contains the C library: hosts are looked up in `/etc/hosts` and DNS alone, and
 /// users in `/etc/passwd`. For anything else that `/etc/nsswitch.conf` names, the C library loads a
 /// module of the system, which loads the system's C library beside this one. If they differ in their

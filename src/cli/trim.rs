@@ -1,0 +1,55 @@
+//! Gives free memory back to the system when the node has become idle.
+//!
+//! The allocator has a heap for each thread, and trims it only while that thread allocates. So a node
+//! that falls idle would keep all that its last load had needed.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+// `store::trim_heap` calls it.
+use mimalloc as _;
+use rustix::time::{ClockId, clock_gettime};
+use tokio::runtime::Handle;
+
+use crate::{node, tasks};
+
+/// The process is idle if it takes less than 1/`IDLE_PART` of a core.
+const IDLE_PART: u32 = 20;
+/// How long a worker waits for the others. One that takes longer is not idle.
+const GATHERING: Duration = Duration::from_millis(10);
+
+/// Trims once after each busy time. It looks every `interval`, until the runtime ends.
+pub(super) async fn when_idle(interval: Duration, node: node::Handle, runtimes: [Handle; 2]) {
+    let (mut before, mut was_busy) = (Duration::ZERO, false);
+    loop {
+        tokio::time::sleep(interval).await;
+        let used = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or(before);
+        let is_busy = used.saturating_sub(before) > interval / IDLE_PART;
+        if was_busy && !is_busy {
+            node.run_on_each_thread(store::trim_heap);
+            for runtime in &runtimes {
+                run_on_each_worker(runtime, store::trim_heap);
+            }
+        }
+        (before, was_busy) = (used, is_busy);
+    }
+}
+
+/// tokio cannot choose the worker of a task. So each task blocks its worker until all have one.
+fn run_on_each_worker(runtime: &Handle, chore: fn()) {
+    let workers = runtime.metrics().num_workers();
+    let missing = Arc::new((Mutex::new(workers), Condvar::new()));
+    for _ in 0..workers {
+        let missing = Arc::clone(&missing);
+        tasks::spawn_on(runtime, async move {
+            let (count, arrived) = &*missing;
+            let mut count = count.lock().unwrap_or_else(PoisonError::into_inner);
+            *count -= 1;
+            if *count == 0 {
+                arrived.notify_all();
+            }
+            drop(arrived.wait_timeout_while(count, GATHERING, |count| *count > 0));
+            chore();
+        });
+    }
+}
