@@ -36,6 +36,12 @@ def calls(setup: Any) -> list[str]:
     services = [setup.start(kind, 3, ETCD_QUOTA_BACKEND_BYTES=str(8 << 30)) for kind in kinds]
     for service in services:
         drive(setup, service, "fill", operations=math.ceil(setup.objects / FILLED), clients=4)
+        if not isinstance(service, Mmapd):
+            # After large transactions etcd 3.4 reads more slowly, until it starts again.
+            with its_turn(service):
+                for node in list(service.processes):
+                    service.kill(node)
+                service.start()
     sharing = "each have a connection" if setup.separate else "share one connection"
     lines = ["", f"{setup.objects} stored keys. The first column counts clients, which {sharing}."]
     if OtherEtcdGrpc.binary:
