@@ -189,8 +189,9 @@ fn spawn_sync(context: &Context) -> Result<Worker<SyncJob>, StoreError> {
     let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
     spawn("sync", &context.fatal, move || {
         for job in sync_queue {
+            let bytes = job.bytes();
             let done = Task::Event(Event::Synced(job.run()?));
-            pace.log_synced();
+            pace.log_synced(bytes);
             if inbox.synced(done).is_err() {
                 break;
             }

@@ -16,6 +16,12 @@ use store::{Reserve, Throttle};
 
 /// How long the log counts as busy after a sync.
 const BUSY: Duration = Duration::from_millis(100);
+/// A job writes so many times the bytes of the log's last batch between two syncs of its own. Short
+/// batches mean that clients do not queue, so they would notice a long sync. Long ones mean a high
+/// load or a slow disk, and then fewer syncs matter more.
+const BATCHES: u64 = 64;
+/// The fewest bytes between two syncs.
+const SYNC_EVERY_MIN: u64 = SYNC_EVERY / 4;
 /// The longest rest.
 const REST_MAX: Duration = Duration::from_millis(100);
 /// How often a writer tries again when the disk is full.
@@ -31,6 +37,8 @@ pub(super) struct DiskPace {
     start: Instant,
     /// Microseconds from `start` to the end of the last sync of the log; 0 before the first one.
     log_synced_us: AtomicU64,
+    /// Bytes of that sync.
+    log_synced_bytes: AtomicU64,
     /// Clients change pages faster than the running checkpoint writes them.
     is_late: AtomicBool,
     /// A checkpoint is waiting for disk space.
@@ -57,6 +65,7 @@ impl DiskPace {
         Self {
             start: Instant::now(),
             log_synced_us: AtomicU64::new(0),
+            log_synced_bytes: AtomicU64::new(0),
             is_late: AtomicBool::new(false),
             no_space: AtomicBool::new(false),
             no_spare: AtomicBool::new(false),
@@ -71,8 +80,9 @@ impl DiskPace {
         }
     }
 
-    /// Notes that the log was synced just now.
-    pub(super) fn log_synced(&self) {
+    /// Notes that so many bytes of the log were synced just now.
+    pub(super) fn log_synced(&self, bytes: u64) {
+        self.log_synced_bytes.store(bytes, Ordering::Relaxed);
         let us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.log_synced_us.store(us.max(1), Ordering::Relaxed);
     }
@@ -206,6 +216,12 @@ fn note(lacks: &AtomicBool, has_room: bool, again: &str, full: &str) {
     }
 }
 
+/// Bytes between two syncs of a job, beside batches of the log with so many bytes.
+fn piece_beside(batch: u64) -> u64 {
+    let piece = batch.saturating_mul(BATCHES).clamp(SYNC_EVERY_MIN, SYNC_EVERY);
+    piece - piece % SYNC_EVERY_MIN
+}
+
 impl Throttle for DiskPace {
     /// Leaves half of the time to the log while it is in use.
     fn rest(&self, took: Duration) {
@@ -219,7 +235,13 @@ impl Throttle for DiskPace {
     }
 
     fn sync_every(&self) -> u64 {
-        if self.log_is_busy() { SYNC_EVERY } else { u64::MAX }
+        if !self.log_is_busy() {
+            u64::MAX
+        } else if self.is_late() {
+            SYNC_EVERY
+        } else {
+            piece_beside(self.log_synced_bytes.load(Ordering::Relaxed))
+        }
     }
 
     fn use_reserve(&self) -> bool {
@@ -287,6 +309,13 @@ impl Throttle for ReceivePace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pieces_follow_the_batches_of_the_log_in_whole_pages() {
+        let pieces = [0, 300, 5000, 8192, u64::MAX].map(piece_beside);
+        assert_eq!(pieces, [128, 128, 256, 512, 512].map(|kib| kib << 10));
+        assert_eq!(DiskPace::new(None).sync_every(), u64::MAX, "the log is not in use");
+    }
 
     #[test]
     fn the_end_ends_every_wait() {

@@ -33,6 +33,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use super::allocator::{Bitmap, PageTable};
 use super::count::{Uncounted, find_uncounted, has_counts};
@@ -46,6 +47,9 @@ use crate::disk::heap::HeapPages;
 use crate::disk::map::{FileWriter, PAGE, PageMap, Pin};
 use crate::disk::throttle::{Throttle, ThrottledWriter, Unthrottled, WRITE};
 use crate::error::{StoreError, is_no_space};
+
+/// Checksums between two rests. All at once would keep a core from clients for milliseconds.
+const SUMS_IN_A_ROW: usize = 128;
 
 /// Writes one checkpoint. It may run on any thread.
 #[derive(Debug)]
@@ -236,8 +240,9 @@ impl CheckpointJob {
         drop(snapshot);
         let mut out = ThrottledWriter::new(writer, throttle);
         let grows = map.len() < meta.pages * PAGE as u64;
-        let sums = PageTable::default();
-        let mut checkpoint = CheckpointWriter { map: &map, seq: meta.seq, dirty: &dirty, sums };
+        let (seq, sums, rested) = (meta.seq, PageTable::default(), Instant::now());
+        let mut checkpoint =
+            CheckpointWriter { map: &map, seq, dirty: &dirty, sums, throttle, rested };
         let mut scratch = Vec::with_capacity(PAGE);
         for root in &mut meta.roots {
             if dirty.contains_key(&root.page) {
@@ -288,6 +293,9 @@ struct CheckpointWriter<'a> {
     dirty: &'a PageTable<u64>,
     /// Final checksums of the tree pages that are on the heap.
     sums: PageTable<u32>,
+    throttle: &'a dyn Throttle,
+    /// When the last rest between checksums ended.
+    rested: Instant,
 }
 
 impl CheckpointWriter<'_> {
@@ -308,6 +316,10 @@ impl CheckpointWriter<'_> {
         if level > 1 {
             for child in self.heap_children(page, level)? {
                 self.checksum_below(child, level - 1, scratch)?;
+                if self.sums.len().is_multiple_of(SUMS_IN_A_ROW) && !self.throttle.is_late() {
+                    self.throttle.rest(self.rested.elapsed());
+                    self.rested = Instant::now();
+                }
             }
         }
         let pin = self.short_pin();

@@ -18,8 +18,8 @@ use crate::error::{StoreError, is_no_space};
 
 /// Largest single write.
 pub(crate) const WRITE: usize = 1 << 20;
-/// Bytes between two syncs of a throttled job. Each sync then takes about a millisecond, even if
-/// several nodes on one machine sync at the same time.
+/// Most bytes between two syncs of a throttled job. Each sync then takes about a millisecond, even
+/// if several nodes on one machine sync at the same time.
 pub const SYNC_EVERY: u64 = 512 << 10;
 
 /// Decides how fast a background job writes. The node's throttle watches the latency of the log's
