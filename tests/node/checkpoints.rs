@@ -167,6 +167,7 @@ fn pages_that_a_reader_pins_count_too() {
     let changed = db.dirty_bytes() + db.writing_bytes();
     let all = changed + db.held_bytes();
     assert!(changed < DUE * 5 / 3 && (5 * DUE..5 * DUE + WRITE).contains(&all), "{all}");
+    assert!(lab.nodes[&1].core.is_checkpoint_late());
     drop(reader);
     lab.finish_checkpoint(1);
     assert!(lab.is_written(waits));

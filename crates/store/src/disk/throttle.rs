@@ -127,8 +127,9 @@ impl Throttle for Background<'_> {
         self.0.rest(took.saturating_mul(LONGER));
     }
 
+    /// Smaller pieces would make it take longer, and until it ends it pins all replaced pages.
     fn sync_every(&self) -> u64 {
-        self.0.sync_every()
+        self.0.sync_every().max(SYNC_EVERY)
     }
 
     /// A new file is smaller than the old one, so the room comes back.

@@ -17,14 +17,20 @@ pub(super) fn unreadable(index: Index) -> StoreError {
     }
 }
 
-/// How many bytes may change in memory while a checkpoint is written: 5/3 of those that make one
-/// due. The reserve is there because a checkpoint spends time on checksums, and maybe on making
-/// room in the file, before it writes the first page.
-const AHEAD: (u64, u64) = (5, 3);
-/// From half of that reserve on, the checkpoint is late.
-const LATE: (u64, u64) = (4, 3);
-/// The limit of [`AHEAD`] when pages are counted that were replaced but that a reader pins.
-const PINNED_TIMES: u64 = 5;
+/// Limits for the bytes in memory while a checkpoint is written, in thirds of those that make one
+/// due.
+#[derive(Clone, Copy)]
+struct Thirds {
+    changed: u64,
+    /// With the pages that were replaced but that a reader pins.
+    with_pinned: u64,
+}
+
+/// From here on entries wait. The reserve is there because a checkpoint spends time on checksums,
+/// and maybe on making room in the file, before it writes the first page.
+const AHEAD: Thirds = Thirds { changed: 5, with_pinned: 15 };
+/// From here on the checkpoint is late.
+const LATE: Thirds = Thirds { changed: 4, with_pinned: 12 };
 
 impl<W> Core<W> {
     /// Applies what is committed and durable here, and answers the clients that wait for it.
@@ -83,23 +89,21 @@ impl<W> Core<W> {
     /// limit that includes pinned pages is higher, because the end of the checkpoint does not free
     /// them.
     fn is_ahead_of_the_disk(&self) -> bool {
-        let (changed, due) = self.changed_and_due();
-        let pinned = self.db.held_bytes();
-        self.checkpointing
-            && (changed >= due * AHEAD.0 / AHEAD.1 || changed + pinned >= PINNED_TIMES * due)
+        self.has_reached(AHEAD)
     }
 
     /// Will entries soon wait for the running checkpoint, unless it writes faster?
     #[must_use]
     pub fn is_checkpoint_late(&self) -> bool {
-        let (changed, due) = self.changed_and_due();
-        self.checkpointing && changed >= due * LATE.0 / LATE.1
+        self.has_reached(LATE)
     }
 
-    /// The bytes that are only in memory, and those that made the running checkpoint due.
-    fn changed_and_due(&self) -> (u64, u64) {
+    fn has_reached(&self, limit: Thirds) -> bool {
+        let due = self.dirty_due().max(self.hot_pages.waited_for);
         let changed = self.db.dirty_bytes() + self.db.writing_bytes();
-        (changed, self.dirty_due().max(self.hot_pages.waited_for))
+        let with_pinned = changed + self.db.held_bytes();
+        self.checkpointing
+            && (changed >= due * limit.changed / 3 || with_pinned >= due * limit.with_pinned / 3)
     }
 
     fn answer(&mut self, id: LogId, applied: Option<state::Applied>, actions: &mut Actions<W>) {
