@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// Blocks of `unsafe`, all in this file. To add one, change the number, in review.
 const UNSAFE_FILE: &str = "crates/store/src/disk/map.rs";
-const UNSAFE_BLOCKS: usize = 15;
+const UNSAFE_BLOCKS: usize = 16;
 
 /// Files outside of the store that may touch the file system.
 const FILES_OUTSIDE_STORE: &[&str] =
@@ -152,7 +152,7 @@ fn unsafe_is_counted() {
     if blocks != UNSAFE_BLOCKS {
         complaints.push(format!(
             "{UNSAFE_FILE} has {blocks} uses of unsafe, not {UNSAFE_BLOCKS}; if the argument for \
-             each is written beside it, change UNSAFE_BLOCKS in tests/tidy.rs"
+             each is written beside it, change UNSAFE_BLOCKS in tests/tidy/main.rs"
         ));
     }
     tidy(&complaints);
