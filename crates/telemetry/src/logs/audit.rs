@@ -253,6 +253,10 @@ mod tests {
         let (room, has_room) = mpsc::channel::<()>();
         let mut is_full = true;
         let write = move |lines: &[u8]| {
+            // The start looks at the output, maybe before there is a line.
+            if lines.is_empty() {
+                return Ok(());
+            }
             attempts.send(String::from_utf8_lossy(lines).into_owned()).expect("the test waits");
             is_full = is_full && has_room.try_recv().is_err();
             if is_full { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
