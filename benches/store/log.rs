@@ -197,7 +197,7 @@ fn per_append(appends: &mut Appends, history: &str) {
     }
 }
 
-/// The node's pace while its log is in use: half of the time is the log's.
+/// The node's pace beside a high load: half of the time is the log's.
 #[derive(Debug)]
 struct Halves;
 
@@ -207,13 +207,6 @@ impl Throttle for Halves {
     }
     fn sync_every(&self) -> u64 {
         SYNC_EVERY
-    }
-    fn wait_for_room(&self) -> bool {
-        false
-    }
-    fn has_room(&self) {}
-    fn is_ending(&self) -> bool {
-        false
     }
 }
 

@@ -89,10 +89,6 @@ fn a_compaction_that_ends_early_leaves_everything_as_it_was() {
         fn sync_every(&self) -> u64 {
             u64::MAX
         }
-        fn wait_for_room(&self) -> bool {
-            false
-        }
-        fn has_room(&self) {}
         fn is_ending(&self) -> bool {
             true
         }

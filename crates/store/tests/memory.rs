@@ -229,16 +229,6 @@ impl Throttle for Busy<'_> {
     fn sync_every(&self) -> u64 {
         4096
     }
-
-    fn wait_for_room(&self) -> bool {
-        false
-    }
-
-    fn has_room(&self) {}
-
-    fn is_ending(&self) -> bool {
-        false
-    }
 }
 
 /// What batches make and replace while a checkpoint is written is freed meanwhile; what the

@@ -32,7 +32,7 @@ use super::foreign_clusters::ForeignClusters;
 use super::messages::{Actions, Event, Garbage, Measured, Shipment, Task};
 use super::scrub::{ScrubRequest, Scrubber};
 use super::status::{MetricsRecorder, Status, role_name};
-use super::throttle::DiskPace;
+use super::throttle::{CheckpointPace, DiskPace};
 use super::ticks::Ticks;
 use super::waiter::Waiter;
 use crate::peers::{Peers, Shipped};
@@ -204,13 +204,13 @@ fn spawn_sync(context: &Context) -> Result<Worker<SyncJob>, StoreError> {
 /// Starts the thread that writes checkpoints.
 fn spawn_checkpoint(context: &Context) -> Result<Worker<CheckpointJob>, StoreError> {
     let (checkpoints, checkpoint_queue) = queue::<CheckpointJob>();
-    let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
+    let (inbox, pace) = (context.inbox.clone(), CheckpointPace(Arc::clone(&context.pace)));
     let recorder = context.recorder.clone();
     spawn("checkpoint", &context.fatal, move || {
         let clock = Clock::new();
         for job in checkpoint_queue {
             let start = clock.now().mono_us;
-            let done = match job.run_paced(&*pace) {
+            let done = match job.run_paced(&pace) {
                 Ok(done) => done
                     .map_or(Event::CheckpointGivenUp, |done| Event::Checkpointed(Box::new(done))),
                 // Damage is not fatal here: the core can rebuild the database from other nodes.

@@ -230,17 +230,11 @@ impl Throttle for DiskPace {
         }
     }
 
-    fn is_late(&self) -> bool {
-        self.is_late.load(Ordering::Relaxed)
-    }
-
     fn sync_every(&self) -> u64 {
-        if !self.log_is_busy() {
-            u64::MAX
-        } else if self.is_late() {
-            SYNC_EVERY
-        } else {
+        if self.log_is_busy() {
             piece_beside(self.log_synced_bytes.load(Ordering::Relaxed))
+        } else {
+            u64::MAX
         }
     }
 
@@ -280,8 +274,48 @@ impl Throttle for DiskPace {
     }
 }
 
+/// The pace of checkpoints. When clients will soon wait for one, its rests and short turns help
+/// nobody.
+#[derive(Debug)]
+pub(super) struct CheckpointPace(pub(super) Arc<DiskPace>);
+
+impl CheckpointPace {
+    fn is_late(&self) -> bool {
+        self.0.is_late.load(Ordering::Relaxed)
+    }
+}
+
+impl Throttle for CheckpointPace {
+    fn rest(&self, took: Duration) {
+        if !self.is_late() {
+            self.0.rest(took);
+        }
+    }
+
+    fn sync_every(&self) -> u64 {
+        self.0.sync_every().max(if self.is_late() { SYNC_EVERY } else { 0 })
+    }
+
+    fn use_reserve(&self) -> bool {
+        self.0.use_reserve()
+    }
+
+    fn wait_for_room(&self) -> bool {
+        self.0.wait_for_room()
+    }
+
+    fn has_room(&self) {
+        self.0.has_room();
+    }
+
+    fn is_ending(&self) -> bool {
+        self.0.is_ending()
+    }
+}
+
 /// The pace at which a received snapshot is written. This node's log is idle meanwhile, but other
-/// programs may use the same disk, and a snapshot is less urgent than a write.
+/// programs may use the same disk, and a snapshot is less urgent than a write. On a full disk it
+/// gives up at once: the sender gets an error and tries again.
 #[derive(Debug)]
 pub(super) struct ReceivePace(pub(super) Arc<DiskPace>);
 
@@ -293,13 +327,6 @@ impl Throttle for ReceivePace {
     fn sync_every(&self) -> u64 {
         SYNC_EVERY
     }
-
-    /// Gives up at once. The sender gets an error and tries again.
-    fn wait_for_room(&self) -> bool {
-        false
-    }
-
-    fn has_room(&self) {}
 
     fn is_ending(&self) -> bool {
         self.0.is_ending()
@@ -315,6 +342,23 @@ mod tests {
         let pieces = [0, 300, 5000, 8192, u64::MAX].map(piece_beside);
         assert_eq!(pieces, [128, 128, 256, 512, 512].map(|kib| kib << 10));
         assert_eq!(DiskPace::new(None).sync_every(), u64::MAX, "the log is not in use");
+    }
+
+    #[test]
+    fn a_late_checkpoint_takes_long_turns_and_does_not_rest() {
+        let pace = CheckpointPace(Arc::new(DiskPace::new(None)));
+        // The log stays busy, however slow this test is.
+        pace.0.log_synced_us.store(u64::MAX, Ordering::Relaxed);
+        assert_eq!(pace.sync_every(), SYNC_EVERY_MIN);
+        pace.0.checkpoint_is_late(true);
+        assert_eq!((pace.sync_every(), pace.0.sync_every()), (SYNC_EVERY, SYNC_EVERY_MIN));
+        let (disk, (rested, returned)) = (Arc::clone(&pace.0), std::sync::mpsc::channel());
+        let _ending = disk.ending.lock().expect("not poisoned");
+        std::thread::spawn(move || {
+            pace.rest(REST_MAX);
+            rested.send(())
+        });
+        returned.recv_timeout(Duration::from_mins(1)).expect("a rest would wait for the lock");
     }
 
     #[test]

@@ -316,7 +316,7 @@ impl CheckpointWriter<'_> {
         if level > 1 {
             for child in self.heap_children(page, level)? {
                 self.checksum_below(child, level - 1, scratch)?;
-                if self.sums.len().is_multiple_of(SUMS_IN_A_ROW) && !self.throttle.is_late() {
+                if self.sums.len().is_multiple_of(SUMS_IN_A_ROW) {
                     self.throttle.rest(self.rested.elapsed());
                     self.rested = Instant::now();
                 }

@@ -28,11 +28,6 @@ pub trait Throttle: Send + Sync + fmt::Debug {
     /// Pauses after a piece was written or synced, which took `took`.
     fn rest(&self, took: Duration);
 
-    /// Is the checkpoint so late that clients will soon wait for it? Then a rest helps nobody.
-    fn is_late(&self) -> bool {
-        false
-    }
-
     /// Bytes between two syncs, a multiple of the page size. A job that has the disk for itself is
     /// fastest with a single sync at the end.
     fn sync_every(&self) -> u64;
@@ -42,15 +37,18 @@ pub trait Throttle: Send + Sync + fmt::Debug {
         false
     }
 
-    /// Waits a while because the disk is full. `false`: the node stops, so the job must not try
-    /// again.
-    fn wait_for_room(&self) -> bool;
+    /// Waits a while because the disk is full. `false`: the job must not try again.
+    fn wait_for_room(&self) -> bool {
+        false
+    }
 
     /// Called after each successful write: the disk is not full, or no longer.
-    fn has_room(&self);
+    fn has_room(&self) {}
 
     /// Does the node stop, so that optional work must end?
-    fn is_ending(&self) -> bool;
+    fn is_ending(&self) -> bool {
+        false
+    }
 }
 
 /// Implements [`Throttle`] for a pointer to a throttle.
@@ -59,10 +57,6 @@ macro_rules! shared {
         impl<T: Throttle + ?Sized> Throttle for $shared {
             fn rest(&self, took: Duration) {
                 (**self).rest(took);
-            }
-
-            fn is_late(&self) -> bool {
-                (**self).is_late()
             }
 
             fn sync_every(&self) -> u64 {
@@ -101,21 +95,10 @@ impl Throttle for Unthrottled {
     fn sync_every(&self) -> u64 {
         u64::MAX
     }
-
-    fn wait_for_room(&self) -> bool {
-        false
-    }
-
-    fn has_room(&self) {}
-
-    fn is_ending(&self) -> bool {
-        false
-    }
 }
 
-/// The throttle of a compaction, based on another one. It pauses longer and is never late, because
-/// no client waits for a compaction. It fails when the disk is full, because the compaction itself
-/// takes the space.
+/// The throttle of a compaction, based on another one. It pauses longer, because no client waits
+/// for a compaction. It fails when the disk is full, because the compaction itself takes the space.
 #[derive(Debug)]
 pub struct Background<'a>(pub &'a dyn Throttle);
 
@@ -136,12 +119,6 @@ impl Throttle for Background<'_> {
     fn use_reserve(&self) -> bool {
         self.0.use_reserve()
     }
-
-    fn wait_for_room(&self) -> bool {
-        false
-    }
-
-    fn has_room(&self) {}
 
     fn is_ending(&self) -> bool {
         self.0.is_ending()
@@ -248,7 +225,7 @@ impl<P: Throttle> ThrottledWriter<P> {
                 self.writer.sync(at, self.end * PAGE as u64 - at)?;
                 (self.from, self.end, self.unsynced) = (u64::MAX, 0, 0);
             }
-            if (is_synced || bytes.len() >= piece_len / 2) && !self.throttle.is_late() {
+            if is_synced || bytes.len() >= piece_len / 2 {
                 self.throttle.rest(start.elapsed());
             }
         }

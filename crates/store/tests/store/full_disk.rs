@@ -55,10 +55,6 @@ impl Throttle for Waiting {
     fn has_room(&self) {
         self.full.store(false, Ordering::Relaxed);
     }
-
-    fn is_ending(&self) -> bool {
-        false
-    }
 }
 
 fn path() -> PathBuf {

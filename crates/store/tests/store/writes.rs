@@ -2,18 +2,16 @@
 //! log reads nothing to append.
 
 use std::fs::{self, File};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use raft::message::IoToken;
 use raft::types::{EntryKind, Index, LogId, NodeId, Term};
 use rustix::fs::{Advice, fadvise};
 use store::disk::LinuxDisk;
 use store::disk::map::PAGE;
-use store::disk::throttle::{Background, SYNC_EVERY, Unthrottled};
+use store::disk::throttle::Unthrottled;
 use store::testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, empty_db_on};
-use store::{Db, Identity, Log, LogOptions, StoreError, Throttle, Tree};
+use store::{Db, Identity, Log, LogOptions, StoreError, Tree};
 
 const KEYS: u64 = 20_000;
 
@@ -74,49 +72,6 @@ fn pages_that_many_batches_changed_lie_together() {
         assert!(count * 3 < pages, "{count} writes for {pages} pages");
     }
     db.check().unwrap();
-}
-
-/// Counts the rests of a job.
-#[derive(Debug)]
-struct Rests {
-    count: AtomicU64,
-    is_late: bool,
-}
-
-impl Throttle for Rests {
-    fn rest(&self, _: Duration) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-    }
-
-    fn is_late(&self) -> bool {
-        self.is_late
-    }
-
-    fn sync_every(&self) -> u64 {
-        SYNC_EVERY
-    }
-
-    fn wait_for_room(&self) -> bool {
-        false
-    }
-
-    fn has_room(&self) {}
-
-    fn is_ending(&self) -> bool {
-        false
-    }
-}
-
-#[test]
-fn a_late_checkpoint_does_not_rest_and_a_compaction_beside_it_does() {
-    for is_late in [false, true] {
-        let ((mut db, _), rests) = (filled(), Rests { count: AtomicU64::new(0), is_late });
-        let job = db.begin_checkpoint().unwrap().unwrap();
-        db.finish_checkpoint(job.run_at(&rests).unwrap()).unwrap();
-        assert_eq!(rests.count.swap(0, Ordering::Relaxed) == 0, is_late);
-        db.begin_compaction().run(&Background(&rests)).unwrap();
-        assert!(rests.count.into_inner() > 0);
-    }
 }
 
 /// Bytes that the disk has read for this thread. `None`: the kernel does not count them.

@@ -99,11 +99,13 @@ impl<W> Core<W> {
     }
 
     fn has_reached(&self, limit: Thirds) -> bool {
+        if !self.checkpointing {
+            return false;
+        }
         let due = self.dirty_due().max(self.hot_pages.waited_for);
         let changed = self.db.dirty_bytes() + self.db.writing_bytes();
         let with_pinned = changed + self.db.held_bytes();
-        self.checkpointing
-            && (changed >= due * limit.changed / 3 || with_pinned >= due * limit.with_pinned / 3)
+        changed >= due * limit.changed / 3 || with_pinned >= due * limit.with_pinned / 3
     }
 
     fn answer(&mut self, id: LogId, applied: Option<state::Applied>, actions: &mut Actions<W>) {
