@@ -77,8 +77,8 @@ struct Load {
     /// Bytes of a value
     #[arg(long, default_value_t = 256)]
     size: usize,
-    /// End after so many operations
-    #[arg(long, required_unless_present = "seconds")]
+    /// End after so many operations. `fill` ends with the last key
+    #[arg(long)]
     operations: Option<u64>,
     /// End after this time
     #[arg(long)]
@@ -269,7 +269,12 @@ async fn main() {
     if std::env::args().any(|argument| argument == "--bench") {
         return;
     }
-    let load = Arc::new(Load::parse());
+    let mut load = Load::parse();
+    if load.work == Work::Fill {
+        load.operations = Some(load.keys.div_ceil(FILLED));
+    }
+    assert!(load.operations.is_some() || load.seconds.is_some(), "give --operations or --seconds");
+    let load = Arc::new(load);
     let (mut channels, mut watchers, mut clients) = (Vec::new(), JoinSet::new(), JoinSet::new());
     for _ in 0..load.connections {
         channels.push(Channel::to(&load.address).await);

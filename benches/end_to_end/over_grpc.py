@@ -1,7 +1,6 @@
 """mmapd and etcd under the same load of gRPC (benches/grpc.rs), each on three nodes."""
 
 import json
-import math
 import subprocess
 from collections import defaultdict
 from typing import Any
@@ -14,8 +13,6 @@ from throughput import table
 WORK = {"put": "Put", "txn": "Txn", "get": "linearizable Range", "local": "serializable Range",
         "watch": "Put that 50 watchers get", "keepalive": "LeaseKeepAlive"}
 OBJECT_BYTES, WATCHERS, WATCHED = 1024, 50, 2000
-# Keys that one operation of `fill` writes.
-FILLED = 100
 
 
 def drive(setup: Any, service: Any, work: str, **options: int) -> Sample:
@@ -35,7 +32,7 @@ def calls(setup: Any) -> list[str]:
     kinds = [Mmapd, EtcdGrpc, *([OtherEtcdGrpc] if OtherEtcdGrpc.binary else [])]
     services = [setup.start(kind, 3, ETCD_QUOTA_BACKEND_BYTES=str(8 << 30)) for kind in kinds]
     for service in services:
-        drive(setup, service, "fill", operations=math.ceil(setup.objects / FILLED), clients=4)
+        drive(setup, service, "fill", clients=4)
         if not isinstance(service, Mmapd):
             # After large transactions etcd 3.4 reads more slowly, until it starts again.
             with its_turn(service):
