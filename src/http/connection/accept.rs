@@ -20,13 +20,14 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tower::ServiceExt;
 
+use super::arrival::{Arrival, Client};
 use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
 use super::in_flight::InFlightPermit;
 use super::limits::{ConnectionPermit, MemberAddresses, PerAddress, TotalPermit};
 use super::origin::is_from_node;
 use super::stream::{Stream, set_options};
 use super::waiting::WaitingConnections;
-use super::{Client, Remote, forbid_embedding, http2};
+use super::{forbid_embedding, http2};
 use crate::config::Config;
 use crate::metrics;
 use crate::repoll::repolled;
@@ -100,7 +101,7 @@ pub(crate) async fn accept(
             };
             let certificate = stream.certificate().map(Arc::new);
             let is_node = certificate.as_ref().is_some_and(|it| access.now().is_node(it));
-            let client = Client { remote: Remote { address: remote }, certificate };
+            let client = Client { address: remote, certificate };
             if is_http2 {
                 // Boxed, so that connections of HTTP/1.1 do not pay for its size.
                 let served =
@@ -114,8 +115,10 @@ pub(crate) async fn accept(
             let progress = Arc::new(Progress::new(is_node));
             let io = TokioIo::new(TimedStream::new(stream, progress.clone(), &settings, permit));
             let service = service_fn(move |mut request: Request<Incoming>| {
-                client.mark(request.extensions_mut());
-                answer(router.clone(), request, InProgress::begin(&progress))
+                let progress = InProgress::begin(&progress);
+                let (cut, disconnect) = (progress.cut(), progress.disconnect_signal());
+                let permit = Arrival::mark(request.extensions_mut(), &client, cut, disconnect);
+                answer(router.clone(), request, progress, permit)
             });
             let connection = pin!(watcher.watch(http.serve_connection(io, service)));
             if let Err(error) = repolled(connection).await {
@@ -236,16 +239,13 @@ fn semaphore(permits: u32) -> Arc<Semaphore> {
 
 async fn answer(
     router: Router,
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
     progress: InProgress,
+    permit: InFlightPermit,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let has_body = !request.body().is_end_stream();
     let is_sized = request.body().size_hint().exact().is_some();
     let is_for_nodes = request.uri().path().starts_with("/v1/raft/");
-    request.extensions_mut().insert(progress.disconnect_signal());
-    if let Some(cut) = progress.cut() {
-        request.extensions_mut().insert(cut);
-    }
     let request = request.map(|body| progress.body(body));
     let mut response = router.oneshot(request).await?;
     if progress.ends_connection(is_sized) {
@@ -253,7 +253,6 @@ async fn answer(
     }
     let status = response.status();
     forbid_embedding(response.headers_mut());
-    let permit = response.extensions_mut().remove::<InFlightPermit>();
     if let Some(write_stall) = response.extensions_mut().remove() {
         progress.limit_write_stall(write_stall);
     }

@@ -229,11 +229,11 @@ impl Drop for InProgress {
 pub(crate) struct ResponseBody {
     body: Body,
     _request: InProgress,
-    _permit: Option<InFlightPermit>,
+    _permit: InFlightPermit,
 }
 
 impl ResponseBody {
-    pub(crate) fn new(body: Body, request: InProgress, permit: Option<InFlightPermit>) -> Self {
+    pub(crate) fn new(body: Body, request: InProgress, permit: InFlightPermit) -> Self {
         Self { body, _request: request, _permit: permit }
     }
 }

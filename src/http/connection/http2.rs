@@ -28,13 +28,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tower::ServiceExt as _;
 
+use super::arrival::{Arrival, Client};
 use super::cork::{Corked, Flusher, cork};
 use super::deadlines::{AHEAD_MAX, DisconnectSignal, LINGER, WriteStall, read_by};
+use super::forbid_embedding;
 use super::framing::CutHead;
-use super::in_flight::InFlightPermit;
 use super::limits::ConnectionPermit;
 use super::stream::Stream;
-use super::{Client, forbid_embedding};
 use crate::config::Config;
 use crate::logs::REQUEST_ID;
 use crate::node::wall_ms;
@@ -110,12 +110,8 @@ async fn take_requests(
                     respond.send_reset(Reason::REFUSED_STREAM);
                     true
                 }
-                Some(Ok((mut request, respond))) if permit.end_wait() => {
-                    client.mark(request.extensions_mut());
-                    if request.headers().len() > limits.headers as usize {
-                        request.extensions_mut().insert(CutHead::Lines);
-                    }
-                    handlers.push(answer(router.clone(), request, respond, http.write_timeout));
+                Some(Ok((request, respond))) if permit.end_wait() => {
+                    handlers.push(answer(&router, &client, &config, request, respond));
                     permit.is_beyond()
                 }
                 Some(Ok(_)) | None => break Ok(()),
@@ -147,15 +143,17 @@ async fn take_requests(
 }
 
 async fn answer(
-    router: Router,
+    router: &Router,
+    client: &Client,
+    config: &Config,
     mut request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
-    write_timeout: Duration,
 ) {
     let disconnect = DisconnectSignal::default();
-    request.extensions_mut().insert(disconnect.clone());
+    let cut = (request.headers().len() > config.limits.headers as usize).then_some(CutHead::Lines);
+    let _permit = Arrival::mark(request.extensions_mut(), client, cut, disconnect.clone());
     let is_post = request.method() == Method::POST;
-    let mut handler = pin!(router.oneshot(request.map(RequestBody)));
+    let mut handler = pin!(router.clone().oneshot(request.map(RequestBody)));
     let Ok(response) = tokio::select! {
         biased;
         response = &mut handler => response,
@@ -165,11 +163,10 @@ async fn answer(
         }
     };
     let (mut head, body) = response.into_parts();
-    let _permit = head.extensions.remove::<InFlightPermit>();
-    let stall = head
-        .extensions
-        .remove()
-        .unwrap_or_else(|| WriteStall { limit: write_timeout, cut_off: metrics::Counter::noop() });
+    let stall = head.extensions.remove().unwrap_or_else(|| WriteStall {
+        limit: config.http.write_timeout,
+        cut_off: metrics::Counter::noop(),
+    });
     head.headers.remove(header::CONNECTION);
     // No other answer has this id. So it is kept out of the table of HPACK, where it would push out
     // the headers that do repeat.

@@ -5,14 +5,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::http::Extensions;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// One of the `limits.in_flight` permits. The request holds it until the client has the response,
-/// unless the handler releases it earlier.
-#[derive(Clone, Debug)]
+use super::Arrival;
+
+/// The place for one of the `limits.in_flight` permits. The request holds it until the client has
+/// the response. Routes whose response has no end, or is produced while it is sent, release it
+/// earlier, so that they do not block others.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct InFlightPermit(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl InFlightPermit {
-    pub(crate) fn new(permit: OwnedSemaphorePermit) -> Self {
-        Self(Arc::new(Mutex::new(Some(permit))))
+    pub(crate) fn hold(&self, permit: OwnedSemaphorePermit) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
     }
 
     pub(crate) fn give_away(&self) {
@@ -21,8 +24,8 @@ impl InFlightPermit {
 
     /// Releases the permit of a request, if it has one.
     pub(crate) fn free(request: &Extensions) {
-        if let Some(place) = request.get::<Self>() {
-            place.give_away();
+        if let Some(arrival) = request.get::<Arrival>() {
+            arrival.permit.give_away();
         }
     }
 }

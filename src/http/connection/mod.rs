@@ -1,6 +1,7 @@
 //! Connections: connection limits, TLS, request framing, and a deadline for each step.
 
 mod accept;
+mod arrival;
 mod cork;
 mod deadlines;
 mod framing;
@@ -11,40 +12,14 @@ mod origin;
 mod stream;
 mod waiting;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
-use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
-
-use crate::auth::Certificate;
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
 pub(crate) use accept::{Admission, BEYOND_LIMIT, accept};
+pub(crate) use arrival::Arrival;
 pub(crate) use deadlines::{DisconnectSignal, WriteStall};
 pub(crate) use framing::CutHead;
 pub(crate) use in_flight::InFlightPermit;
 pub(crate) use limits::address_group;
-
-/// The other end of the connection that a request came on.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Remote {
-    pub(crate) address: SocketAddr,
-}
-
-/// What a connection knows about its other end.
-struct Client {
-    remote: Remote,
-    certificate: Option<Arc<Certificate>>,
-}
-
-impl Client {
-    /// Tells it to the handler of a request.
-    fn mark(&self, request: &mut Extensions) {
-        request.insert(self.remote);
-        if let Some(certificate) = &self.certificate {
-            request.insert(Arc::clone(certificate));
-        }
-    }
-}
 
 /// Pages of other origins may not embed anything from here, whoever made the answer.
 fn forbid_embedding(response: &mut HeaderMap) {

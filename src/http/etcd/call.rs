@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::error::{COMPACTED, Code, Error, FUTURE, Result};
-use crate::http::connection::{DisconnectSignal, InFlightPermit};
+use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit};
 use crate::http::request::{ApiError, ByteShare, Edge};
 use crate::http::routes::write::WriteResult;
 use crate::node::{Consistency, ReadError};
@@ -85,7 +85,8 @@ impl Call {
             return Err(ReadError::NoLeader.into());
         }
         let timeout = patience.min(limits.request_timeout);
-        let (permit, disconnect) = (head.extensions.remove(), head.extensions.remove());
+        let arrival = head.extensions.remove::<Arrival>();
+        let (permit, disconnect) = arrival.map(|it| (it.permit, it.disconnect)).unzip();
         Ok(Self { edge, codec, timeout, patience, requires_leader, permit, disconnect })
     }
 

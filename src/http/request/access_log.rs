@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tracing::Span;
 
 use super::is_probe;
-use crate::http::connection::Remote;
+use crate::http::connection::Arrival;
 use crate::logs::{Audit, Line, TRACEPARENT, TRACESTATE, Trace};
 
 /// The log target of the access log.
@@ -41,6 +41,14 @@ impl RequestLog {
 
     pub(crate) fn trace(&self) -> &Arc<Trace> {
         &self.trace
+    }
+
+    pub(crate) fn method(&self) -> &Method {
+        &self.method
+    }
+
+    pub(crate) fn start(&self) -> Instant {
+        self.start
     }
 
     /// A span for the log lines that the handler writes before the response begins.
@@ -82,9 +90,9 @@ impl RequestLog {
     }
 
     /// Writes to the audit log that the request was refused before its needs were checked.
-    pub(crate) fn refused(&self, remote: Option<Remote>, why: &'static str) {
+    pub(crate) fn refused(&self, request: &Request, why: &'static str) {
         if self.audit.is_on() {
-            let line = self.line("-", remote.map(|remote| remote.address));
+            let line = self.line("-", Arrival::address(request.extensions()));
             self.audit.refuse(Line { why: Some(why.into()), ..line });
         }
     }

@@ -16,7 +16,7 @@ use super::edge::Edge;
 use super::error::ApiError;
 use crate::auth::Caller;
 use crate::config::Config;
-use crate::http::connection::Remote;
+use crate::http::connection::Arrival;
 use crate::logs::{Audit, Line};
 use crate::node::RELAYED;
 use crate::node::wall_ms;
@@ -114,7 +114,7 @@ impl Trail {
         }
         let is_peer =
             || config.access.now().allow(caller, &[Need::all(Verb::Peer)], wall_ms()).is_ok();
-        let remote = request.extensions().get().map(|remote: &Remote| remote.address);
+        let remote = Arrival::address(request.extensions());
         Some(Arc::new(Self {
             audit: config.audit.clone(),
             line: log.line(caller.name(), remote),

@@ -1,8 +1,6 @@
 //! Checks every request before its route runs: is it valid, who sends it, and may that caller use
 //! this node at all? Bodies are read later, so the body of an unknown caller is never read.
 
-use std::sync::Arc;
-
 use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
@@ -11,8 +9,8 @@ use super::access_log::RequestLog;
 use super::edge::Edge;
 use super::error::ApiError;
 use super::is_probe;
-use crate::auth::{Caller, Certificate, Directory, is_same_host};
-use crate::http::connection::Remote;
+use crate::auth::{Caller, Directory, is_same_host};
+use crate::http::connection::Arrival;
 use crate::node::wall_ms;
 
 /// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
@@ -127,7 +125,7 @@ pub(crate) fn caller(edge: &Edge, request: &Request, log: &RequestLog) -> Result
     let refused = |why| {
         // Probes are answered without credentials.
         if !is_probe(request.uri().path()) {
-            log.refused(request.extensions().get::<Remote>().copied(), why);
+            log.refused(request, why);
         }
         ApiError::Unauthenticated
     };
@@ -146,7 +144,8 @@ pub(crate) fn identify(access: &Directory, request: &Request) -> Result<Caller, 
     if given.next().is_some() {
         return Err(());
     }
-    let certificate = request.extensions().get::<Arc<Certificate>>();
+    let certificate =
+        request.extensions().get().and_then(|it: &Arrival| it.client.certificate.as_ref());
     access.identify(credentials, certificate, wall_ms()).map_err(drop)
 }
 

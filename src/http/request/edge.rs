@@ -20,7 +20,7 @@ use super::extract::redirect_target;
 use super::long_reads::LongReads;
 use crate::auth::Caller;
 use crate::config::Config;
-use crate::http::connection::Remote;
+use crate::http::connection::Arrival;
 use crate::logs::Trace;
 use crate::metrics::load::Load;
 use crate::node::{Consistency, Handle};
@@ -176,8 +176,8 @@ impl Edge {
     }
 }
 
-/// Where a request comes from and who sent it.
-#[derive(Clone, Debug, Default)]
+/// Where a request comes from and who sent it. The layer of its route adds this to the request.
+#[derive(Debug, Default)]
 pub(crate) struct Origin {
     pub(crate) caller: Caller,
     /// `None` for work that no request caused.
@@ -185,28 +185,19 @@ pub(crate) struct Origin {
     pub(super) remote: Option<SocketAddr>,
     /// `None`: nothing about the request goes to an audit log.
     pub(super) trail: Option<Arc<Trail>>,
-    viewed: Viewed,
-}
-
-/// What the outer layer found out about a request, for its handler.
-#[derive(Clone, Debug)]
-pub(crate) struct RequestContext {
-    pub(crate) caller: Caller,
-    pub(crate) trace: Arc<Trace>,
-    pub(crate) trail: Option<Arc<Trail>>,
-    pub(crate) viewed: Viewed,
+    pub(super) viewed: Viewed,
 }
 
 /// The revision of the state that an answer was read from.
-#[derive(Clone, Debug)]
-pub(crate) struct Viewed(Arc<AtomicU64>);
+#[derive(Debug)]
+pub(crate) struct Viewed(AtomicU64);
 
 /// The answer was read from no state. An empty store has revision 0.
 const NOT_VIEWED: u64 = u64::MAX;
 
 impl Default for Viewed {
     fn default() -> Self {
-        Self(Arc::new(AtomicU64::new(NOT_VIEWED)))
+        Self(AtomicU64::new(NOT_VIEWED))
     }
 }
 
@@ -221,18 +212,16 @@ impl FromRequestParts<Self> for Edge {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, edge: &Self) -> Result<Self, ApiError> {
-        let known = &parts.extensions;
-        let context = known.get::<RequestContext>();
-        let trace = context.map(|context| Arc::clone(&context.trace));
-        let handle = trace.clone().map(|trace| edge.handle.on_behalf_of(trace));
-        let origin = Origin {
-            caller: context.map(|context| context.caller.clone()).unwrap_or_default(),
-            trace,
-            trail: context.and_then(|context| context.trail.clone()),
-            viewed: context.map(|context| context.viewed.clone()).unwrap_or_default(),
-            remote: known.get().map(|remote: &Remote| remote.address),
-        };
-        let handle = handle.unwrap_or_else(|| edge.handle.clone());
-        Ok(Self { origin: Arc::new(origin), handle, ..edge.clone() })
+        let origin = parts.extensions.get::<Arc<Origin>>().cloned().unwrap_or_else(|| {
+            Arc::new(Origin { remote: Arrival::address(&parts.extensions), ..Origin::default() })
+        });
+        let handle = origin.trace.clone().map(|trace| edge.handle.on_behalf_of(trace));
+        Ok(Self {
+            shared: Arc::clone(&edge.shared),
+            handle: handle.unwrap_or_else(|| edge.handle.clone()),
+            origin,
+            #[cfg(test)]
+            denies: edge.denies,
+        })
     }
 }

@@ -398,8 +398,8 @@ impl ApiError {
     pub(crate) fn problem(&self, request_id: &str) -> Problem {
         let (status, code, title) = self.parts();
         let (limit, actual) = self.numbers();
-        let current_etag =
-            if let Self::PreconditionFailed { current } = self { current.map(etag) } else { None };
+        let current = if let Self::PreconditionFailed { current } = self { *current } else { None };
+        let current_etag = current.and_then(|it| etag(it).to_str().ok().map(str::to_owned));
         let oldest_revision =
             if let Self::Compacted { oldest } = self { Some(*oldest) } else { None };
         let unknown = matches!(self, Self::OutcomeUnknown(_));
@@ -506,8 +506,8 @@ impl From<Stopped> for ApiError {
 }
 
 /// The `ETag` of a revision.
-pub(crate) fn etag(revision: u64) -> String {
-    format!("\"{revision}\"")
+pub(crate) fn etag(revision: u64) -> HeaderValue {
+    super::short_value(format_args!("\"{revision}\""))
 }
 
 impl From<WriteError> for ApiError {

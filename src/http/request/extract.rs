@@ -1,6 +1,7 @@
 //! Strict parsing of requests: keys from the raw path, conditions, and bodies with a limit and a
 //! deadline.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
@@ -17,9 +18,9 @@ use state::{Conditions, KEY_MAX, Tags};
 pub(crate) const BODY_RATE: u64 = 64 << 10;
 
 /// Decodes `%XX`, once. With `plus`, `+` means a space, as in queries.
-pub(crate) fn percent_decode(text: &str, plus: bool) -> Result<Vec<u8>, ApiError> {
+pub(crate) fn percent_decode(text: &str, plus: bool) -> Result<Cow<'_, [u8]>, ApiError> {
     if memchr::memchr2(b'%', b'+', text.as_bytes()).is_none() {
-        return Ok(text.into());
+        return Ok(text.as_bytes().into());
     }
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();
@@ -38,7 +39,7 @@ pub(crate) fn percent_decode(text: &str, plus: bool) -> Result<Vec<u8>, ApiError
             byte => out.push(byte),
         }
     }
-    Ok(out)
+    Ok(out.into())
 }
 
 /// The paths that end with a name of any bytes, and the query parameter that can have it instead.
@@ -56,11 +57,12 @@ pub(super) fn name_parameter(uri: &Uri) -> Option<&'static str> {
 /// nothing follows `prefix`, the name is in the query.
 pub(crate) fn name(uri: &Uri, prefix: &str) -> Result<Vec<u8>, ApiError> {
     let Some(parameter) = name_parameter(uri) else {
-        return percent_decode(uri.path().strip_prefix(prefix).unwrap_or_default(), false);
+        return percent_decode(uri.path().strip_prefix(prefix).unwrap_or_default(), false)
+            .map(Cow::into_owned);
     };
     let pairs = uri.query().unwrap_or_default().split('&');
     let mut values = pairs.filter_map(|pair| pair.strip_prefix(parameter)?.strip_prefix('='));
-    percent_decode(values.next().unwrap_or_default(), true)
+    percent_decode(values.next().unwrap_or_default(), true).map(Cow::into_owned)
 }
 
 /// The key that a request is about; see [`name`].
@@ -240,7 +242,7 @@ pub(crate) fn form_field(body: &[u8], name: &str) -> Result<Vec<u8>, ApiError> {
     for pair in text.split('&') {
         let (field, value) = pair.split_once('=').unwrap_or((pair, ""));
         if percent_decode(field, true)? == name.as_bytes() {
-            return percent_decode(value, true);
+            return percent_decode(value, true).map(Cow::into_owned);
         }
     }
     Err(ApiError::BadRequest(format!("the form has no field {name:?}")))

@@ -6,6 +6,7 @@
 //! implements `tower::Layer` by hand because axum's helper would box the inner future once more.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -22,11 +23,11 @@ use super::access_log::RequestLog;
 use super::audit::Trail;
 use super::authenticate;
 use super::authorize::Verb;
-use super::edge::{Edge, RequestContext, Viewed};
+use super::edge::{Edge, Origin, Viewed};
 use super::error::{ApiError, name_silent};
-use super::is_probe;
+use super::{is_probe, short_value};
 use crate::auth::Caller;
-use crate::http::connection::{CutHead, InFlightPermit, Remote};
+use crate::http::connection::{Arrival, CutHead};
 use crate::metrics::{self, HttpSeries};
 use crate::node::wall_ms;
 use api::answers::Problem;
@@ -120,9 +121,9 @@ pub(crate) struct Layered<S> {
 
 impl<S> Service<Request> for Layered<S>
 where
-    S: Service<Request, Error = Infallible> + Clone + Send + 'static,
+    S: Service<Request, Error = Infallible>,
     S::Response: IntoResponse,
-    S::Future: Send,
+    S::Future: Send + 'static,
 {
     type Response = Response;
     type Error = Infallible;
@@ -132,90 +133,116 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request) -> Self::Future {
-        // `poll_ready` was called on this service, so this one must be called. Its clone replaces
-        // it.
-        let clone = self.inner.clone();
-        let mut inner = std::mem::replace(&mut self.inner, clone);
-        let route = self.route.clone();
+    fn call(&mut self, mut request: Request) -> Self::Future {
+        let mut exchange = Exchange::begin(&self.route, &mut request);
+        if let Err(refusal) = exchange.admit(&mut request) {
+            return Box::pin(ready(Ok(exchange.end(*refusal))));
+        }
+        let answer = self.inner.call(request).instrument(exchange.log.span());
         Box::pin(async move {
-            let handler = |request| {
-                let answer = inner.call(request);
-                async move {
-                    let Ok(response) = answer.await;
-                    response.into_response()
-                }
-            };
-            Ok(route.answer(request, handler).await)
+            let Ok(response) = answer.await;
+            Ok(exchange.end(response.into_response()))
         })
     }
 }
 
-impl Route {
-    async fn answer<F: Future<Output = Response>>(
-        &self,
-        mut request: Request,
-        handler: impl FnOnce(Request) -> F,
-    ) -> Response {
-        let edge = &self.edge;
-        (self.dialect.prepare)(&mut request);
+/// What the layer knows about a request until it has the response.
+struct Exchange {
+    route: Arc<Route>,
+    id: HeaderValue,
+    log: RequestLog,
+    /// The response names the node and the revision.
+    learns_revision: bool,
+    /// `None`: its caller is not known.
+    origin: Option<Arc<Origin>>,
+    /// The metrics count it under the name of its route.
+    is_measured: bool,
+}
+
+impl Exchange {
+    fn begin(route: &Arc<Route>, request: &mut Request) -> Self {
+        (route.dialect.prepare)(request);
         let id = request_id(request.headers());
-        let log = RequestLog::begin(&request, &id, &edge.config.audit);
-        let data = request.uri().path().starts_with("/v1/");
-        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let viewed = Viewed::default();
-        let may_learn = |caller: &Caller| {
-            edge.config.access.now().allows_any(caller, &Verb::OF_CLIENTS, wall_ms())
-        };
-        let mut learns_revision = None;
-        let mut response = match self.authenticate(&request, &log) {
+        let log = RequestLog::begin(request, &id, &route.edge.config.audit);
+        Self {
+            route: Arc::clone(route),
+            id,
+            log,
+            learns_revision: false,
+            origin: None,
+            is_measured: false,
+        }
+    }
+
+    /// Prepares the request for its handler, or refuses it.
+    fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
+        let (config, caller) =
+            (&self.route.edge.config, self.route.authenticate(request, &self.log));
+        // A caller without any permission does not learn the revision either.
+        let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
+        self.learns_revision = request.uri().path().starts_with("/v1/")
+            && config.access.now().allows_any(known, &Verb::OF_CLIENTS, wall_ms());
+        match caller {
             Ok(caller) => {
-                learns_revision = Some(data && may_learn(&caller));
-                let trail = Trail::begin(&edge.config, &request, &log, &caller);
-                let trace = Arc::clone(log.trace());
-                let viewed = viewed.clone();
-                let context = RequestContext { caller, trace, trail: trail.clone(), viewed };
-                request.extensions_mut().insert(context);
-                let response = self.measure(request, handler).instrument(log.span()).await;
-                if let Some(trail) = trail {
-                    trail.end(&response);
-                }
-                response
+                let origin = Arc::new(Origin {
+                    trail: Trail::begin(config, request, &self.log, &caller),
+                    caller,
+                    trace: Some(Arc::clone(self.log.trace())),
+                    remote: Arrival::address(request.extensions()),
+                    viewed: Viewed::default(),
+                });
+                request.extensions_mut().insert(Arc::clone(&origin));
+                self.origin = Some(origin);
             }
             // Probes need no credentials.
-            Err(ApiError::Unauthenticated) if is_probe(request.uri().path()) => {
-                self.measure(request, handler).await
-            }
-            Err(error) => unmatched(request.method(), error),
-        };
-        let status = response.status();
+            Err(ApiError::Unauthenticated) if is_probe(request.uri().path()) => {}
+            Err(error) => return Err(Box::new(unmatched(request.method(), error))),
+        }
+        self.is_measured = true;
+        self.route.take_permit(request).map_err(|error| Box::new(error.into_response()))
+    }
+
+    fn end(self, mut response: Response) -> Response {
+        let Self { route, id, log, learns_revision, origin, is_measured } = self;
+        let (edge, origin, status) = (&route.edge, origin.as_deref(), response.status());
+        if is_measured {
+            route.measure(&log, &response);
+        }
+        if let Some(trail) = origin.and_then(|origin| origin.trail.as_ref()) {
+            trail.end(&response);
+        }
         if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
             name_silent(&mut problem, &edge.handle.status().silent);
-            (self.dialect.refuse)(problem, log.trace().request_id(), &mut response);
+            (route.dialect.refuse)(problem, log.trace().request_id(), &mut response);
         }
-        let is_unauthenticated = status == StatusCode::UNAUTHORIZED;
-        response.headers_mut().insert(REQUEST_ID, id);
-        // A caller without any permission does not learn the revision either.
-        let learns_revision = || learns_revision.unwrap_or_else(|| may_learn(&Caller::Anonymous));
-        if data && !is_unauthenticated && learns_revision() {
-            let has_data = is_read
-                && (response.status().is_success()
-                    || response.status() == StatusCode::NOT_MODIFIED);
-            self.add_node_headers(viewed.revision(), has_data, response.headers_mut());
-        }
+        let headers = response.headers_mut();
+        headers.insert(REQUEST_ID, id);
         // Without a word about it, a cache may keep an answer as long as it likes.
-        response.headers_mut().entry(header::CACHE_CONTROL).or_insert(NO_CACHE);
+        let mut caching = NO_CACHE;
+        if learns_revision && status != StatusCode::UNAUTHORIZED {
+            route.add_node_headers(origin.and_then(|origin| origin.viewed.revision()), headers);
+            // The forms of a value share their `ETag`, which conditions name. So a cache that asks
+            // whether its copy is current could show one form for the other, and an old time to live.
+            if matches!(*log.method(), Method::GET | Method::HEAD)
+                && (status.is_success() || status == StatusCode::NOT_MODIFIED)
+            {
+                caching = HeaderValue::from_static("no-store");
+            }
+        }
+        headers.entry(header::CACHE_CONTROL).or_insert(caching);
         log.end(status);
         response
     }
+}
 
+impl Route {
     /// Validates and authenticates the request.
     fn authenticate(&self, request: &Request, log: &RequestLog) -> Result<Caller, ApiError> {
-        if let Some(cut) = request.extensions().get::<CutHead>() {
+        if let Some(cut) = request.extensions().get().and_then(|it: &Arrival| it.cut) {
             let limits = &self.edge.config.limits;
             return Err(match cut {
                 CutHead::Bytes(actual) => {
-                    ApiError::HeadTooLarge { limit: limits.header_bytes, actual: *actual }
+                    ApiError::HeadTooLarge { limit: limits.header_bytes, actual }
                 }
                 CutHead::Lines => ApiError::TooManyHeaders { limit: limits.headers.into() },
             });
@@ -229,75 +256,50 @@ impl Route {
         });
         if let Err(refused @ (ApiError::Misdirected(_) | ApiError::FromPage(_))) = valid {
             let why = if matches!(refused, ApiError::FromPage(_)) { "a page" } else { "the host" };
-            log.refused(request.extensions().get::<Remote>().copied(), why);
+            log.refused(request, why);
             return Err(refused);
         }
         valid?;
         authenticate::caller(&self.edge, request, log)
     }
 
-    /// Runs the handler with an in-flight permit, if the route needs one, and counts the result.
-    async fn measure<F: Future<Output = Response>>(
-        &self,
-        mut request: Request,
-        handler: impl FnOnce(Request) -> F,
-    ) -> Response {
-        let Some(name) = &self.name else { return handler(request).await };
-        let start = Instant::now();
-        let series = self.series.of(name, request.method());
-        let is_read = self.dialect.only_reads || request.method().is_safe();
-        let response = match self.admit(&mut request) {
-            Ok(None) => handler(request).await,
-            Ok(Some(permit)) => {
-                let mut response = handler(request).await;
-                // The connection holds the permit until the client has the response. Routes whose
-                // response has no end, or is produced while it is sent, release the permit early,
-                // so that they do not block others.
-                response.extensions_mut().insert(permit);
-                response
-            }
-            Err(error) => error.into_response(),
-        };
+    /// Counts and times a request, if the route has a name.
+    fn measure(&self, log: &RequestLog, response: &Response) {
+        let Some(name) = &self.name else { return };
         let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
         let (now, status) = (Instant::now(), response.status().as_u16());
-        let took = (now - start).saturating_sub(waited);
-        series.record(status, took.as_secs_f64());
+        let took = (now - log.start()).saturating_sub(waited);
+        self.series.of(name, log.method()).record(status, took.as_secs_f64());
         if self.is_data {
+            let is_read = self.dialect.only_reads || log.method().is_safe();
             self.edge.load.record(now, is_read, status, took);
         }
-        response
     }
 
-    /// An in-flight permit for a request of the data API, or a refusal if there are too many.
-    fn admit(&self, request: &mut Request) -> Result<Option<InFlightPermit>, ApiError> {
+    /// Gives a request of the data API an in-flight permit, or refuses if there are too many.
+    fn take_permit(&self, request: &Request) -> Result<(), ApiError> {
         if !(self.needs_permit)(request.method()) {
-            return Ok(None);
+            return Ok(());
         }
         self.edge.check_cluster()?;
-        match self.edge.in_flight.clone().try_acquire_owned() {
-            Ok(permit) => {
-                let permit = InFlightPermit::new(permit);
-                request.extensions_mut().insert(permit.clone());
-                Ok(Some(permit))
+        match (self.edge.in_flight.clone().try_acquire_owned(), request.extensions().get()) {
+            (Ok(permit), Some(Arrival { permit: place, .. })) => place.hold(permit),
+            (Ok(_), None) => {}
+            (Err(_), _) if self.edge.handle.is_draining() => {
+                return Err(ApiError::Draining("this node is shutting down".into()));
             }
-            Err(_) if self.edge.handle.is_draining() => {
-                Err(ApiError::Draining("this node is shutting down".into()))
-            }
-            Err(_) => Err(ApiError::Overloaded),
+            (Err(_), _) => return Err(ApiError::Overloaded),
         }
+        Ok(())
     }
 
     /// Names the node, its term and the revision: the one that was `viewed`, or else the newest.
-    fn add_node_headers(&self, viewed: Option<u64>, has_data: bool, headers: &mut HeaderMap) {
+    fn add_node_headers(&self, viewed: Option<u64>, headers: &mut HeaderMap) {
         let handle = &self.edge.handle;
         let revision = viewed.unwrap_or_else(|| handle.known_revision());
         headers.entry(NODE).or_insert_with(|| handle.id().into());
         headers.entry(TERM).or_insert_with(|| handle.term().into());
         headers.entry(REVISION).or_insert_with(|| revision.into());
-        // The forms of a value share their `ETag`, which conditions name. So a cache that asks
-        // whether its copy is current could show one form for the other, and an old time to live.
-        let caching = if has_data { HeaderValue::from_static("no-store") } else { NO_CACHE };
-        headers.entry(header::CACHE_CONTROL).or_insert(caching);
     }
 }
 
@@ -358,7 +360,6 @@ pub(crate) fn request_id(headers: &HeaderMap) -> HeaderValue {
     });
     given.cloned().unwrap_or_else(|| {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let text = format!("{:x}-{number:x}", *PROCESS);
-        HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("unknown"))
+        short_value(format_args!("{:x}-{number:x}", *PROCESS))
     })
 }

@@ -18,6 +18,10 @@ pub(crate) mod lazy_body;
 mod long_reads;
 pub(crate) mod parameters;
 
+use std::io::Write as _;
+
+use axum::http::HeaderValue;
+
 pub(crate) use audit::REPLAYED;
 #[cfg(test)]
 pub(crate) use authorize::DENIED;
@@ -29,6 +33,15 @@ pub(crate) use edge::Edge;
 pub(crate) use error::{ApiError, etag};
 pub(crate) use long_reads::SLICE;
 pub(crate) use parameters::NUMBER_MAX;
+
+/// A header of numbers and ASCII, with at most 32 bytes. It takes one allocation, and a `String` three.
+fn short_value(text: std::fmt::Arguments<'_>) -> HeaderValue {
+    let mut bytes = [0; 32];
+    let mut rest = &mut bytes[..];
+    rest.write_fmt(text).expect("a short text");
+    let unused = rest.len();
+    HeaderValue::from_bytes(&bytes[..bytes.len() - unused]).expect("visible ASCII")
+}
 
 /// Whether this is the path of a health probe.
 pub(crate) fn is_probe(path: &str) -> bool {

@@ -1,5 +1,6 @@
 //! Query parameters. A struct of them reads itself from a query and describes itself.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub(crate) trait Parameters: Sized {
     /// Whether the parameter with this name may be repeated. `None`: there is none.
     fn may_repeat(name: &str) -> Option<bool>;
     fn names() -> Vec<&'static str>;
-    fn of(query: &Query) -> Result<Self, ApiError>;
+    fn of(query: &Query<'_>) -> Result<Self, ApiError>;
 }
 
 /// A route without parameters.
@@ -35,7 +36,7 @@ impl Parameters for () {
         Vec::new()
     }
 
-    fn of(_: &Query) -> Result<Self, ApiError> {
+    fn of(_: &Query<'_>) -> Result<Self, ApiError> {
         Ok(())
     }
 }
@@ -49,7 +50,7 @@ impl<A: Parameters, B: Parameters> Parameters for (A, B) {
         [A::names(), B::names()].concat()
     }
 
-    fn of(query: &Query) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>) -> Result<Self, ApiError> {
         Ok((A::of(query)?, B::of(query)?))
     }
 }
@@ -63,7 +64,7 @@ pub(crate) fn query<P: Parameters>(uri: &Uri) -> Result<P, ApiError> {
 pub(crate) trait FromQuery: Sized {
     const MAY_REPEAT: bool = false;
 
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError>;
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError>;
 }
 
 /// Declares parameters. The comment of a field is its description. A type that is not one of JSON
@@ -91,7 +92,7 @@ macro_rules! parameters {
             }
 
             fn of(
-                query: &$crate::http::request::parameters::Query,
+                query: &$crate::http::request::parameters::Query<'_>,
             ) -> Result<Self, $crate::http::request::ApiError> {
                 use $crate::http::request::parameters::FromQuery;
                 Ok(Self { $($field: FromQuery::of(query, stringify!($field))?,)+ })
@@ -103,18 +104,22 @@ pub(crate) use parameters;
 
 /// The query of a request, decoded.
 #[derive(Debug)]
-pub(crate) struct Query {
-    pairs: Vec<(String, Vec<u8>)>,
+pub(crate) struct Query<'a> {
+    pairs: Vec<(Cow<'a, str>, Cow<'a, [u8]>)>,
 }
 
-impl Query {
-    fn parse<P: Parameters>(uri: &Uri) -> Result<Self, ApiError> {
+impl<'a> Query<'a> {
+    fn parse<P: Parameters>(uri: &'a Uri) -> Result<Self, ApiError> {
+        let mut pairs = Vec::new();
+        let Some(query) = uri.query() else { return Ok(Self { pairs }) };
         let name_parameter = name_parameter(uri);
-        let mut pairs: Vec<(String, Vec<u8>)> = Vec::new();
-        for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let name = String::from_utf8_lossy(&percent_decode(name, true)?).into_owned();
-            let is_name = name_parameter == Some(name.as_str());
+            let name: Cow<'_, str> = match percent_decode(name, true)? {
+                Cow::Borrowed(_) => name.into(),
+                Cow::Owned(name) => String::from_utf8_lossy(&name).into_owned().into(),
+            };
+            let is_name = name_parameter == Some(&name);
             let Some(may_repeat) = P::may_repeat(&name).or(is_name.then_some(false)) else {
                 let known = P::names();
                 let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
@@ -133,7 +138,7 @@ impl Query {
     }
 
     fn bytes(&self, name: &str) -> Option<&[u8]> {
-        self.pairs.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_slice())
+        self.pairs.iter().find(|(other, _)| other == name).map(|(_, value)| &**value)
     }
 
     fn text(&self, name: &str) -> Result<Option<&str>, ApiError> {
@@ -156,7 +161,7 @@ impl Query {
 
 /// Any bytes.
 impl FromQuery for Option<Bytes> {
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         Ok(query.bytes(name).map(Bytes::copy_from_slice))
     }
 }
@@ -165,21 +170,21 @@ impl FromQuery for Option<Bytes> {
 impl FromQuery for Vec<Bytes> {
     const MAY_REPEAT: bool = true;
 
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         let given = query.pairs.iter().filter(|(other, _)| other == name);
         Ok(given.map(|(_, value)| Bytes::copy_from_slice(value)).collect())
     }
 }
 
 impl FromQuery for Option<String> {
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         Ok(query.text(name)?.map(str::to_owned))
     }
 }
 
 /// `true`, `false`, or given without a value, which means true.
 impl FromQuery for Option<bool> {
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         // Python's libraries write `True`.
         query.parsed(name, "true or false", |text| match text.to_ascii_lowercase().as_str() {
             "false" | "0" => Some(false),
@@ -191,20 +196,20 @@ impl FromQuery for Option<bool> {
 
 /// A whole number, up to [`NUMBER_MAX`].
 impl FromQuery for Option<u64> {
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         let what = format_args!("a whole number up to {NUMBER_MAX}");
         query.parsed(name, what, |text| text.parse().ok().filter(|number| *number <= NUMBER_MAX))
     }
 }
 
 impl FromQuery for Option<Duration> {
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         query.parsed(name, "a duration such as 500ms or 5s", parse_duration)
     }
 }
 
 impl FromQuery for Option<Consistency> {
-    fn of(query: &Query, name: &str) -> Result<Self, ApiError> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         query.parsed(name, "linearizable or stale", |text| {
             match text.to_ascii_lowercase().as_str() {
                 "linearizable" => Some(Consistency::Linearizable),

@@ -239,7 +239,7 @@ pub(crate) fn fence(headers: &HeaderMap) -> Result<Option<Fence>, ApiError> {
     if name.is_empty() || name.len() > LOCK_NAME_MAX {
         return Err(wrong());
     }
-    Ok(Some(Fence { name: name.into(), token }))
+    Ok(Some(Fence { name: name.into_owned().into(), token }))
 }
 
 fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a [u8]>, ApiError> {

@@ -37,8 +37,8 @@ impl Directory {
     pub fn accepts_host(&self, host: &str) -> bool {
         let name = name_of(host);
         // Browsers take a name for an address if its last part is a number, and never look it up.
-        let last = name.rsplit('.').next().unwrap_or_default();
-        let is_number = !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit());
+        let last = name.as_bytes().rsplit(|byte| *byte == b'.').next().unwrap_or_default();
+        let is_number = !last.is_empty() && last.iter().all(u8::is_ascii_digit);
         self.accepts_any_host()
             // Browsers always send a name.
             || name.is_empty()
@@ -89,7 +89,8 @@ pub fn is_same_host(one: &str, other: &str) -> bool {
 
 /// The name without the port, and without the dot that may end a complete name.
 fn name_of(host: &str) -> &str {
-    let name = if host.starts_with('[') { host } else { host.split(':').next().unwrap_or(host) };
+    let port = host.bytes().position(|byte| byte == b':').filter(|_| !host.starts_with('['));
+    let name = port.map_or(host, |port| &host[..port]);
     name.strip_suffix('.').unwrap_or(name)
 }
 

@@ -19,7 +19,7 @@ pub(crate) fn wanted(
     let mut given = headers.get_all(header::RANGE).iter();
     let (Some(range), None) = (given.next(), given.next()) else { return Ok(None) };
     // The comparison is strong. A date never matches, since values have none.
-    let same = |tag: &axum::http::HeaderValue| tag.as_bytes() == etag(revision).as_bytes();
+    let same = |tag: &axum::http::HeaderValue| tag == etag(revision);
     if !headers.get_all(header::IF_RANGE).iter().all(same) {
         return Ok(None);
     }

@@ -87,7 +87,7 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
     // A failed `If-Match` is refused at once, without a wait.
     lookup.check_if_match(view.get(&lookup.key)?.as_ref())?;
     let waiting = Instant::now();
-    let view = wait.until_changed(&lookup.edge, &lookup.head, &lookup.key, view).await;
+    let view = Box::pin(wait.until_changed(&lookup.edge, &lookup.head, &lookup.key, view)).await;
     let waited = Waited(waiting.elapsed());
     let response = match view {
         Ok(view) => lookup.answer_in_turn(view, None, Instant::now() + timeout).await,
@@ -107,39 +107,39 @@ struct KeyLookup {
 }
 
 impl KeyLookup {
-    /// Like [`Self::answer`]. The work for a past state or for a long value in JSON is done on the
-    /// threads for long reads; all others are answered at once.
+    /// The response from `view`, or from the state as of `revision` if that is given. The work for
+    /// a past state or for a long value in JSON is done on the threads for long reads.
     async fn answer_in_turn(
         self,
         view: View,
         revision: Option<u64>,
         until: Instant,
     ) -> Result<Response, ApiError> {
-        let is_long = |record: Record<'_>| record.value.len() > value::COPIED;
-        let takes_long = revision.is_some()
-            || (view.get(&self.key)?.is_some_and(|it| is_long(it) && self.wants_envelope(&it)));
-        if takes_long {
-            let edge = self.edge.clone();
-            edge.long_read(until, move || self.answer(&view, revision)).await
-        } else {
-            self.answer(&view, revision)
+        if revision.is_none() {
+            let record = view.get(&self.key)?;
+            let is_long =
+                |it: &Record<'_>| it.value.len() > value::COPIED && self.wants_envelope(it);
+            if !record.as_ref().is_some_and(is_long) {
+                return self.answer(&view, record);
+            }
         }
+        let edge = self.edge.clone();
+        let read = move || {
+            let Some(revision) = revision else { return self.answer(&view, view.get(&self.key)?) };
+            check_kept(&view, revision)?;
+            self.answer(&view, view.get_at(&self.key, revision)?)
+        };
+        // Boxed, so that all other reads do not pay for its size.
+        Box::pin(edge.long_read(until, read)).await
     }
 
-    /// The response from `view`, or from the state as of `revision` if that is given.
-    fn answer(&self, view: &View, revision: Option<u64>) -> Result<Response, ApiError> {
-        let record = match revision {
-            None => view.get(&self.key)?,
-            Some(revision) => {
-                check_kept(view, revision)?;
-                view.get_at(&self.key, revision)?
-            }
-        };
+    /// The response for a record that was found in `view`.
+    fn answer(&self, view: &View, record: Option<Record<'_>>) -> Result<Response, ApiError> {
         self.check_if_match(record.as_ref())?;
         let record = record.ok_or_else(|| ApiError::NotFound("there is no such key".into()))?;
         let headers = &self.head.headers;
-        let tag = etag(record.mod_revision);
-        let tag = [(header::ETAG, tag), (header::VARY, "Accept".to_owned())];
+        let vary = HeaderValue::from_static("Accept");
+        let tag = [(header::ETAG, etag(record.mod_revision)), (header::VARY, vary)];
         let unchanged = match &self.conditions.if_none_match {
             None => false,
             Some(Tags::Any) => true,
@@ -161,10 +161,9 @@ impl KeyLookup {
             _ => None,
         };
         let mut response = self.raw(view, &record, part)?;
-        response.headers_mut().extend(
-            tag.into_iter()
-                .filter_map(|(name, tag)| HeaderValue::try_from(tag).ok().map(|tag| (name, tag))),
-        );
+        for (name, value) in tag {
+            response.headers_mut().insert(name, value);
+        }
         Ok(response)
     }
 
@@ -176,8 +175,10 @@ impl KeyLookup {
         part: Option<Range<usize>>,
     ) -> Result<Response, ApiError> {
         let bytes = part.clone().unwrap_or(0..record.value.len());
-        let handle = self.edge.handle.clone();
-        let newest = Box::new(move || handle.stale_view());
+        let newest = || -> value::Newest {
+            let handle = self.edge.handle.clone();
+            Box::new(move || handle.stale_view())
+        };
         let share = self.edge.share();
         let mut response = value::response(view, &self.key, record, bytes, share, newest)?;
         describe(&mut response, record, part);

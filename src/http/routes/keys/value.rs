@@ -39,7 +39,7 @@ pub(crate) fn response(
     record: &Record<'_>,
     part: Range<usize>,
     mut share: ByteShare,
-    newest: Newest,
+    newest: impl FnOnce() -> Newest,
 ) -> Result<Response, ApiError> {
     if part.len() > COPIED
         && let Some(held) = view.held(key)?
@@ -50,7 +50,7 @@ pub(crate) fn response(
             part,
             key: key.clone(),
             revision: record.mod_revision,
-            newest,
+            newest: newest(),
             share,
             limit: PIN_LIMIT,
             move_at: Some(Instant::now() + PIN_LIMIT),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     fn body(view: &View, record: &Record<'_>, part: Range<usize>) -> Body {
-        let newest = Box::new(|| panic!("it does not take long"));
+        let newest = || -> Newest { Box::new(|| panic!("it does not take long")) };
         response(view, &KEY, record, part, share(), newest).expect("intact").into_body()
     }
 

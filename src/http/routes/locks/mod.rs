@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa_axum::routes;
 
-use crate::http::connection::DisconnectSignal;
+use crate::http::connection::{Arrival, DisconnectSignal};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::layer::Waited;
@@ -189,7 +189,7 @@ pub(crate) async fn take(edge: Edge, request: Request) -> Result<Response, ApiEr
     let options = LockOptions::read(json_body::json(&body)?, edge.config.limits.max_timeout)?;
     let done = edge.request_lock(&head.headers, timeout, &name, &options).await?;
     drop(permit);
-    let disconnect = head.extensions.remove::<DisconnectSignal>();
+    let disconnect = head.extensions.remove::<Arrival>().map(|arrival| arrival.disconnect);
     let waiting = Instant::now();
     let claim = edge.claim_for(&name, options, &done.applied, disconnect).await;
     let mut response = done.answer(|_| Ok(Json(lock_held(&name, claim?)).into_response()));

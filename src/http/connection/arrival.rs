@@ -1,0 +1,46 @@
+//! What a connection tells the handler of a request. It is one extension of the request, because
+//! each extension costs an allocation.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::http::Extensions;
+
+use super::{CutHead, DisconnectSignal, InFlightPermit};
+use crate::auth::Certificate;
+
+/// The other end of a connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Client {
+    pub(crate) address: SocketAddr,
+    pub(crate) certificate: Option<Arc<Certificate>>,
+}
+
+/// How a request arrived.
+#[derive(Clone, Debug)]
+pub(crate) struct Arrival {
+    pub(crate) client: Client,
+    /// The limit at which its head was cut off.
+    pub(crate) cut: Option<CutHead>,
+    pub(crate) disconnect: DisconnectSignal,
+    pub(crate) permit: InFlightPermit,
+}
+
+impl Arrival {
+    /// Adds it to a request. The connection keeps the result until the client has the response.
+    pub(super) fn mark(
+        request: &mut Extensions,
+        client: &Client,
+        cut: Option<CutHead>,
+        disconnect: DisconnectSignal,
+    ) -> InFlightPermit {
+        let permit = InFlightPermit::default();
+        request.insert(Self { client: client.clone(), cut, disconnect, permit: permit.clone() });
+        permit
+    }
+
+    /// The address that a request came from.
+    pub(crate) fn address(request: &Extensions) -> Option<SocketAddr> {
+        request.get().map(|arrival: &Self| arrival.client.address)
+    }
+}
