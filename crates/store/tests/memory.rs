@@ -276,6 +276,43 @@ fn a_checkpoint_holds_no_more_than_it_writes() {
     db.check().unwrap();
 }
 
+/// A compaction copies the state at its beginning, and keeps no page that was made later.
+#[test]
+fn a_compaction_holds_no_more_than_it_copies() {
+    let mut db = open_db(&SimDisk::new(1));
+    let (mut rng, mut model) = (Rng::new(8), Model::new());
+    let mut txn = db.begin();
+    for n in 0..if cfg!(miri) { 2 } else { 1000_u16 } {
+        let (key, value) = (format!("z{n}").into_bytes(), vec![7; 5000]);
+        txn.put(Tree::Kv, &key, &value).unwrap();
+        model.insert(key, value);
+    }
+    txn.commit().unwrap();
+    let job = db.begin_checkpoint().unwrap().unwrap();
+    db.finish_checkpoint(job.run().unwrap()).unwrap();
+    // Now some pages are in the file and some on the heap. Checkpoints move on from both.
+    batch(&mut db, &mut rng, &mut model, 1);
+    let (job, second, copied) = (db.begin_compaction(), db.begin_compaction(), model.clone());
+    for applied in 2..6 {
+        batch(&mut db, &mut rng, &mut model, applied);
+        let job = db.begin_checkpoint().unwrap().unwrap();
+        db.finish_checkpoint(job.run().unwrap()).unwrap();
+    }
+    drop(second);
+    let (published, work) = (db.published(), Mutex::new((&mut db, rng, &mut model)));
+    let before = published.written_bytes();
+    let (batches, held, writing) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let busy = Busy { work, batches, held, writing };
+    let copy = job.run(&busy).unwrap();
+    let (held, written) = (busy.held.into_inner(), published.written_bytes() - before);
+    assert!(cfg!(miri) || held < written / 10, "{held} of {written} bytes were held");
+    same(&copy.published().snapshot(), &copied);
+    copy.check().unwrap();
+    batch(&mut db, &mut Rng::new(1), &mut model, 10_000);
+    same(&db.published().snapshot(), &model);
+    db.check().unwrap();
+}
+
 #[test]
 fn a_checkpoint_is_streamed_while_the_database_goes_on() {
     let disk = SimDisk::new(1);

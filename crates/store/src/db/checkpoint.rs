@@ -102,12 +102,13 @@ impl CheckpointDone {
 }
 
 impl Db {
-    /// Bytes of replaced pages that a reader other than the running checkpoint can still use. As
-    /// long as a snapshot is in use, this grows with every batch, in memory and in the file. If it
-    /// gets large, wait for the checkpoint before applying more.
+    /// Bytes of replaced pages that a reader can still use, without those of the running checkpoint
+    /// and of compactions. As long as a snapshot is in use, this grows with every batch, in memory
+    /// and in the file. If it gets large, wait for the checkpoint before applying more.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
-        self.space.busy_pages().saturating_sub(self.withheld_pages) * PAGE as u64
+        self.space.busy_pages().saturating_sub(self.withheld_pages + self.preserved.pages)
+            * PAGE as u64
     }
 
     /// Bytes of changed pages that the running checkpoint has still to write. They stay in memory

@@ -1,7 +1,7 @@
 //! Compaction: writes the database to a new file, in key order and without holes, and then replaces
 //! the old file.
 //!
-//! 1. [`Db::begin_compaction`] takes the newest snapshot.
+//! 1. [`Db::begin_compaction`] freezes the newest state (`frozen.rs`).
 //! 2. [`CompactJob::run`], on any thread, copies it to a file next to the database. Leaves and
 //!    branches are about nine tenths full, overflow pages are consecutive, and page numbers follow
 //!    the order of the keys. As for a checkpoint, the meta page is written after everything else is
@@ -13,8 +13,8 @@
 //! have all entries since the last checkpoint of either file. A crash leaves an unfinished file,
 //! which the next start removes.
 //!
-//! The job needs memory for one page per level, one write, and the bitmap. The old file grows
-//! meanwhile, because it cannot reuse the pages of the snapshot.
+//! The job needs memory for one page per level, one write, and the bitmap. The old file cannot
+//! reuse the pages of the frozen state meanwhile, so it may grow by as much as they take.
 //!
 //! Left out: compaction in place, which would have to move pages that readers use.
 
@@ -24,13 +24,13 @@ use std::sync::Arc;
 
 use super::allocator::Bitmap;
 use super::count::has_counts;
+use super::frozen::Frozen;
 use super::meta::{BitmapRun, Meta, ROOTS, Root, SLOTS};
 use super::page::{
     self, Child, KEY_INLINE, KeyCount, Kind, OverflowRun, OwnedKey, ROOM, Value, View,
 };
-use super::scan::Scan;
 use super::tree::corrupt;
-use super::{Db, DbOptions, DbState, Snapshot, Tree, discard};
+use super::{Db, DbOptions, DbState, Tree, discard};
 use crate::checksum::crc32c;
 use crate::disk::map::{PAGE, PageMap};
 use crate::disk::throttle::{Throttle, ThrottledWriter, WRITE};
@@ -46,6 +46,9 @@ const FILL: usize = ROOM * 9 / 10;
 /// Free disk space that must remain for other uses when a compaction begins.
 const SPARE: u64 = 64 << 20;
 
+/// Bytes that are copied from one snapshot. It keeps all that batches write meanwhile.
+const IN_A_ROW: usize = 128 << 10;
+
 /// The name of the new file until it replaces `path`.
 #[must_use]
 pub fn compacting(path: &Path) -> PathBuf {
@@ -55,7 +58,7 @@ pub fn compacting(path: &Path) -> PathBuf {
 /// Writes the new file. It may run on any thread.
 #[derive(Debug)]
 pub struct CompactJob {
-    snapshot: Arc<Snapshot>,
+    frozen: Frozen,
     disk: Arc<dyn Disk>,
     options: DbOptions,
     identity: Identity,
@@ -66,10 +69,10 @@ pub struct CompactJob {
 impl Db {
     /// Prepares a compaction of the newest state.
     #[must_use]
-    pub fn begin_compaction(&self) -> CompactJob {
+    pub fn begin_compaction(&mut self) -> CompactJob {
         let path = compacting(&self.options.path);
         CompactJob {
-            snapshot: Arc::clone(&self.current),
+            frozen: self.freeze(),
             disk: Arc::clone(&self.disk),
             options: DbOptions { path, ..self.options.clone() },
             identity: self.identity(),
@@ -116,7 +119,7 @@ impl CompactJob {
     /// The last entry in the new file. The log must keep all entries after it.
     #[must_use]
     pub fn applied(&self) -> raft::types::LogId {
-        self.snapshot.state().applied
+        self.frozen.state.applied
     }
 
     /// The new file.
@@ -132,7 +135,7 @@ impl CompactJob {
     /// [`crate::is_no_space`]. In both cases the unfinished file can be removed. After `Corrupt` or
     /// any other `Io` the process must end.
     pub fn run(self, throttle: &dyn Throttle) -> Result<Db, StoreError> {
-        let Self { snapshot, disk, options, identity, seq, live_bytes } = self;
+        let Self { frozen, disk, options, identity, seq, live_bytes } = self;
         discard(&*disk, &options.path)?;
         // The log and the old file grow meanwhile, so more space is needed than for the copy alone.
         let needed = live_bytes + live_bytes / 4 + SPARE;
@@ -143,26 +146,36 @@ impl CompactJob {
         let mut file = NewFile::create(&*disk, &options, throttle, seq)?;
         let mut roots = [Root::default(); ROOTS];
         for (tree, new) in Tree::ALL.into_iter().zip(&mut roots) {
-            *new = copy_tree(&mut file, &snapshot, tree)?;
+            *new = copy_tree(&mut file, &frozen, tree)?;
         }
-        file.finish(identity, roots, snapshot.state())?;
+        file.finish(identity, roots, &frozen.state)?;
         // The file is opened again: a map knows only the pages that were in it when it was opened.
-        drop((file, snapshot));
+        drop((file, frozen));
         Db::open(disk, options, identity)
     }
 }
 
-fn copy_tree(file: &mut NewFile<'_>, snapshot: &Snapshot, tree: Tree) -> Result<Root, StoreError> {
-    let root = *snapshot.root(tree);
-    let mut tree = NewTree::new(has_counts(tree, snapshot.state().rules));
-    let mut scan = Scan::new(snapshot, root, (Bound::Unbounded, Bound::Unbounded), false);
-    while let Some((key, value)) = scan.next()? {
-        tree.add(file, key, value)?;
+fn copy_tree(file: &mut NewFile<'_>, frozen: &Frozen, tree: Tree) -> Result<Root, StoreError> {
+    let mut new = NewTree::new(has_counts(tree, frozen.state.rules));
+    loop {
+        let snapshot = frozen.snapshot();
+        let from = if new.entries == 0 { Bound::Unbounded } else { Bound::Excluded(&new.last[..]) };
+        let (mut scan, mut copied) = (snapshot.scan(tree, from, Bound::Unbounded, false), 0);
+        while copied < IN_A_ROW
+            && let Some((key, value)) = scan.next()?
+        {
+            new.add(file, key, value)?;
+            copied += key.len() + value.len();
+        }
+        // In a tree whose keys are out of order, the scans could go round in a circle.
+        let root = snapshot.root(tree);
+        if copied < IN_A_ROW || new.entries > root.entries {
+            if new.entries != root.entries {
+                return Err(corrupt(snapshot.pin.map().name(), root.page, "has lost entries"));
+            }
+            return new.finish(file);
+        }
     }
-    if tree.entries != root.entries {
-        return Err(corrupt(snapshot.pin.map().name(), root.page, "has lost entries"));
-    }
-    tree.finish(file)
 }
 
 /// A page that still gets cells.
@@ -381,7 +394,9 @@ impl<'a> NewFile<'a> {
     /// Adds bytes to the next write, padded to whole pages.
     fn gather(&mut self, page: u64, bytes: &[u8]) -> Result<(), StoreError> {
         let follows = self.first + (self.gathered.len() / PAGE) as u64;
-        if page != follows || self.gathered.len() + bytes.len() > WRITE {
+        // Filling more than one piece at a time would keep a core from clients for milliseconds.
+        let piece = self.throttle.sync_every().min(WRITE as u64);
+        if page != follows || (self.gathered.len() + bytes.len()) as u64 > piece {
             self.flush()?;
             self.first = page;
         }

@@ -16,6 +16,7 @@ pub(crate) mod check;
 pub(crate) mod checkpoint;
 pub mod compact;
 mod count;
+mod frozen;
 pub mod mend;
 pub(crate) mod meta;
 pub(crate) mod page;
@@ -47,6 +48,7 @@ use crate::checksum::crc32c;
 use crate::identity::Identity;
 use allocator::{Allocator, Bitmap, PageTable};
 use checkpoint::UnwrittenPages;
+use frozen::Preserved;
 use meta::{BitmapRun, Meta, ROOTS, Root, SLOTS};
 use page::{OverflowRun, View};
 use pool::Pool;
@@ -162,6 +164,8 @@ pub struct Db {
     /// finished.
     pub(super) withheld: Retired,
     pub(super) withheld_pages: u64,
+    /// Replaced pages that no snapshot reads any more, but a compaction may.
+    preserved: Preserved,
     pub(super) durable: DurableCheckpoint,
     pub(super) previous: Option<DurableCheckpoint>,
     /// Where the bitmap of the last checkpoint is on disk. The next checkpoint frees these pages.
@@ -567,6 +571,7 @@ impl Db {
             retired: Retired::new(),
             withheld: Retired::new(),
             withheld_pages: 0,
+            preserved: Preserved::default(),
             bitmap: meta.bitmap,
             durable,
             previous,
@@ -725,7 +730,11 @@ impl Db {
     fn hide_unread(&mut self) {
         let oldest = self.map.oldest_pin();
         while self.retired.front().is_some_and(|(pin, _)| *pin < oldest) {
-            let Some((_, pages)) = self.retired.pop_front() else { break };
+            let Some((_, mut pages)) = self.retired.pop_front() else { break };
+            self.preserved.take_from(&mut pages);
+            self.map.hide(pages);
+        }
+        if let Some(pages) = self.preserved.release() {
             self.map.hide(pages);
         }
     }

@@ -106,13 +106,14 @@ pub struct Background<'a>(pub &'a dyn Throttle);
 const LONGER: u32 = 3;
 
 impl Throttle for Background<'_> {
+    /// Small pieces delay clients little. With long pauses they would take more than twice as long.
     fn rest(&self, took: Duration) {
-        self.0.rest(took.saturating_mul(LONGER));
+        let times = if self.sync_every() < SYNC_EVERY { 1 } else { LONGER };
+        self.0.rest(took.saturating_mul(times));
     }
 
-    /// Smaller pieces would make it take longer, and until it ends it pins all replaced pages.
     fn sync_every(&self) -> u64 {
-        self.0.sync_every().max(SYNC_EVERY)
+        self.0.sync_every()
     }
 
     /// A new file is smaller than the old one, so the room comes back.

@@ -676,7 +676,8 @@ fn space_is_given_back() {
     db.check().unwrap();
     let (size, live) = (db.size_bytes(), db.live_bytes());
     assert!(size <= 2 * live, "{size} bytes for {live} in use");
-    drop(db.adopt(db.begin_compaction().run(&Unthrottled).unwrap()).unwrap());
+    let copy = db.begin_compaction().run(&Unthrottled).unwrap();
+    drop(db.adopt(copy).unwrap());
     assert_eq!(db.check().unwrap().entries, KEYS);
     let (size, live) = (db.size_bytes(), db.live_bytes());
     assert!(size * 100 <= live * 115, "{size} bytes for {live} in use");

@@ -84,8 +84,8 @@ impl<W> Core<W> {
     }
 
     /// Must entries wait for the running checkpoint? Until a checkpoint ends, new changes stay in
-    /// memory beside the pages that it has not written yet and the pages that a compaction or a
-    /// slow reader pins. So before that becomes too much, committed entries wait in the log. The
+    /// memory beside the pages that it has not written yet and the pages that a slow
+    /// reader pins. So before that becomes too much, committed entries wait in the log. The
     /// limit that includes pinned pages is higher, because the end of the checkpoint does not free
     /// them.
     fn is_ahead_of_the_disk(&self) -> bool {

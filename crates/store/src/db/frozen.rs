@@ -1,0 +1,103 @@
+//! A state that stays readable for a long job, such as a compaction.
+//!
+//! A [`Snapshot`] keeps every page that is written after it, so its cost grows with each batch. A
+//! frozen state keeps only its own pages: the database does not remove them from the map when
+//! batches replace them. The job reads them through snapshots that it soon drops.
+
+use std::sync::{Arc, Weak};
+
+use super::allocator::Bitmap;
+use super::meta::{ROOTS, Root};
+use super::{Db, DbState, Snapshot};
+use crate::disk::map::PageMap;
+
+/// The state after one batch.
+#[derive(Debug)]
+pub(super) struct Frozen {
+    map: Arc<PageMap>,
+    roots: [Root; ROOTS],
+    pub(super) state: DbState,
+    /// Its pages. They are kept as long as this exists.
+    _pages: Arc<Bitmap>,
+}
+
+impl Frozen {
+    pub(super) fn snapshot(&self) -> Snapshot {
+        Snapshot { pin: self.map.pin(), roots: self.roots, state: self.state.clone() }
+    }
+}
+
+/// Replaced pages and runs of frozen states.
+#[derive(Debug, Default)]
+pub(super) struct Preserved {
+    states: Vec<Weak<Bitmap>>,
+    runs: Vec<(u64, u64)>,
+    pub(super) pages: u64,
+}
+
+impl Preserved {
+    /// Takes out of `replaced` what belongs to a frozen state. No such page was given out again
+    /// since then, so its number identifies it.
+    pub(super) fn take_from(&mut self, replaced: &mut Vec<(u64, u64)>) {
+        for state in self.states.iter().filter_map(Weak::upgrade) {
+            for (page, pages) in replaced.extract_if(.., |(page, _)| state.get(*page)) {
+                self.runs.push((page, pages));
+                self.pages += pages;
+            }
+        }
+    }
+
+    /// What was kept only for states that were dropped since the last call.
+    pub(super) fn release(&mut self) -> Option<Vec<(u64, u64)>> {
+        self.states.extract_if(.., |state| state.strong_count() == 0).last()?;
+        let mut runs = std::mem::take(&mut self.runs);
+        self.pages = 0;
+        self.take_from(&mut runs);
+        Some(runs)
+    }
+}
+
+impl Db {
+    /// Freezes the newest state.
+    pub(super) fn freeze(&mut self) -> Frozen {
+        let pages = Arc::new(self.space.live().clone());
+        self.preserved.states.push(Arc::downgrade(&pages));
+        let Snapshot { roots, state, .. } = &*self.current;
+        Frozen { map: Arc::clone(&self.map), roots: *roots, state: state.clone(), _pages: pages }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Tree;
+    use crate::testing::empty_db;
+
+    fn put_all(db: &mut Db, byte: u8) {
+        let mut txn = db.begin();
+        for key in 1..=100 {
+            txn.put(Tree::Kv, &[key], &vec![byte; 100 * usize::from(key)]).expect("room");
+        }
+        txn.commit().expect("a whole batch");
+        // The pin of a batch keeps what that batch has replaced.
+        db.begin().commit().expect("a whole batch");
+    }
+
+    #[test]
+    fn its_pages_are_kept_once_and_freed_when_it_is_dropped() {
+        let mut db = empty_db();
+        put_all(&mut db, 0);
+        let (frozen, live) = (db.freeze(), db.space.live_pages());
+        for byte in 1..10 {
+            put_all(&mut db, byte);
+        }
+        assert!((live - 10..=live).contains(&db.space.busy_pages()));
+        assert_eq!(
+            frozen.snapshot().get(Tree::Kv, &[100]).expect("intact"),
+            Some(&[0; 10_000][..])
+        );
+        drop(frozen);
+        put_all(&mut db, 10);
+        assert_eq!((db.space.busy_pages(), db.preserved.pages), (0, 0));
+    }
+}
