@@ -58,7 +58,7 @@ pub fn compacting(path: &Path) -> PathBuf {
 /// Writes the new file. It may run on any thread.
 #[derive(Debug)]
 pub struct CompactJob {
-    frozen: Frozen,
+    frozen: Box<Frozen>,
     disk: Arc<dyn Disk>,
     options: DbOptions,
     identity: Identity,
@@ -72,7 +72,7 @@ impl Db {
     pub fn begin_compaction(&mut self) -> CompactJob {
         let path = compacting(&self.options.path);
         CompactJob {
-            frozen: self.freeze(),
+            frozen: Box::new(self.freeze()),
             disk: Arc::clone(&self.disk),
             options: DbOptions { path, ..self.options.clone() },
             identity: self.identity(),
