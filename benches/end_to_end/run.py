@@ -85,11 +85,11 @@ class Setup:
         self.say(f"ERROR: {text}")
 
 
-def built(name, path):
+def built(name, path, profile="bench"):
     """The program of benches/NAME.rs: what was given, or what cargo builds."""
     if path:
         return path.resolve()
-    command = ["cargo", "bench", "--no-run", "--bench", name, "--message-format=json"]
+    command = ["cargo", "bench", "--no-run", "--bench", name, "--profile", profile, "--message-format=json"]
     print(" ".join(command), "...", file=sys.stderr)
     out = subprocess.run(command, cwd=HERE.parent.parent, stdout=subprocess.PIPE, text=True)
     for line in out.stdout.splitlines():
@@ -107,7 +107,7 @@ def command(part):
         if not takes and name not in names:
             others.append(one)
         takes = name in names and not given and not takes
-    return " ".join(["python3 benches/end_to_end/run.py target/release/mmapd", *others, f"--parts {part}"])
+    return " ".join([f"python3 benches/end_to_end/run.py target/{Mmapd.binary.parent.name}/mmapd", *others, f"--parts {part}"])
 
 
 def main():

@@ -239,7 +239,7 @@ class Mmapd(Clustered):
     name = "mmapd"
     role = ("/v1/status", "role", "leader")
     counter = "mmapd_mmap_msyncs_total"
-    binary = None
+    binary: pathlib.Path | None = None
 
     def __init__(self, nodes, folder, settings=None):
         super().__init__(nodes, folder, settings)

@@ -1,7 +1,7 @@
 """Makes the packages of mmapd for this machine's architecture, in target/packages:
 
     python3 deploy/packages/build.py                   quick: the profile of the tests
-    python3 deploy/packages/build.py --profile dist    for a release
+    python3 deploy/packages/build.py --profile dist    for a release; `--trained` makes it faster
 
 | file              | what it is                                                             |
 |-------------------|------------------------------------------------------------------------|
@@ -10,9 +10,10 @@
 | `*.oci.tar`       | an image, for `podman load`, `docker load` and `skopeo copy`           |
 | `*.debug`         | what debuggers and profilers want to know about the programs           |
 | `*.cdx.json`      | the crates and libraries that are linked in, as CycloneDX               |
+| `*.profdata`      | with `--trained`: the counts that the programs were optimised by       |
 | `SHA256SUMS`      | of all of these                                                        |
 
-The programs are static, so they need nothing of the system. The same commit, toolchain and folder
+The programs are static, so they need nothing of the system. The same commit, toolchain, folder and counts
 make the same bytes. Needs cargo, npm, binutils, dpkg and the static C library (Debian: libc6-dev).
 """
 
@@ -97,7 +98,7 @@ def pack(content: bytes) -> bytes:
     return gzip.compress(content, mtime=0)
 
 
-def build(profile: str, commit: str, folder: pathlib.Path) -> str:
+def build(profile: str, trained: pathlib.Path | None, commit: str, folder: pathlib.Path) -> str:
     """Puts the programs into the folder, and what they were stripped of into OUT.
 
     Returns the licences of the libraries in the dashboard.
@@ -105,6 +106,9 @@ def build(profile: str, commit: str, folder: pathlib.Path) -> str:
     made = ROOT / "target" / ("debug" if profile == "dev" else profile)
     env = {**os.environ, "MMAPD_COMMIT": commit, "CARGO_TARGET_DIR": str(ROOT / "target"), "CARGO_INCREMENTAL": "0",
            "REQUIRE_DASHBOARD": "1"}
+    if trained:
+        env["CARGO_ENCODED_RUSTFLAGS"] = f"-Cprofile-use={trained.resolve()}"
+        shutil.copy(trained, OUT / "mmapd.profdata")
     for name in PROGRAMS:
         # Cargo puts it where the one with shared libraries is, which tests may still need.
         shared, kept = made / name, folder / f"{name}.kept"
@@ -337,7 +341,11 @@ def deb(release: Release, folder: pathlib.Path, third_party: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--profile", default="release", help="of cargo: release, or dist for what is shipped")
-    profile = parser.parse_args().profile
+    parser.add_argument("--trained", type=pathlib.Path, metavar="FILE", help="the counts of benches/end_to_end/train.py")
+    arguments = parser.parse_args()
+    profile, trained = arguments.profile, arguments.trained
+    if trained and (profile != "dist" or not trained.is_file() or OUT.resolve() in trained.resolve().parents):
+        parser.error("--trained needs --profile dist, and a file outside of target/packages")
     os.umask(0o022)
     shutil.rmtree(OUT, ignore_errors=True)
     OUT.mkdir(parents=True)
@@ -349,7 +357,7 @@ def main() -> None:
     release = Release(about["version"], commit, int(time), author, run("dpkg", "--print-architecture").strip(), about)
     with tempfile.TemporaryDirectory(dir=OUT.parent) as name:
         folder = pathlib.Path(name)
-        bundled = build(profile, release.commit, folder)
+        bundled = build(profile, trained, release.commit, folder)
         linked = crates()
         (OUT / f"mmapd-{release.version}.cdx.json").write_text(components(release, linked, bundled))
         third_party = f"{notices(linked)}\n{bundled}"
