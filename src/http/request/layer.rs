@@ -176,8 +176,8 @@ impl Exchange {
 
     /// Prepares the request for its handler, or refuses it.
     fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
-        let (config, caller) =
-            (&self.route.edge.config, self.route.authenticate(request, &self.log));
+        let config = &self.route.edge.config;
+        let caller = self.route.authenticate(request, &self.log);
         // A caller without any permission does not learn the revision either.
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
         self.learns_revision = request.uri().path().starts_with("/v1/")
@@ -198,7 +198,8 @@ impl Exchange {
             Err(ApiError::Unauthenticated) if is_probe(request.uri().path()) => {}
             Err(error) => return Err(Box::new(unmatched(request.method(), error))),
         }
-        self.is_measured = true;
+        // This declares the series, so even the first answer of `/metrics` has those of requests.
+        self.is_measured = self.route.series(request.method()).is_some();
         self.route.take_permit(request).map_err(|error| Box::new(error.into_response()))
     }
 
@@ -263,13 +264,18 @@ impl Route {
         authenticate::caller(&self.edge, request, log)
     }
 
-    /// Counts and times a request, if the route has a name.
+    /// `None`: the route has no name.
+    fn series(&self, method: &Method) -> Option<&HttpSeries> {
+        self.name.as_ref().map(|name| self.series.of(name, method))
+    }
+
+    /// Counts and times a request.
     fn measure(&self, log: &RequestLog, response: &Response) {
-        let Some(name) = &self.name else { return };
+        let Some(series) = self.series(log.method()) else { return };
         let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
         let (now, status) = (Instant::now(), response.status().as_u16());
         let took = (now - log.start()).saturating_sub(waited);
-        self.series.of(name, log.method()).record(status, took.as_secs_f64());
+        series.record(status, took.as_secs_f64());
         if self.is_data {
             let is_read = self.dialect.only_reads || log.method().is_safe();
             self.edge.load.record(now, is_read, status, took);
