@@ -38,6 +38,9 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     let mut kept = put_some(&mut client);
     let reserve = at.join("node/db.mmapd.reserve");
     wait("room is reserved", || reserve.exists().then_some(()));
+    // The file grows by 16 MiB at a time, and the reserve of so small a disk has only 8.
+    let has_grown = || fs::metadata(at.join("node/db.mmapd")).unwrap().len() >= 16 << 20;
+    wait("the first checkpoint", || has_grown().then_some(()));
     fill(&at.join("filler"));
     let refused = put_until_refused(&mut client, 30_000, 5_000, &mut kept);
     println!("{} writes were acknowledged, then {refused:?}", kept.len());
