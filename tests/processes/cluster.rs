@@ -673,15 +673,6 @@ fn a_clean_store_is_not_accused() {
     assert_eq!(scrub(&mut client), [""; 0]);
 }
 
-/// How many checkpoints a node has written since its start.
-fn checkpoints(node: &Node) -> u64 {
-    let text = node.client().get("/metrics").expect("an answer").text();
-    let line = text.lines().find_map(|line| {
-        line.strip_prefix("mmapd_db_checkpoint_duration_seconds_count ")?.parse().ok()
-    });
-    line.unwrap_or(0)
-}
-
 #[test]
 fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
     const LEN: usize = 8 << 20;
@@ -698,10 +689,10 @@ fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
     };
     let overwrite = |write: &mut dyn FnMut(u8)| {
         for n in 1..=OVERWRITES {
-            let before = checkpoints(node);
+            let before = node.checkpoints();
             write(n);
             if n % 5 == 0 {
-                wait("a checkpoint", || (checkpoints(node) > before).then_some(()));
+                wait("a checkpoint", || (node.checkpoints() > before).then_some(()));
             }
         }
     };

@@ -38,9 +38,6 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     let mut kept = put_some(&mut client);
     let reserve = at.join("node/db.mmapd.reserve");
     wait("room is reserved", || reserve.exists().then_some(()));
-    // The file grows by 16 MiB at a time, and the reserve of so small a disk has only 8.
-    let has_grown = || fs::metadata(at.join("node/db.mmapd")).unwrap().len() >= 16 << 20;
-    wait("the first checkpoint", || has_grown().then_some(()));
     fill(&at.join("filler"));
     let refused = put_until_refused(&mut client, 30_000, 5_000, &mut kept);
     println!("{} writes were acknowledged, then {refused:?}", kept.len());
@@ -67,6 +64,36 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     node.start();
     all_there(&mut node.client(), &kept);
     node.kill();
+}
+
+/// The reserve of this disk is smaller than the usual step by which the database file grows.
+#[test]
+fn the_first_checkpoint_fits_the_reserve_of_a_small_disk() {
+    let root = tempfile::tempdir().unwrap();
+    let mut undo = Undo::default();
+    let at = root.path().join("full");
+    if let Err(why) = tmpfs(&at, "64m", &mut undo) {
+        println!("skipped: {why}");
+        return;
+    }
+    let mut node = node_in(&at.join("node"));
+    let settings = at.join("node/node.toml");
+    let usual = fs::read_to_string(&settings).unwrap();
+    fs::write(&settings, usual.replace("200ms", "1h")).unwrap();
+    node.start();
+    let kept = put_some(&mut node.client());
+    wait("room is reserved", || at.join("node/db.mmapd.reserve").exists().then_some(()));
+    node.kill();
+    let size = || fs::metadata(at.join("node/db.mmapd")).unwrap().len();
+    assert!(size() < 1 << 20, "there was no checkpoint yet");
+    fs::write(&settings, usual).unwrap();
+    fill(&at.join("filler"));
+    node.start();
+    wait("a checkpoint", || (node.checkpoints() > 0).then_some(()));
+    let mut client = node.client();
+    for key in kept.keys() {
+        assert_eq!(client.delete(key).unwrap().status, 200, "{}", node.log_tail());
+    }
 }
 
 /// Gives each node a small disk of its own.

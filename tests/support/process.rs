@@ -230,6 +230,15 @@ impl Node {
         self.status()?.get(name)?.as_u64()
     }
 
+    /// How many checkpoints this process has finished.
+    pub(crate) fn checkpoints(&self) -> u64 {
+        let text = self.client().get("/metrics").expect("an answer").text();
+        let line = text.lines().find_map(|line| {
+            line.strip_prefix("mmapd_db_checkpoint_duration_seconds_count ")?.parse().ok()
+        });
+        line.unwrap_or(0)
+    }
+
     fn log_path(&self) -> PathBuf {
         self.dir.join("stderr.log")
     }

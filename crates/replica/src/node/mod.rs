@@ -77,7 +77,7 @@ use foreign_clusters::ForeignClusters;
 use founder::Founder;
 use handle::Shared;
 use messages::Task;
-use options::{Locks, core_options, db_options, lock, open_options};
+use options::{Locks, core_options, db_options, grow_step_within, lock, open_options};
 use renewals::Renewals;
 use snapshot_place::SnapshotPlace;
 use status::{FileObserver, MetricsRecorder, PeerObserver};
@@ -114,7 +114,9 @@ impl Node {
         let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(Some(observer)));
         let locks = lock(&*disk, config)?;
         founding::settle_files(&disk, config)?;
-        let options = open_options(config)?;
+        let reserve = Reserve::new(Arc::clone(&disk), beside(&config.storage.db, "reserve"));
+        let mut options = open_options(config)?;
+        options.db.grow_step = grow_step_within(&reserve);
         let has_place = options.joined.is_some();
         let (parts, recovered) = open(disk.clone(), options)?;
         check_cluster_id(&parts, config)?;
@@ -142,7 +144,6 @@ impl Node {
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
         let (scrubs, scrub_requests) = std::sync::mpsc::channel();
-        let reserve = Reserve::new(Arc::clone(&disk), beside(&config.storage.db, "reserve"));
         let scrubber = scrub::Scrubber {
             interval: config.storage.scrub_interval,
             rate: config.storage.scrub_rate,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft::types::NodeId;
 use state::Sweep;
 use store::disk::{beside, parent};
-use store::{DbOptions, Disk, Identity, LogOptions, Shrink, StoreError};
+use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
 use super::core::CoreOptions;
 use super::founder::Founder;
@@ -81,6 +81,11 @@ pub(super) fn db_options(config: &Config) -> DbOptions {
         grow_step: DB_GROW,
         shrink: Shrink::default(),
     }
+}
+
+/// On a full disk the database file grows into the reserve, and must leave room there for the log.
+pub(super) fn grow_step_within(reserve: &Reserve) -> u64 {
+    reserve.bytes().map_or(DB_GROW, |bytes| (bytes / 2).min(DB_GROW))
 }
 
 pub(super) fn core_options(config: &Config) -> CoreOptions {

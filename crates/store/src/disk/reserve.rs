@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{Disk, parent};
 use crate::error::{StoreError, is_no_space};
 
-/// The largest reserve: more than one step by which the database file grows.
+/// The largest reserve.
 const MOST: u64 = 32 << 20;
 /// A small disk gives at most one `PART`th of itself.
 const PART: u64 = 8;
@@ -29,6 +29,12 @@ impl Reserve {
         Self { disk, path }
     }
 
+    /// How much room it occupies. `None`: the disk does not say how large it is.
+    #[must_use]
+    pub fn bytes(&self) -> Option<u64> {
+        self.disk.total_bytes(&parent(&self.path)).map(|total| (total / PART).min(MOST))
+    }
+
     /// Occupies the room. `false`: the disk is too full. It has to have twice as much, so that the
     /// room that somebody has just freed is not taken away at once. A disk that does not say how
     /// large it is needs no reserve.
@@ -37,9 +43,9 @@ impl Reserve {
     /// `Io`, except for a full disk.
     pub fn hold(&self) -> Result<bool, StoreError> {
         let dir = parent(&self.path);
-        let (total, free) = (self.disk.total_bytes(&dir), self.disk.free_bytes(&dir));
-        let (Some(total), Some(free)) = (total, free) else { return Ok(true) };
-        let len = (total / PART).min(MOST);
+        let (Some(len), Some(free)) = (self.bytes(), self.disk.free_bytes(&dir)) else {
+            return Ok(true);
+        };
         // What an earlier process occupied counts. It may be a part only.
         let is_there = self.is_there(&dir)?;
         if !is_there && free < 2 * len {
