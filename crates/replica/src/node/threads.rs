@@ -129,8 +129,10 @@ pub(super) fn start(
     context: Context,
     scrubber: Scrubber,
 ) -> Result<thread::JoinHandle<()>, StoreError> {
-    let (syncs, checkpoints, compactions) =
-        (spawn_sync(&context)?, spawn_checkpoint(&context)?, spawn_compact(&context)?);
+    let checkpoint_pace = Arc::new(CheckpointPace::new(Arc::clone(&context.pace)));
+    let syncs = spawn_sync(&context)?;
+    let checkpoints = spawn_checkpoint(&context, Arc::clone(&checkpoint_pace))?;
+    let compactions = spawn_compact(&context)?;
     spawn("scrub", &context.fatal, move || {
         scrubber.run();
         Ok(())
@@ -141,6 +143,7 @@ pub(super) fn start(
         context,
         syncs,
         checkpoints,
+        checkpoint_pace,
         compactions,
         chore: None,
         members: BTreeMap::new(),
@@ -202,10 +205,12 @@ fn spawn_sync(context: &Context) -> Result<Worker<SyncJob>, StoreError> {
 }
 
 /// Starts the thread that writes checkpoints.
-fn spawn_checkpoint(context: &Context) -> Result<Worker<CheckpointJob>, StoreError> {
+fn spawn_checkpoint(
+    context: &Context,
+    pace: Arc<CheckpointPace>,
+) -> Result<Worker<CheckpointJob>, StoreError> {
     let (checkpoints, checkpoint_queue) = queue::<CheckpointJob>();
-    let (inbox, pace) = (context.inbox.clone(), CheckpointPace(Arc::clone(&context.pace)));
-    let recorder = context.recorder.clone();
+    let (inbox, recorder) = (context.inbox.clone(), context.recorder.clone());
     spawn("checkpoint", &context.fatal, move || {
         let clock = Clock::new();
         for job in checkpoint_queue {
@@ -267,6 +272,7 @@ pub(super) struct NodeLoop {
     context: Context,
     syncs: Worker<SyncJob>,
     checkpoints: Worker<CheckpointJob>,
+    checkpoint_pace: Arc<CheckpointPace>,
     compactions: Worker<BackgroundJob>,
     /// A chore that the node's own thread has still to call.
     chore: Option<fn()>,
@@ -375,7 +381,7 @@ impl NodeLoop {
             self.context.applied.send_if_modified(update);
             self.perform(&mut actions);
         }
-        self.context.pace.checkpoint_is_late(self.core.is_checkpoint_late());
+        self.checkpoint_pace.set_late(self.core.is_checkpoint_late());
         if actions.measured.applied > 0 {
             // A heartbeat does not count as activity, but it can commit entries.
             self.ticks.note_activity();

@@ -39,8 +39,6 @@ pub(super) struct DiskPace {
     log_synced_us: AtomicU64,
     /// Bytes of that sync.
     log_synced_bytes: AtomicU64,
-    /// Clients change pages faster than the running checkpoint writes them.
-    is_late: AtomicBool,
     /// A checkpoint is waiting for disk space.
     no_space: AtomicBool,
     /// There was no room to prepare the next segment of the log.
@@ -66,7 +64,6 @@ impl DiskPace {
             start: Instant::now(),
             log_synced_us: AtomicU64::new(0),
             log_synced_bytes: AtomicU64::new(0),
-            is_late: AtomicBool::new(false),
             no_space: AtomicBool::new(false),
             no_spare: AtomicBool::new(false),
             no_snapshot: AtomicBool::new(false),
@@ -85,11 +82,6 @@ impl DiskPace {
         self.log_synced_bytes.store(bytes, Ordering::Relaxed);
         let us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.log_synced_us.store(us.max(1), Ordering::Relaxed);
-    }
-
-    /// Notes whether the running checkpoint is late.
-    pub(super) fn checkpoint_is_late(&self, is_late: bool) {
-        self.is_late.store(is_late, Ordering::Relaxed);
     }
 
     fn log_is_busy(&self) -> bool {
@@ -277,39 +269,52 @@ impl Throttle for DiskPace {
 /// The pace of checkpoints. When clients will soon wait for one, its rests and short turns help
 /// nobody.
 #[derive(Debug)]
-pub(super) struct CheckpointPace(pub(super) Arc<DiskPace>);
+pub(super) struct CheckpointPace {
+    disk: Arc<DiskPace>,
+    /// Clients change pages faster than the running checkpoint writes them.
+    is_late: AtomicBool,
+}
 
 impl CheckpointPace {
+    pub(super) fn new(disk: Arc<DiskPace>) -> Self {
+        Self { disk, is_late: AtomicBool::new(false) }
+    }
+
+    /// Notes whether the running checkpoint is late.
+    pub(super) fn set_late(&self, is_late: bool) {
+        self.is_late.store(is_late, Ordering::Relaxed);
+    }
+
     fn is_late(&self) -> bool {
-        self.0.is_late.load(Ordering::Relaxed)
+        self.is_late.load(Ordering::Relaxed)
     }
 }
 
 impl Throttle for CheckpointPace {
     fn rest(&self, took: Duration) {
         if !self.is_late() {
-            self.0.rest(took);
+            self.disk.rest(took);
         }
     }
 
     fn sync_every(&self) -> u64 {
-        self.0.sync_every().max(if self.is_late() { SYNC_EVERY } else { 0 })
+        self.disk.sync_every().max(if self.is_late() { SYNC_EVERY } else { 0 })
     }
 
     fn use_reserve(&self) -> bool {
-        self.0.use_reserve()
+        self.disk.use_reserve()
     }
 
     fn wait_for_room(&self) -> bool {
-        self.0.wait_for_room()
+        self.disk.wait_for_room()
     }
 
     fn has_room(&self) {
-        self.0.has_room();
+        self.disk.has_room();
     }
 
     fn is_ending(&self) -> bool {
-        self.0.is_ending()
+        self.disk.is_ending()
     }
 }
 
@@ -324,6 +329,7 @@ impl Throttle for ReceivePace {
         self.0.sleep(took.min(REST_MAX));
     }
 
+    /// Smaller pieces would leave the cluster without this copy for longer.
     fn sync_every(&self) -> u64 {
         SYNC_EVERY
     }
@@ -336,6 +342,7 @@ impl Throttle for ReceivePace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use store::disk::throttle::Background;
 
     #[test]
     fn pieces_follow_the_batches_of_the_log_in_whole_pages() {
@@ -344,15 +351,35 @@ mod tests {
         assert_eq!(DiskPace::new(None).sync_every(), u64::MAX, "the log is not in use");
     }
 
+    /// Its log stays busy, however slow a test is.
+    fn busy_disk() -> Arc<DiskPace> {
+        let disk = DiskPace::new(None);
+        disk.log_synced_us.store(u64::MAX, Ordering::Relaxed);
+        Arc::new(disk)
+    }
+
+    #[test]
+    fn jobs_rest_as_long_as_they_worked_beside_a_busy_log() {
+        let (disk, took) = (busy_disk(), Duration::from_millis(5));
+        let rest_of = |job: &dyn Throttle| {
+            let start = Instant::now();
+            job.rest(took);
+            start.elapsed()
+        };
+        assert!(rest_of(&CheckpointPace::new(Arc::clone(&disk))) >= took);
+        assert!(rest_of(&Background(&*disk)) >= took);
+        disk.log_synced_bytes.store(SYNC_EVERY, Ordering::Relaxed);
+        assert!(rest_of(&Background(&*disk)) >= 3 * took, "long pieces have longer rests");
+    }
+
     #[test]
     fn a_late_checkpoint_takes_long_turns_and_does_not_rest() {
-        let pace = CheckpointPace(Arc::new(DiskPace::new(None)));
-        // The log stays busy, however slow this test is.
-        pace.0.log_synced_us.store(u64::MAX, Ordering::Relaxed);
+        let disk = busy_disk();
+        let pace = CheckpointPace::new(Arc::clone(&disk));
         assert_eq!(pace.sync_every(), SYNC_EVERY_MIN);
-        pace.0.checkpoint_is_late(true);
-        assert_eq!((pace.sync_every(), pace.0.sync_every()), (SYNC_EVERY, SYNC_EVERY_MIN));
-        let (disk, (rested, returned)) = (Arc::clone(&pace.0), std::sync::mpsc::channel());
+        pace.set_late(true);
+        assert_eq!((pace.sync_every(), disk.sync_every()), (SYNC_EVERY, SYNC_EVERY_MIN));
+        let (rested, returned) = std::sync::mpsc::channel();
         let _ending = disk.ending.lock().expect("not poisoned");
         std::thread::spawn(move || {
             pace.rest(REST_MAX);
