@@ -1,6 +1,5 @@
 //! Snapshots between nodes. The body of the request has a header with the description of the
-//! snapshot, and then the chunks of a pinned checkpoint, each after its length. The chunks are sent
-//! from the memory map without a copy.
+//! snapshot, and then the chunks of a pinned checkpoint, each after its length.
 //!
 //! If the connection breaks, the receiver keeps the chunks that have arrived, and the sender keeps
 //! the checkpoint pinned. The sender then asks, with the header alone, how many chunks have
@@ -23,7 +22,7 @@ use raft::types::{Index, LogId, NodeId, Rules, Term};
 use store::{DbState, Disk, Identity, PinnedCheckpoint, Receiver, StoreError, Throttle};
 use wire::Address;
 
-/// Chunks that are read ahead of the connection. Each has up to a megabyte.
+/// Chunks that are read ahead of the connection.
 const READ_AHEAD: usize = 2;
 /// How many attempts in a row may bring no new chunk, before the snapshot is given up.
 const ATTEMPTS: u32 = 5;

@@ -100,7 +100,9 @@ impl PinnedCheckpoint {
         if n == 0 {
             // The rules that our log may use beyond this state do not concern the receiver.
             let meta = self.meta.encode(Rules::FIRST);
-            return Ok(Some(self.envelope(0, &[(self.meta.slot(), 1)], &meta)));
+            let mut chunk = self.head(0, &[(self.meta.slot(), 1)]);
+            chunk.extend_from_slice(&meta);
+            return Ok(Some(sealed(chunk)));
         }
         let start = usize::try_from(n - 1).ok().and_then(|n| self.starts.get(n));
         let Some(&start) = start else { return Ok(None) };
@@ -111,18 +113,19 @@ impl PinnedCheckpoint {
                 Some(_) | None => ranges.push((page, 1)),
             }
         }
-        let mut payload = Vec::with_capacity(CHUNK_PAGES * PAGE);
+        let mut chunk = self.head(n, &ranges);
         for &(first, pages) in &ranges {
-            let at = payload.len();
-            payload.resize(at + pages as usize * PAGE, 0);
-            self.map.read_at(first * PAGE as u64, &mut payload[at..])?;
+            let at = chunk.len();
+            chunk.resize(at + pages as usize * PAGE, 0);
+            self.map.read_at(first * PAGE as u64, &mut chunk[at..])?;
         }
-        Ok(Some(self.envelope(n, &ranges, &payload)))
+        Ok(Some(sealed(chunk)))
     }
 
-    fn envelope(&self, n: u64, ranges: &[(u64, u32)], payload: &[u8]) -> Bytes {
+    /// A chunk without its pages and its checksum, but with room for them.
+    fn head(&self, n: u64, ranges: &[(u64, u32)]) -> Vec<u8> {
         let count = u32::try_from(ranges.len()).expect("at most one range a page");
-        let mut chunk = Vec::with_capacity(HEAD + ranges.len() * RANGE + payload.len());
+        let mut chunk = Vec::with_capacity(CHUNK_MAX);
         chunk.extend([0; 4]);
         chunk.extend(MAGIC.to_le_bytes());
         chunk.extend(self.meta.seq.to_le_bytes());
@@ -133,11 +136,15 @@ impl PinnedCheckpoint {
             chunk.extend(first.to_le_bytes());
             chunk.extend(pages.to_le_bytes());
         }
-        chunk.extend_from_slice(payload);
-        let crc = crc32c(&chunk[4..]);
-        chunk[..4].copy_from_slice(&crc.to_le_bytes());
-        Bytes::from(chunk)
+        chunk
     }
+}
+
+/// Gives a whole chunk its checksum.
+fn sealed(mut chunk: Vec<u8>) -> Bytes {
+    let crc = crc32c(&chunk[4..]);
+    chunk[..4].copy_from_slice(&crc.to_le_bytes());
+    Bytes::from(chunk)
 }
 
 /// A chunk, decoded.
