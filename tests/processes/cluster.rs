@@ -295,6 +295,16 @@ fn alone(args: &[&str]) -> (tempfile::TempDir, Node) {
 }
 
 #[test]
+fn the_first_scrape_has_the_series_of_requests() {
+    let (_dir, mut node) = alone(&["--port", "PORT"]);
+    // Not `start`, whose probes are requests too.
+    node.spawn();
+    let scrape = || node.client().get("/metrics").ok().filter(|reply| reply.status == 200);
+    let first = wait("the first scrape", scrape).text();
+    assert!(first.contains("\nmmapd_http_requests_total{"), "{first}");
+}
+
+#[test]
 fn one_node_needs_no_configuration_and_forgets_nothing() {
     let _machine = whole_machine();
     let (_dir, mut node) = alone(&["--port", "PORT"]);
