@@ -10,6 +10,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::database_disk::Mounted;
 use crate::faults::{Undo, all_there, fill, node_in, put_some, put_until_refused, tmpfs};
 use crate::support::process::{Cluster, Node, stays, wait, wait_at_most, whole_machine};
 
@@ -26,12 +27,8 @@ fn takes_writes(node: &Node) -> Option<()> {
 #[test]
 fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     let root = tempfile::tempdir().unwrap();
-    let mut undo = Undo::default();
     let at = root.path().join("full");
-    if let Err(why) = tmpfs(&at, "64m", &mut undo) {
-        println!("skipped: {why}");
-        return;
-    }
+    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return println!("skipped: no mount") };
     let mut node = node_in(&at.join("node"));
     node.start();
     let mut client = node.client();
@@ -70,23 +67,17 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
 #[test]
 fn the_first_checkpoint_fits_the_reserve_of_a_small_disk() {
     let root = tempfile::tempdir().unwrap();
-    let mut undo = Undo::default();
     let at = root.path().join("full");
-    if let Err(why) = tmpfs(&at, "64m", &mut undo) {
-        println!("skipped: {why}");
-        return;
-    }
+    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return println!("skipped: no mount") };
     let mut node = node_in(&at.join("node"));
-    let settings = at.join("node/node.toml");
-    let usual = fs::read_to_string(&settings).unwrap();
-    fs::write(&settings, usual.replace("200ms", "1h")).unwrap();
+    node.env.push(("MMAPD_STORAGE__CHECKPOINT_INTERVAL".into(), "1h".into()));
     node.start();
     let kept = put_some(&mut node.client());
     wait("room is reserved", || at.join("node/db.mmapd.reserve").exists().then_some(()));
     node.kill();
     let size = || fs::metadata(at.join("node/db.mmapd")).unwrap().len();
     assert!(size() < 1 << 20, "there was no checkpoint yet");
-    fs::write(&settings, usual).unwrap();
+    node.env.clear();
     fill(&at.join("filler"));
     node.start();
     wait("a checkpoint", || (node.checkpoints() > 0).then_some(()));
