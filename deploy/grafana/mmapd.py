@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Writes mmapd.json, the dashboard for Grafana: deploy/grafana/mmapd.py >deploy/grafana/mmapd.json
 
-A panel is one line here, and several dozen in JSON. .ci/deploy.py checks that the file is what
+A panel is one line here, and several dozen in JSON. tests/deploy/deploy.py checks that the file is what
 this script prints, that every metric of mmapd is on it, and that every query works.
 """
 

@@ -1,5 +1,5 @@
 //! etcd's calls with one answer: what they share with REST, and what they refuse.
-//! `.ci/etcd/same_answers.py` compares their results with those of etcd.
+//! `tests/etcd/same_answers.py` compares their results with those of etcd.
 
 use etcd::messages::{
     AuthenticateRequest, AuthenticateResponse, HealthCheckRequest, HealthCheckResponse, PutRequest,

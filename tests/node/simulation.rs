@@ -1,5 +1,5 @@
 //! Whole clusters from a seed (see `sim.rs`), and the proof that the simulator notices
-//! broken promises: it must find disks that lie, and `.ci/bugs` brings bugs into the protocol that
+//! broken promises: it must find disks that lie, and `tests/mutants/bugs` brings bugs into the protocol that
 //! it must find, too.
 //!
 //! `SIM_SEED=7 cargo test --release --test node` runs one seed; `SIM_SECONDS=180` runs
@@ -232,7 +232,7 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
     plan
 }
 
-/// `.ci/bugs` runs this with `BUG=ack_damaged SIM_SEEDS=300` on a copy of the sources that has the
+/// `tests/mutants/bugs` runs this with `BUG=ack_damaged SIM_SEEDS=300` on a copy of the sources that has the
 /// bug, where it must fail, and then on the same seeds without the bug.
 #[test]
 fn no_plan_for_a_bug_breaks_a_promise() {

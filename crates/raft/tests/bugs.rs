@@ -6,7 +6,7 @@
 //! * `random from seed 7`: a random cluster breaks a promise. The search begins at the seed that is
 //!   named there, because that saves time.
 //! * `simulation`, `difftest`: these need whole nodes, or another implementation of Raft. They take
-//!   minutes to build, so `.ci/bugs` runs them.
+//!   minutes to build, so `tests/mutants/bugs` runs them.
 //!
 //! `cargo test -p mmapd-raft --test bugs -- --nocapture` prints what noticed which bug, and
 //! `BUG=quorum` tries only the bugs with that in their name.

@@ -311,7 +311,7 @@ impl Runnable for NodeLoop {
     }
 
     /// Runs one step. A store error ends the node, and the node's own thread reports it.
-    #[inline(never)] // `.ci/instructions.py` counts the serial part of a write by this name
+    #[inline(never)] // `benches/instructions.py` counts the serial part of a write by this name
     fn run(&mut self, runner: Runner) -> Remaining {
         let _reporter = PanicReporter { thread: "node", fatal: self.context.fatal.clone() };
         if self.ended.is_some() {

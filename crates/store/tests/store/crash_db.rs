@@ -3,7 +3,7 @@
 //! must hold a checkpoint, whole: the last durable one or the one being written.
 //!
 //! The tests at the end change the recorded operations as a bug would, and the search must notice
-//! each change. `.ci/bugs` does the same with bugs in the database itself.
+//! each change. `tests/mutants/bugs` does the same with bugs in the database itself.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Are the documents true?  python3 .ci/docs_check.py [--write] PATH_TO_MMAPD
+"""Are the documents true?  python3 tests/docs/docs_check.py [--write] PATH_TO_MMAPD
 
 1. Every relative link and #anchor in the Markdown files resolves, and every alert has its chapter
    in docs/operations.md.
@@ -73,8 +73,8 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-FOLDERS = ["", "docs", "deploy", "benches", ".ci/difftest"]
+ROOT = Path(__file__).resolve().parent.parent.parent
+FOLDERS = ["", "docs", "deploy", "benches", "tests/difftest"]
 ALERTS = "deploy/prometheus/alerts.yml"
 RUNBOOK = "docs/operations.md"
 # Every example in them runs.

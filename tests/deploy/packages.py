@@ -1,6 +1,6 @@
 """Makes the packages, and tries them in an empty Debian as somebody who has only the README.
 
-    python3 .ci/packages.py
+    python3 tests/deploy/packages.py
 
 Needs Debian with root: installs what is missing with apt-get. The empty Debian is a folder that is
 gone afterwards; what runs in it has processes and a network of its own, and ends with them. Stops at
@@ -24,7 +24,7 @@ from typing import Any
 
 import docs_check
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 PACKAGES = ROOT / "target/packages"
 # Programs and the Debian packages that bring them.
 TOOLS = {"debootstrap": "debootstrap", "ip": "iproute2", "lintian": "lintian", "objdump": "binutils", "skopeo": "skopeo",

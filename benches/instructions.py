@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """How many instructions a request takes, beside the figures that were committed.
 
-    python3 .ci/instructions.py target/release/mmapd            compares
-    python3 .ci/instructions.py target/release/mmapd --write    makes the figures of now the committed ones
+    python3 benches/instructions.py target/release/mmapd            compares
+    python3 benches/instructions.py target/release/mmapd --write    makes the figures of now the committed ones
 
 A node alone runs under valgrind's cachegrind, which counts what its processor does and knows no
 time: the same requests take the same instructions, whatever else the machine does. One run sends

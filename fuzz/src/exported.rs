@@ -42,10 +42,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
 "#;
     let listing = br#"{"content_type":"","create_revision":2,"key":"a","value":"1","lease":7}"#;
     [
-        &include_bytes!("../../../crates/api/tests/exported/etcdctl.json")[..],
-        include_bytes!("../../../crates/api/tests/exported/etcd-gateway.json"),
-        include_bytes!("../../../crates/api/tests/exported/consul.json"),
-        include_bytes!("../../../crates/api/tests/exported/consul-api.json"),
+        &include_bytes!("../../crates/api/tests/exported/etcdctl.json")[..],
+        include_bytes!("../../crates/api/tests/exported/etcd-gateway.json"),
+        include_bytes!("../../crates/api/tests/exported/consul.json"),
+        include_bytes!("../../crates/api/tests/exported/consul-api.json"),
         map,
         dump,
         listing,

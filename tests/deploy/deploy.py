@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks all of deploy/: with the programs that will read it, and with three running nodes.
 
-    python3 .ci/deploy.py target/release/mmapd             everything
-    python3 .ci/deploy.py --static target/release/mmapd    without the nodes
+    python3 tests/deploy/deploy.py target/release/mmapd             everything
+    python3 tests/deploy/deploy.py --static target/release/mmapd    without the nodes
 
 Needs Debian with root: installs what is missing with apt-get, and the rest into a directory that
 is gone afterwards. The nodes run in namespaces of their own, so neither their ports nor their
@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 OUT = ROOT / "target/ci/deploy"
 # Programs and the Debian packages that bring them.
 PROGRAMS = {
@@ -66,7 +66,7 @@ def main():
         except subprocess.CalledProcessError as error:
             sys.exit(f"deploy: could not install what the checks need: {error}; see {OUT}/apt.log")
         python = [f"{work}/venv/bin/python", "-B"]
-        here = ROOT / ".ci/deploy"
+        here = ROOT / "tests/deploy"
         runs = [[*python, here / "files.py", binary, work]]
         if "--static" not in sys.argv:
             # What is started in there ends with it, whatever happens.

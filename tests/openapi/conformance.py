@@ -1,4 +1,4 @@
-"""What schemathesis cannot know by itself: `SCHEMATHESIS_HOOKS=.ci/conformance.py`."""
+"""What schemathesis cannot know by itself: `SCHEMATHESIS_HOOKS=tests/openapi/conformance.py`."""
 
 import json
 import re

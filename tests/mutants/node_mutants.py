@@ -1,14 +1,14 @@
 #!/usr/bin/env python3
 """Changes the node in one small place after the other, and runs its tests. Which change does none notice?
 
-    python3 .ci/node_mutants.py                 all of crates/replica/src/node/core
-    python3 .ci/node_mutants.py health damage   some of its files
+    python3 tests/mutants/node_mutants.py                 all of crates/replica/src/node/core
+    python3 tests/mutants/node_mutants.py health damage   some of its files
 
 cargo-mutants says what to change. It would build the node once for each of these mutants, which takes a
-day. So .ci/schemata writes all of them into one program. Each is switched on in turn, for the tests that
+day. So tests/mutants/schemata writes all of them into one program. Each is switched on in turn, for the tests that
 reach it.
 
-.ci/node_mutants.toml has those that are harmless, with the reasons.
+tests/mutants/node_mutants.toml has those that are harmless, with the reasons.
 
 The results are in target/mutants-node. A run that was interrupted goes on there. A change of the sources
 makes them void. After a change of the tests, the mutants that survived meet those in the changed files,
@@ -30,7 +30,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parent.parent.parent
 WORK = ROOT / "target/mutants-node"
 COPY = WORK / "source"
 PACKAGE = "mmapd-replica"
@@ -98,7 +98,7 @@ def copy_sources(skipped: set[int], mutants: Path) -> list[int]:
         skip = WORK / "skipped"
         skip.write_text("\n".join(map(str, sorted(skipped))))
         schemata = ["run", "--quiet", "--release", "--", str(mutants), str(new), str(skip)]
-        written = cargo(*schemata, cwd=ROOT / ".ci/schemata").split()
+        written = cargo(*schemata, cwd=ROOT / "tests/mutants/schemata").split()
         for name in names:
             old = COPY / name
             if not old.exists() or old.read_bytes() != (new / name).read_bytes():
@@ -213,7 +213,7 @@ def main() -> None:
                for path in (COPY / "tests/node").glob("*.rs")}
     before = json.loads(met.read_text()) if met.exists() else {}
     changed = {module for module, content in modules.items() if before.get(module) != content}
-    harmless = [re.compile(one) for one in tomllib.loads((ROOT / ".ci/node_mutants.toml").read_text())["harmless"]]
+    harmless = [re.compile(one) for one in tomllib.loads((ROOT / "tests/mutants/node_mutants.toml").read_text())["harmless"]]
 
     def is_harmless(name: str) -> bool:
         return any(one.search(name) for one in harmless)

@@ -1,6 +1,6 @@
 """Sends the same random requests to Debian's etcd and to three nodes of mmapd, and compares each answer.
 
-    python3 .ci/etcd/same_answers.py MMAPD [REQUESTS [SEED]]
+    python3 tests/etcd/same_answers.py MMAPD [REQUESTS [SEED]]
 
 Revisions of mmapd have gaps. So requests and answers count them as etcd does, and are translated for each store.
 """

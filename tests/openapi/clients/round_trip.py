@@ -1,6 +1,6 @@
 """What a person does first with the client that openapi-python-client makes of the description.
 
-    PYTHONPATH=folder-of-the-client python .ci/clients/round_trip.py http://127.0.0.1:3001
+    PYTHONPATH=folder-of-the-client python tests/openapi/clients/round_trip.py http://127.0.0.1:3001
 """
 
 import io

@@ -1,7 +1,7 @@
 // Opens /docs in headless Chromium, reads the status and writes a value as a person would, and fails
 // if any request would leave this machine.
 //
-//   NODE_PATH=.../node_modules node .ci/docs.mjs http://127.0.0.1:3001 docs.png profile-folder
+//   NODE_PATH=.../node_modules node tests/openapi/docs.mjs http://127.0.0.1:3001 docs.png profile-folder
 import { createRequire } from "node:module";
 
 const [base, picture, profile] = process.argv.slice(2);
