@@ -1,6 +1,6 @@
 //! What the store does beside LMDB and redb, in one run; `benches/README.md` says how to read it.
 //!
-//! `cargo bench --bench store [PART...]`, with parts among `compare`, `sizes`, `figures` and
+//! `cargo bench -p mmapd-store-bench [PART...]`, with parts among `compare`, `sizes`, `figures` and
 //! `log`; without any, all of them. Absolute figures say little about another machine: read
 //! the ratios. A missed target prints MISS and does not fail the run.
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first surprise")]

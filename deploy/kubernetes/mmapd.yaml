@@ -125,7 +125,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: mmapd}
       containers:
         - name: mmapd
-          image: mmapd:0.2.0
+          image: mmapd:0.3.0
           imagePullPolicy: IfNotPresent
           env:
             - name: MMAPD_NODE__ID
