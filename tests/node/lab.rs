@@ -268,6 +268,7 @@ impl Lab {
             log_retain_bytes: if tiny { 4 << 10 } else { u64::MAX >> 4 },
             digest_entries: 1 << 40,
             history_age_us: 0,
+            limits: state::Limits::PRODUCTION,
             tidy: Sweep {
                 young: None,
                 expire: true,

@@ -28,6 +28,7 @@ use super::command::KeyRange;
 use super::decode;
 use super::history::Reason;
 use super::leases::{ENDING, attached_key, attached_prefix, corrupt};
+use super::limits::Limits;
 use super::locks::lease_locks_prefix;
 use super::record::{OwnedRecord, Record};
 use super::state::{Current, State, as_slices, prefix_bounds, tree_key};
@@ -40,24 +41,24 @@ const LATE: u32 = 1 << 31;
 const PIECE: usize = 64;
 
 /// How many keys, and bytes of records, one entry may still delete at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
     keys: usize,
     bytes: usize,
-}
-
-impl Default for Room {
-    fn default() -> Self {
-        if cfg!(test) { Self { keys: 3, bytes: 4000 } } else { Self { keys: 1024, bytes: 4 << 20 } }
-    }
+    is_unused: bool,
 }
 
 impl Room {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self { keys: limits.delete_keys, bytes: limits.delete_bytes, is_unused: true }
+    }
+
     /// Makes use of the room for a record with this length. `false`: it is used up. One record
     /// always fits.
     pub(super) fn take(&mut self, len: usize) -> bool {
-        let fits = self.keys > 0 && (len <= self.bytes || *self == Self::default());
+        let fits = self.keys > 0 && (len <= self.bytes || self.is_unused);
         if fits {
+            self.is_unused = false;
             self.keys -= 1;
             self.bytes = self.bytes.saturating_sub(len);
         }

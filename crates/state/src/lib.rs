@@ -1,6 +1,6 @@
 //! The replicated state machine: the commands, and how each one changes the database.
 //!
-//! The state machine is deterministic. [`follow`] reads only the database and one entry. It uses no
+//! The state machine is deterministic. [`apply`] reads only the database and one entry. It uses no
 //! clock, no random numbers and no unordered maps. So two nodes that applied the same entries store
 //! the same bytes, and their digests are equal.
 //!
@@ -21,6 +21,7 @@ mod deletions;
 mod history;
 mod idempotency;
 mod leases;
+mod limits;
 mod locks;
 mod meter;
 mod outcome;
@@ -50,6 +51,7 @@ pub use command::{
 pub use deletions::Deletions;
 pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind, Reason};
 pub use leases::Lease;
+pub use limits::Limits;
 pub use locks::Claim;
 pub use meter::{Cost, Meter, Stopped};
 pub use past::RevisionSummary;
@@ -74,24 +76,29 @@ use store::{Entry, PREFETCH_KEYS, StoreError, Tree};
 ///
 /// # Errors
 /// Errors of the store. All are fatal: a replica that cannot apply an entry must stop.
-pub fn follow(txn: &mut store::Txn<'_>, entry: &Entry) -> Result<Option<Applied>, StoreError> {
-    follow_decoded(txn, entry, request_of(entry).as_ref())
+pub fn apply(
+    txn: &mut store::Txn<'_>,
+    entry: &Entry,
+    limits: &Limits,
+) -> Result<Option<Applied>, StoreError> {
+    apply_decoded(txn, entry, request_of(entry).as_ref(), limits)
 }
 
-/// Like [`follow`] for each of these entries, but faster.
+/// Like [`apply`] for each of these entries, but faster.
 ///
 /// # Errors
-/// As for [`follow`].
-pub fn follow_all(
+/// As for [`apply`].
+pub fn apply_all(
     txn: &mut store::Txn<'_>,
     entries: &[Entry],
+    limits: &Limits,
 ) -> Result<Vec<Option<Applied>>, StoreError> {
     let mut outcomes = Vec::with_capacity(entries.len());
     for group in entries.chunks(PREFETCH_KEYS) {
         let requests: Vec<Option<Request>> = group.iter().map(request_of).collect();
         prefetch(txn, requests.iter().filter_map(|request| request.as_ref()?.command.likely_key()));
         for (entry, request) in group.iter().zip(&requests) {
-            outcomes.push(follow_decoded(txn, entry, request.as_ref())?);
+            outcomes.push(apply_decoded(txn, entry, request.as_ref(), limits)?);
         }
     }
     Ok(outcomes)
@@ -101,13 +108,14 @@ fn request_of(entry: &Entry) -> Option<Request> {
     (entry.kind == EntryKind::Command).then(|| Request::decode(&entry.payload))?
 }
 
-fn follow_decoded(
+fn apply_decoded(
     txn: &mut store::Txn<'_>,
     entry: &Entry,
     request: Option<&Request>,
+    limits: &Limits,
 ) -> Result<Option<Applied>, StoreError> {
     let applied = match entry.kind {
-        EntryKind::Command => Some(apply(txn, entry, request)?),
+        EntryKind::Command => Some(apply_command(txn, entry, request, limits)?),
         EntryKind::Config => {
             txn.state_mut().membership = entry.payload.to_vec();
             None
@@ -126,17 +134,18 @@ fn follow_decoded(
     Ok(applied)
 }
 
-fn apply(
+fn apply_command(
     txn: &mut store::Txn<'_>,
     entry: &Entry,
     request: Option<&Request>,
+    limits: &Limits,
 ) -> Result<Applied, StoreError> {
     let state = txn.state_mut();
     state.time_ms = state.time_ms.max(entry.time_ms);
     // An older program cannot decode what needs newer rules, and all nodes must decide alike.
     let request = request.filter(|it| it.command.rules() <= state.rules);
     let Some(request) = request else { return Ok(Applied::Unknown) };
-    let mut state = State::new(txn, entry.id.index.0, request)?;
+    let mut state = State::new(txn, entry.id.index.0, request, limits)?;
     if let Some(idempotency) = &request.once
         && let Some(outcome) = state.stored_outcome(idempotency)?
     {

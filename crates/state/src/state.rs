@@ -31,6 +31,7 @@ use super::command::{Content, Keep, Lifetime, Request, Written};
 use super::deletions::{Deletions, Room};
 use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
 use super::leases::{self, corrupt};
+use super::limits::Limits;
 use super::record::{OwnedRecord, Record};
 use super::{decode, digest};
 use raft::types::Rules;
@@ -55,6 +56,7 @@ pub(super) struct State<'t, 'd> {
     pub(super) deletions: Deletions,
     /// What this entry may still delete at once.
     pub(super) room: Room,
+    pub(super) limits: &'t Limits,
 }
 
 /// The current record of a key. Of a long value, which has pages of its own, only the part before
@@ -100,10 +102,11 @@ impl<'t, 'd> State<'t, 'd> {
         txn: &'t mut Txn<'d>,
         revision: u64,
         request: &Request,
+        limits: &'t Limits,
     ) -> Result<Self, StoreError> {
         let (wall_ms, owner) = (request.wall_ms, request.owner.clone());
         let now_ms = txn.state().time_ms;
-        let (deletions, room) = (Deletions::read(txn)?, Room::default());
+        let (deletions, room) = (Deletions::read(txn)?, Room::new(limits));
         Ok(Self {
             txn,
             revision,
@@ -114,6 +117,7 @@ impl<'t, 'd> State<'t, 'd> {
             events: 0,
             deletions,
             room,
+            limits,
         })
     }
 

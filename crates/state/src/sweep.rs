@@ -15,24 +15,21 @@ use super::view::View;
 use raft::types::Rules;
 use store::{DbState, Snapshot, StoreError, Tree};
 
-/// How many pairs of each kind one entry removes.
-pub(super) const BUDGET: usize = if cfg!(test) { 16 } else { 1024 };
-/// How many bytes of events one entry removes, and one event more.
-const BYTES: u64 = if cfg!(test) { 10_000 } else { 8 << 20 };
-/// How many keys one entry deletes because they or their leases expired. The next entries delete
-/// the rest.
-pub(super) const EXPIRE_MAX: usize = if cfg!(test) { 4 } else { 4096 };
-
 impl State<'_, '_> {
     /// Applies [`Command::Sweep`](super::Command::Sweep).
     pub(super) fn sweep(&mut self, sweep: &Sweep) -> Result<Applied, StoreError> {
         let mut more = self.continue_deletions()?;
         // Otherwise keys would not expire while many others are being removed.
-        self.room = Room::default();
+        self.room = Room::new(self.limits);
         more |= sweep.expire && if self.defers() { self.expire_some()? } else { self.expire()? };
         more |= self.trim_history(sweep)?;
         let before = self.now_ms.saturating_sub(sweep.once_ms);
-        more |= self.forget_outcomes(before, sweep.once_count, sweep.once_bytes, BUDGET)?;
+        more |= self.forget_outcomes(
+            before,
+            sweep.once_count,
+            sweep.once_bytes,
+            self.limits.sweep_pairs,
+        )?;
         Ok(Applied::Tidied { more })
     }
 
@@ -47,8 +44,8 @@ impl State<'_, '_> {
     fn expire_some(&mut self) -> Result<bool, StoreError> {
         let end = self.now_ms.saturating_add(1).to_be_bytes();
         let bounds = (Bound::Unbounded, Bound::Excluded(&end[..]));
-        let due = self.txn.collect(Tree::Ttl, bounds, BUDGET)?;
-        let more = due.len() == BUDGET;
+        let due = self.txn.collect(Tree::Ttl, bounds, self.limits.sweep_pairs)?;
+        let more = due.len() == self.limits.sweep_pairs;
         for (at, _) in due {
             if self.room.is_used_up() {
                 return Ok(true);
@@ -78,9 +75,9 @@ impl State<'_, '_> {
     fn expire(&mut self) -> Result<bool, StoreError> {
         let end = self.now_ms.saturating_add(1).to_be_bytes();
         let bounds = (Bound::Unbounded, Bound::Excluded(&end[..]));
-        let due = self.txn.collect(Tree::Ttl, bounds, BUDGET)?;
-        let more = due.len() == BUDGET;
-        let mut room = EXPIRE_MAX as u64;
+        let due = self.txn.collect(Tree::Ttl, bounds, self.limits.sweep_pairs)?;
+        let more = due.len() == self.limits.sweep_pairs;
+        let mut room = self.limits.expire_keys as u64;
         for (at, _) in due {
             if room == 0 {
                 return Ok(true);
@@ -108,7 +105,8 @@ impl State<'_, '_> {
     /// Removes the oldest events, as long as they are surplus. Returns whether there are more to
     /// remove.
     fn trim_history(&mut self, sweep: &Sweep) -> Result<bool, StoreError> {
-        let (mut events, mut bytes) = (BUDGET, if self.defers() { BYTES } else { u64::MAX });
+        let mut events = self.limits.sweep_pairs;
+        let mut bytes = if self.defers() { self.limits.sweep_bytes } else { u64::MAX };
         loop {
             let end = surplus_end(self.txn.state(), self.txn.entries(Tree::History), sweep);
             let end = history::event_key((end, 0));

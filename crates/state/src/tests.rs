@@ -5,6 +5,7 @@ mod limits;
 mod model;
 mod owners;
 mod random;
+mod reference;
 mod rules;
 
 use std::ops::Bound;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 
 use super::*;
 use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
+use reference::{Keys, SMALL_LIMITS, found, succeeds};
 use store::testing::SimDisk;
 use store::{Db, DbOptions, Identity, Shrink, Snapshot};
 
@@ -69,7 +71,7 @@ impl Machine {
             Entry { id, kind: EntryKind::Command, time_ms: *time_ms, chain: 0, payload }
         };
         let entries: Vec<Entry> = (next..).zip(entries).map(entry).collect();
-        let outcomes = follow_all(&mut txn, &entries).unwrap();
+        let outcomes = apply_all(&mut txn, &entries, &SMALL_LIMITS).unwrap();
         txn.commit().unwrap();
         outcomes.into_iter().map(Option::unwrap).collect()
     }

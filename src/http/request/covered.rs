@@ -42,7 +42,9 @@ impl Machine {
         let (kind, payload) = (EntryKind::Command, request.encode());
         let entry = Entry { id, kind, time_ms: self.index, chain: 0, payload };
         let mut txn = self.db.begin();
-        let applied = state::follow(&mut txn, &entry).expect("intact").expect("a command");
+        let applied = state::apply(&mut txn, &entry, &state::Limits::PRODUCTION)
+            .expect("intact")
+            .expect("a command");
         txn.state_mut().applied = id;
         txn.commit().expect("room");
         applied

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raft::types::NodeId;
-use state::Sweep;
+use state::{Limits, Sweep};
 use store::disk::{beside, parent};
 use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
@@ -104,6 +104,7 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         log_retain_bytes: config.storage.log_retain,
         digest_entries: DIGEST_ENTRIES,
         history_age_us: u64::try_from(config.storage.history_age.as_micros()).unwrap_or(u64::MAX),
+        limits: Limits::PRODUCTION,
         tidy: Sweep {
             young: None,
             expire: true,

@@ -6,9 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::*;
 use crate::idempotency::{order_key, owner_of, scoped};
 use crate::leases::drawn_ids;
-use crate::sweep::{BUDGET, EXPIRE_MAX};
-
-pub(super) type Keys = BTreeMap<Bytes, OwnedRecord>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Event {
@@ -101,53 +98,6 @@ fn encode_event_id(at: EventId) -> Vec<u8> {
 fn smallest(sum: usize) -> usize {
     let largest = (1..).map(|k| (1 << k) - 1).take_while(|it| *it <= sum).last().unwrap();
     if sum == largest { largest } else { smallest(sum - largest) }
-}
-
-fn succeeds(keys: &Keys, txn: &Txn) -> bool {
-    let holds = |what: &Subject, record: Option<&OwnedRecord>| {
-        let number = |of: fn(&OwnedRecord) -> u64| record.map_or(0, of);
-        match what {
-            Subject::Exists(exists) => record.is_some() == *exists,
-            Subject::Value(relation, it) => record.is_some_and(|r| relation.holds(&r.value, it)),
-            Subject::Version(relation, it) => relation.holds(&number(|r| r.version), it),
-            Subject::CreateRevision(relation, it) => {
-                relation.holds(&number(|r| r.create_revision), it)
-            }
-            Subject::ModRevision(relation, it) => relation.holds(&number(|r| r.mod_revision), it),
-            Subject::Lease(relation, it) => relation.holds(&number(|r| r.lease), it),
-        }
-    };
-    txn.compares.iter().all(|Compare { span, what }| {
-        let mut records = keys.iter().filter(|(key, _)| span.contains(key)).map(|it| it.1);
-        holds(what, records.next()) && records.all(|record| holds(what, Some(record)))
-    })
-}
-
-pub(super) fn found(keys: &Keys, query: &Query) -> Found {
-    let mut items: Vec<_> =
-        keys.clone().into_iter().filter(|it| query.span.contains(&it.0)).collect();
-    let count = items.len() as u64;
-    items.retain(|(_, it)| {
-        query.created.contains(&it.create_revision) && query.modified.contains(&it.mod_revision)
-    });
-    let rank = |(key, record): &(Bytes, OwnedRecord)| match query.order {
-        Order::Key => (0, key.clone()),
-        Order::Value => (0, record.value.clone()),
-        Order::Version => (record.version, Bytes::new()),
-        Order::CreateRevision => (record.create_revision, Bytes::new()),
-        Order::ModRevision => (record.mod_revision, Bytes::new()),
-    };
-    if query.descending {
-        items.sort_by_key(|item| std::cmp::Reverse(rank(item)));
-    } else {
-        items.sort_by_key(rank);
-    }
-    let more = query.limit > 0 && items.len() as u64 > query.limit;
-    items.truncate(usize::try_from(query.limit).unwrap());
-    for (_, record) in items.iter_mut().filter(|_| query.keys_only) {
-        record.value.clear();
-    }
-    Found { items, count, more }
 }
 
 impl Outcome {
@@ -642,7 +592,7 @@ impl Model {
             model.events.len() as u64 > sweep.history_events
                 || model.history_bytes() > sweep.history_bytes
         };
-        for _ in 0..BUDGET {
+        for _ in 0..SMALL_LIMITS.sweep_pairs {
             if is_over(self) {
                 self.compact = self.events.remove(0).revision;
             }
@@ -651,7 +601,7 @@ impl Model {
         let before = self.now_ms.saturating_sub(sweep.once_ms);
         let (mut forgotten, owners) = (0, self.owners());
         for owner in &owners {
-            while forgotten < BUDGET
+            while forgotten < SMALL_LIMITS.sweep_pairs
                 && let Some(first) = self.first_of(owner.as_deref())
                 && self.outcomes[first].time_ms < before
             {
@@ -661,7 +611,7 @@ impl Model {
         }
         let pairs =
             |model: &Self| 2 * model.outcomes.len() + model.owners().iter().flatten().count();
-        while forgotten < BUDGET
+        while forgotten < SMALL_LIMITS.sweep_pairs
             && (pairs(self) as u64 / 2 > sweep.once_count
                 || self.session_bytes() > sweep.once_bytes)
             && let Some(owner) = owners.iter().max_by_key(|owner| self.usage(owner.as_deref()))
@@ -670,7 +620,7 @@ impl Model {
             self.outcomes.remove(first);
             forgotten += 1;
         }
-        Applied::Tidied { more: more || forgotten == BUDGET }
+        Applied::Tidied { more: more || forgotten == SMALL_LIMITS.sweep_pairs }
     }
 
     /// Nobody, and then all that have outcomes.
@@ -704,9 +654,9 @@ impl Model {
         }
         let now_ms = self.now_ms;
         due.retain(|(time_ms, ..), _| *time_ms <= now_ms);
-        let many = due.len() >= BUDGET;
-        let mut room = EXPIRE_MAX;
-        for one in due.into_values().take(BUDGET) {
+        let many = due.len() >= SMALL_LIMITS.sweep_pairs;
+        let mut room = SMALL_LIMITS.expire_keys;
+        for one in due.into_values().take(SMALL_LIMITS.sweep_pairs) {
             if room == 0 {
                 return true;
             }

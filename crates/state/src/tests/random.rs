@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::model::{Keys, Model, found, stored};
+use super::model::{Model, stored};
 use super::*;
 use store::testing::Rng;
 

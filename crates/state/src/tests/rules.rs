@@ -43,13 +43,13 @@ fn a_large_lease_ends_over_several_entries_and_cannot_be_renewed() {
     let mut machine = Machine::new();
     machine.run(Command::Grant { id: 7, ttl_ms: 50 });
     machine.run(lock(b"l", 7, false));
-    let keys = 2 * sweep::EXPIRE_MAX;
+    let keys = 2 * SMALL_LIMITS.expire_keys;
     for key in 0..keys {
         machine.run(put(format!("k{key}").as_bytes(), b"v", Lifetime::Lease(7)));
     }
     machine.time_ms += 50;
     assert_eq!(machine.run(expire()), Applied::Tidied { more: true });
-    assert_eq!(machine.view().keys(), sweep::EXPIRE_MAX as u64, "a part at a time");
+    assert_eq!(machine.view().keys(), SMALL_LIMITS.expire_keys as u64, "a part at a time");
     // Some keys are deleted already, so the lease can no longer be used.
     let kept = refused(&mut machine, Command::KeepAlive { ids: vec![7] });
     assert_eq!(kept, Applied::KeptAlive { ttls_ms: vec![None] });
@@ -75,7 +75,7 @@ fn one_entry_expires_a_limited_number_of_keys() {
     let mut machine = Machine::new();
     for lease in 1..=3 {
         machine.run(Command::Grant { id: lease, ttl_ms: 50 });
-        for key in 0..sweep::EXPIRE_MAX - 1 {
+        for key in 0..SMALL_LIMITS.expire_keys - 1 {
             machine.run(put(format!("{lease}/{key}").as_bytes(), b"v", Lifetime::Lease(lease)));
         }
     }
@@ -83,7 +83,7 @@ fn one_entry_expires_a_limited_number_of_keys() {
     let mut left = machine.view().keys();
     while machine.run(expire()) == (Applied::Tidied { more: true }) {
         let now = machine.view().keys();
-        assert!(left - now <= sweep::EXPIRE_MAX as u64);
+        assert!(left - now <= SMALL_LIMITS.expire_keys as u64);
         left = now;
     }
     assert_eq!(machine.view().keys(), 0);
@@ -640,7 +640,7 @@ fn an_invalid_entry_changes_nothing() {
     let payload = Bytes::from_static(b"\xff");
     let entry = Entry { id, kind: EntryKind::Command, time_ms: 9, chain: 0, payload };
     let mut txn = machine.db.begin();
-    assert_eq!(follow(&mut txn, &entry).unwrap(), Some(Applied::Unknown));
+    assert_eq!(apply(&mut txn, &entry, &SMALL_LIMITS).unwrap(), Some(Applied::Unknown));
     txn.commit().unwrap();
     assert_eq!((machine.digest(), machine.view().time_ms()), (0, 9), "only the time goes on");
 }

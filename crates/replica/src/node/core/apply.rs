@@ -40,7 +40,8 @@ impl<W> Core<W> {
             let upto = Index(self.applied.0 + APPLY_BATCH).min(end).min(self.commit);
             let upto = upto.min(self.next_digest_index());
             let upto = self.damaged_ahead().map_or(upto, |first| upto.min(first.prev()));
-            let outcomes = match apply_batch(&mut self.db, &self.reader, upto) {
+            let outcomes = match apply_batch(&mut self.db, &self.reader, upto, &self.options.limits)
+            {
                 Ok(outcomes) => outcomes.ok_or_else(|| unreadable(self.applied.next()))?,
                 Err(error @ StoreError::Corrupt { .. }) => {
                     return self.rebuild_database(error, actions);

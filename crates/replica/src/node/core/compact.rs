@@ -75,6 +75,7 @@ impl<W> Core<W> {
             path: copying.path().to_owned(),
         });
         actions.compaction = Some(CompactionJob {
+            limits: self.options.limits,
             copying,
             disk: Arc::clone(&self.disk),
             log: self.reader.clone(),
@@ -157,7 +158,7 @@ impl<W> Core<W> {
             let upto = self.applied.0.min(copy.state().applied.index.0 + most);
             while copy.state().applied.index.0 < upto {
                 let next = upto.min(copy.state().applied.index.0 + APPLY_BATCH);
-                apply_batch(&mut copy, &self.reader, Index(next))?
+                apply_batch(&mut copy, &self.reader, Index(next), &self.options.limits)?
                     .ok_or_else(|| super::apply::unreadable(copy.state().applied.index.next()))?;
             }
             if upto < self.applied.0 || self.checkpointing {

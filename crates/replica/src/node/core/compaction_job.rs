@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft::types::{Index, LogId};
+use state::Limits;
 use store::db::compact::CompactJob;
 use store::db::discard;
 use store::disk::throttle::{Background, Throttle};
@@ -33,12 +34,13 @@ pub(crate) fn apply_batch(
     db: &mut Db,
     log: &LogReader,
     upto: Index,
+    limits: &Limits,
 ) -> Result<Option<Outcomes>, StoreError> {
     let indexes = db.state().applied.index.0 + 1..=upto.0;
     let entries: Option<Vec<Entry>> = indexes.map(|index| log.entry(Index(index))).collect();
     let Some(entries) = entries else { return Ok(None) };
     let mut txn = db.begin();
-    let outcomes = state::follow_all(&mut txn, &entries)?;
+    let outcomes = state::apply_all(&mut txn, &entries, limits)?;
     txn.commit()?;
     Ok(Some(entries.iter().map(|entry| entry.id).zip(outcomes).collect()))
 }
@@ -81,6 +83,7 @@ pub struct CompactionJob {
     pub(crate) log: LogReader,
     pub(crate) applied: Arc<AtomicU64>,
     pub(crate) dirty_max: u64,
+    pub(crate) limits: Limits,
 }
 
 /// The result of a [`CompactionJob`].
@@ -115,7 +118,7 @@ impl CompactionJob {
 
     /// Returns `None` if the log no longer has the entries.
     fn copy(self, pace: &dyn Throttle) -> Result<Option<Db>, StoreError> {
-        let Self { copying, log, applied, dirty_max, disk: _ } = self;
+        let Self { copying, log, applied, dirty_max, limits, disk: _ } = self;
         let mut copy = copying.run(pace)?;
         let missing = |copy: &Db| {
             applied.load(Ordering::Acquire).saturating_sub(copy.state().applied.index.0)
@@ -125,7 +128,7 @@ impl CompactionJob {
             if left <= APPLY_MAX {
                 break;
             }
-            if !follow(&mut copy, &log, left, pace)? {
+            if !follow(&mut copy, &log, left, &limits, pace)? {
                 return Ok(None);
             }
             if copy.dirty_bytes() >= dirty_max {
@@ -140,7 +143,7 @@ impl CompactionJob {
             if left <= LEFT_TO_SWAP {
                 break;
             }
-            if !follow(&mut copy, &log, left, pace)? {
+            if !follow(&mut copy, &log, left, &limits, pace)? {
                 return Ok(None);
             }
         }
@@ -153,13 +156,14 @@ fn follow(
     copy: &mut Db,
     log: &LogReader,
     missing: u64,
+    limits: &Limits,
     pace: &dyn Throttle,
 ) -> Result<bool, StoreError> {
     if pace.is_ending() {
         return Err(StoreError::Ended);
     }
     let upto = copy.state().applied.index.0 + missing.min(APPLY_BATCH);
-    Ok(apply_batch(copy, log, Index(upto))?.is_some())
+    Ok(apply_batch(copy, log, Index(upto), limits)?.is_some())
 }
 
 fn checkpoint(copy: &mut Db, pace: &dyn Throttle) -> Result<(), StoreError> {

@@ -72,7 +72,7 @@ use raft::message::{
     Replicate,
 };
 use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
-use state::Sweep;
+use state::{Limits, Sweep};
 use store::log::frame::Verified;
 use store::{Db, Disk, Log, LogReader, Published, StoreError};
 use wire::Address;
@@ -111,6 +111,8 @@ pub struct CoreOptions {
     pub tidy: Sweep,
     /// Younger changes are not removed for their number.
     pub history_age_us: u64,
+    /// How much one entry deletes. All nodes of a cluster must have the same limits.
+    pub limits: Limits,
 }
 
 /// A proposal of this node that is not applied yet.

@@ -306,7 +306,7 @@ fn apply(db: &mut Db, log: &LogReport, certain: Index) -> Result<Option<StoreErr
                     ),
                 }));
             };
-            state::follow(&mut txn, &entry)?;
+            state::apply(&mut txn, &entry, &state::Limits::PRODUCTION)?;
             known(txn.state().rules)?;
         }
         txn.commit()?;

@@ -34,7 +34,7 @@ fn store(dir: &Path, also: &[(Tree, &[u8], &[u8])]) -> PathBuf {
     let (kind, payload) = (EntryKind::Command, put.encode());
     let entry = Entry { id, kind, time_ms: 9, chain: 0, payload };
     let mut txn = db.begin();
-    state::follow(&mut txn, &entry).unwrap();
+    state::apply(&mut txn, &entry, &state::Limits::PRODUCTION).unwrap();
     txn.state_mut().applied = id;
     for (tree, key, value) in also {
         txn.put(*tree, key, value).unwrap();
