@@ -7,17 +7,20 @@
 //!
 //! Checked after every event: one leader a term; terms and commit never fall; the chain of
 //! applied entries is the same on all nodes (state machine safety, log matching), and so is
-//! the digest of the state; a new leader holds everything that was committed. Checked at the
-//! end: what clients saw is linearizable, and the healed cluster settles.
+//! the digest of the state; a new leader holds everything that was committed; results,
+//! keys and history equal those of a model (`sim/model.rs`). Checked at the end: what clients saw
+//! is linearizable, the healed cluster settles, and its indexes agree with its keys.
 #![allow(unused_imports, clippy::wildcard_imports, reason = "its parts share one set of names")]
 #![allow(dead_code, reason = "each test binary uses its own part")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "it picks out the few messages it watches")]
 
 mod checks;
 mod clients;
+mod commands;
 mod faults;
 mod keepers;
 mod members;
+mod model;
 mod nodes;
 mod set_back;
 
@@ -31,8 +34,8 @@ use mmapd::node::{
     OpenOptions, Outgoing, Shipment, open,
 };
 use state::{
-    Applied, Command, Conditions, Content, Idempotency, Keep, KeyRange, Lifetime, Op, RULES,
-    Request, Sweep, Tags, Txn, Written, fingerprint,
+    Applied, Command, Conditions, Content, Idempotency, Keep, KeyRange, Lifetime, Limits, Op,
+    RULES, Request, Sweep, Tags, Txn, Write, Written, fingerprint,
 };
 
 use raft::message::{Envelope, Message};
@@ -44,6 +47,8 @@ use store::{
     StoreError, SyncJob, Tree, Unthrottled,
 };
 use wire::{Address, WireError};
+
+pub(crate) use model::SMALL;
 
 use ctl::linear::{Action, Expect, History, OpId, Outcome};
 
@@ -117,6 +122,10 @@ pub(crate) struct Plan {
     pub(crate) set_backs: bool,
     /// Nodes come back at other addresses.
     pub(crate) moves: bool,
+    /// A client sends batches, transactions, large deletions, compactions and alarms.
+    pub(crate) commands: bool,
+    /// How much one entry deletes.
+    pub(crate) limits: Limits,
 }
 
 /// The newest rules of the programs in a run with upgrades.
@@ -171,9 +180,15 @@ impl Plan {
             upgrades: rng.below(3) == 0,
             set_backs: false,
             moves: false,
+            commands: false,
+            limits: Limits::PRODUCTION,
         };
         plan.set_backs = !plan.upgrades && rng.below(4) > 0;
         plan.moves = rng.below(3) == 0;
+        plan.commands = rng.below(4) > 0;
+        if rng.below(8) > 0 {
+            plan.limits = SMALL;
+        }
         plan
     }
 }
@@ -240,6 +255,15 @@ pub(crate) struct Report {
     pub(crate) outdated: u64,
     pub(crate) too_new: u64,
     pub(crate) switched: u64,
+    /// Commands whose result was compared with the model, by kind.
+    pub(crate) batches: u64,
+    pub(crate) nested_txns: u64,
+    pub(crate) history_compactions: u64,
+    pub(crate) alarms: u64,
+    /// States of nodes that were compared with the model during a deferred deletion.
+    pub(crate) reads_in_deletions: u64,
+    /// Nodes that started from a checkpoint with a deferred deletion.
+    pub(crate) restarts_in_deletions: u64,
     pub(crate) trace: u64,
 }
 
@@ -283,6 +307,12 @@ impl Report {
         self.outdated += other.outdated;
         self.too_new += other.too_new;
         self.switched += other.switched;
+        self.batches += other.batches;
+        self.nested_txns += other.nested_txns;
+        self.history_compactions += other.history_compactions;
+        self.alarms += other.alarms;
+        self.reads_in_deletions += other.reads_in_deletions;
+        self.restarts_in_deletions += other.restarts_in_deletions;
     }
 }
 
@@ -293,6 +323,8 @@ enum Wait {
     Client { client: usize, attempt: u64 },
     /// A write beside the history.
     Maintenance,
+    /// The client of `commands.rs`, and the number of its command.
+    Command(usize),
     /// The write after everything was healed.
     Fresh,
     /// A client that keeps a lease alive.
@@ -315,6 +347,7 @@ enum Happening {
     Snapshot { node: usize, from: usize, from_life: u64, shipment: Shipment },
     SnapshotSent { node: usize, lifetime: u64, to: NodeId, installed: Option<LogId> },
     Client { client: usize },
+    Command,
     Keep { keeper: usize },
     Patience { client: usize, attempt: u64 },
     Again { client: usize, attempt: u64 },
@@ -439,6 +472,9 @@ pub(crate) struct Sim {
     lease: u64,
     chaos: bool,
     history: History,
+    model: model::Model,
+    /// The commands that `commands.rs` has sent.
+    sent: Vec<Command>,
     leaders: BTreeMap<u64, (NodeId, u64)>,
     /// Whom a life of a node voted for in a term, as seen on the wire.
     votes: BTreeMap<(NodeId, u64, u64), NodeId>,
@@ -520,6 +556,8 @@ impl Sim {
             lease: 0,
             chaos: true,
             history: History::default(),
+            model: model::Model::default(),
+            sent: Vec::new(),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
             quiet: false,
@@ -542,6 +580,9 @@ impl Sim {
             sim.later(100_000 + 1000 * client as u64, Happening::Client { client });
         }
         sim.start_keepers();
+        if sim.plan.commands {
+            sim.later(200_000, Happening::Command);
+        }
         sim.later(2_000_000, Happening::Fault);
         let founding = sim.founding();
         sim.configs.push((0, founding));
@@ -602,6 +643,7 @@ impl Sim {
             self.run_until(self.now + 50_000)?;
         }
         self.check_settled(term)?;
+        self.check_indexes()?;
         let verdict = self.history.check();
         if !verdict.is_ok() {
             return Err(Violation(verdict.to_string()));
@@ -728,6 +770,7 @@ impl Sim {
                 Ok(())
             }
             Happening::Client { client } => self.client(client),
+            Happening::Command => self.send_command(),
             Happening::Keep { keeper } => self.keep(keeper),
             Happening::Patience { client, attempt } => {
                 if self.clients[client].attempt == attempt {

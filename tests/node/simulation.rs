@@ -101,10 +101,15 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(transfers > seeds, "leaders handed over");
     assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
     assert!(total.leases > seeds / 4, "leases were granted");
-    assert!(total.renewals > 10 * seeds, "and kept alive");
+    assert!(total.renewals > 5 * seeds, "and kept alive");
     assert!(total.upgrades > seeds && total.switched > seeds / 5, "clusters were upgraded");
     assert!(total.outdated > 0, "and old programs were refused");
     assert!(rotten > seeds / 8, "disks were damaged");
+    let Report { batches, nested_txns, history_compactions, alarms, .. } = total;
+    assert!(batches > seeds && nested_txns > seeds, "batches and nested transactions were checked");
+    assert!(history_compactions > seeds && alarms > seeds, "and compactions and alarms");
+    assert!(total.reads_in_deletions > 10 * seeds, "deletions were deferred");
+    assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
     assert!(total.moved > seeds, "nodes came back elsewhere");
     assert!(total.set_backs > seeds / 8 && total.noticed > 0, "or set back, which was noticed");
     // A fourth of them in the long run; a few dozen seeds can have less.
@@ -196,19 +201,22 @@ fn an_empty_disk_with_an_old_name_is_caught() {
     });
 }
 
-/// Bugs of `crates/raft/bugs` that this simulator notices.
-const BUGS: [&str; 8] = [
+/// Bugs of `crates/raft/bugs` and `crates/state/bugs` that this simulator notices.
+const BUGS: [&str; 11] = [
     "ack_before_sync",
     "ack_damaged",
+    "deletion_hides_newer_keys",
+    "deletion_lost_at_restart",
     "forget_vote",
     "index_only_up_to_date",
+    "nested_txn_takes_outer_branch",
     "quorum_half",
     "read_without_round",
     "set_back_unnoticed",
     "vote_in_amnesia",
 ];
 
-/// A plan in which this bug of the protocol can show.
+/// A plan in which this bug can show.
 fn plan_for(bug: &str, seed: u64) -> Plan {
     let mut plan = hostile(seed);
     match bug {
@@ -226,6 +234,11 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
             (plan.set_backs, plan.upgrades) = (true, false);
             (plan.faults.biased, plan.faults.every_us) = (0, 400_000);
             plan.chaos_us = 20_000_000;
+        }
+        "deletion_hides_newer_keys"
+        | "deletion_lost_at_restart"
+        | "nested_txn_takes_outer_branch" => {
+            (plan.commands, plan.limits, plan.upgrades) = (true, sim::SMALL, false);
         }
         _ => panic!("no plan for {bug}"),
     }

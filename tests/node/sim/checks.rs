@@ -1,5 +1,7 @@
 //! What must hold after every event and at the end.
 
+use std::ops::Bound::Unbounded;
+
 use super::*;
 
 impl Sim {
@@ -45,6 +47,7 @@ impl Sim {
                 return Err(Violation(format!("{id} applied another entry {index}")));
             }
         }
+        let has_advanced = it.applied != applied || it.term == 0;
         it.applied = applied;
         if let Some((index, chain)) = it.acked
             && core.log().chain_at(Index(index)).is_some_and(|now| now != chain)
@@ -58,6 +61,9 @@ impl Sim {
         it.term = term;
         self.look_at_older(node);
         self.check_committed(node)?;
+        if has_advanced {
+            self.check_with_model(node)?;
+        }
         if newly_leads {
             self.check_complete(node)?;
         }
@@ -162,6 +168,25 @@ impl Sim {
         picture
     }
 
+    /// The history, the expiries and the leases of the leader agree with its keys.
+    pub(super) fn check_indexes(&self) -> Result<(), Violation> {
+        let core = self.leader().and_then(|leader| self.nodes[leader].core.as_ref());
+        let snapshot = core.expect("the cluster has settled").published().snapshot();
+        let mut indexes = state::Indexes::new(&snapshot);
+        let read = Tree::ALL.into_iter().try_for_each(|tree| {
+            let mut scan = snapshot.scan(tree, Unbounded, Unbounded, false);
+            while let Some((key, value)) = scan.next()? {
+                indexes.pair(tree, key, value);
+            }
+            Ok::<_, StoreError>(())
+        });
+        read.map_err(|error| Violation(format!("the leader's database: {error}")))?;
+        match &indexes.wrong()[..] {
+            [] => Ok(()),
+            wrong => Err(Violation(format!("the leader's indexes are wrong: {wrong:?}"))),
+        }
+    }
+
     pub(super) fn check_settled(&mut self, term: Option<u64>) -> Result<(), Violation> {
         let Some(leader) = self.leader() else {
             return Err(Violation(format!("a healed cluster has no leader: {}", self.picture())));
@@ -195,6 +220,12 @@ impl Sim {
             let why = format!("a healed cluster is apart: {leaders} leaders, applied {applied:?}");
             let why = format!("{why}: {}", self.picture());
             return Err(Violation(why));
+        }
+        if want.is_some_and(|state| state.deletions > 0) {
+            return Err(Violation("a healed cluster does not finish a deletion".into()));
+        }
+        if want.is_some_and(|state| state.applied.index.0 != self.model.applied) {
+            return Err(Violation(format!("the model has stopped at {}", self.model.applied)));
         }
         if self.plan.seed.is_multiple_of(2) {
             for core in cores() {

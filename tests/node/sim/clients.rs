@@ -56,7 +56,7 @@ impl Sim {
 
     /// One of the nodes that shall run. The only member of a cluster may be off: then any node,
     /// and the client tries again later.
-    fn someone(&mut self) -> usize {
+    pub(super) fn someone(&mut self) -> usize {
         let mut nodes: Vec<usize> =
             (0..self.nodes.len()).filter(|node| self.nodes[*node].present).collect();
         if nodes.is_empty() {
@@ -79,7 +79,7 @@ impl Sim {
         let content = Content { value: key.clone(), content_type: String::new(), lifetime };
         let conditions = Conditions::default();
         let name = Bytes::from_static(b"lock");
-        let command = match self.rng.below(10) {
+        let command = match self.rng.below(12) {
             0 | 1 => {
                 let Content { value, content_type, lifetime } = content;
                 Command::Put { key, value, content_type, lifetime, conditions, prev: true }
@@ -91,6 +91,15 @@ impl Sim {
             6 => Command::Lock { name, lease, ttl_ms, owner: String::new(), queue: true },
             7 => Command::Unlock { name, ticket: lease },
             8 => Command::DeleteRange { span: KeyRange::prefix(b"x") },
+            // More keys expire together than one entry deletes.
+            9 | 10 => {
+                let write = |nth| Write {
+                    key: format!("x{nth}").into(),
+                    put: Some(content.clone()),
+                    conditions: conditions.clone(),
+                };
+                Command::Batch((0..self.rng.below(24)).map(write).collect())
+            }
             _ => {
                 let content = Content { lifetime: Lifetime::NewLease, ..content };
                 let span = KeyRange::key(b"x9");
@@ -185,6 +194,7 @@ impl Sim {
                 }
             }
             Wait::Keeper { keeper, sent_us } => self.kept(keeper, sent_us, &answer),
+            Wait::Command(nth) => self.check_result(nth, answer),
             Wait::Fresh => self.fresh = matches!(answer, Answer::Written(_)),
             Wait::Client { client, attempt } => {
                 if self.clients[client].attempt == attempt && self.clients[client].op.is_some() {

@@ -85,6 +85,7 @@ impl Sim {
             log_retain_bytes: self.plan.retain_bytes,
             digest_entries: 64,
             history_age_us: 100_000,
+            limits: self.plan.limits,
             tidy: Sweep {
                 young: None,
                 expire: true,
@@ -103,6 +104,7 @@ impl Sim {
             return Err(Violation(format!("{} lost entry {index}, which it acknowledged", it.id)));
         }
         self.report.restarts += u64::from(it.lifetime > 1);
+        self.report.restarts_in_deletions += u64::from(parts.db.state().deletions > 0);
         it.applied = parts.db.state().applied.index.0;
         (it.term, it.commit) = (0, 0);
         it.durable = parts.raft.durable().0;

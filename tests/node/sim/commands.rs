@@ -1,0 +1,214 @@
+//! A client that sends the commands which span several keys, and checks results and nodes against
+//! the model. Its deletions exceed the small limits, so nodes crash while they are deferred.
+
+use std::collections::BTreeSet;
+
+use state::{Compare, Order, Query, Relation, Stopped, Subject, TTL_MAX_MS, View};
+
+use super::model::{PREFIX, Version};
+use super::*;
+
+/// The keys are in this many groups of eight, which share a prefix.
+const GROUPS: u64 = 3;
+/// The id of a lease is this plus the number of its command, so no id is used twice.
+const FIRST_LEASE: u64 = 2_000_000;
+
+/// Draws requests that suit the current state.
+struct Draw<'a> {
+    rng: &'a mut Rng,
+    state: &'a Version,
+}
+
+impl Draw<'_> {
+    fn one_in(&mut self, many: u64) -> bool {
+        self.rng.below(many) == 0
+    }
+
+    fn one_of<T: Clone>(&mut self, all: &[T]) -> T {
+        all[pick(self.rng, all.len() as u64)].clone()
+    }
+
+    fn key(&mut self) -> Bytes {
+        format!("{PREFIX}{}{}", self.rng.below(GROUPS), self.rng.below(8)).into()
+    }
+
+    fn span(&mut self) -> KeyRange {
+        let key = self.key();
+        match self.rng.below(5) {
+            0 => KeyRange::key(&key),
+            1 => KeyRange::prefix(PREFIX.as_bytes()),
+            2 => KeyRange { start: key, end: Some(self.key()) },
+            _ => KeyRange::prefix(&key[..key.len() - 1]),
+        }
+    }
+
+    /// Mostly a lease that exists.
+    fn lease(&mut self) -> u64 {
+        let leases: Vec<u64> = self.state.leases.iter().copied().collect();
+        if leases.is_empty() || self.one_in(20) { FIRST_LEASE - 1 } else { self.one_of(&leases) }
+    }
+
+    /// A few values are long enough to reach the limit of bytes before the limit of keys.
+    fn content(&mut self) -> Content {
+        let len = if self.one_in(60) { 2_500 } else { pick(self.rng, 4) };
+        let value = vec![self.one_of(b"abc"); len].into();
+        let is_leased = !self.state.leases.is_empty() && self.one_in(2);
+        let lifetime = if is_leased { Lifetime::Lease(self.lease()) } else { Lifetime::Endless };
+        Content { value, content_type: String::new(), lifetime }
+    }
+
+    fn batch(&mut self) -> Vec<Write> {
+        let keys: BTreeSet<Bytes> = (0..self.rng.below(24)).map(|_| self.key()).collect();
+        let write = |key| {
+            let if_match = self.one_in(12).then_some(Tags::Any);
+            let if_none_match = self.one_in(12).then_some(Tags::Any);
+            let put = (!self.one_in(10)).then(|| self.content());
+            Write { key, put, conditions: Conditions { if_match, if_none_match } }
+        };
+        keys.into_iter().map(write).collect()
+    }
+
+    fn recent_revision(&mut self) -> u64 {
+        self.state.revision.saturating_sub(self.rng.below(20))
+    }
+
+    fn query(&mut self) -> Query {
+        let mut revisions = || match self.rng.below(6) {
+            0 => self.recent_revision()..=u64::MAX,
+            1 => 0..=self.recent_revision(),
+            _ => 0..=u64::MAX,
+        };
+        let orders =
+            [Order::Key, Order::Version, Order::CreateRevision, Order::ModRevision, Order::Value];
+        Query {
+            created: revisions(),
+            modified: revisions(),
+            span: self.span(),
+            limit: self.one_of(&[0, 1, 3, u64::MAX]),
+            order: self.one_of(&orders),
+            descending: self.one_in(2),
+            keys_only: self.one_in(3),
+        }
+    }
+
+    fn compare(&mut self) -> Compare {
+        let relation = self.one_of(&[Relation::Eq, Relation::Ne, Relation::Lt, Relation::Gt]);
+        let what = match self.rng.below(6) {
+            0 => Subject::Exists(self.one_in(2)),
+            1 => Subject::Value(relation, self.content().value),
+            2 => Subject::Version(relation, self.rng.below(3)),
+            3 => Subject::CreateRevision(relation, self.recent_revision()),
+            4 => Subject::ModRevision(relation, self.recent_revision()),
+            _ => Subject::Lease(relation, self.lease()),
+        };
+        let span = if self.one_in(2) { self.span() } else { KeyRange::key(&self.key()) };
+        Compare { span, what }
+    }
+
+    fn op(&mut self, depth: u32) -> Op {
+        match self.rng.below(8) {
+            0 | 1 if depth < 3 => Op::Txn(self.txn(depth + 1)),
+            2 => Op::Query(Box::new(self.query())),
+            3 => Op::Get { span: self.span(), limit: self.rng.below(6) },
+            4 => Op::Delete { span: self.span(), prev: self.one_in(2) },
+            _ => {
+                let keep = Keep { value: self.one_in(12), lifetime: self.one_in(12) };
+                Op::Put { key: self.key(), content: self.content(), keep, prev: self.one_in(2) }
+            }
+        }
+    }
+
+    fn txn(&mut self, depth: u32) -> Txn {
+        loop {
+            let compares = (0..self.rng.below(3)).map(|_| self.compare()).collect();
+            let mut ops = || (0..self.rng.below(4)).map(|_| self.op(depth)).collect();
+            let txn = Txn { compares, then: ops(), otherwise: ops(), whole: self.one_in(3) };
+            if txn.check().is_ok() {
+                return txn;
+            }
+        }
+    }
+
+    fn command(&mut self, nth: usize) -> Command {
+        match self.rng.below(20) {
+            0..7 => Command::Batch(self.batch()),
+            7..10 => Command::DeleteRange { span: self.span() },
+            10..12 if self.state.leases.len() < 2 => {
+                Command::Grant { id: FIRST_LEASE + nth as u64, ttl_ms: TTL_MAX_MS }
+            }
+            10..12 => Command::Revoke { id: self.lease() },
+            12 => Command::Compact { revision: self.recent_revision() },
+            13 => Command::Alarm { member: self.rng.below(2), raised: self.one_in(2) },
+            _ => Command::Txn(self.txn(1)),
+        }
+    }
+}
+
+impl Sim {
+    pub(super) fn send_command(&mut self) -> Result<(), Violation> {
+        if self.quiet {
+            return Ok(());
+        }
+        // Most commands come in bursts, so that they meet the deletions before them.
+        let longest = if self.rng.below(4) == 0 { 600_000 } else { 3_000 };
+        let pause = self.rng.below(longest);
+        self.later(pause, Happening::Command);
+        let node = self.leader().unwrap_or_else(|| self.someone());
+        if self.nodes[node].core.is_none() || self.nodes[node].paused {
+            return Ok(());
+        }
+        let nth = self.sent.len();
+        let command = Draw { rng: &mut self.rng, state: self.model.at(u64::MAX) }.command(nth);
+        let payload = command.encode();
+        self.model.expect(&command);
+        self.sent.push(command);
+        self.event(node, Event::Propose(vec![(Wait::Command(nth), payload)]))
+    }
+
+    pub(super) fn check_result(&mut self, nth: usize, answer: Answer) {
+        let Answer::Written(applied) = answer else { return };
+        if let Err(why) = self.model.check_result(&self.sent[nth], &applied) {
+            self.wrong = Some(why);
+        }
+        let is_nested = |result: &state::OpResult| matches!(result, state::OpResult::Txn { .. });
+        match applied {
+            Applied::Batch { .. } => self.report.batches += 1,
+            Applied::Txn { results, .. } if results.iter().any(is_nested) => {
+                self.report.nested_txns += 1
+            }
+            Applied::Tidied { .. } => self.report.history_compactions += 1,
+            Applied::Alarmed { .. } => self.report.alarms += 1,
+            _ => {}
+        }
+    }
+
+    /// Advances the model to the entry that the node has applied, and compares the two.
+    pub(super) fn check_with_model(&mut self, node: usize) -> Result<(), Violation> {
+        let core = self.nodes[node].core.as_ref().expect("it is checked");
+        let snapshot = core.published().snapshot();
+        let (applied, is_deleting) =
+            (snapshot.state().applied.index.0, snapshot.state().deletions > 0);
+        let reader = core.log().reader();
+        while self.model.applied < applied {
+            // If this node's entry is corrupt, the next node supplies it.
+            let Some(entry) = reader.entry(Index(self.model.applied + 1)) else { return Ok(()) };
+            self.model.apply(&entry);
+        }
+        // A comparison costs more than an event, so most states are left out.
+        if !self.plan.commands || self.rng.below(if is_deleting { 3 } else { 16 }) > 0 {
+            return Ok(());
+        }
+        self.report.reads_in_deletions += u64::from(is_deleting);
+        let query = Draw { rng: &mut self.rng, state: self.model.at(applied) }.query();
+        let why = match self.model.compare(&View::new(snapshot), &query, self.rng.below(20)) {
+            Ok(None) => return Ok(()),
+            Err(Stopped::Store(StoreError::Corrupt { .. })) if self.plan.rot => return Ok(()),
+            Ok(Some(difference)) => difference,
+            Err(error) => error.to_string(),
+        };
+        Err(Violation(format!(
+            "{} differs from the model at entry {applied}: {why}",
+            self.nodes[node].id
+        )))
+    }
+}
