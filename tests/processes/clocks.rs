@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, free_port, pause, wait};
 
 /// By how many seconds the clocks of the three nodes are wrong, one row after the other.
@@ -17,13 +18,10 @@ const OFFSETS: [[i64; 3]; 4] =
 
 /// The library that changes the clocks of a process.
 fn library() -> Option<PathBuf> {
-    let folders = fs::read_dir("/usr/lib").ok()?.flatten();
-    let places = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    let found = places.into_iter().find(|place| place.exists());
-    if found.is_none() {
-        println!("skipped: apt-get install faketime");
-    }
-    found
+    let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
+    let mut places = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
+    let found = places.find(|place| place.exists());
+    require("faketime", found.ok_or_else(|| "libfaketime is not installed".into()))
 }
 
 /// Lets the time of day of a process follow a file.

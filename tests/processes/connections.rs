@@ -13,6 +13,7 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
 
 use crate::net::Net;
+use crate::skip::require;
 use crate::support::process::{Client, Cluster, Node, pause, wait, whole_machine};
 
 /// Enough for the connections of a test, on both of their ends.
@@ -166,10 +167,7 @@ fn a_watch_ends_when_its_client_hangs_up() {
 
 #[test]
 fn a_watch_ends_when_the_machine_of_its_client_is_gone() {
-    let mut net = match Net::new(2) {
-        Ok(net) => net,
-        Err(why) => return println!("left out: {why}"),
-    };
+    let Some(mut net) = require("netns", Net::new(2)) else { return };
     let [(space, addr), (client_space, _)] = net.places().try_into().expect("two");
     let tuning = "[limits]\nwatches = 1\n[watch]\nprogress = \"200ms\"\npatience = \"2s\"\n";
     let mut cluster = Cluster::at(vec![(Some(space), addr)], tuning);

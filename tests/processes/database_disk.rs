@@ -6,6 +6,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
+use crate::faults::system;
+use crate::skip::require;
 use crate::support::process::{Node, free_port, wait};
 
 /// More than changes may take in memory while a checkpoint waits.
@@ -15,21 +17,20 @@ const ROOM: usize = 320 << 20;
 pub(crate) struct Mounted<'a>(&'a Path);
 
 impl<'a> Mounted<'a> {
-    /// With so many bytes of room. `None`: nothing can be mounted here.
+    /// With so many bytes of room. `None`: the test is skipped.
     pub(crate) fn new(at: &'a Path, room: usize) -> Option<Self> {
         fs::create_dir(at).expect("a directory");
-        Self::mount(at, &format!("size={room}")).then_some(Self(at))
+        require("mount", Self::mount(at, &format!("size={room}"))).map(|()| Self(at))
     }
 
     /// Changes the room.
     pub(crate) fn resize(&self, room: usize) {
-        assert!(Self::mount(self.0, &format!("remount,size={room}")));
+        Self::mount(self.0, &format!("remount,size={room}")).expect("it is mounted");
     }
 
-    fn mount(at: &Path, options: &str) -> bool {
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", options, "mmapd-test"]).arg(at);
-        mount.status().is_ok_and(|status| status.success())
+    fn mount(at: &Path, options: &str) -> Result<(), String> {
+        let at = at.to_str().expect("a path in UTF-8");
+        system(&["mount", "-t", "tmpfs", "-o", options, "mmapd-test", at]).map(drop)
     }
 }
 
@@ -49,10 +50,7 @@ fn has_alarm(node: &Node) -> Option<bool> {
 fn a_node_refuses_what_its_database_has_no_room_for() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let full = dir.path().join("full");
-    let Some(_mounted) = Mounted::new(&full, ROOM) else {
-        println!("skipped: no file system can be mounted");
-        return;
-    };
+    let Some(_mounted) = Mounted::new(&full, ROOM) else { return };
     let port = free_port();
     let listen = format!("127.0.0.1:{port}");
     let db = full.join("db.mmapd").display().to_string();

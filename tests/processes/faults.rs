@@ -19,6 +19,7 @@ use bytes::Bytes;
 use mmapd::node::{Actions, Answer, Core, CoreOptions, Event, Now, OpenOptions, Parts, open};
 use state::{Applied, Command as Order, Conditions, Lifetime, RULES, Sweep, View};
 
+use crate::skip::require;
 use raft::types::{NodeId, Rules};
 use store::disk::LinuxDisk;
 use store::disk::throttle::Unthrottled;
@@ -129,6 +130,7 @@ impl Alone {
             log_retain_bytes: 16 << 10,
             digest_entries: 4096,
             history_age_us: 0,
+            limits: state::Limits::PRODUCTION,
             tidy: Sweep {
                 young: None,
                 expire: true,
@@ -348,10 +350,10 @@ fn orders() -> Vec<(u64, Option<Order>)> {
         .collect()
 }
 
-/// The process that is killed. Not a test of its own: it does nothing unless it is asked to.
 #[test]
+#[ignore = "not a test: the child process that another test kills"]
 fn victim() {
-    let Ok(text) = std::env::var(VICTIM) else { return };
+    let text = std::env::var(VICTIM).expect("set by the parent");
     let mut words = text.split(' ');
     let mut word = || words.next().expect("three words");
     let (dir, left, moment) = (PathBuf::from(word()), word().parse().unwrap(), word());
@@ -383,7 +385,7 @@ fn victim() {
 /// Runs the victim; the last order that it acknowledged, and whether it came to its end.
 fn run_victim(dir: &Path, left: u64, moment: Moment) -> (u64, bool) {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "faults::victim", "--nocapture", "--test-threads=1"])
+        .args(["--exact", "faults::victim", "--ignored", "--nocapture", "--test-threads=1"])
         .env(VICTIM, format!("{} {left} {moment:?}", dir.display()))
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -607,11 +609,7 @@ fn a_device_that_refuses_writes_ends_the_node_and_its_cache_is_not_believed() {
         undo.later(&["umount", "--lazy", above.to_str().unwrap()]);
         Ok(())
     })();
-    if let Err(why) = device {
-        let why: String = why;
-        println!("skipped: {why}");
-        return;
-    }
+    let Some(()) = require("loop", device) else { return };
     let mut node = node_in(&above.join("node"));
     node.start();
     let mut client = node.client();
@@ -710,10 +708,7 @@ fn a_scrub_says_when_it_cannot_read_past_the_cache() {
         fs::File::create(&image).and_then(|file| file.set_len(128 << 20)).unwrap();
         let mounted = system(&["mkfs.ext4", "-q", &image])
             .and_then(|_| system(&["mount", "-o", options, &image, &at]));
-        if let Err(why) = mounted {
-            println!("skipped: {why}");
-            return;
-        }
+        let Some(_) = require("loop", mounted) else { return };
         undo.later(&["umount", &at]);
         let mut node = node_in(&Path::new(&at).join("node"));
         node.start();
@@ -739,10 +734,7 @@ fn a_folder_on_squashfs_need_not_be_synced() {
             undo.later(&["umount", &at]);
             tmpfs(&Path::new(&at).join("data"), "80m", &mut undo)
         });
-    if let Err(why) = mounted {
-        println!("skipped: {why}");
-        return;
-    }
+    let Some(_) = require("squashfs", mounted) else { return };
     let (port, data) = (free_port(), format!("{at}/data"));
     let (db, log) = (format!("{data}/db"), format!("{data}/log"));
     let listen = format!("127.0.0.1:{port}");
@@ -772,10 +764,7 @@ fn a_log_in_bad_sectors_can_be_checked() {
         std::os::unix::fs::FileExt::write_all_at(&file, &[0x5a; 64], 200).unwrap();
         system(&["mount", "-o", "loop", &image, &at])
     });
-    if let Err(why) = mounted {
-        println!("skipped: {why}");
-        return;
-    }
+    let Some(_) = require("squashfs", mounted) else { return };
     undo.later(&["umount", &at]);
     let segments = fs::read_dir(&at).unwrap().map(|entry| entry.unwrap().path());
     assert!(segments.into_iter().any(|file| fs::read(file).is_err()), "one cannot be read");

@@ -1,8 +1,7 @@
 //! Full disks: reads go on, what needs room is refused, no node ends, and when there is room again
 //! everything works without a restart.
 //!
-//! The disks are small file systems in memory. Mounting them needs root; without it the tests say
-//! so and do nothing.
+//! The disks are small file systems in memory. Mounting them needs root.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use std::fs;
@@ -12,6 +11,7 @@ use std::time::Duration;
 
 use crate::database_disk::Mounted;
 use crate::faults::{Undo, all_there, fill, node_in, put_some, put_until_refused, tmpfs};
+use crate::skip::require;
 use crate::support::process::{Cluster, Node, stays, wait, wait_at_most, whole_machine};
 
 fn has_alarm(node: &Node) -> bool {
@@ -28,7 +28,7 @@ fn takes_writes(node: &Node) -> Option<()> {
 fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     let root = tempfile::tempdir().unwrap();
     let at = root.path().join("full");
-    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return println!("skipped: no mount") };
+    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return };
     let mut node = node_in(&at.join("node"));
     node.start();
     let mut client = node.client();
@@ -68,7 +68,7 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
 fn the_first_checkpoint_fits_the_reserve_of_a_small_disk() {
     let root = tempfile::tempdir().unwrap();
     let at = root.path().join("full");
-    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return println!("skipped: no mount") };
+    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return };
     let mut node = node_in(&at.join("node"));
     node.env.push(("MMAPD_STORAGE__CHECKPOINT_INTERVAL".into(), "1h".into()));
     node.start();
@@ -114,10 +114,9 @@ fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
     let root = tempfile::tempdir().unwrap();
     let mut undo = Undo::default();
     let mut cluster = Cluster::new(3, SMALL);
-    if let Err(why) = on_small_disks(&cluster, root.path(), "96m", &mut undo) {
-        println!("skipped: {why}");
+    let Some(()) = require("mount", on_small_disks(&cluster, root.path(), "96m", &mut undo)) else {
         return;
-    }
+    };
     cluster.start_all();
     let (full, term) = cluster.leader_after(0);
     let full_id = cluster.nodes[full].id;
@@ -145,10 +144,9 @@ fn when_all_disks_are_full_reads_and_deletions_go_on() {
     let root = tempfile::tempdir().unwrap();
     let mut undo = Undo::default();
     let mut cluster = Cluster::new(3, SMALL);
-    if let Err(why) = on_small_disks(&cluster, root.path(), "96m", &mut undo) {
-        println!("skipped: {why}");
+    let Some(()) = require("mount", on_small_disks(&cluster, root.path(), "96m", &mut undo)) else {
         return;
-    }
+    };
     cluster.start_all();
     let mut client = cluster.nodes[0].client().with_timeout(Duration::from_secs(30));
     let value = "x".repeat(100_000);

@@ -19,6 +19,7 @@ use rustix::fs::FallocateFlags;
 use crate::faults::Undo;
 use crate::full_disk::on_small_disks;
 use crate::load::Load;
+use crate::skip::require;
 use crate::support::process::{
     Client, Cluster, Node, Reply, pause, wait, wait_at_most, whole_machine,
 };
@@ -310,10 +311,11 @@ fn nor_do_they_on_disks_that_are_nearly_full() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let mut undo = Undo::default();
     let mut cluster = frugal(SMALL_SEGMENTS);
-    if let Err(why) = on_small_disks(&cluster, root.path(), &size.to_string(), &mut undo) {
-        println!("skipped: {why}");
+    let Some(()) =
+        require("mount", on_small_disks(&cluster, root.path(), &size.to_string(), &mut undo))
+    else {
         return;
-    }
+    };
     cluster.start_all();
     let revision = prepare(&cluster);
     for node in &cluster.nodes {

@@ -26,6 +26,7 @@ mod net;
 mod overview;
 mod readers;
 mod remedies;
+mod skip;
 mod snapshots;
 mod sse;
 mod stderr;

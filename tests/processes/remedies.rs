@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
+use crate::skip::require;
 use crate::support::process::{Cluster, Node, free_port, wait, whole_machine};
 
 /// The user and group of the service, who are never root.
@@ -13,10 +14,11 @@ const SERVICE: u32 = 65534;
 
 /// A folder that the service can enter, and a node that runs as the service. `None` without root.
 fn service(args: &[&str]) -> Option<(tempfile::TempDir, Node)> {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: another user's process needs root");
-        return None;
-    }
+    let is_root = rustix::process::geteuid().is_root();
+    require(
+        "root",
+        is_root.then_some(()).ok_or_else(|| "only root can run a node as another user".into()),
+    )?;
     let dir = tempfile::tempdir().expect("a folder");
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).expect("it is ours");
     let (port, home) = (free_port(), dir.path().join("home"));
@@ -381,10 +383,9 @@ fn a_folder_that_the_service_may_not_make_is_made_as_it_says() {
 #[test]
 fn a_service_on_a_low_port_is_told_which_ports_it_may_use() {
     let first = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
-    if first.is_ok_and(|first| first.trim() == "0") {
-        eprintln!("skipped: here everybody may use all ports");
-        return;
-    }
+    let is_open = first.is_ok_and(|first| first.trim() == "0");
+    let ports = if is_open { Err("every user may bind every port".into()) } else { Ok(()) };
+    let Some(()) = require("privileged-ports", ports) else { return };
     let Some((_dir, mut node)) = service(&[]) else { return };
     give(&node.dir);
     node.env = vec![("MMAPD_HTTP__PROBE_LISTEN".into(), "127.0.0.1:1".into())];

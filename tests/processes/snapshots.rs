@@ -9,6 +9,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::database_disk::Mounted;
+use crate::skip::require;
 use crate::support::process::{
     Client, Cluster, Node, free_port, stays, wait, wait_at_most, whole_machine,
 };
@@ -68,14 +69,15 @@ fn a_leader_that_hangs_while_it_sends_a_snapshot_is_replaced() {
 struct Stalling<'a>(&'a Path);
 
 impl<'a> Stalling<'a> {
-    /// `None`: no such file system can be made here.
+    /// `None`: the test is skipped.
     fn new(at: &'a Path, room: u64) -> Option<Self> {
         fs::create_dir(at).expect("a directory");
         let image = at.with_extension("image");
         File::create(&image).and_then(|file| file.set_len(room)).expect("a file");
         let is_made =
             run("mkfs.ext4", &[&"-q", &image]) && run("mount", &[&"-o", &"loop", &image, &at]);
-        is_made.then_some(Self(at))
+        let made = if is_made { Ok(()) } else { Err("cannot mount an ext4 image".into()) };
+        require("loop", made).map(|()| Self(at))
     }
 
     fn stall(&self) {
@@ -110,10 +112,7 @@ fn a_snapshot_goes_on_after_the_disk_of_its_receiver_has_stalled() {
     let _machine = whole_machine();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let disk = dir.path().join("disk");
-    let Some(stalling) = Stalling::new(&disk, 1 << 30) else {
-        println!("skipped: no file system can be mounted");
-        return;
-    };
+    let Some(stalling) = Stalling::new(&disk, 1 << 30) else { return };
     let cluster = Cluster::start(1, TINY_LOG);
     let first = &cluster.nodes[0];
     write_mebibytes(&mut first.client(), 200);
@@ -160,10 +159,7 @@ fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_later() {
     write_mebibytes(&mut first.client(), 60);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let small = dir.path().join("small");
-    let Some(mounted) = Mounted::new(&small, 48 << 20) else {
-        println!("skipped: no file system can be mounted");
-        return;
-    };
+    let Some(mounted) = Mounted::new(&small, 48 << 20) else { return };
     fs::write(dir.path().join("tuning.toml"), TINY_LOG).expect("a file");
     let (port, join) = (free_port(), format!("http://127.0.0.1:{}", first.port));
     let listen = format!("127.0.0.1:{port}");

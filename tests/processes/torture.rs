@@ -2,7 +2,7 @@
 //!
 //! Clients on every node write and read while nodes are killed, stopped, replaced and cut off; what
 //! they saw must be linearizable. `TORTURE_OPS` says how many operations. Cuts need root, for network
-//! namespaces (`net.rs`); without it the rest runs, and says so. Times are printed
+//! namespaces (`net.rs`); if they may be skipped, the rest runs. Times are printed
 //! (`--nocapture`), and nothing depends on them.
 
 use crate::support;
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use crate::load::Load;
 use crate::net::Net;
+use crate::skip::require;
 use ctl::linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
 use rustix::process::Signal;
@@ -55,7 +56,7 @@ fn what_clients_see_is_linearizable_whatever_happens() {
     let ops = env_or("TORTURE_OPS", 20_000);
     let seed = env_or("TORTURE_SEED", 1);
     let size = u8::try_from(env_or("TORTURE_NODES", 3)).expect("few nodes");
-    let net = Net::new(size).inspect_err(|why| println!("torture: no partitions: {why}")).ok();
+    let net = require("netns", Net::new(size));
     let cluster = match &net {
         Some(net) => {
             net.enter();

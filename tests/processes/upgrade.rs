@@ -1,8 +1,8 @@
-//! What the released version has stored, and clusters on the way from it to this one.
+//! What released versions have stored, and clusters on the way from them to this version.
 //!
 //! `released/` holds stores that version 0.1.0 wrote (commit b07f7ac), and what its nodes said of
-//! them; they are never made again. The tests that are ignored run that version itself beside
-//! this one: `.ci/long` builds it, and says in `MMAPD_RELEASED` where it is.
+//! them; they are never made again. The ignored tests run the binaries of each release:
+//! `.ci/long upgrades` builds them, in directories below `MMAPD_RELEASED`.
 
 use crate::support;
 
@@ -188,10 +188,46 @@ fn a_program_that_is_too_old_for_its_cluster_ends_and_says_so() {
     assert!(node.log_tail().contains(said), "{}", node.log_tail());
 }
 
-/// The released program, `mmapd` or `mmapctl`.
-fn released(program: &str) -> PathBuf {
-    let folder = std::env::var_os("MMAPD_RELEASED").expect("MMAPD_RELEASED names its folder");
-    PathBuf::from(folder).join(program)
+#[derive(Clone, Copy, Debug)]
+struct Release {
+    version: &'static str,
+    /// The newest rules that it knows.
+    rules: u64,
+}
+
+const RELEASES: [Release; 2] =
+    [Release { version: "0.1.0", rules: 1 }, Release { version: "0.2.0", rules: 5 }];
+
+impl Release {
+    fn binary(self) -> PathBuf {
+        let directory = std::env::var_os("MMAPD_RELEASED").expect("MMAPD_RELEASED is set");
+        let binary = PathBuf::from(directory).join(self.version).join("mmapd");
+        let output = Command::new(&binary).arg("--version").output().expect("the release is built");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(self.version), "{output:?}");
+        binary
+    }
+
+    /// Does an upgrade from this release begin new rules?
+    fn has_older_rules(&self) -> bool {
+        self.rules < NEWEST
+    }
+
+    /// What `mmapctl cluster upgrade` says while these members still run this release.
+    fn upgrade_status(self, members: &[u64]) -> Json {
+        let next = self.has_older_rules().then_some(self.rules + 1);
+        let waits_for = if self.has_older_rules() { members } else { &[] };
+        json!({"rules": self.rules, "next": next, "waits_for": waits_for, "outdated": []})
+    }
+}
+
+/// Runs a test with each release that `applies`.
+fn with_releases(applies: fn(&Release) -> bool, test: fn(Release)) {
+    let _machine = whole_machine();
+    assert!(RELEASES.iter().any(applies));
+    for release in RELEASES.into_iter().filter(applies) {
+        println!("from version {}", release.version);
+        test(release);
+    }
 }
 
 fn today() -> PathBuf {
@@ -207,9 +243,9 @@ fn restart(node: &mut Node, program: PathBuf) {
 }
 
 /// A cluster whose nodes run the released program.
-fn of_released(size: u64, tuning: &str) -> Cluster {
+fn of_released(release: Release, size: u64, tuning: &str) -> Cluster {
     let mut cluster = Cluster::new(size, tuning);
-    cluster.nodes.iter_mut().for_each(|node| node.program = released("mmapd"));
+    cluster.nodes.iter_mut().for_each(|node| node.program = release.binary());
     cluster.start_all();
     cluster
 }
@@ -265,20 +301,22 @@ fn wait_for_rules(cluster: &Cluster, want: u64) {
 }
 
 #[test]
-#[ignore = "runs the released program: .ci/long"]
+#[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_cluster_is_upgraded_node_by_node_under_load() {
-    let _machine = whole_machine();
-    let mut cluster = of_released(3, "");
+    with_releases(|_| true, rolling_upgrade);
+}
+
+fn rolling_upgrade(release: Release) {
+    let mut cluster = of_released(release, 3, "");
     let torture = Torture::start(&cluster);
     restart(&mut cluster.nodes[0], today());
     // Before the last one is upgraded, each can go back.
     restart(&mut cluster.nodes[1], today());
     wait("the third is waited for", || {
-        (upgrade(&cluster) == json!({"rules": 1, "next": 2, "waits_for": [3], "outdated": []}))
-            .then_some(())
+        (upgrade(&cluster) == release.upgrade_status(&[3])).then_some(())
     });
-    restart(&mut cluster.nodes[1], released("mmapd"));
-    restart(&mut cluster.nodes[0], released("mmapd"));
+    restart(&mut cluster.nodes[1], release.binary());
+    restart(&mut cluster.nodes[0], release.binary());
     for node in 0..3 {
         restart(&mut cluster.nodes[node], today());
     }
@@ -287,11 +325,17 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
     wait("the upgrade is complete", || (upgrade(&cluster) == done).then_some(()));
     torture.judge();
     cluster.settle();
-    // From now on the released program refuses the files, and leaves them as they are.
     let node = &mut cluster.nodes[2];
+    if !release.has_older_rules() {
+        // No format has changed, so the way back stays open.
+        restart(node, release.binary());
+        cluster.settle();
+        return;
+    }
+    // From now on the released program refuses the files, and leaves them as they are.
     node.signal(Signal::TERM);
     assert_eq!(node.exit_code(), Some(0));
-    node.program = released("mmapd");
+    node.program = release.binary();
     node.spawn();
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
     assert!(node.log_tail().contains("databases have format 3"), "{}", node.log_tail());
@@ -303,10 +347,13 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
 /// Of five nodes one has said that it knows the new rules, and is off when they begin. It comes back
 /// first with the released program, which the leader cannot know before it speaks.
 #[test]
-#[ignore = "runs the released program: .ci/long"]
+#[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_node_that_was_off_during_the_switch_follows_it() {
-    let _machine = whole_machine();
-    let mut cluster = of_released(5, "");
+    with_releases(Release::has_older_rules, upgrade_with_a_node_down);
+}
+
+fn upgrade_with_a_node_down(release: Release) {
+    let mut cluster = of_released(release, 5, "");
     for node in 0..4 {
         restart(&mut cluster.nodes[node], today());
     }
@@ -314,7 +361,7 @@ fn a_node_that_was_off_during_the_switch_follows_it() {
     wait("an upgraded node leads, and has heard of all", || {
         let all = cluster.nodes[0].client().get("/v1/cluster").ok()?.json();
         let known = all["members"].as_array()?.iter().map(|it| it["knows_rules"].as_u64());
-        (all["leader"] == 1 && known.eq([NEWEST, NEWEST, NEWEST, NEWEST, 1].map(Some)))
+        (all["leader"] == 1 && known.eq([NEWEST, NEWEST, NEWEST, NEWEST, release.rules].map(Some)))
             .then_some(())
     });
     cluster.nodes[3].kill();
@@ -324,7 +371,7 @@ fn a_node_that_was_off_during_the_switch_follows_it() {
         let reply = cluster.nodes[0].client().put(&format!("off/{key}"), "1");
         assert_eq!(reply.expect("an answer").status, 201);
     }
-    cluster.nodes[3].program = released("mmapd");
+    cluster.nodes[3].program = release.binary();
     cluster.nodes[3].spawn();
     wait("it is called too old", || (upgrade(&cluster)["outdated"] == json!([4])).then_some(()));
     assert_eq!(cluster.nodes[3].number("keys"), Some(0), "it took nothing");
@@ -333,25 +380,28 @@ fn a_node_that_was_off_during_the_switch_follows_it() {
 }
 
 /// Node 4, with the released program, which asks `via` to be taken in.
-fn late_comer(via: &Node, dir: &Path) -> Node {
+fn late_comer(release: Release, via: &Node, dir: &Path) -> Node {
     let port = free_port();
     let (port_text, join) = (port.to_string(), format!("http://{}", via.addr));
     let args = ["--id", "4", "--port", &port_text, "--db", "db.mmapd", "--log", "log"];
     let mut node = Node::new(4, port, &dir.join("late"), &[&args[..], &["--join", &join]].concat());
-    node.program = released("mmapd");
+    node.program = release.binary();
     node
 }
 
 /// The released program is a member, knows nothing of new rules, and gets no entry by them.
 #[test]
-#[ignore = "runs the released program: .ci/long"]
+#[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_released_node_that_joins_too_late_gets_nothing_and_is_named() {
-    let _machine = whole_machine();
+    with_releases(Release::has_older_rules, join_after_the_upgrade);
+}
+
+fn join_after_the_upgrade(release: Release) {
     let mut cluster = Cluster::start(3, "");
     wait_for_rules(&cluster, NEWEST);
     let (leader, _) = cluster.leader_after(0);
     let dir = tempfile::tempdir().expect("a folder");
-    let mut late = late_comer(&cluster.nodes[leader], dir.path());
+    let mut late = late_comer(release, &cluster.nodes[leader], dir.path());
     late.spawn();
     wait("it is called too old", || (upgrade(&cluster)["outdated"] == json!([4])).then_some(()));
     for key in 0..50 {
@@ -377,11 +427,14 @@ fn got_a_snapshot(node: &Node) {
 /// The leader is upgraded and the others are not. A member that was away for long gets a snapshot
 /// from it, and so does a learner that joins in the middle.
 #[test]
-#[ignore = "runs the released program: .ci/long"]
+#[ignore = "runs released binaries: .ci/long upgrades"]
 fn released_nodes_join_and_get_snapshots_from_upgraded_leaders() {
-    let _machine = whole_machine();
+    with_releases(|_| true, snapshots_in_a_mixed_cluster);
+}
+
+fn snapshots_in_a_mixed_cluster(release: Release) {
     let small = "[storage]\nsegment = \"64KiB\"\ncheckpoint_log = \"64KiB\"\nlog_retain = \"0B\"\n";
-    let mut cluster = of_released(3, small);
+    let mut cluster = of_released(release, 3, small);
     for node in 0..2 {
         restart(&mut cluster.nodes[node], today());
     }
@@ -400,12 +453,12 @@ fn released_nodes_join_and_get_snapshots_from_upgraded_leaders() {
     wait("it has the keys", || (cluster.nodes[2].number("keys")? == 400).then_some(()));
     got_a_snapshot(&cluster.nodes[2]);
     let dir = tempfile::tempdir().expect("a folder");
-    let mut late = late_comer(&cluster.nodes[0], dir.path());
+    let mut late = late_comer(release, &cluster.nodes[0], dir.path());
     late.start();
     wait("it has the keys", || (late.number("keys")? == 400).then_some(()));
     got_a_snapshot(&late);
-    assert_eq!(upgrade(&cluster)["waits_for"], json!([3, 4]));
-    assert_eq!(rules(&cluster.nodes[0]), Some(1));
+    assert_eq!(upgrade(&cluster), release.upgrade_status(&[3, 4]));
+    assert_eq!(rules(&cluster.nodes[0]), Some(release.rules));
     cluster.nodes.push(late);
     for node in 2..4 {
         restart(&mut cluster.nodes[node], today());

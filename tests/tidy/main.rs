@@ -74,7 +74,10 @@ fn files(dir: &str, end: &str) -> Vec<PathBuf> {
         for entry in entries {
             let path = entry.expect("a readable directory").path();
             if path.is_dir() {
-                open.push(path);
+                // A directory with a lock file is a workspace of its own.
+                if !path.join("Cargo.lock").exists() {
+                    open.push(path);
+                }
             } else if path.to_string_lossy().ends_with(end) {
                 found.push(path);
             }
