@@ -8,8 +8,9 @@ import json
 import sys
 
 from mmapd_client import Client
-from mmapd_client.api.keys import delete_key, get_key, list_keys, put_key, watch
+from mmapd_client.api.keys import batch, delete_key, get_key, list_keys, put_key
 from mmapd_client.api.leases import end_lease, keep_leases_alive, make_lease
+from mmapd_client.api.operations import backup
 from mmapd_client.api.transactions import transact
 from mmapd_client.models import (
     Deleted,
@@ -41,10 +42,12 @@ assert isinstance(written, Written), written
 same((written.created, written.version), (True, 1))
 found = get_key.sync_detailed("py/a", client=client)
 same((found.content, found.headers["etag"]), (b"one\0", f'"{written.revision}"'))
+same(get_key.sync("py/a", client=client).payload.read(), b"one\0")
+same(get_key.sync("py/a", client=client, range_="bytes=1-2").payload.read(), b"ne")
 
 # A watch has no end, so it is read line by line.
-request = watch._get_kwargs(key=["py/a"], from_revision=written.revision)
-with client.get_httpx_client().stream(**request) as stream:
+query = {"key": "py/a", "from_revision": written.revision}
+with client.get_httpx_client().stream("GET", "/v1/watch", params=query) as stream:
     lines = stream.iter_lines()
     while next(lines) != "event: change":
         pass
@@ -85,4 +88,8 @@ same(get_key.sync_detailed("py/b", client=client).status_code, 404)
 gone = delete_key.sync("py/a", client=client, prev=True)
 assert isinstance(gone, Deleted), gone
 same((gone.deleted, gone.prev.value), (1, "two"))
+lines = File(io.BytesIO(b'{"put":{"key":"py/c","value":"1"}}\n'))
+same(json.loads(batch.sync_detailed(client=client, body=lines).content.splitlines()[-1])["applied"], 1)
+saved = backup.sync_detailed(client=client)
+same((saved.status_code, b"py/c" in saved.content), (200, True))
 print("the Python client put, read, watched, refused, replayed, leased, transacted, listed and deleted")

@@ -23,6 +23,7 @@ use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout_at};
 use utoipa_axum::routes;
 
+use super::keys::RawValue;
 use super::keys::lines::{NDJSON, write_line};
 use crate::http::connection::InFlightPermit;
 use crate::http::declared::Declared;
@@ -80,8 +81,11 @@ parameters! {
         BatchParameters,
         FenceHeader,
     ),
-    request_body(content = BatchLine, content_type = "application/x-ndjson", description = "one write on each line; a line may have twice `limits.value` and 64 KiB",
-        example = json!("{\"put\":{\"key\":\"color\",\"value\":\"blue\"}}\n{\"delete\":{\"key\":\"shape\"}}\n")),
+    // The content type is ignored. Generators of clients omit the route unless they know one.
+    request_body(description = "one write on each line; a line may have twice `limits.value` and 64 KiB", content(
+        (BatchLine = "application/x-ndjson", example = json!("{\"put\":{\"key\":\"color\",\"value\":\"blue\"}}\n{\"delete\":{\"key\":\"shape\"}}\n")),
+        (RawValue = "application/octet-stream"),
+    )),
     responses(
         (status = 200, body = BatchAnswer, content_type = "application/x-ndjson", description = "one result on each line",
             example = json!("{\"line\":1,\"status\":201,\"revision\":9,\"create_revision\":9,\"version\":1}\n{\"line\":2,\"status\":200,\"deleted\":1,\"revision\":9}\n{\"end\":true,\"lines\":2,\"applied\":2}\n")),

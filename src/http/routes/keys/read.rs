@@ -51,9 +51,10 @@ parameters! {
         ("Range" = Option<String>, Header, description = "`bytes=0-99`: a part of the raw value; several ranges are ignored"),
         ("If-Range" = Option<String>, Header, description = "an `ETag`: return the range only if the value still has it, else the whole value"),
     ),
+    // Generators of clients take the first content type that they know, and do not know `*/*`.
     responses(
-        (status = 200, description = "the value", content((RawValue = "*/*"), (Envelope = "application/json")), headers(("ETag" = String, description = "the revision of the key"))),
-        (status = 206, description = "a part of the value", body = RawValue, content_type = "*/*", headers(("ETag" = String, description = "the revision of the key"), ("Content-Range" = String, description = "the returned part and the size of the value"))),
+        (status = 200, description = "the value", content((RawValue = "application/octet-stream"), (RawValue = "*/*"), (Envelope = "application/json")), headers(("ETag" = String, description = "the revision of the key"))),
+        (status = 206, description = "a part of the value", content((RawValue = "application/octet-stream"), (RawValue = "*/*")), headers(("ETag" = String, description = "the revision of the key"), ("Content-Range" = String, description = "the returned part and the size of the value"))),
         (status = 304, description = "not changed", headers(("Preference-Applied" = String, description = "the longest wait that was granted"))),
         (status = 404, description = "`not-found`"),
         (status = 410, description = "`compacted`: `revision` is too old; `oldest_revision` is the oldest that can be read"),
