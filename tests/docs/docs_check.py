@@ -356,13 +356,13 @@ class Nodes:
     def real(self, text):
         """With the ports that there are, in place of those that the document shows."""
         for port, real in zip(PORTS, self.ports, strict=True):
-            text = re.sub(rf"(localhost|127\.0\.0\.1):{port}\b", f"127.0.0.1:{real}", text)
+            text = re.sub(rf"(localhost|127\.0\.0\.1):{port}\b", rf"\1:{real}", text)
         return text
 
     def shown(self, text):
         """The other way round, as lines."""
         for port, real in zip(PORTS, self.ports, strict=True):
-            text = re.sub(rf"127\.0\.0\.1:{real}\b", f"127.0.0.1:{port}", text)
+            text = re.sub(rf"(localhost|127\.0\.0\.1):{real}\b", rf"\1:{port}", text)
         return [line.rstrip() for line in text.rstrip("\n").split("\n")] if text.strip() else []
 
     def write(self, file, lines):
