@@ -1,5 +1,7 @@
 //! Installs the libraries of the dashboard with npm and runs `bundle.mjs`, all below `OUT_DIR`.
 //!
+//! The crate that `deploy/packages/crates.py` packages has the result in `dist/`, and needs no npm.
+//!
 //! A machine without npm still builds a node, whose `/ui` says what is missing. With
 //! `REQUIRE_DASHBOARD` that is an error, so that no package lacks the dashboard.
 
@@ -12,6 +14,16 @@ type Outcome = Result<(), Box<dyn Error>>;
 
 fn main() -> Outcome {
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
+    if Path::new("dist").is_dir() {
+        println!("cargo::rerun-if-changed=dist");
+        return list(&fs::canonicalize("dist")?, &out.join("files.rs"));
+    }
+    // Cargo adds this file to a package.
+    if Path::new("Cargo.toml.orig").exists() {
+        println!(
+            "cargo::warning=this package needs npm: deploy/packages/crates.py makes one that does not"
+        );
+    }
     for input in ["page", "bundle.mjs", "package-lock.json", "tsconfig.json"] {
         println!("cargo::rerun-if-changed={input}");
     }

@@ -14,7 +14,7 @@
 | `SHA256SUMS`      | of all of these                                                        |
 
 The programs are static, so they need nothing of the system. The same commit, toolchain, folder and counts
-make the same bytes. Needs cargo, npm, binutils, dpkg and the static C library (Debian: libc6-dev).
+make the same bytes. Needs cargo, git, npm, binutils, dpkg and the static C library (Debian: libc6-dev).
 """
 
 import argparse
@@ -253,8 +253,7 @@ def image(release: Release, folder: pathlib.Path, third_party: str) -> None:
             "Env": ["PATH=/usr/local/bin", *(f"{name}={value}" for name, value in pairs("ENV").items())],
             "Entrypoint": json.loads(said["ENTRYPOINT"]), "WorkingDir": said["WORKDIR"], "StopSignal": said["STOPSIGNAL"],
             "Labels": {**pairs("LABEL"), "org.opencontainers.image.version": release.version,
-                       "org.opencontainers.image.revision": release.commit,
-                       "org.opencontainers.image.source": release.about["repository"]},
+                       "org.opencontainers.image.revision": release.commit},
         },
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
     }))
@@ -320,7 +319,7 @@ def deb(release: Release, folder: pathlib.Path, third_party: str) -> None:
         f"mmapd ({version}) unstable; urgency=medium\n\n  * changelog.gz says what is new. The commit is\n"
         f"    {release.commit}.\n\n"
         f" -- {release.author}  {date}\n"))
-    put(f"{about}/copyright", f"mmapd comes from {release.about['repository']}\n\n"
+    put(f"{about}/copyright",
         f"{(ROOT / 'LICENSE').read_text()}\nThe Apache License is in /usr/share/common-licenses/Apache-2.0.\n\n"
         f"{(ROOT / 'LICENSE-MIT').read_text()}\nThe programs contain the C library of GNU, under the terms in "
         f"/usr/share/common-licenses/LGPL-2.1, and\nthese libraries:\n\n{third_party}")
@@ -331,7 +330,7 @@ def deb(release: Release, folder: pathlib.Path, third_party: str) -> None:
     size = sum(file.stat().st_size for file in tree.rglob("*") if file.is_file()) // 1024
     control = (HERE / "debian/control").read_text()
     put("DEBIAN/control", f"Package: mmapd\nVersion: {version}\nArchitecture: {release.architecture}\n"
-        f"Maintainer: {release.author}\nInstalled-Size: {size}\nHomepage: {release.about['repository']}\n{control}")
+        f"Maintainer: {release.author}\nInstalled-Size: {size}\n{control}")
     files = sorted(file for file in tree.rglob("*") if file.is_file() and "DEBIAN" not in file.parts)
     put("DEBIAN/md5sums", "".join(
         f"{hashlib.md5(file.read_bytes()).hexdigest()}  {file.relative_to(tree)}\n" for file in files))
