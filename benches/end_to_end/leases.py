@@ -3,6 +3,7 @@
 import concurrent.futures
 import json
 import time
+from typing import Any
 
 from figures import verdict
 from load import Paced
@@ -15,14 +16,14 @@ TARGET = 10
 FIRST = 100_000_000
 
 
-def leases(setup):
+def leases(setup: Any) -> list[str]:
     """10,000 leases, each renewed about every 10 s by a request of its own: what that writes to the log."""
     service = setup.start(Mmapd, 3)
     base = service.bases[service.leader()]
 
-    def grant(number):
+    def grant(number: int) -> int:
         body = json.dumps({"ttl": "1h", "id": FIRST + number}).encode()
-        return ask(f"{base}/v1/leases", "POST", body)[0]
+        return int(ask(f"{base}/v1/leases", "POST", body)[0])
 
     with concurrent.futures.ThreadPoolExecutor(16) as pool:
         if set(pool.map(grant, range(LEASES))) != {201}:
@@ -39,9 +40,9 @@ def leases(setup):
     rate = entries / seconds
     return ["", f"### {LEASES} leases on 3 nodes, {LEASES // EVERY} renewals a second for {seconds:.0f} s", "",
             f"| entries of the log a second, below {TARGET} | CPU us a renewal, all nodes | p50 / p99 ms |", "|---|---|---|",
-            f"| {rate:.1f} {verdict(rate < TARGET)} | {1e6 * processor / len(answers):.0f} | "
-            f"{answers.milliseconds(0.5):.0f} / {answers.milliseconds(0.99):.0f} |"]
+            (f"| {rate:.1f} {verdict(rate < TARGET)} | {1e6 * processor / len(answers):.0f} | "
+             f"{answers.milliseconds(0.5):.0f} / {answers.milliseconds(0.99):.0f} |")]
 
 
-def last_index(service):
-    return service.status(service.leader())["last_log_index"]
+def last_index(service: Any) -> int:
+    return int(service.status(service.leader())["last_log_index"])

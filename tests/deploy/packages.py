@@ -1,6 +1,6 @@
 """Makes the packages, and tries them in an empty Debian as somebody who has only the README.
 
-    python3 tests/deploy/packages.py
+    python3 -m tests.deploy.packages
 
 Needs Debian with root: installs what is missing with apt-get. The empty Debian is a folder that is
 gone afterwards; what runs in it has processes and a network of its own, and ends with them. Stops at
@@ -18,21 +18,17 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 import urllib.request
 from typing import Any
 
-import docs_check
+from tests.docs import readme
+from tests.support.commands import ROOT, TIMEOUT, Running, isolated, raise_loopback, run
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 PACKAGES = ROOT / "target/packages"
 # Programs and the Debian packages that bring them.
-TOOLS = {"debootstrap": "debootstrap", "ip": "iproute2", "lintian": "lintian", "objdump": "binutils", "skopeo": "skopeo",
+TOOLS = {"debootstrap": "debootstrap", "lintian": "lintian", "objdump": "binutils", "skopeo": "skopeo",
          "systemctl": "systemd"}
 NODE = "http://127.0.0.1:3001"
-# For somebody who has the programs, until the first value is written.
-FIRST_WRITE = 120
-PATIENCE = 30
 # What a login sets, and nothing else: settings of this machine are not the newcomer's.
 LOGIN = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root", "LC_ALL": "C.UTF-8",
          "DEBIAN_FRONTEND": "noninteractive"}
@@ -41,14 +37,6 @@ LOGIN = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
 def need(holds: object, what: str) -> None:
     if not holds:
         sys.exit(f"packages: {what}")
-
-
-def run(*command: object, typed: str = "", cwd: pathlib.Path = ROOT, env: dict[str, str] | None = None) -> str:
-    """Its output; ends everything when it fails."""
-    done = subprocess.run([str(part) for part in command], check=False, text=True, input=typed, stdout=subprocess.PIPE,
-                          stderr=subprocess.STDOUT, cwd=cwd, env=env)
-    need(done.returncode == 0, f"{' '.join(map(str, command))} ended with {done.returncode}:\n{done.stdout}")
-    return done.stdout
 
 
 def one(pattern: str) -> pathlib.Path:
@@ -91,7 +79,7 @@ def programs(work: pathlib.Path) -> pathlib.Path:
         need(commit in run(program, "version"), f"{name} does not know that it is of {commit}")
         # Compares the checksum that the program has of its debug information.
         shutil.copy(PACKAGES / f"{name}.debug", folder)
-        linked = run("objdump", "--dwarf=links", "--dwarf=follow-links", program)
+        linked = run("sh", "-c", 'objdump --dwarf=links --dwarf=follow-links "$0" 2>&1', program)
         need("found separate debug info" in linked.lower() and "does not match" not in linked, f"{name}.debug: {linked}")
     return folder
 
@@ -152,89 +140,27 @@ def fetch(root: pathlib.Path, *packages: object) -> None:
 
 def inside(root: pathlib.Path, command: str, typed: str = "") -> str:
     """What somebody types as root of that system, and the answers to its questions."""
-    return run("chroot", root, "bash", "-c", f"cd /root && {command}", env=LOGIN, typed=typed)
-
-
-class Running:
-    """A program that goes on, in a terminal of its own."""
-
-    def __init__(self, *command: object, env: dict[str, str]) -> None:
-        self.name = " ".join(map(str, command))
-        self.said = ""
-        self.process = subprocess.Popen([str(part) for part in command], text=True, env=env, stdin=subprocess.PIPE,
-                                        stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-
-    def type(self, line: str) -> None:
-        assert self.process.stdin
-        self.process.stdin.write(f"{line}\n")
-        self.process.stdin.flush()
-
-    def wait_for(self, pattern: str) -> str:
-        """Reads on until it has said this; answers the first group."""
-        assert self.process.stdout
-        # Ends the wait too, because nothing is left to read.
-        watchdog = threading.Timer(PATIENCE, self.process.kill)
-        watchdog.start()
-        try:
-            for line in self.process.stdout:
-                self.said += line
-                found = re.search(pattern, line)
-                if found:
-                    return found[1]
-        finally:
-            watchdog.cancel()
-        sys.exit(f"packages: {self.name} did not say {pattern} within {PATIENCE} s:\n{self.said}")
-
-    def end(self) -> None:
-        """As a service is stopped."""
-        self.process.terminate()
-        rest, _ = self.process.communicate(timeout=PATIENCE)
-        need(self.process.returncode == 0, f"{self.name} ended with {self.process.returncode}:\n{self.said}{rest}")
+    return run("chroot", root, "bash", "-c", f"exec 2>&1 && cd /root && {command}", env=LOGIN, typed=typed)
 
 
 def http(path: str, value: bytes | None = None) -> str:
     request = urllib.request.Request(f"{NODE}/v1/keys/{path}", value, method="GET" if value is None else "PUT")
-    with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
+    with urllib.request.urlopen(request, timeout=TIMEOUT) as answer:
         return str(answer.read().decode())
 
 
 def newcomer(root: pathlib.Path) -> None:
-    """Types the commands of README.md down to its first chapter, and nothing else."""
-    lines = (ROOT / "README.md").read_text().split("\n## ")[0].splitlines()
-    fences = [number for number, line in enumerate(lines) if line.startswith("```")]
-    shutil.copy(one("*.deb"), root / "root")
-    playground, since, wrote = None, 0.0, False
-    for begin, end in zip(fences[::2], fences[1::2], strict=True):
-        if lines[begin] == "```console":
-            need(playground, "README.md writes before anything runs")
-            for example in docs_check.examples(lines, begin + 1, end):
-                said = inside(root, example.command).splitlines()
-                print(f"$ {example.command}", *said, sep="\n")
-                need(docs_check.matches(example.output, said), f"README.md:{example.number} says {example.output}")
-                if not wrote:
-                    took, wrote = time.monotonic() - since, True
-                    print(f"the first value was written {took:.1f} s after the installation")
-                    need(took < FIRST_WRITE, f"that is more than {FIRST_WRITE} s")
-            continue
-        for command in lines[begin + 1:end]:
-            # For those who have no package.
-            if command.startswith("cargo "):
-                continue
-            print(f"$ {command}")
-            if command.startswith("apt-get install "):
-                # Apt asks whether to go on.
-                inside(root, command, "y\n")
-                since = time.monotonic()
-            else:
-                playground = Running("chroot", root, *command.split(), env=LOGIN)
-                leader = playground.wait_for(r"^node (\d) leads")
-    need(playground and wrote, "README.md writes nothing in its first section")
-    assert playground
-    playground.type(f"kill {leader}")
-    print("after `kill`, node", playground.wait_for(r"^node (\d) leads"), "leads")
-    playground.type("quit")
-    playground.wait_for("(ending)")
-    need(playground.process.wait(PATIENCE) == 0, "the playground failed")
+    """Types the README's commands for the package, and then the examples of its first section."""
+    build, installation, start = readme.commands("Install")[-3:]
+    need(build.startswith("python3 deploy/packages/build.py"), f"README.md builds the packages with {build}")
+    built = root / "root" / PACKAGES.relative_to(ROOT)
+    built.mkdir(parents=True)
+    shutil.copy(one("*.deb"), built)
+    print(f"$ {installation}")
+    # Apt asks for confirmation.
+    inside(root, installation, "y\n")
+    print(f"$ {start}")
+    readme.try_playground(Running("chroot", root, *start.split(), env=LOGIN), lambda command: inside(root, command))
 
 
 def service(root: pathlib.Path) -> Running:
@@ -258,14 +184,14 @@ def administrator(root: pathlib.Path) -> None:
     need(link.is_symlink(), "the service was not enabled")
     node = service(root)
     http("color", b"blue")
-    node.end()
+    node.terminate()
 
     # No systemd runs in there. In its place this notes what the package asks of it.
     asked, systemctl = root / "root/asked", root / "usr/bin/systemctl"
     (root / "run/systemd/system").mkdir(parents=True)
     systemctl.write_text('#!/bin/sh\necho "$*" >>/root/asked\n')
     systemctl.chmod(0o755)
-    install = "apt-get install --yes --reinstall ./mmapd_*.deb"
+    install = "apt-get install --yes --reinstall ./target/packages/mmapd_*.deb"
     for change, wanted in ((install, "try-restart mmapd.service"),
                            (f"apt-get remove --yes mmapd && ! command -v mmapd && {install}", "stop mmapd.service")):
         print(f"$ {change}")
@@ -276,7 +202,7 @@ def administrator(root: pathlib.Path) -> None:
         need(link.is_symlink(), "the service is not enabled any more")
         node = service(root)
         need(http("color") == "blue", "the data was lost")
-        node.end()
+        node.terminate()
     print("$ apt-get purge --yes mmapd")
     inside(root, "apt-get purge --yes mmapd")
     left = [path for path in (settings.parent, data, link) if os.path.lexists(path)]
@@ -315,14 +241,14 @@ def container(tree: pathlib.Path, config: dict[str, Any]) -> None:
     client = [*enter, "/usr/local/bin/mmapctl", "--endpoints", url]
     run(*client, "put", "color", "blue", env=env)
     need(run(*client, "get", "color", env=env).strip() == "blue", "mmapctl reads something else than it wrote")
-    node.end()
+    node.terminate()
     print("the image's node serves its client")
 
 
 def main() -> None:
     if len(sys.argv) == 3 and sys.argv[1] == "--inside":
         work = pathlib.Path(sys.argv[2])
-        run("ip", "link", "set", "lo", "up")
+        raise_loopback()
         run("mount", "-t", "proc", "proc", work / "debian/proc")
         newcomer(work / "debian")
         administrator(work / "debian")
@@ -341,9 +267,7 @@ def main() -> None:
             lint()
             system.result()
         fetch(work / "debian", one("*.deb"), "curl")
-        # What is started in there ends with it, whatever happens.
-        alone = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        code = subprocess.run([*alone, sys.executable, __file__, "--inside", name], check=False).returncode
+        code = subprocess.run(isolated("tests.deploy.packages", "--inside", name), cwd=ROOT, check=False).returncode
         if code != 0:
             sys.exit(code)
     print("packages: all checks passed")

@@ -7,8 +7,8 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-import install
-from stores import LOGS, Etcd, Mmapd, Store
+from tests.etcd import install
+from tests.support.nodes import Etcd, Mmapd, Store
 
 
 def main(title: str, version: str, description: str | None, prepare: Callable[[], Path],
@@ -23,7 +23,7 @@ def main(title: str, version: str, description: str | None, prepare: Callable[[]
     installed = prepare()
     failed = False
     for name in [arguments.only] if arguments.only else ["etcd", "mmapd"]:
-        logs = LOGS / title.lower() / name
+        logs = install.LOGS / title.lower() / name
         shutil.rmtree(logs, ignore_errors=True)
         store = Etcd(install.etcd(), 3, logs=logs) if name == "etcd" else Mmapd(arguments.mmapd, 3, logs=logs)
         print(f"{title} {version} on {name}", end=": ", flush=True)

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import install
-from stores import Etcd, Store, environment, free_port, wait_for
+from tests.etcd import install
+from tests.support.nodes import Etcd, Store, environment, free_port, wait_for
 
 SECONDS = 30
 COMPACTED = "required revision has been compacted"

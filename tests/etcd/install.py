@@ -4,20 +4,14 @@ import fcntl
 import hashlib
 import json
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
-CACHE = Path(__file__).resolve().parents[2] / "target/etcd"
+from tests.support.commands import ROOT, run
 
-
-def run(*command: str | Path, cwd: Path | None = None) -> str:
-    """What the command printed. Quiet unless it fails."""
-    done = subprocess.run(command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise RuntimeError(f"{' '.join(map(str, command))} failed:\n{done.stdout[-2000:]}{done.stderr}")
-    return done.stdout
+CACHE = ROOT / "target/etcd"
+LOGS = CACHE / "logs"
 
 
 def cached(name: str, make: Callable[[Path], None]) -> Path:

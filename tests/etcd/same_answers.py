@@ -1,6 +1,6 @@
 """Sends the same random requests to Debian's etcd and to three nodes of mmapd, and compares each answer.
 
-    python3 tests/etcd/same_answers.py MMAPD [REQUESTS [SEED]]
+    python3 -m tests.etcd.same_answers MMAPD [REQUESTS [SEED]]
 
 Revisions of mmapd have gaps. So requests and answers count them as etcd does, and are translated for each store.
 """
@@ -12,8 +12,8 @@ import sys
 import urllib.error
 from typing import Any
 
-import install
-from stores import DIRECT, Etcd, Mmapd, Store
+from tests.etcd import install
+from tests.support.nodes import DIRECT, Etcd, Mmapd, Store
 
 Json = dict[str, Any]
 # Six at most: beyond that, etcd's sort leaves equal items in no certain order.

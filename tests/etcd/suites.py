@@ -6,12 +6,9 @@ for them, nothing outlives them, and both stores can run at the same time.
 """
 
 import argparse
-import fcntl
 import json
 import os
 import shutil
-import socket
-import struct
 import subprocess
 import sys
 import tempfile
@@ -23,9 +20,9 @@ from pathlib import Path
 from typing import Protocol
 from xml.etree import ElementTree
 
-import etcdctl
-import install
-from stores import LOGS, Etcd, Mmapd, Store, environment
+from tests.etcd import etcdctl, install
+from tests.support import commands
+from tests.support.nodes import Etcd, Mmapd, Store, environment
 
 PORT = 2379
 URL = f"http://127.0.0.1:{PORT}"
@@ -104,7 +101,7 @@ class Crate:
             source = install.crate_source("etcd-client", self.version)
             usr = install.debian("protobuf-compiler", "libprotoc32", "libprotobuf32", "libprotobuf-dev") / "usr"
             [libraries] = usr.glob("lib/*-linux-*")
-            messages = install.run(
+            messages = commands.run(
                 "env", f"PROTOC={usr}/bin/protoc", f"PROTOC_INCLUDE={usr}/include", f"LD_LIBRARY_PATH={libraries}",
                 "nice", "cargo", "test", "--no-run", "--test=client", "--test=namespace", "--target-dir=target",
                 "--config=profile.dev.debug=false", "--config=profile.dev.incremental=false",
@@ -122,7 +119,7 @@ class Crate:
             for command in ("user add root:rootpwd", "role add root", "user grant-role root root"):
                 etcdctl.Client(store.urls).run(command)
         programs = {line.removesuffix(": test"): program for program in self.prepare()
-                    for line in install.run(program, "--list", "--format=terse").splitlines()}
+                    for line in commands.run(program, "--list", "--format=terse").splitlines()}
         # Those come last, since one that fails leaves the store locked.
         names = sorted(programs, key=lambda name: name.startswith("test_auth"))
         return {name: self.run_one(programs[name], name) for name in names}
@@ -171,20 +168,13 @@ SUITES: dict[str, Suite] = {
 }
 
 
-def raise_loopback() -> None:
-    """As `ip link set lo up`, which not every machine has."""
-    set_flags, up = 0x8914, 1
-    with socket.socket() as one:
-        fcntl.ioctl(one, set_flags, struct.pack("16sH22x", b"lo", up))
-
-
 def revision(store: Store) -> int:
     return int(store.post("/v3/maintenance/status", {})["header"]["revision"])
 
 
 def run_inside(name: str, kind: str, mmapd: Path) -> None:
-    raise_loopback()
-    suite, logs = SUITES[name], LOGS / name / kind
+    commands.raise_loopback()
+    suite, logs = SUITES[name], install.LOGS / name / kind
     store: Store
     if kind == "etcd":
         # The crate's tests wait for tokens to expire.
@@ -203,16 +193,14 @@ def run_inside(name: str, kind: str, mmapd: Path) -> None:
 
 def run_apart(name: str, kind: str, mmapd: Path) -> Results:
     """Nothing, if the suite did not come to its end."""
-    logs = LOGS / name / kind
+    logs = install.LOGS / name / kind
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
-    apart = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    if os.geteuid():
-        apart.append("--map-root-user")
     path = f"{install.etcdctl().parent}:{os.environ['PATH']}"
     with tempfile.TemporaryDirectory() as scratch, (logs / "tests.log").open("a") as log:
         try:
-            subprocess.run([*apart, sys.executable, "-u", __file__, mmapd, name, "--only", kind, "--inside"],
+            subprocess.run(commands.isolated("tests.etcd.suites", mmapd, name, "--only", kind, "--inside"),
+                           cwd=commands.ROOT,
                            env={**environment(), "PATH": path, "TMPDIR": scratch}, stdin=subprocess.DEVNULL,
                            stdout=log, stderr=log, timeout=SUITE_SECONDS, check=True)
         except subprocess.SubprocessError as error:
@@ -273,7 +261,7 @@ def main() -> int:
         with ThreadPoolExecutor(1 if name == "etcdctl" else len(kinds)) as pool:
             runs = {kind: pool.submit(run_apart, name, kind, args.mmapd) for kind in kinds}
         results[name] = {kind: run.result() for kind, run in runs.items()}
-        print(f"{name}: {time.monotonic() - began:.0f} s, logs in {LOGS / name}", file=sys.stderr)
+        print(f"{name}: {time.monotonic() - began:.0f} s, logs in {install.LOGS / name}", file=sys.stderr)
     print_table(kinds, results)
     bad = [name for name in results if not compare(name, results[name])]
     return 1 if bad else 0

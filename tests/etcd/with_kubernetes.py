@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.error import HTTPError
 
-import application
-import install
-from stores import Etcd, Store, free_port, wait_for
+from tests.etcd import application, install
+from tests.support import commands
+from tests.support.nodes import Etcd, Store, free_port, wait_for
 
 KUBERNETES = "1.34.3"
 PATIENCE = 180
@@ -35,7 +35,7 @@ WRITERS = 4
 def fetch(folder: Path) -> None:
     if not shutil.which("micromamba"):
         sys.exit("micromamba is missing: it is needed to install Kubernetes from conda-forge")
-    install.run("micromamba", "create", "-y", "-p", folder / "env", "--override-channels", "-c", "conda-forge",
+    commands.run("micromamba", "create", "-y", "-p", folder / "env", "--override-channels", "-c", "conda-forge",
                 f"kubernetes-server={KUBERNETES}", f"kubernetes-client={KUBERNETES}")
 
 
@@ -57,7 +57,7 @@ class Cluster:
         self.token = secrets.token_hex()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         # One key serves TLS and signs the tokens of service accounts.
-        install.run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+        commands.run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
                     "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", "key", "-out", "cert",
                     cwd=self.folder)
         self.tls = ssl.create_default_context(cafile=self.folder / "cert")

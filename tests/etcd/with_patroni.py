@@ -18,9 +18,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-import application
-import install
-from stores import Store, free_port, wait_for
+from tests.etcd import application, install
+from tests.support import commands
+from tests.support.nodes import Store, free_port, wait_for
 
 PATRONI = "4.1.5"
 PSYCOPG = "2.9.13"
@@ -40,8 +40,8 @@ def postgresql() -> Path:
 
 def make_venv(folder: Path) -> None:
     # Our own Python may lie in a home that the other user cannot enter.
-    install.run("/usr/bin/python3", "-m", "venv", "--without-pip", folder)
-    install.run(sys.executable, "-m", "pip", "--python", folder / "bin/python", "install",
+    commands.run("/usr/bin/python3", "-m", "venv", "--without-pip", folder)
+    commands.run(sys.executable, "-m", "pip", "--python", folder / "bin/python", "install",
                 f"patroni[etcd3]=={PATRONI}", f"psycopg2-binary=={PSYCOPG}")
 
 
@@ -234,7 +234,7 @@ def run(store: Store, venv: Path) -> None:
         shutil.copytree(venv, folder / "venv", symlinks=True)
         servers = [Server(f"pg{n}", folder, store) for n in range(3)]
         if USER:
-            install.run("chown", "-hR", str(USER.pw_uid), folder)
+            commands.run("chown", "-hR", str(USER.pw_uid), folder)
         for server in servers:
             # With this signal PostgreSQL gives back its shared memory.
             stack.callback(server.kill, signal.SIGQUIT)

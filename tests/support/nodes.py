@@ -1,4 +1,4 @@
-"""Clusters of etcd and of mmapd on loopback, which are used alike. Nodes count from 0.
+"""Starts clusters of mmapd and of etcd on loopback, with one interface for both. Nodes count from 0.
 
     with Mmapd(binary, nodes=3) as store:    # or Etcd(install.etcd(), nodes=3)
         store.post("/v3/kv/put", {"key": b"a", "value": b"1"})
@@ -21,10 +21,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-import install
-
 T = TypeVar("T")
-LOGS = install.CACHE / "logs"
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # Below the ports of outgoing connections, one of which could else take the port of a killed node.
 PORTS = iter(random.sample(range(20000, 32000), 12000))
