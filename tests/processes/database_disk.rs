@@ -62,8 +62,11 @@ fn a_node_refuses_what_its_database_has_no_room_for() {
     while filler.write_all(&[0x55; 4096]).is_ok() {}
     let value = vec![b'x'; 4 << 20];
     let mut client = node.client();
+    // New keys, because overwrites of one key may fit into the free pages of the file forever.
+    let mut number = 0;
     wait("a write is refused", || {
-        let reply = client.ask("PUT", "/v1/keys/a?timeout=1s", &[], &value).expect("an answer");
+        number += 1;
+        let reply = client.put(&format!("key{number}?timeout=1s"), &value).expect("an answer");
         (reply.status == 507).then_some(())
     });
     wait("the node raises the alarm", || has_alarm(&node)?.then_some(()));

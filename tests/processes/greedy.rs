@@ -294,10 +294,39 @@ fn frugal(tuning: &str) -> Cluster {
     cluster
 }
 
+/// Settings for nodes on the machine's disk. Another process can stall that disk for longer than the
+/// default election timeout, and then a leader steps down by design. So the default timeout applies
+/// to the tests on tmpfs, and to the long test, which needs an idle machine.
+fn for_shared_disk() -> &'static str {
+    if std::env::var_os("GREEDY_KEYS").is_some() {
+        ""
+    } else {
+        "[raft]\nelection_timeout = \"3s\"\n"
+    }
+}
+
 #[test]
 fn the_most_expensive_requests_make_nobody_wait() {
     let _alone = whole_machine();
+    let mut cluster = frugal(for_shared_disk());
+    cluster.start_all();
+    let revision = prepare(&cluster);
+    others_notice_nothing(&cluster, revision, false);
+}
+
+/// Bytes of the tmpfs of each node.
+fn disk_size() -> u64 {
+    (3 << 29) + ((keys() as u64) << 10)
+}
+
+#[test]
+fn expensive_requests_cause_no_election_with_the_default_timeout() {
+    let _alone = whole_machine();
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let mut undo = Undo::default();
     let mut cluster = frugal("");
+    let disks = on_small_disks(&cluster, root.path(), &(2 * disk_size()).to_string(), &mut undo);
+    let Some(()) = require("mount", disks) else { return };
     cluster.start_all();
     let revision = prepare(&cluster);
     others_notice_nothing(&cluster, revision, false);
@@ -305,8 +334,8 @@ fn the_most_expensive_requests_make_nobody_wait() {
 
 /// Somebody else's file leaves a tenth of each disk.
 #[test]
-fn nor_do_they_on_disks_that_are_nearly_full() {
-    let size = (3 << 29) + ((keys() as u64) << 10);
+fn expensive_requests_do_not_block_on_nearly_full_disks() {
+    let size = disk_size();
     let _alone = whole_machine();
     let root = tempfile::tempdir().expect("a temporary directory");
     let mut undo = Undo::default();
@@ -353,7 +382,7 @@ fn occupy(node: &Node, is_over: impl Fn() -> bool) {
 #[test]
 fn what_others_see_is_linearizable_whatever_greedy_clients_do() {
     let _alone = whole_machine();
-    let cluster = Cluster::start(3, QUOTA);
+    let cluster = Cluster::start(3, &format!("{QUOTA}{}", for_shared_disk()));
     let revision = prepare(&cluster);
     let load = Load::default();
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
