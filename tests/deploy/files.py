@@ -133,6 +133,8 @@ def image():
     paths = [crate.get("path", f"benches/{crate['name']}") for crate in [*cargo.get("bench", []), *cargo["bin"]]]
     for path in [*paths, *cargo["workspace"]["members"]]:
         need(any(path.startswith(source) for source in seen), f"Dockerfile: cargo would miss {path}")
+    for test in cargo.get("test", []):
+        need("path" in test, f"Dockerfile: cargo would look for the test {test['name']}, which has no path")
     env = dict(re.findall(r"(?m)^[^#\n]*\b(MMAPD_\w+__\w+)=(\S+)", text))
     user = re.search(r"(?m)^USER (\S+)", text).group(1)
     need(user == "65532:65532" and f"--chown={user} /out/data {DATA}" in text,
