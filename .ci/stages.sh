@@ -59,7 +59,11 @@ run_stages() {
         printf '=== %s: %s in %ss\n' "$current" "$result" "$((SECONDS - start))"
         summary+=$(printf '%6ss  %-8s %s' "$((SECONDS - start))" "$result" "$current")$'\n'
     done
-    [ "$(git status --porcelain)" = "$tree" ] || { git status --short; fail "the working tree changed"; }
+    # A contributor may edit files while the stages run.
+    if [ -n "${CI:-}" ] && [ "$(git status --porcelain)" != "$tree" ]; then
+        git status --short
+        fail "the checks changed the working tree"
+    fi
     current=
 
     printf '\n%s' "$summary"

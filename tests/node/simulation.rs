@@ -3,7 +3,7 @@
 //! it must find, too.
 //!
 //! `SIM_SEED=7 cargo test --release --test node` runs one seed; `SIM_SECONDS=180` runs
-//! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, a handful of seeds run.
+//! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, 100 seeds run.
 
 use crate::sim;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use sim::{Lie, Plan, Report, Sim};
 
-/// Seeds of an ordinary test run.
+/// The fewest seeds of a run. With fewer, some faults may not occur.
 const SEEDS: u64 = 100;
 /// Seeds in which a lie must show.
 const ENOUGH: u64 = 300;
@@ -77,12 +77,9 @@ fn no_seed_loses_an_acknowledged_write() {
         return;
     }
     let start = Instant::now();
-    let seconds = number("SIM_SECONDS").map(Duration::from_secs);
+    let seconds = Duration::from_secs(number("SIM_SECONDS").unwrap_or(0));
     let first = number("SIM_FIRST").unwrap_or(1);
-    let (seeds, total) = run_many(first, |done| match seconds {
-        Some(seconds) => start.elapsed() >= seconds,
-        None => done >= SEEDS,
-    });
+    let (seeds, total) = run_many(first, |done| done >= SEEDS && start.elapsed() >= seconds);
     let rate = u128::from(seeds) * 1000 / start.elapsed().as_millis().max(1);
     println!("simulation: {seeds} seeds from {first}, 0 violations, {rate} a second, {total:?}");
     let Report { operations, committed, crashes, restarts, installed, .. } = total;
