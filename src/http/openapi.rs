@@ -119,9 +119,9 @@ fn complete(mut document: OpenApi) -> OpenApi {
                 let token = SecurityRequirement::new(BEARER, Vec::<String>::new());
                 operation.security = Some(vec![none, token]);
             }
-            // A value may be empty, and then there is no body.
+            // A value or a batch may be empty, and then there is no body.
             if let Some(RefOr::T(body)) = &mut operation.request_body
-                && operation.operation_id.as_deref() == Some("putKey")
+                && matches!(operation.operation_id.as_deref(), Some("putKey" | "batch"))
             {
                 body.required = Some(Required::False);
             }
