@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::deletions::is_deletion;
+use super::deletions::{Deletions, is_deletion};
 use super::history::{self, Before, Event, EventId, History};
 use super::leases::{Lease, attached_key, lease_expiry_key};
 use super::locks::{Claim, lease_lock_key};
@@ -113,7 +113,8 @@ impl<'a> Indexes<'a> {
         if !self.usage.is_empty() {
             wrong.push("the size of an owner's named requests is not counted".into());
         }
-        if let Some(lease) = self.leases.first() {
+        let deletions = Deletions::of(self.snapshot).unwrap_or_default();
+        if let Some(lease) = self.leases.iter().find(|id| !deletions.has_keys_of(**id)) {
             wrong.push(format!("keys hang on lease {lease}, and there is none"));
         }
         for (what, is, should) in [

@@ -259,6 +259,19 @@ impl KeyRange {
         self.start <= other.start && self.end.as_ref().is_none_or(ends_before)
     }
 
+    /// Is a key in both ranges?
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        let start = (&self.start).max(&other.start);
+        self.end.iter().chain(&other.end).all(|end| start < end)
+    }
+
+    /// Both ranges as one, if one begins where the other ends.
+    pub(super) fn join(&self, other: &Self) -> Option<Self> {
+        let (low, high) = if self.start <= other.start { (self, other) } else { (other, self) };
+        let both = || Self { start: low.start.clone(), end: high.end.clone() };
+        (low.end.as_ref() == Some(&high.start)).then(both)
+    }
+
     /// The keys that are in both ranges.
     #[must_use]
     pub fn common(&self, other: &Self) -> Self {
@@ -418,6 +431,19 @@ impl Txn {
         self.then.iter().map(steps).sum::<usize>().max(self.otherwise.iter().map(steps).sum())
     }
 
+    /// Calls `visit` with each comparison's range and each step, in any branch and at any depth.
+    fn each_part(&self, visit: &mut impl FnMut(Option<&KeyRange>, Option<&Op>)) {
+        self.compares.iter().for_each(|compare| visit(Some(&compare.span), None));
+        for op in self.then.iter().chain(&self.otherwise) {
+            match op {
+                Op::Delete { span, .. } | Op::Get { span, .. } => visit(Some(span), Some(op)),
+                Op::Query(query) => visit(Some(&query.span), Some(op)),
+                Op::Put { .. } | Op::Grant { .. } => visit(None, Some(op)),
+                Op::Txn(inner) => inner.each_part(visit),
+            }
+        }
+    }
+
     /// Has it only parts that the first rules know?
     pub(super) fn is_plain(&self) -> bool {
         let is_plain =
@@ -470,6 +496,22 @@ impl Command {
             | Self::Alarm { .. } => 1,
         };
         steps as u64
+    }
+
+    /// The number of its comparisons and steps, if its work depends on how many keys there are.
+    /// `None`: it names single keys and defers no deletion, or it must not be rejected.
+    pub(super) fn budgeted_parts(&self) -> Option<u64> {
+        if let Self::DeleteRange { span } = self {
+            return span.only_key().is_none().then_some(1);
+        }
+        let Self::Txn(txn) = self else { return None };
+        let (mut parts, mut deletes, mut has_range) = (0, 0, false);
+        txn.each_part(&mut |span, op| {
+            parts += 1;
+            deletes += u64::from(matches!(op, Some(Op::Delete { .. })));
+            has_range |= span.is_some_and(|span| span.only_key().is_none());
+        });
+        (has_range || deletes > 1).then_some(parts)
     }
 
     /// The oldest rules that know this command.
@@ -622,9 +664,12 @@ pub enum Applied {
         /// It was not before.
         changed: bool,
     },
-    /// The transaction would read more than [`DELETE_MAX`] keys, or its answer would have more than
-    /// [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
+    /// The transaction would read more than [`DELETE_MAX`] keys or exceed its budget of steps, or
+    /// its answer would have more than [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
     TooLarge,
+    /// The command would do too much work while earlier deletions are unfinished. Nothing changed,
+    /// and it may be proposed again when they are finished.
+    Postponed,
     /// A condition did not hold. Nothing changed.
     ConditionFailed {
         /// The key's modification revision; `None`: the key does not exist.

@@ -43,7 +43,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::KeyRange;
-use super::deletions::{Deletions, Unfinished};
+use super::deletions::{Budgeted, Deletions, Unfinished};
 use super::leases::corrupt;
 use super::record::{OwnedRecord, Record};
 use super::state::tree_key;
@@ -644,7 +644,12 @@ impl<'a> History<'a> {
                 found.at.unfinished = Some(UnfinishedPosition { applied, part: part_nth, key });
                 true
             };
-            if !part.visit(&self.deletions, &mut &*self.snapshot, &range, &mut add)? {
+            if !part.visit(
+                &self.deletions,
+                &mut Budgeted::unlimited(self.snapshot),
+                &range,
+                &mut add,
+            )? {
                 return Ok(false);
             }
         }

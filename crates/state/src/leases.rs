@@ -12,7 +12,7 @@ use super::history::Reason;
 use super::state::{State, tree_key};
 use store::{StoreError, Tree};
 
-/// The expiry of a lease that has ended but still has keys to delete.
+/// The expiry of a lease that has ended before rules 6 but still has keys to delete.
 pub(super) const ENDING: u64 = 0;
 
 /// The ids among which a new lease gets the first free one, unless a client chooses the id. Only

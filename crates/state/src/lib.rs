@@ -7,6 +7,11 @@
 //! A **revision** is the log index of the entry that made a change. It is unique, it grows, and it
 //! is the same on every node. An entry that changes no key does not change the revision.
 //!
+//! **The work of an entry is bounded**, because every node waits for it. A command that reads or
+//! deletes ranges runs from a savepoint with a budget of [`store::Steps`], which the store charges
+//! for every read. Beyond the budget it is rolled back. All other commands touch a number of keys
+//! that their size or [`Limits`] bounds.
+//!
 //! Authorization and timeouts belong to the HTTP layer, not here.
 
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
@@ -57,7 +62,7 @@ pub use meter::{Cost, Meter, Stopped};
 pub use past::RevisionSummary;
 pub use query::{Found, Order, Query};
 pub use record::{OwnedRecord, Record};
-pub use rules::{RULES, fingerprint};
+pub use rules::{PREVIOUS_RULES, RULES, fingerprint};
 pub use sweep::is_due;
 pub use txn::{ANSWER_MAX, WHOLE_MAX, read};
 pub use txn_check::BadTxn;
@@ -72,7 +77,8 @@ use state::{Current, State};
 use store::{Entry, PREFETCH_KEYS, StoreError, Tree};
 
 /// Applies one committed entry to the state, inside the batch `txn`. Returns what the command did,
-/// if the entry is a command. Entries change the state in no other way.
+/// if the entry is a command. Entries change the state in no other way. An entry that may have to be
+/// rolled back publishes the entries before it.
 ///
 /// # Errors
 /// Errors of the store. All are fatal: a replica that cannot apply an entry must stop.
@@ -140,11 +146,32 @@ fn apply_command(
     request: Option<&Request>,
     limits: &Limits,
 ) -> Result<Applied, StoreError> {
+    let rules = txn.state().rules;
+    // An older program cannot decode what needs newer rules, and all nodes must decide alike.
+    let request = request.filter(|it| it.command.rules() <= rules);
+    let Some(request) = request else { return Ok(Applied::Unknown) };
+    let Some(parts) = request.command.budgeted_parts().filter(|_| rules >= rules::BOUNDED) else {
+        return apply_request(txn, entry, request, limits);
+    };
+    txn.savepoint()?;
+    let steps = limits.steps + parts * limits.steps_per_part;
+    match txn.within(steps, |txn| apply_request(txn, entry, request, limits)) {
+        Err(StoreError::OverBudget) => {
+            txn.roll_back();
+            Ok(if txn.state().deletions > 0 { Applied::Postponed } else { Applied::TooLarge })
+        }
+        outcome => outcome,
+    }
+}
+
+fn apply_request(
+    txn: &mut store::Txn<'_>,
+    entry: &Entry,
+    request: &Request,
+    limits: &Limits,
+) -> Result<Applied, StoreError> {
     let state = txn.state_mut();
     state.time_ms = state.time_ms.max(entry.time_ms);
-    // An older program cannot decode what needs newer rules, and all nodes must decide alike.
-    let request = request.filter(|it| it.command.rules() <= state.rules);
-    let Some(request) = request else { return Ok(Applied::Unknown) };
     let mut state = State::new(txn, entry.id.index.0, request, limits)?;
     if let Some(idempotency) = &request.once
         && let Some(outcome) = state.stored_outcome(idempotency)?

@@ -1,4 +1,4 @@
-//! How much one log entry deletes before it leaves the rest to later entries.
+//! How much work one log entry does before it leaves the rest to later entries, or is rejected.
 
 /// The limits determine the stored state, so all nodes of a cluster must use the same ones. They are
 /// a value only so that tests and the simulator reach them with a few keys.
@@ -14,6 +14,14 @@ pub struct Limits {
     pub sweep_bytes: u64,
     /// Expired keys that one sweep deletes under rules 1 and 2, which defer no deletion.
     pub expire_keys: usize,
+    /// From rules 6 on: the [`store::Steps`] of an entry that reads or deletes ranges.
+    pub steps: u64,
+    /// Further steps for each comparison and step of a transaction.
+    pub steps_per_part: u64,
+    /// With this many unfinished ranges and leases, another large range has to wait.
+    pub unfinished: u64,
+    /// With this many, a write no longer splits the deleted range that it falls into.
+    pub split_unfinished: u64,
 }
 
 impl Limits {
@@ -24,5 +32,9 @@ impl Limits {
         sweep_pairs: 1024,
         sweep_bytes: 8 << 20,
         expire_keys: 4096,
+        steps: 500_000,
+        steps_per_part: 256,
+        unfinished: 1024,
+        split_unfinished: 64,
     };
 }

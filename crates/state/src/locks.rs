@@ -97,6 +97,38 @@ impl State<'_, '_> {
         Claim::decode(&bytes).map(Some).ok_or_else(|| corrupt("lock"))
     }
 
+    /// The holder of a lock. If a sweep has still to release it, that happens now.
+    fn holder(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {
+        loop {
+            match self.claim(&lock_key(name))? {
+                Some(held) if self.deletions.has_claim(&held) => self.release(name, &held)?,
+                held => return Ok(held),
+            }
+        }
+    }
+
+    /// The claim that a lease has on a lock.
+    fn claim_of(&mut self, lease: u64, name: &[u8]) -> Result<Option<Claim>, StoreError> {
+        let Some(ticket) = self.txn.get(Tree::Meta, &lease_lock_key(lease, name))? else {
+            return Ok(None);
+        };
+        let ticket = u64::from_le_bytes(ticket.try_into().map_err(|_| corrupt("lock"))?);
+        match self.claim(&lock_key(name))?.filter(|held| held.ticket == ticket) {
+            Some(held) => Ok(Some(held)),
+            None => {
+                self.claim(&waiting_key(name, ticket))?.map(Some).ok_or_else(|| corrupt("lock"))
+            }
+        }
+    }
+
+    /// Releases the claim that an ended lease with this id has on a lock, if there is one.
+    pub(super) fn release_if_ended(&mut self, lease: u64, name: &[u8]) -> Result<(), StoreError> {
+        match self.claim_of(lease, name)? {
+            Some(claim) if self.deletions.has_claim(&claim) => self.release(name, &claim),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// The time of a claim that begins with this entry.
     fn claim_time(&self) -> Option<u64> {
         (self.txn.state().rules >= Rules(4)).then_some(self.now_ms)
@@ -104,7 +136,7 @@ impl State<'_, '_> {
 
     /// Is the lock held with the token of this fence? The error is the current token.
     pub(super) fn fenced(&mut self, fence: &Fence) -> Result<Result<(), Option<u64>>, StoreError> {
-        let token = self.claim(&lock_key(&fence.name))?.map(|claim| claim.token);
+        let token = self.holder(&fence.name)?.map(|claim| claim.token);
         Ok(if token == Some(fence.token) { Ok(()) } else { Err(token) })
     }
 
@@ -121,14 +153,13 @@ impl State<'_, '_> {
         if lease != 0 && self.lease(lease)?.is_none() {
             return Ok(Applied::NoLease { id: lease });
         }
-        let held = self.claim(&lock_key(name))?;
+        let held = self.holder(name)?;
         if lease != 0
-            && let Some(bytes) = self.txn.get(Tree::Meta, &lease_lock_key(lease, name))?
+            && let Some(ours) = self.claim_of(lease, name)?
+            && !self.deletions.has_claim(&ours)
         {
-            let ticket = <[u8; 8]>::try_from(&bytes[..]).map_err(|_| corrupt("lock"))?;
-            let ticket = u64::from_le_bytes(ticket);
-            let ours = held.filter(|held| held.ticket == ticket);
-            return Ok(Applied::Locked { ticket, token: ours.map(|held| held.token), lease });
+            let token = (ours.token != 0).then_some(ours.token);
+            return Ok(Applied::Locked { ticket: ours.ticket, token, lease });
         }
         if let Some(held) = held.as_ref().filter(|_| !queue) {
             return Ok(Applied::Held { token: held.token });
@@ -146,6 +177,10 @@ impl State<'_, '_> {
         } else {
             return Ok(Applied::LeaseExists { id: ticket });
         };
+        if self.deletions.has_keys_of(lease) {
+            // An earlier lease with this id may still be in the queue.
+            self.release_if_ended(lease, name)?;
+        }
         let token = if held.is_some() { 0 } else { ticket };
         let claim =
             Claim { ticket, token, lease, owner: owner.to_owned(), since_ms: self.claim_time() };
@@ -157,13 +192,14 @@ impl State<'_, '_> {
 
     /// Applies [`Command::Unlock`](super::Command::Unlock).
     pub(super) fn unlock(&mut self, name: &[u8], ticket: u64) -> Result<Applied, StoreError> {
-        let held = self.claim(&lock_key(name))?;
-        let held = held.filter(|held| held.ticket == ticket || held.token == ticket);
+        let held = self.holder(name)?.filter(|held| held.ticket == ticket || held.token == ticket);
         let claim = match held {
             Some(held) => Some(held),
             None => self.claim(&waiting_key(name, ticket))?,
         };
-        let Some(claim) = claim else { return Ok(Applied::NoLock) };
+        let Some(claim) = claim.filter(|claim| !self.deletions.has_claim(claim)) else {
+            return Ok(Applied::NoLock);
+        };
         self.release(name, &claim)?;
         if self.lease_ids(claim.ticket).any(|id| id == claim.lease) {
             // The lease was created for this lock.
@@ -193,18 +229,9 @@ impl State<'_, '_> {
     /// Removes up to `most` claims of a lease that has ended.
     pub(super) fn release_claims(&mut self, lease: u64, most: usize) -> Result<(), StoreError> {
         let prefix = lease_locks_prefix(lease);
-        for (stored_key, ticket) in self.collect_prefix(Tree::Meta, &prefix, most)? {
+        for (stored_key, _) in self.collect_prefix(Tree::Meta, &prefix, most)? {
             let name = stored_key.get(prefix.len()..).unwrap_or_default();
-            let ticket = <[u8; 8]>::try_from(&ticket[..]).map_err(|_| corrupt("lock"))?;
-            let ticket = u64::from_le_bytes(ticket);
-            let held = self.claim(&lock_key(name))?.filter(|held| held.ticket == ticket);
-            let claim = match held {
-                Some(held) => held,
-                None => {
-                    let waiting = self.claim(&waiting_key(name, ticket))?;
-                    waiting.ok_or_else(|| corrupt("lock"))?
-                }
-            };
+            let claim = self.claim_of(lease, name)?.ok_or_else(|| corrupt("lock"))?;
             self.release(name, &claim)?;
         }
         Ok(())

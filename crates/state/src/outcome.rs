@@ -177,6 +177,7 @@ impl Applied {
                 rest.put(out);
             }
             Self::TooLarge => out.push(24),
+            Self::Postponed => out.push(26),
             Self::Alarmed { changed } => {
                 out.push(25);
                 changed.put(out);
@@ -232,6 +233,7 @@ impl Applied {
             22 => Self::Replayed(Box::new(Self::parse(input, deeper)?)),
             23 => Self::WithoutValues(Box::new(Self::parse(input, deeper)?)),
             24 => Self::TooLarge,
+            26 => Self::Postponed,
             25 => Self::Alarmed { changed: bool::parse(input)? },
             _ => return None,
         })
@@ -317,6 +319,7 @@ mod tests {
             Applied::TooMany { actual: 100_001 },
             Applied::Unknown,
             Applied::TooLarge,
+            Applied::Postponed,
             Applied::Alarmed { changed: true },
         ];
         let batch = Applied::Batch { outcomes: all.clone() };

@@ -7,6 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::KeyRange;
+use super::deletions::Budgeted;
 use super::history::{self, Before, History, Kind, Reason, end_of, event_key};
 use super::record::Record;
 use super::view::View;
@@ -38,7 +39,9 @@ impl View {
             return Ok(Vec::new());
         }
         let history = History::new(&self.snapshot)?;
-        let stored = |range| history.deletions().count_at(&mut &*self.snapshot, range, revision);
+        let stored = |range| {
+            history.deletions().count_at(&mut Budgeted::unlimited(&self.snapshot), range, revision)
+        };
         let mut counts = ranges.iter().map(stored).collect::<Result<Vec<_>, _>>()?;
         history.each_after(revision, |_, event| {
             let next = ranges.partition_point(|range| &range.start[..] <= event.key);
@@ -93,7 +96,12 @@ impl View {
         let deletions = history.deletions();
         let unfinished = deletions.after(from).take_while(|(revision, _)| *revision <= to);
         for part in unfinished.flat_map(|(_, parts)| parts) {
-            part.visit(deletions, &mut &*self.snapshot, range, &mut |key, _| offer(key))?;
+            part.visit(
+                deletions,
+                &mut Budgeted::unlimited(&self.snapshot),
+                range,
+                &mut |key, _| offer(key),
+            )?;
         }
         Ok(keys)
     }
@@ -138,7 +146,7 @@ impl View {
                 Kind::Delete => summary.deletes += 1,
             }
         }
-        let (deletions, source) = (history.deletions(), &mut &*self.snapshot);
+        let (deletions, source) = (history.deletions(), &mut Budgeted::unlimited(&self.snapshot));
         for (revision, parts) in deletions.after(from).take_while(|(at, _)| *at <= to) {
             for part in parts {
                 let left = part.left_in(deletions, source, range)?;

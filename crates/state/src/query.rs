@@ -169,6 +169,8 @@ impl View {
         revision: u64,
         meter: &mut Meter<'_>,
     ) -> Result<Found, Stopped> {
+        // A range may have no key to charge for, although counting it takes time.
+        meter.hold(0)?;
         let reverse = query.order == Order::Key && query.descending;
         let (mut picker, mut count) = (Picker::new(query, reverse), 0);
         if let Some(key) = query.span.only_key() {

@@ -3,7 +3,8 @@
 //! A node applies an entry by the rules in the state that it finds ([`DbState::rules`]). So a
 //! program must keep old rules as long as a log or a cluster may need them. To change a rule:
 //!
-//! 1. Raise [`RULES`] and add a line to the table below.
+//! 1. If [`RULES`] has been released, make it [`PREVIOUS_RULES`] and raise it. Describe the change
+//!    in the table below.
 //! 2. Branch on `state.rules` where the rule is applied, and leave the old branch as it is.
 //!
 //! The cluster switches to the new version once all members know it (`node/core/rules.rs`).
@@ -15,6 +16,7 @@
 //! | 3 | 0.2.0 | large deletions take several entries (`deletions.rs`), long values move to the history, and records have the time of day |
 //! | 4 | 0.2.0 | the holder of a lock and the clients in its queue have the time since when |
 //! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
+//! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -22,7 +24,13 @@ use raft::types::Rules;
 use store::DbState;
 
 /// The newest rules that this program knows.
-pub const RULES: Rules = Rules(5);
+pub const RULES: Rules = Rules(6);
+
+/// The newest rules of the previous release. A node that holds an upgrade announces these.
+pub const PREVIOUS_RULES: Rules = Rules(5);
+
+/// The first rules by which the work of every entry is bounded.
+pub(super) const BOUNDED: Rules = Rules(6);
 
 /// A hash of everything that all nodes have in common after the same entry.
 #[must_use]

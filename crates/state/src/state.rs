@@ -33,6 +33,7 @@ use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
 use super::leases::{self, corrupt};
 use super::limits::Limits;
 use super::record::{OwnedRecord, Record};
+use super::rules::BOUNDED;
 use super::{decode, digest};
 use raft::types::Rules;
 use store::{Pairs, StoreError, Tree, Txn, VALUE_INLINE};
@@ -124,6 +125,11 @@ impl<'t, 'd> State<'t, 'd> {
     /// Do large deletions take several entries, and do long values move to the history?
     pub(super) fn defers(&self) -> bool {
         self.txn.state().rules >= Rules(3)
+    }
+
+    /// Is the work of an entry bounded, and does a lease end completely in one entry?
+    pub(super) fn is_bounded(&self) -> bool {
+        self.txn.state().rules >= BOUNDED
     }
 
     /// The revision of the last change of any key.
@@ -254,6 +260,7 @@ impl<'t, 'd> State<'t, 'd> {
                 Before::Stored(&current.bytes)
             }
             None => {
+                self.exclude(key)?;
                 self.set(Tree::Kv, key, &bytes, None)?;
                 self.undelete(key)?.map_or(Before::Nothing, Before::Deleted)
             }

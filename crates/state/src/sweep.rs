@@ -7,7 +7,7 @@
 use std::ops::Bound;
 
 use super::command::{Applied, Sweep};
-use super::deletions::Room;
+use super::deletions::{Deletions, Room};
 use super::history::{self, Before, Kind, Reason};
 use super::leases::corrupt;
 use super::state::State;
@@ -63,6 +63,10 @@ impl State<'_, '_> {
                     let id = u64::from_be_bytes(id);
                     if !self.deletions.has_lease(id) {
                         self.end(id)?.ok_or_else(|| corrupt("expiry"))?;
+                    }
+                    // Ending a large lease takes no room, but it may take a whole budget of steps.
+                    if self.is_bounded() && self.deletions.has_at(self.revision) {
+                        return Ok(true);
                     }
                 }
                 Some(_) | None => return Err(corrupt("expiry")),
@@ -163,6 +167,13 @@ fn has_event_before(snapshot: &Snapshot, revision: u64) -> Result<bool, StoreErr
 }
 
 impl View {
+    /// Have sweeps finished all deletions up to and including this revision?
+    #[must_use]
+    pub fn has_finished_deletions(&self, revision: u64) -> bool {
+        let is_finished = |deletions: Deletions| !deletions.has_up_to(revision);
+        self.revision() >= revision && Deletions::of(&self.snapshot).is_ok_and(is_finished)
+    }
+
     /// Have sweeps removed all changes up to and including this revision?
     ///
     /// # Errors

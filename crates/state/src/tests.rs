@@ -1,5 +1,6 @@
 //! Tests of the state machine without a log or a cluster.
 
+mod bounded_work;
 mod deletions;
 mod limits;
 mod model;
@@ -26,6 +27,9 @@ struct Machine {
     db: Db,
     /// The time of entries for which a test sets none.
     time_ms: u64,
+    limits: Limits,
+    /// The steps that the last batch took.
+    steps: u64,
 }
 
 fn open(disk: &Arc<SimDisk>) -> Db {
@@ -44,16 +48,35 @@ impl Machine {
     fn new() -> Self {
         let disk = Arc::new(SimDisk::new(1));
         let db = open(&disk);
-        Self { disk, db, time_ms: 1000 }
+        Self { disk, db, time_ms: 1000, limits: SMALL_LIMITS, steps: 0 }
     }
 
     /// A state machine that applies all entries by these rules.
     fn with_rules(rules: Rules) -> Self {
         let mut machine = Self::new();
-        let mut txn = machine.db.begin();
+        machine.begin_rules(rules);
+        machine
+    }
+
+    fn begin_rules(&mut self, rules: Rules) {
+        let mut txn = self.db.begin();
         txn.state_mut().rules = rules;
         txn.commit().unwrap();
-        machine
+    }
+
+    /// Checks the pages, the indexes and the digest.
+    fn assert_consistent(&self) {
+        self.db.check().unwrap();
+        let snapshot = self.snapshot();
+        let (mut sum, mut indexes) = (0_u128, Indexes::new(&snapshot));
+        for tree in Tree::ALL {
+            for (key, value) in self.tree(tree) {
+                indexes.pair(tree, &key, &value);
+                sum = sum.wrapping_add(digest(tree, &key, &value));
+            }
+        }
+        assert_eq!(self.digest(), sum, "the digest is that of all trees");
+        assert_eq!(indexes.wrong(), [""; 0]);
     }
 
     /// The index of the next entry.
@@ -71,7 +94,8 @@ impl Machine {
             Entry { id, kind: EntryKind::Command, time_ms: *time_ms, chain: 0, payload }
         };
         let entries: Vec<Entry> = (next..).zip(entries).map(entry).collect();
-        let outcomes = apply_all(&mut txn, &entries, &SMALL_LIMITS).unwrap();
+        let outcomes = apply_all(&mut txn, &entries, &self.limits).unwrap();
+        self.steps = txn.steps().taken();
         txn.commit().unwrap();
         outcomes.into_iter().map(Option::unwrap).collect()
     }

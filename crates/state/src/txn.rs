@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::command::{
     Applied, Compare, DELETE_MAX, Keep, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
 };
-use super::deletions::{Deletions, Source};
+use super::deletions::{Budgeted, Deletions, Source};
 use super::meter::{Cost, Meter, Stopped};
 use super::query::{Picker, Query, weight};
 use super::range_set::RangeSet;
@@ -76,6 +76,7 @@ impl<S: Source> Keys<'_, S> {
     }
 
     fn compare(&mut self, compare: &Compare, meter: &mut Meter<'_>) -> Result<bool, Stopped> {
+        meter.hold(0)?;
         let mut held = None;
         self.visit(&compare.span, |_, record| {
             meter.look(&record)?;
@@ -312,11 +313,13 @@ impl<'d> State<'_, 'd> {
 /// # Panics
 /// If the transaction writes. The caller checks that.
 pub fn read(view: &View, txn: &Txn, meter: &mut Meter<'_>) -> Result<Applied, Stopped> {
-    let mut keys = Keys(&mut &*view.snapshot, &Deletions::of(&view.snapshot)?);
+    let mut keys = Keys(&mut Budgeted::unlimited(&view.snapshot), &Deletions::of(&view.snapshot)?);
     let (mut plan, mut answers) = (Plan::default(), Answers::of(txn));
     plan.add(txn, &mut keys, meter)?;
     let results = plan.steps.iter().map(|op| match op {
-        Op::Get { span, limit } => keys.get(span, *limit, &mut answers),
+        Op::Get { span, limit } => {
+            meter.hold(0).and_then(|()| keys.get(span, *limit, &mut answers))
+        }
         Op::Query(query) => view.query(query, view.revision(), meter).map(OpResult::Found),
         Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. } | Op::Txn(_) => {
             panic!("this transaction writes")

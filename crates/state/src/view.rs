@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::changed_keys::ChangedKeys;
 use super::command::KeyRange;
-use super::deletions::Deletions;
+use super::deletions::{Budgeted, Deletions};
 use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::leases::{self, Lease};
 use super::locks::{self, Claim};
@@ -15,7 +15,7 @@ use super::record::Record;
 use super::state::{as_slices, prefix_bounds};
 use raft::types::{Index, Rules};
 use store::db::scan::prefix_end;
-use store::{Snapshot, StoreError, Tree};
+use store::{Snapshot, Steps, StoreError, Tree};
 
 /// The state at one revision. It is cheap to clone. It keeps the pages of its snapshot in use, so
 /// drop it at the end of the request.
@@ -211,23 +211,27 @@ impl View {
         range: &Range,
         mut visit: impl FnMut(Item<'_>) -> bool,
     ) -> Result<(), StoreError> {
-        let (start, end) = (range.start.as_ref(), range.end.as_ref());
-        let mut scan = self.snapshot.scan(
-            Tree::Kv,
-            start.map(Vec::as_slice),
-            end.map(Vec::as_slice),
-            range.reverse,
-        );
-        while let Some((key, value)) = scan.next()? {
-            let record = super::decode(key, value)?;
-            if deletions.deleted_at(key, &record).is_some_and(|deleted| deleted <= revision) {
-                continue;
-            }
-            if !visit(Item { key, record }) {
-                break;
-            }
-        }
-        Ok(())
+        let source = &mut Budgeted::unlimited(&self.snapshot);
+        deletions.visit_at(source, &range.keys(), (revision, range.reverse), |key, record| {
+            Ok(visit(Item { key, record }))
+        })
+    }
+
+    /// Like [`View::scan`], and charges `steps` for it, including the deleted keys on the way.
+    ///
+    /// # Errors
+    /// `OverBudget`, and errors of the store.
+    pub fn scan_within(
+        &self,
+        steps: &mut Steps,
+        range: &KeyRange,
+        mut visit: impl FnMut(Item<'_>) -> bool,
+    ) -> Result<(), StoreError> {
+        let mut source = Budgeted { snapshot: &self.snapshot, steps: *steps };
+        let visit = |key: &[u8], record: Record<'_>| Ok(visit(Item { key, record }));
+        let scanned = Deletions::of(&self.snapshot)?.visit(&mut source, range, visit);
+        *steps = source.steps;
+        scanned
     }
 
     /// The number of keys in a range. Reads no values.
@@ -235,7 +239,7 @@ impl View {
     /// # Errors
     /// Errors of the store, such as damaged pages.
     pub fn count(&self, range: &KeyRange) -> Result<u64, StoreError> {
-        Deletions::of(&self.snapshot)?.count(&mut &*self.snapshot, range)
+        Deletions::of(&self.snapshot)?.count(&mut Budgeted::unlimited(&self.snapshot), range)
     }
 
     /// The replicated clock in milliseconds. Keys and leases expire by it.
@@ -457,17 +461,7 @@ impl View {
         bytes: &[u8],
     ) -> Result<LeaseView, StoreError> {
         let lease = Lease::decode(bytes).ok_or_else(|| leases::corrupt("lease"))?;
-        let mut keys = 0;
-        if deletions.is_empty() {
-            let bounds = prefix_bounds(&leases::attached_prefix(id));
-            let (low, high) = as_slices(&bounds);
-            keys = self.snapshot.count(Tree::Meta, low, high)?;
-        } else {
-            self.lease_keys(id, |_| {
-                keys += 1;
-                true
-            })?;
-        }
+        let keys = deletions.count_lease(&mut Budgeted::unlimited(&self.snapshot), id)?;
         Ok(LeaseView { id, lease, keys })
     }
 
@@ -475,26 +469,9 @@ impl View {
     ///
     /// # Errors
     /// Errors of the store, such as damaged pages.
-    pub fn lease_keys(
-        &self,
-        id: u64,
-        mut visit: impl FnMut(&[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        let prefix = leases::attached_prefix(id);
-        let bounds = prefix_bounds(&prefix);
-        let (low, high) = as_slices(&bounds);
-        let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
-        let has_deleted = self.snapshot.state().deletions > 0;
-        while let Some((stored_key, _)) = scan.next()? {
-            let key = stored_key.get(prefix.len()..).unwrap_or_default();
-            if has_deleted && self.get(key)?.is_none() {
-                continue;
-            }
-            if !visit(key) {
-                break;
-            }
-        }
-        Ok(())
+    pub fn lease_keys(&self, id: u64, visit: impl FnMut(&[u8]) -> bool) -> Result<(), StoreError> {
+        let source = &mut Budgeted::unlimited(&self.snapshot);
+        Deletions::of(&self.snapshot)?.visit_lease(source, id, visit)
     }
 
     /// Returns a lock that is held, with up to `most` clients of its queue.
@@ -504,7 +481,9 @@ impl View {
     pub fn lock(&self, name: &[u8], most: usize) -> Result<Option<LockView>, StoreError> {
         let claim = |bytes: &[u8]| Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"));
         let held = self.snapshot.get(Tree::Meta, &locks::lock_key(name))?;
-        let Some(holder) = held.map(claim).transpose()? else { return Ok(None) };
+        let deletions = Deletions::of(&self.snapshot)?;
+        let holder = held.map(claim).transpose()?.filter(|it| !deletions.has_claim(it));
+        let Some(holder) = holder else { return Ok(None) };
         let bounds = prefix_bounds(&locks::queue_prefix(name));
         let (low, high) = as_slices(&bounds);
         let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
@@ -512,7 +491,7 @@ impl View {
         while waiting.len() < most
             && let Some((_, bytes)) = scan.next()?
         {
-            waiting.push(claim(bytes)?);
+            waiting.extend(Some(claim(bytes)?).filter(|it| !deletions.has_claim(it)));
         }
         Ok(Some(LockView { holder, waiting }))
     }
@@ -527,7 +506,8 @@ impl View {
             let Some(bytes) = self.snapshot.get(Tree::Meta, &stored_key)? else { continue };
             let claim = Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"))?;
             if claim.ticket == ticket {
-                return Ok(Some(claim));
+                let has_ended = Deletions::of(&self.snapshot)?.has_claim(&claim);
+                return Ok((!has_ended).then_some(claim));
             }
         }
         Ok(None)
@@ -542,7 +522,7 @@ impl View {
         let end = prefix_bounds(b"l").1;
         let bounds = (Bound::Included(&low[..]), end.as_ref().map(Vec::as_slice));
         let mut scan = self.snapshot.scan(Tree::Meta, bounds.0, bounds.1, false);
-        let mut found = Vec::new();
+        let (mut found, deletions) = (Vec::new(), Deletions::of(&self.snapshot)?);
         while found.len() < most
             && let Some((stored_key, bytes)) = scan.next()?
         {
@@ -551,7 +531,9 @@ impl View {
                 break;
             }
             let claim = Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"))?;
-            found.push((name, claim));
+            if !deletions.has_claim(&claim) {
+                found.push((name, claim));
+            }
         }
         Ok(found)
     }

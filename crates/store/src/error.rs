@@ -37,7 +37,6 @@ pub enum StoreError {
         /// The node, cluster or version that opened it.
         wanted: String,
     },
-    /// A majority lost what was committed, and this log may be the last to have it.
     #[error(
         "entries {first} to {last} were committed, and the other nodes have replaced them: a \
          majority has lost what it acknowledged"
@@ -83,6 +82,9 @@ pub enum StoreError {
     /// Optional work was given up because the node stops.
     #[error("the work was given up, the node stops")]
     Ended,
+    /// A read exceeded the budget that its caller set. Nothing is wrong with the store.
+    #[error("the read exceeded its budget")]
+    OverBudget,
     /// The operating system reported an error. After a failed sync the page cache cannot be
     /// trusted, so this is fatal whatever the cause, and there is no retry.
     #[error("{action} {file} failed: {source}")]
@@ -122,6 +124,7 @@ pub fn is_no_space(error: &StoreError) -> bool {
         | StoreError::Locked { .. }
         | StoreError::BeingRead { .. }
         | StoreError::Invalid { .. }
+        | StoreError::OverBudget
         | StoreError::Ended => false,
     }
 }

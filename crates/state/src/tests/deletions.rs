@@ -1,12 +1,17 @@
 //! Deletions that take several entries. In tests an entry deletes three keys at once.
 
 use super::*;
-use crate::deletions::{Deletions, Source};
+use crate::deletions::{Budgeted, Deletions};
+use store::Steps;
 
 const ALL: fn() -> KeyRange = || KeyRange::prefix(b"");
 
 fn machine_with(keys: u8, lifetime: Lifetime) -> Machine {
-    let mut machine = Machine::with_rules(RULES);
+    machine_by(RULES, keys, lifetime)
+}
+
+fn machine_by(rules: Rules, keys: u8, lifetime: Lifetime) -> Machine {
+    let mut machine = Machine::with_rules(rules);
     machine.run(Command::Grant { id: 7, ttl_ms: 50 });
     for key in 0..keys {
         machine.run(put(&[b'k', key], b"v", lifetime));
@@ -15,7 +20,7 @@ fn machine_with(keys: u8, lifetime: Lifetime) -> Machine {
 }
 
 /// Sweeps until nothing is left to do. Returns the number of entries.
-fn sweep_all(machine: &mut Machine, sweep: Sweep) -> usize {
+pub(super) fn sweep_all(machine: &mut Machine, sweep: Sweep) -> usize {
     let more = Applied::Tidied { more: true };
     (1..).take_while(|_| machine.run(Command::Sweep(sweep)) == more).count() + 1
 }
@@ -56,36 +61,107 @@ fn the_history_may_end_before_all_keys_are_removed() {
     assert_eq!(machine.view().lease(7).unwrap().unwrap().keys, 0);
 }
 
+fn lock(name: u8, lease: u64) -> Command {
+    let name = Bytes::from(vec![name]);
+    Command::Lock { name, lease, ttl_ms: 1 << 30, owner: String::new(), queue: true }
+}
+
+fn holder(machine: &Machine, name: u8) -> Option<Claim> {
+    machine.view().lock(&[name], 0).unwrap().map(|lock| lock.holder)
+}
+
+fn fenced(name: u8, token: u64) -> Request {
+    let fence = Some(Fence { name: Bytes::from(vec![name]), token });
+    Request { fence, ..put(b"fenced", b"v", Lifetime::Endless).into() }
+}
+
 #[test]
-fn a_lock_passes_on_when_all_keys_of_the_old_lease_are_removed() {
-    let mut machine = machine_with(20, Lifetime::Lease(7));
-    let lock = |lease| Command::Lock {
-        name: Bytes::from_static(b"l"),
-        lease,
-        ttl_ms: 1 << 30,
-        owner: String::new(),
-        queue: true,
-    };
-    machine.run(lock(7));
-    machine.run(lock(0));
+fn by_rules_5_a_lock_passes_on_when_all_keys_of_the_old_lease_are_removed() {
+    let mut machine = machine_by(Rules(5), 20, Lifetime::Lease(7));
+    machine.run(lock(1, 7));
+    machine.run(lock(1, 0));
     machine.time_ms += 50;
     machine.run(expire());
     assert_eq!((machine.view().keys(), machine.view().lease(7).unwrap()), (0, None));
-    let holder = |machine: &Machine| machine.view().lock(b"l", 9).unwrap().unwrap().holder.lease;
     for command in [Command::KeepAlive { ids: vec![7] }, Command::Revoke { id: 7 }] {
         let refused = machine.run(command);
         let wanted = [Applied::KeptAlive { ttls_ms: vec![None] }, Applied::NoLease { id: 7 }];
         assert!(wanted.contains(&refused), "{refused:?}");
     }
+    // A deletion ends by the rules by which it began.
+    machine.begin_rules(RULES);
     while !machine.tree(Tree::Kv).is_empty() {
-        assert_eq!(holder(&machine), 7);
+        assert_eq!(holder(&machine, 1).unwrap().lease, 7);
         machine.run(expire());
     }
     sweep_all(&mut machine, keep_all());
-    assert_ne!(holder(&machine), 7);
+    assert_ne!(holder(&machine, 1).unwrap().lease, 7);
     assert_eq!(machine.run(Command::Grant { id: 7, ttl_ms: 1 }), {
         Applied::Granted(Granted { id: 7, ttl_ms: 1 })
     });
+}
+
+#[test]
+fn a_lease_that_ends_releases_its_lock_and_its_id_at_once() {
+    for ending in [Command::Revoke { id: 7 }, expire()] {
+        let mut machine = machine_with(20, Lifetime::Lease(7));
+        machine.run(lock(1, 7));
+        machine.run(lock(1, 0));
+        let old = holder(&machine, 1).unwrap();
+        machine.time_ms += 50;
+        machine.run(ending);
+        let new = holder(&machine, 1).unwrap();
+        assert_ne!(new.lease, 7);
+        assert_eq!(machine.ask(fenced(1, old.token)), Applied::Fenced { current: Some(new.token) });
+
+        let granted = Granted { id: 7, ttl_ms: 1 << 30 };
+        assert_eq!(
+            machine.run(Command::Grant { id: 7, ttl_ms: 1 << 30 }),
+            Applied::Granted(granted)
+        );
+        machine.run(put(&[b'k', 9], b"new", Lifetime::Lease(7)));
+        assert_eq!(machine.tree(Tree::Kv).len(), 20, "no sweep has removed a key yet");
+        assert_eq!(machine.view().lease(7).unwrap().unwrap().keys, 1);
+        sweep_all(&mut machine, keep_all());
+        assert_eq!(machine.tree(Tree::Kv).len(), 1);
+        assert!(matches!(
+            machine.run(Command::Revoke { id: 7 }),
+            Applied::Revoked { deleted: 1, .. }
+        ));
+    }
+}
+
+#[test]
+fn locks_that_are_left_to_the_sweeps_are_free_before() {
+    let mut machine = machine_with(8, Lifetime::Endless);
+    let mut tokens = Vec::new();
+    machine.run(lock(19, 0));
+    for name in 0..20 {
+        machine.run(lock(name, 7));
+        tokens.push(holder(&machine, name).unwrap().token);
+    }
+    machine.run(lock(18, 0));
+    machine.run(Command::Revoke { id: 7 });
+    assert!(machine.db.state().deletions > 0);
+    assert_eq!(machine.view().locks(&ALL(), 99).unwrap().len(), 1);
+    assert_eq!(machine.view().lock(&[19], 9).unwrap().unwrap().waiting, []);
+    assert_eq!(machine.ask(fenced(15, tokens[15])), Applied::Fenced { current: None });
+    let unlock = Command::Unlock { name: Bytes::from(vec![14]), ticket: tokens[14] };
+    assert_eq!(machine.run(unlock), Applied::NoLock);
+
+    // A new lease with the same id takes a lock that the old one held, and one that it waited for.
+    machine.run(Command::Grant { id: 7, ttl_ms: 1 << 30 });
+    let ticket = machine.next();
+    assert_eq!(machine.run(lock(16, 7)), Applied::Locked { ticket, token: Some(ticket), lease: 7 });
+    assert_eq!(
+        machine.run(lock(19, 7)),
+        Applied::Locked { ticket: ticket + 1, token: None, lease: 7 }
+    );
+    sweep_all(&mut machine, keep_all());
+    let held = machine.view().locks(&ALL(), 99).unwrap();
+    assert_eq!(held.iter().map(|(name, _)| name[0]).collect::<Vec<_>>(), [16, 18, 19]);
+    assert_eq!(machine.view().lock(&[19], 9).unwrap().unwrap().waiting.len(), 1);
+    machine.assert_consistent();
 }
 
 #[test]
@@ -110,28 +186,6 @@ fn an_answer_with_the_deleted_records_is_limited() {
     assert_eq!(machine.tree(Tree::Replaced), []);
 }
 
-/// A snapshot that allows counting, but no look at a record.
-struct CountsOnly(Arc<Snapshot>);
-
-impl Source for CountsOnly {
-    fn count_pairs(
-        &mut self,
-        tree: Tree,
-        (low, high): (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> Result<u64, StoreError> {
-        self.0.count(tree, low, high)
-    }
-
-    fn visit_pairs(
-        &mut self,
-        tree: Tree,
-        bounds: (Bound<&[u8]>, Bound<&[u8]>),
-        _: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        panic!("{tree:?} is read within {bounds:?}")
-    }
-}
-
 #[test]
 fn a_count_beside_a_deletion_reads_no_record() {
     let range = |start: u8, end: u8| KeyRange {
@@ -151,8 +205,10 @@ fn a_count_beside_a_deletion_reads_no_record() {
             let snapshot = machine.snapshot();
             let deletions = Deletions::of(&snapshot).unwrap();
             for (start, end, left) in [(0, 60, 20), (0, 39, 0), (30, 50, 10), (45, 50, 5)] {
-                let found =
-                    deletions.count(&mut CountsOnly(Arc::clone(&snapshot)), &range(start, end));
+                let mut source =
+                    Budgeted { snapshot: &snapshot, steps: Steps::at_most(3 * Steps::COUNT) };
+                let found = deletions.count(&mut source, &range(start, end));
+                assert!(source.steps.taken().is_multiple_of(Steps::COUNT));
                 assert_eq!(found.unwrap(), left, "{start} to {end} after {sweeps} sweeps");
             }
             machine.run(Command::Sweep(keep_all()));

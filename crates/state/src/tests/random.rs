@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::model::{Model, stored};
 use super::*;
+use crate::rules::BOUNDED;
 use store::testing::Rng;
 
 /// The names that requests use. There are few, so that requests affect each other.
@@ -287,6 +288,9 @@ impl Draw<'_> {
             if let Command::Sweep(_) = command {
                 return Command::Sweep(keep_all());
             }
+            if self.model.rules >= BOUNDED {
+                return command;
+            }
             if let Command::Grant { ttl_ms, .. } = command {
                 return Command::Grant { id: 0, ttl_ms };
             }
@@ -310,7 +314,7 @@ impl Draw<'_> {
             key: pick(self.rng, &self.names.once).unwrap().clone(),
             fingerprint: u128::from(self.rng.below(2)),
         });
-        let fence = (!defers && self.one_in(12)).then(|| {
+        let fence = ((!defers || self.model.rules >= BOUNDED) && self.one_in(12)).then(|| {
             let (name, token) = self.claim();
             Fence { name, token }
         });
@@ -546,22 +550,12 @@ fn check_leases_and_locks(draw: &mut Draw<'_>, view: &View) {
 
 /// Compares all trees, and the counters of their sizes.
 fn check_trees(machine: &Machine, model: &Model) {
-    let snapshot = machine.snapshot();
-    let (mut sum, mut indexes) = (0_u128, Indexes::new(&snapshot));
-    for tree in Tree::ALL {
-        let found = machine.tree(tree);
-        if !model.defers() {
-            let wanted = model.tree(tree);
-            assert!(found == wanted, "{tree:?} has\n{found:?}\nand should have\n{wanted:?}");
-        }
-        for (key, value) in &found {
-            indexes.pair(tree, key, value);
-            sum = sum.wrapping_add(digest(tree, key, value));
-        }
+    for tree in Tree::ALL.into_iter().filter(|_| !model.defers()) {
+        let (found, wanted) = (machine.tree(tree), model.tree(tree));
+        assert!(found == wanted, "{tree:?} has\n{found:?}\nand should have\n{wanted:?}");
     }
-    assert_eq!(machine.digest(), sum, "the digest is that of all trees");
+    machine.assert_consistent();
     let state = machine.db.state();
-    assert_eq!(indexes.wrong(), [""; 0]);
     assert_eq!(machine.view().keys(), model.keys.len() as u64);
     assert_eq!((state.revision, state.time_ms), (model.revision, model.now_ms));
     assert!(machine.view().alarms().unwrap().iter().eq(&model.alarms));
@@ -705,11 +699,11 @@ fn random_requests_lead_to_the_state_of_the_model() {
 
 #[test]
 fn keys_are_gone_before_they_are_removed() {
-    let mut kinds = Kinds::new();
-    for seed in 100..124 {
-        run(seed, 150, RULES, &mut kinds);
+    for (rules, seeds) in [(Rules(5), 100..112), (RULES, 112..136)] {
+        let mut kinds = Kinds::new();
+        seeds.for_each(|seed| run(seed, 150, rules, &mut kinds));
+        assert!(kinds["deferred"] > 100, "{kinds:?}");
     }
-    assert!(kinds["deferred"] > 200, "{kinds:?}");
 }
 
 /// A request that uses very few keys, so that each one changes thousands of times.

@@ -7,13 +7,16 @@ use bytes::Bytes;
 
 use super::{Compare, Found, Limits, Order, OwnedRecord, Query, Subject, Txn};
 
-/// A few keys reach each of these limits.
+/// A few keys reach each of the limits named here.
 pub(super) const SMALL_LIMITS: Limits = Limits {
     delete_keys: 3,
     delete_bytes: 4000,
     sweep_pairs: 16,
     sweep_bytes: 10_000,
     expire_keys: 4,
+    split_unfinished: 3,
+    // The models do not predict rejections. `bounded_work.rs` tests those.
+    ..Limits::PRODUCTION
 };
 
 pub(super) type Keys = BTreeMap<Bytes, OwnedRecord>;

@@ -13,7 +13,7 @@ use crate::disk::map::PageMap;
 
 /// The state after one batch.
 #[derive(Debug)]
-pub(super) struct Frozen {
+pub struct Frozen {
     map: Arc<PageMap>,
     roots: [Root; ROOTS],
     pub(super) state: DbState,
@@ -22,7 +22,9 @@ pub(super) struct Frozen {
 }
 
 impl Frozen {
-    pub(super) fn snapshot(&self) -> Snapshot {
+    /// A snapshot of the state. Drop it soon.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
         Snapshot { pin: self.map.pin(), roots: self.roots, state: self.state.clone() }
     }
 }
@@ -59,7 +61,7 @@ impl Preserved {
 
 impl Db {
     /// Freezes the newest state.
-    pub(super) fn freeze(&mut self) -> Frozen {
+    pub fn freeze(&mut self) -> Frozen {
         let pages = Arc::new(self.space.live().clone());
         self.preserved.states.push(Arc::downgrade(&pages));
         let Snapshot { roots, state, .. } = &*self.current;

@@ -16,7 +16,7 @@ pub(crate) mod check;
 pub(crate) mod checkpoint;
 pub mod compact;
 mod count;
-mod frozen;
+pub(crate) mod frozen;
 pub mod mend;
 pub(crate) mod meta;
 pub(crate) mod page;
@@ -28,6 +28,7 @@ mod promise;
 pub mod quarantine;
 pub mod scan;
 pub mod snapshot;
+mod steps;
 pub(crate) mod tree;
 pub(crate) mod txn;
 pub mod walk;
@@ -61,6 +62,7 @@ use txn::Txn;
 pub use checkpoint::{CheckpointDone, CheckpointJob};
 pub use meta::DbState;
 pub use page::{KEY_MAX, VALUE_INLINE, VALUE_MAX};
+pub use steps::Steps;
 
 /// The trees of a database. Their number is fixed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

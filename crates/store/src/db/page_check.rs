@@ -20,6 +20,12 @@ pub struct PageCheck {
 }
 
 impl PinnedCheckpoint {
+    /// Has a reader found a corrupt page in the database?
+    #[must_use]
+    pub fn is_suspect(&self) -> bool {
+        self.map.is_suspect()
+    }
+
     /// Begins with the roots.
     #[must_use]
     pub fn begin_check(&self) -> PageCheck {

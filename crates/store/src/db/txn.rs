@@ -1,4 +1,7 @@
 //! A batch of applied entries. Its changes become visible all at once.
+//!
+//! Every read of a batch is charged in [`Steps`], so a caller can limit the work of any code that
+//! reads through it. The price depends only on keys and values, never on how pages hold them.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -8,6 +11,7 @@ use super::meta::{MEMBERSHIP_MAX, ROOTS, Root};
 use super::page::{KEY_MAX, VALUE_MAX};
 use super::prefetch::prefetch;
 use super::scan::Cursor;
+use super::steps::Steps;
 use super::tree::{self, PageBatch, TreeWriter};
 use super::{Db, DbState, Snapshot, Tree};
 use crate::disk::map::PAGE;
@@ -23,6 +27,8 @@ pub struct Txn<'a> {
     state: DbState,
     /// Did every change succeed? A batch with a half-done change must not be published.
     whole: bool,
+    steps: Steps,
+    is_preview: bool,
 }
 
 /// Keys and their values.
@@ -32,7 +38,7 @@ impl<'a> Txn<'a> {
     pub(crate) fn new(db: &'a mut Db) -> Self {
         let (roots, state) = (db.current.roots, db.current.state.clone());
         let batch = PageBatch { pool: std::mem::take(&mut db.pool), ..PageBatch::default() };
-        Self { batch, roots, state, whole: true, db }
+        Self { batch, roots, state, whole: true, steps: Steps::UNLIMITED, is_preview: false, db }
     }
 }
 
@@ -50,6 +56,21 @@ impl Txn<'_> {
         changed
     }
 
+    /// The work of this batch so far, and its limit.
+    pub fn steps(&mut self) -> &mut Steps {
+        &mut self.steps
+    }
+
+    /// Runs `work` with a budget of `steps`. A read beyond that fails with `OverBudget`, and the
+    /// batch stays usable.
+    pub fn within<T>(&mut self, steps: u64, work: impl FnOnce(&mut Self) -> T) -> T {
+        let outer = self.steps.limit;
+        self.steps.limit = outer.min(self.steps.taken.saturating_add(steps));
+        let result = work(self);
+        self.steps.limit = outer;
+        result
+    }
+
     /// The value of a key, including the changes of this batch.
     ///
     /// # Errors
@@ -63,6 +84,7 @@ impl Txn<'_> {
     /// # Errors
     /// `Corrupt`.
     pub fn size(&mut self, tree: Tree, key: &[u8]) -> Result<Option<usize>, StoreError> {
+        self.steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| Ok(tree::find(work, root, key)?.map(|value| value.len())))
     }
 
@@ -76,6 +98,7 @@ impl Txn<'_> {
         key: &[u8],
         look: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, StoreError> {
+        self.steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
             let Some(value) = tree::find(work, root, key)? else { return Ok(None) };
             tree::whole_value(work, &value).map(look).map(Some)
@@ -101,7 +124,7 @@ impl Txn<'_> {
     ) -> Result<Pairs, StoreError> {
         let mut found = Vec::new();
         if most > 0 {
-            self.visit(tree, bounds, |key, value| {
+            self.visit(tree, bounds, false, |key, value| {
                 found.push((key.to_vec(), value.to_vec()));
                 found.len() < most
             })?;
@@ -109,8 +132,8 @@ impl Txn<'_> {
         Ok(found)
     }
 
-    /// Calls `visit` with the keys between two bounds and their values, in order and including the
-    /// changes of this batch, until it returns `false`.
+    /// Calls `visit` with the keys between two bounds and their values, in order or in `reverse` and
+    /// including the changes of this batch, until it returns `false`.
     ///
     /// # Errors
     /// `Corrupt`.
@@ -118,17 +141,22 @@ impl Txn<'_> {
         &mut self,
         tree: Tree,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
+        reverse: bool,
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
+        let mut steps = self.steps;
+        steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
-            let mut walk = Cursor::new(work, *root, bounds, false);
+            let mut walk = Cursor::new(work, *root, bounds, reverse);
             while let Some((key, value)) = walk.next()? {
-                if !visit(key, value) {
+                if steps.charge_pair(value).is_err() || !visit(key, value) {
                     break;
                 }
             }
             Ok(())
-        })
+        })?;
+        self.steps = steps;
+        self.steps.charge(0)
     }
 
     /// Calls `visit` with the keys between two bounds and the lengths of their values, like
@@ -142,15 +170,19 @@ impl Txn<'_> {
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
         mut visit: impl FnMut(&[u8], usize) -> bool,
     ) -> Result<(), StoreError> {
+        let mut steps = self.steps;
+        steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
             let mut walk = Cursor::new(work, *root, bounds, false);
             while let Some((key, value)) = walk.next_unread()? {
-                if !visit(key, value.len()) {
+                if steps.charge(1).is_err() || !visit(key, value.len()) {
                     break;
                 }
             }
             Ok(())
-        })
+        })?;
+        self.steps = steps;
+        self.steps.charge(0)
     }
 
     /// Stores the numbers of keys that are unknown beside the leaf for `key`.
@@ -168,6 +200,7 @@ impl Txn<'_> {
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
         most: u64,
     ) -> Result<u64, StoreError> {
+        self.steps.charge(Steps::COUNT)?;
         self.change(tree, |work, root| count::count(work, root, bounds, most))
     }
 
@@ -246,6 +279,45 @@ impl Txn<'_> {
     /// # Panics
     /// If the membership is longer than 2 KiB.
     pub fn commit(mut self) -> Result<Arc<Snapshot>, StoreError> {
+        self.publish()?;
+        Ok(Arc::clone(&self.db.current))
+    }
+
+    /// Publishes the changes so far, and continues. [`Txn::roll_back`] returns to this point.
+    ///
+    /// # Errors
+    /// As for [`Txn::commit`].
+    pub fn savepoint(&mut self) -> Result<(), StoreError> {
+        if !self.is_preview {
+            self.publish()?;
+            self.roll_back();
+        }
+        Ok(())
+    }
+
+    /// Makes this a batch that is only run for its results, and then dropped. It has no savepoints.
+    #[must_use]
+    pub fn preview(mut self) -> Self {
+        self.is_preview = true;
+        self
+    }
+
+    /// Discards the changes since the last savepoint, or since the batch began.
+    pub fn roll_back(&mut self) {
+        self.release_pages();
+        self.batch.freed.clear();
+        self.batch.freed_pages = 0;
+        (self.roots, self.state) = (self.db.current.roots, self.db.current.state.clone());
+    }
+
+    fn release_pages(&mut self) {
+        for (page, bytes) in self.batch.pages.drain() {
+            self.db.space.untake(page, (bytes.len() / PAGE) as u64);
+            self.batch.pool.give(bytes);
+        }
+    }
+
+    fn publish(&mut self) -> Result<(), StoreError> {
         assert!(self.state.membership.len() <= MEMBERSHIP_MAX, "the caller checks members");
         if !self.whole {
             let file = self.db.map.name().to_owned();
@@ -286,16 +358,13 @@ impl Txn<'_> {
         db.current = Arc::new(Snapshot { pin: db.map.pin(), roots: self.roots, state });
         db.published.set(Arc::clone(&db.current));
         batch.pool.take(db.reclaim());
-        Ok(Arc::clone(&db.current))
+        Ok(())
     }
 }
 
 impl Drop for Txn<'_> {
     fn drop(&mut self) {
-        for (page, bytes) in self.batch.pages.drain() {
-            self.db.space.untake(page, (bytes.len() / PAGE) as u64);
-            self.batch.pool.give(bytes);
-        }
+        self.release_pages();
         self.db.pool = std::mem::take(&mut self.batch.pool);
     }
 }

@@ -1,0 +1,53 @@
+//! The unit in which reads of the trees are charged: one step of a cursor.
+
+use crate::error::StoreError;
+
+/// A value costs one more step for each of so many bytes, because its checksum is verified.
+const BYTES_PER_STEP: usize = 1024;
+
+/// The steps taken so far, and how many are allowed.
+#[derive(Clone, Copy, Debug)]
+pub struct Steps {
+    pub(super) taken: u64,
+    pub(super) limit: u64,
+}
+
+impl Steps {
+    /// No limit.
+    pub const UNLIMITED: Self = Self::at_most(u64::MAX);
+    /// The price of finding a key, or the start of a range.
+    pub const SEEK: u64 = 16;
+    /// The price of counting the keys of a range.
+    pub const COUNT: u64 = 32;
+
+    /// A budget of `limit` steps.
+    #[must_use]
+    pub const fn at_most(limit: u64) -> Self {
+        Self { taken: 0, limit }
+    }
+
+    /// The steps taken so far.
+    #[must_use]
+    pub fn taken(&self) -> u64 {
+        self.taken
+    }
+
+    /// Takes `steps` more steps.
+    ///
+    /// # Errors
+    /// `OverBudget`.
+    #[inline]
+    pub fn charge(&mut self, steps: u64) -> Result<(), StoreError> {
+        self.taken += steps;
+        if self.taken > self.limit { Err(StoreError::OverBudget) } else { Ok(()) }
+    }
+
+    /// Takes the step over a pair with this value.
+    ///
+    /// # Errors
+    /// `OverBudget`.
+    #[inline]
+    pub fn charge_pair(&mut self, value: &[u8]) -> Result<(), StoreError> {
+        self.charge(1 + (value.len() / BYTES_PER_STEP) as u64)
+    }
+}
