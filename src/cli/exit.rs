@@ -162,7 +162,7 @@ impl From<StoreError> for Fatal {
             ),
             StoreError::BeingRead { .. } => (Exit::InUse, "wait for it, then start again"),
             StoreError::Invalid { .. } => (Exit::Config, "correct storage.db or storage.log"),
-            StoreError::Ended => (Exit::Failure, "start it again"),
+            StoreError::Ended | StoreError::OverBudget => (Exit::Failure, "start it again"),
             StoreError::Io { action, file, source } => {
                 of_io = remedy_of_io(action, file, source);
                 (Exit::Io, of_io.as_str())

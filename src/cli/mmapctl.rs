@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -13,7 +13,7 @@ use ctl::signals::{Signals, apart};
 use ctl::{Common, Failure, show};
 use serde_json::json;
 
-use super::{Draft, Fatal, RestoreArgs, Verified, restore, verify};
+use super::{Draft, Fatal, RestoreArgs, Verified, restore, verify, verify_transfer};
 use crate::auth::is_secret;
 use crate::node::backup::{BackupReader, Description};
 
@@ -194,7 +194,7 @@ impl Backup {
     async fn run(&self, common: &Common) -> Result<(), Failure> {
         ctl::check_same_cluster(common).await?;
         if self.file == Path::new("-") {
-            fetch(common, &mut io::stdout().lock()).await?;
+            fetch(common, &mut io::stdout().lock(), |_| false).await?;
             return Ok(());
         }
         let older = self.older()?;
@@ -251,10 +251,11 @@ impl Backup {
             None => self.file.clone(),
         };
         let (draft, mut file) = Draft::create(&to).map_err(wrong)?;
-        let revision = fetch(common, &mut file).await?;
+        let empty = |file: &mut File| file.set_len(0).and_then(|()| file.rewind()).is_ok();
+        let revision = fetch(common, &mut file, empty).await?;
         file.sync_all().map_err(wrong)?;
         let part = draft.path().to_owned();
-        let done = apart(move || verify(&part, "verifying")).await?.map_err(failure)?;
+        let done = apart(move || verify_transfer(&part)).await?.map_err(failure)?;
         if done.revision != revision {
             return Err(Failure::other("the backup has another revision than its header says"));
         }
@@ -276,16 +277,42 @@ impl Backup {
     }
 }
 
-/// Writes the backup to `out` and returns its revision.
-async fn fetch(common: &Common, out: &mut (impl Write + ?Sized)) -> Result<u64, Failure> {
+/// How often a backup is requested if its transfer breaks off.
+const TRANSFERS: usize = 3;
+
+/// Writes the backup to `out` and returns its revision. If the transfer breaks off and `empty` can
+/// discard what was written, it starts again, perhaps on another node.
+async fn fetch<W: Write>(
+    common: &Common,
+    out: &mut W,
+    empty: fn(&mut W) -> bool,
+) -> Result<u64, Failure> {
     let template = "{spinner} {msg} {bytes} {binary_bytes_per_sec}";
+    let unwritten = |error: io::Error| Failure::other(format!("writing it: {error}"));
+    let (client, mut transfers) = (common.client()?, 0);
+    let mut backup = client.backup().await.map_err(Failure::of_read)?;
     let progress = show::progress(None, template, "backup".into());
-    let mut backup = common.client()?.backup().await.map_err(Failure::of_read)?;
-    while let Some(bytes) = backup.next().await.map_err(Failure::of_read)? {
-        out.write_all(&bytes).map_err(|error| Failure::other(format!("writing it: {error}")))?;
-        progress.inc(bytes.len() as u64);
+    loop {
+        match backup.next().await {
+            Ok(Some(bytes)) => {
+                out.write_all(&bytes).map_err(unwritten)?;
+                progress.inc(bytes.len() as u64);
+            }
+            Ok(None) => break,
+            Err(broken) => {
+                transfers += 1;
+                // A node cannot say why it breaks off a body. It says so in its next response.
+                backup = match client.backup().await {
+                    Err(why @ client::Error::Refused(_)) => return Err(Failure::of_read(why)),
+                    Ok(again) if transfers < TRANSFERS && empty(out) => again,
+                    Ok(_) | Err(_) => return Err(Failure::of_read(broken)),
+                };
+                progress.reset();
+                show::aside(&format!("the transfer broke off and starts again: {broken}"));
+            }
+        }
     }
-    out.flush().map_err(|error| Failure::other(format!("writing it: {error}")))?;
+    out.flush().map_err(unwritten)?;
     progress.finish_and_clear();
     Ok(backup.revision)
 }
@@ -307,7 +334,7 @@ pub(super) struct Verify {
 impl Verify {
     /// Reads all of it, and prints what it is of.
     fn run(&self, common: &Common) -> Result<(), Failure> {
-        let done = verify(&self.file, "verifying").map_err(failure)?;
+        let done = verify(&self.file).map_err(failure)?;
         show::either(common.output, &summary(&self.file, &done), || {
             let (cluster, size) = (done.cluster, show::size(done.bytes));
             format!("whole: revision {} of cluster {cluster:032x}, {size}", done.revision)

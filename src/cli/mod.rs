@@ -36,7 +36,7 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 use draft::Draft;
 pub use exit::{Exit, Fatal};
 use restore::{RestoreArgs, restore};
-use verify::{Verified, verify};
+use verify::{Verified, verify, verify_transfer};
 
 use crate::auth::is_secret;
 use crate::config::{Flag, FlagKind, Loaded, Sources, load};

@@ -3,6 +3,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::exit::{Exit, Fatal};
 use crate::config::{Config, Storage};
 use crate::http::BEYOND_LIMIT;
 
@@ -11,13 +12,28 @@ use crate::http::BEYOND_LIMIT;
 const OTHER: u64 = 96;
 /// Segments that are made in advance, or not removed yet.
 const SPARE_SEGMENTS: u64 = 4;
+/// A node that cannot have this many connections does not start.
+const CONNECTIONS_MIN: u64 = 32;
 
 /// Raises the limit of open files as far as the system allows, and lowers `limits.connections` to
 /// what fits into it. Without files for the next segment of the log, the node could not go on.
-pub(super) fn limit_connections(config: &mut Config) {
+///
+/// # Errors
+/// Too few connections would be left to serve clients.
+pub(super) fn limit_connections(config: &mut Config) -> Result<(), Fatal> {
     let files = raise_limit();
     let most = connections(files, reserved(&config.storage), config.limits.in_flight.into());
     let wanted = config.limits.connections;
+    if most < CONNECTIONS_MIN.min(wanted.into()) {
+        let reserved = reserved(&config.storage);
+        let message = format!(
+            "the limit of {files} open files leaves no room for clients: the node needs {reserved} \
+             itself, one for each segment of the longest log. Raise the limit (`ulimit -Hn`, \
+             LimitNOFILE of systemd) to at least {}, raise storage.segment, or lower storage.log_retain",
+            reserved + 2 * CONNECTIONS_MIN
+        );
+        return Err(Fatal { exit: Exit::Config, message });
+    }
     if u64::from(wanted) > most {
         config.limits.connections = u32::try_from(most).unwrap_or(wanted);
         tracing::warn!(
@@ -28,6 +44,7 @@ pub(super) fn limit_connections(config: &mut Config) {
              (`ulimit -Hn`, LimitNOFILE of systemd)"
         );
     }
+    Ok(())
 }
 
 /// Raises the soft limit to the hard one, and returns the limit that is then in force.
@@ -43,8 +60,7 @@ fn raise_limit() -> u64 {
 /// Files that connections of clients may not use up.
 fn reserved(storage: &Storage) -> u64 {
     let log = storage.checkpoint_log.saturating_add(storage.log_retain);
-    // A segment is open twice: for writes, and for reads.
-    let segments = 2 * (log.div_ceil(storage.segment) + SPARE_SEGMENTS);
+    let segments = log.div_ceil(storage.segment) + SPARE_SEGMENTS;
     OTHER + u64::from(BEYOND_LIMIT) + segments
 }
 
@@ -62,7 +78,7 @@ mod tests {
     #[test]
     fn clients_leave_files_for_everything_else() {
         let reserved = reserved(&Storage::default());
-        assert!((250..400).contains(&reserved), "{reserved}");
+        assert!((200..400).contains(&reserved), "{reserved}");
         for (files, in_flight) in [(1024, 4096), (1024, 10), (16384, 4096), (u64::MAX, 4096)] {
             let most = connections(files, reserved, in_flight);
             let used = reserved + most + most.min(in_flight);

@@ -32,8 +32,8 @@ use crate::config::{Config, Loaded, Sources};
 use crate::http::{Probes, serve_apart};
 use crate::logs::Audit;
 use crate::metrics::{self, Metrics};
-use crate::node::Node;
 use crate::node::founding::{Need, Waiting, need, settle};
+use crate::node::{Node, markers, refuse_foreign_files};
 use crate::tasks;
 use store::StoreError;
 
@@ -59,7 +59,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     super::logs::init(&config);
     warn_of_settings(&warnings);
     let audit = config.audit.clone();
-    open_files::limit_connections(&mut config);
+    open_files::limit_connections(&mut config)?;
     let workers = match config.http.workers {
         0 => std::thread::available_parallelism().map_or(2, usize::from),
         workers => workers,
@@ -95,6 +95,8 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
     let listener = bind(&mut config)?;
     let numbers = metrics::install();
     let probes = start_probes(&config)?;
+    refuse_foreign_files(&config.storage.db, &config.storage.log)?;
+    markers::repair_before_start(&config)?;
     private::warn_of_readable(&config);
     private::close_folders(&config);
     // The clones share their certificates and tokens, so a reload affects all of them.

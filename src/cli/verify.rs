@@ -4,9 +4,13 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
+use super::draft::Draft;
 use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, bar};
+use crate::config::Storage;
 use crate::node::backup::{BackupError, BackupReader};
+use crate::node::restore::{self, RestoreError};
+use store::disk::parent;
 
 /// The description of a complete backup.
 #[derive(Debug)]
@@ -21,31 +25,78 @@ pub(crate) struct Verified {
     pub(crate) digest: u128,
 }
 
-/// Reads a whole backup and compares its checksums.
+/// Checks everything that a restore checks. That needs a temporary copy of the database, which is
+/// made beside the backup, or else in the directory for temporary files.
+///
+/// # Errors
+/// The backup cannot be read, is damaged or is incomplete, or there is no space for the copy.
+pub(crate) fn verify(path: &Path) -> Result<Verified, Fatal> {
+    let mut problems = Vec::new();
+    for place in [path.to_owned(), std::env::temp_dir().join("mmapd-verify")] {
+        let problem = match Draft::create(&place) {
+            Err(error) => error.to_string(),
+            Ok((scratch, _)) => {
+                let check = |reader: &mut Reader, bytes: u64| {
+                    restore::verify(
+                        reader,
+                        scratch.path(),
+                        Storage::default().map_max.max(4 * bytes),
+                    )
+                };
+                match read(path, check) {
+                    Err(RestoreError::Place(error)) => error.to_string(),
+                    verified => return verified.map_err(|error| failure(path, error)),
+                }
+            }
+        };
+        problems.push(format!("{}: {problem}", parent(&place).display()));
+    }
+    let message = format!(
+        "{} was not verified, because its database cannot be unpacked ({}); set TMPDIR to a \
+         directory with enough space",
+        path.display(),
+        problems.join("; ")
+    );
+    Err(Fatal { exit: Exit::Io, message })
+}
+
+/// Checks that a backup arrived as its node sent it. The node has verified the pages.
 ///
 /// # Errors
 /// The backup cannot be read, is damaged or is incomplete.
-pub(crate) fn verify(path: &Path, what: &'static str) -> Result<Verified, Fatal> {
-    let name = path.display();
-    let unreadable = |error: &dyn std::fmt::Display| Fatal {
-        exit: Exit::Io,
-        message: format!("{name} cannot be read: {error}"),
+pub(crate) fn verify_transfer(path: &Path) -> Result<Verified, Fatal> {
+    let check = |reader: &mut Reader, _| {
+        let mut chunk = Vec::new();
+        while reader.next(&mut chunk)? {}
+        Ok(())
     };
-    let file = File::open(path).map_err(|error| unreadable(&error))?;
-    let bytes = file.metadata().map_err(|error| unreadable(&error))?.len();
-    let progress = bar(bytes, what);
+    read(path, check).map_err(|error| failure(path, error))
+}
+
+type Reader = BackupReader<BufReader<Counted>>;
+
+/// Lets `check` read all chunks of a backup. It also gets the size of the file.
+fn read(
+    path: &Path,
+    check: impl FnOnce(&mut Reader, u64) -> Result<(), RestoreError>,
+) -> Result<Verified, RestoreError> {
+    let file = File::open(path).map_err(BackupError::Read)?;
+    let bytes = file.metadata().map_err(BackupError::Read)?.len();
+    let progress = bar(bytes, "verifying");
     let input = Counted { input: Box::new(file), progress: progress.clone() };
-    let wrong = |error| match error {
-        BackupError::Read(error) => unreadable(&error),
-        error @ BackupError::Damaged { .. } => {
-            Fatal { exit: Exit::Corrupt, message: format!("{name}: {error}") }
-        }
-    };
-    let mut reader = BackupReader::open(BufReader::with_capacity(1 << 18, input)).map_err(wrong)?;
-    let mut chunk = Vec::new();
-    while reader.next(&mut chunk).map_err(wrong)? {}
+    let mut reader = BackupReader::open(BufReader::with_capacity(1 << 18, input))?;
+    let checked = check(&mut reader, bytes);
     progress.finish_and_clear();
+    checked?;
     let it = reader.description();
     let (revision, cluster, digest) = (it.revision, it.cluster, it.digest);
     Ok(Verified { bytes: reader.at(), revision, cluster, digest })
+}
+
+fn failure(path: &Path, error: RestoreError) -> Fatal {
+    let name = path.display();
+    if let RestoreError::Backup(BackupError::Read(error)) = error {
+        return Fatal { exit: Exit::Io, message: format!("{name} cannot be read: {error}") };
+    }
+    Fatal { exit: Exit::Corrupt, message: format!("{name}: {error}") }
 }

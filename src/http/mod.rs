@@ -63,8 +63,9 @@ pub async fn serve_apart(
     }
     config.access.now().warn();
     let edge = Edge::new(handle.clone(), config);
-    let admission =
+    let mut admission =
         Admission::new(&edge.config, router(edge.clone()), overload_router(edge.clone()));
+    admission.availability = handle.availability();
     let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
     let graceful = accept(listener, &edge.config, &admission, stopping, clients).await;
     refresh_task.abort();

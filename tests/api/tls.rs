@@ -397,6 +397,25 @@ fn one_port_speaks_http_and_https_while_a_cluster_moves() {
     assert_eq!(answer, "HTTP/1.1 401 Una", "nodes have certificates now");
 }
 
+/// The stored URLs of the members still begin with `http`.
+#[test]
+fn a_cluster_that_restarts_with_tls_only_elects_a_leader() {
+    let authority = Authority::new("ours");
+    let mut cluster = Cluster::start(3, "");
+    assert_eq!(cluster.nodes[0].client().put("color", "blue").expect("a response").status, 201);
+    for node in &mut cluster.nodes {
+        node.kill();
+        secure(node, &authority);
+        node.spawn();
+    }
+    let runtime = runtime();
+    for node in &cluster.nodes {
+        let client = alone(node, &authority);
+        let read = wait("a read", || runtime.block_on(async { client.get("color").await }).ok());
+        assert_eq!(read.expect("the key").value, "blue");
+    }
+}
+
 /// Writes without a pause while `work` is done: every write succeeds, and the last one is there.
 fn under_writes(runtime: &Runtime, client: Client, work: impl FnOnce()) {
     let done = Arc::new(AtomicBool::new(false));

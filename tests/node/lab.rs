@@ -85,6 +85,8 @@ pub(crate) struct Lab {
     pub(crate) files: BTreeMap<u64, Files>,
     /// What the program of each node knows.
     pub(crate) rules: BTreeMap<u64, Rules>,
+    /// The nodes that start with `cluster.hold_upgrade`.
+    pub(crate) holds_upgrade: BTreeSet<u64>,
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) down: BTreeMap<u64, SimDisk>,
     /// The life of each data folder, and what it was told when it joined.
@@ -194,6 +196,7 @@ impl Lab {
             founders,
             files: (1..=9).map(|id| (id, files(id))).collect(),
             rules: (1..=9).map(|id| (id, rules(id))).collect(),
+            holds_upgrade: BTreeSet::new(),
             nodes: BTreeMap::new(),
             down: (1..=founders).map(|id| (id, SimDisk::new(id))).collect(),
             lives: (1..=9).map(|id| (id, 10 * id)).collect(),
@@ -280,7 +283,11 @@ impl Lab {
             },
         };
         (self.tune)(&mut options);
-        Core::new(parts, options)
+        let mut core = Core::new(parts, options);
+        if self.holds_upgrade.contains(&id) {
+            core.hold_upgrade(state::PREVIOUS_RULES);
+        }
+        core
     }
 
     /// A power loss; what was synced stays.

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod apply_lag;
+mod availability;
 mod checkpoints;
 mod compactions;
 mod corruption;
@@ -10,6 +11,7 @@ mod driver;
 mod flow;
 mod full_disk;
 mod handovers;
+mod held_upgrade;
 mod idle;
 mod lab;
 mod last_resort;

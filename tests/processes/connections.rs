@@ -24,7 +24,7 @@ fn raise_own_limit() {
 }
 
 /// Starts the node from a shell that runs `ulimit` with these options first.
-fn limit_files(node: &mut Node, options: &str) {
+pub(crate) fn limit_files(node: &mut Node, options: &str) {
     let script = node.dir.join("limited");
     let text = format!("#!/bin/sh\nulimit {options}\nexec {} \"$@\"\n", node.program.display());
     fs::write(&script, text).expect("a file");

@@ -1,5 +1,5 @@
 //! Something between two nodes swallows what goes over the connections that are open, as a proxy or a
-//! firewall does that lost its memory. New connections work.
+//! firewall does that lost its memory. New connections work. Or connections lead to the wrong node.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 use crate::support;
@@ -8,14 +8,16 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::thread;
 
-use support::process::{Cluster, PATIENCE, free_port, wait_at_most};
+use support::process::{Cluster, Node, free_port, wait};
 
 /// Passes connections on.
 struct Proxy {
     port: u16,
+    /// The port that new connections go to.
+    target: Arc<AtomicU16>,
     /// Connections with lower numbers hang.
     first: Arc<AtomicU64>,
     /// The number of the next one.
@@ -27,10 +29,12 @@ impl Proxy {
         let port = free_port();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         let (first, next) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let proxy = Self { port, first: first.clone(), next: next.clone() };
+        let target = Arc::new(AtomicU16::new(target));
+        let proxy = Self { port, target: target.clone(), first: first.clone(), next: next.clone() };
         thread::spawn(move || {
             for from in listener.incoming().map_while(Result::ok) {
                 let number = next.fetch_add(1, Ordering::SeqCst);
+                let target = target.load(Ordering::SeqCst);
                 let Ok(to) = TcpStream::connect((Ipv4Addr::LOCALHOST, target)) else { continue };
                 for (from, to) in [(&from, &to), (&to, &from)] {
                     let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
@@ -59,29 +63,61 @@ fn pass(mut from: TcpStream, mut to: TcpStream, hangs: impl Fn() -> bool) {
     }
 }
 
-#[test]
-fn a_member_whose_connections_hang_gets_new_ones() {
+/// Three nodes that reach each other through proxies. Node 1 leads.
+fn behind_proxies() -> (Cluster, Vec<Proxy>) {
     let mut cluster = Cluster::new(3, "");
-    let direct = cluster.nodes[2].port;
-    let proxy = Proxy::to(direct);
+    let proxies: Vec<Proxy> = cluster.nodes.iter().map(|node| Proxy::to(node.port)).collect();
     let url = |port: u16| format!("http://127.0.0.1:{port}\"");
-    for node in &cluster.nodes {
+    for (node, own) in cluster.nodes.iter().zip(&proxies) {
         let path = node.dir.join("node.toml");
-        let mut text = fs::read_to_string(&path).unwrap().replace(&url(direct), &url(proxy.port));
-        if node.id == 3 {
-            text =
-                text.replace("id = 3\nl", &format!("id = 3\nadvertise = \"{}\nl", url(proxy.port)));
+        let mut text = fs::read_to_string(&path).unwrap();
+        for (peer, proxy) in cluster.nodes.iter().zip(&proxies) {
+            text = text.replace(&url(peer.port), &url(proxy.port));
         }
-        fs::write(path, text).unwrap();
+        let advertise = format!("advertise = \"{}\nlisten", url(own.port));
+        fs::write(path, text.replace("listen", &advertise)).unwrap();
     }
     cluster.start_all();
     let moved = cluster.nodes[0].client().ask("POST", "/v1/cluster/leader", &[], br#"{"to":1}"#);
     assert_eq!(moved.unwrap().status, 200);
     cluster.settle();
+    (cluster, proxies)
+}
 
-    proxy.hang();
+/// The bytes that the peer has acknowledged must not extend the timeout.
+#[test]
+fn a_member_whose_connections_hang_gets_new_ones() {
+    let (cluster, proxies) = behind_proxies();
+    for _ in 0..24 {
+        assert!(cluster.nodes[0].client().put("large", vec![b'x'; 1 << 20]).unwrap().status < 300);
+    }
+    cluster.settle();
+    proxies[2].hang();
     assert_eq!(cluster.nodes[0].client().put("color", "blue").unwrap().status, 201);
     let held = || cluster.nodes[2].client().get("/v1/keys/color?consistency=stale").ok();
-    wait_at_most(3 * PATIENCE, "node 3 has the write", || held().filter(|it| it.text() == "blue"));
+    wait("node 3 has the write", || held().filter(|it| it.text() == "blue"));
     assert_eq!(cluster.leader_after(0).0, 0, "and it has disturbed nobody");
+}
+
+/// As when pods restart with each other's addresses, and DNS follows later.
+#[test]
+fn a_connection_to_the_wrong_node_is_not_reused() {
+    let (mut cluster, proxies) = behind_proxies();
+    let point = |cluster: &Cluster, shift: usize| {
+        for (at, proxy) in proxies.iter().enumerate() {
+            proxy.target.store(cluster.nodes[(at + shift) % 3].port, Ordering::SeqCst);
+        }
+    };
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    point(&cluster, 1);
+    cluster.nodes.iter_mut().for_each(Node::spawn);
+    for node in &cluster.nodes {
+        wait("each peer is reported as the wrong node", || {
+            let detail = node.client().get("/readyz").ok()?.text();
+            (detail.matches("another node responds").count() == 2).then_some(())
+        });
+    }
+    point(&cluster, 0);
+    cluster.start_all();
+    assert_eq!(cluster.nodes[2].client().put("color", "blue").unwrap().status, 201);
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use flate2::read::GzDecoder;
 use raft::types::{NodeId, Rules};
@@ -22,6 +22,10 @@ use wire::{Address, Maintenance};
 
 /// The rules that today's program begins.
 const NEWEST: u64 = state::RULES.0 as u64;
+
+/// Settings with which a node that was down needs a snapshot.
+const SHORT_LOG: &str =
+    "[storage]\nsegment = \"64KiB\"\ncheckpoint_log = \"64KiB\"\nlog_retain = \"0B\"\n";
 
 fn recorded() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
@@ -207,24 +211,18 @@ impl Release {
         binary
     }
 
-    /// Does an upgrade from this release begin new rules?
-    fn has_older_rules(&self) -> bool {
-        self.rules < NEWEST
-    }
-
     /// What `mmapctl cluster upgrade` says while these members still run this release.
     fn upgrade_status(self, members: &[u64]) -> Json {
-        let next = self.has_older_rules().then_some(self.rules + 1);
-        let waits_for = if self.has_older_rules() { members } else { &[] };
-        json!({"rules": self.rules, "next": next, "waits_for": waits_for, "outdated": []})
+        json!({
+            "rules": self.rules, "next": self.rules + 1, "waits_for": members, "outdated": [], "held": []
+        })
     }
 }
 
-/// Runs a test with each release that `applies`.
-fn with_releases(applies: fn(&Release) -> bool, test: fn(Release)) {
+/// Runs a test with each release.
+fn with_releases(test: fn(Release)) {
     let _machine = whole_machine();
-    assert!(RELEASES.iter().any(applies));
-    for release in RELEASES.into_iter().filter(applies) {
+    for release in RELEASES {
         println!("from version {}", release.version);
         test(release);
     }
@@ -294,6 +292,11 @@ fn upgrade(cluster: &Cluster) -> Json {
     serde_json::from_slice(&output.expect("mmapctl runs").stdout).unwrap_or_default()
 }
 
+fn wait_for_completion(cluster: &Cluster) {
+    let done = json!({"rules": NEWEST, "next": null, "waits_for": [], "outdated": [], "held": []});
+    wait("the upgrade is complete", || (upgrade(cluster) == done).then_some(()));
+}
+
 fn wait_for_rules(cluster: &Cluster, want: u64) {
     for node in cluster.nodes.iter().filter(|node| node.runs()) {
         wait("the rules", || (rules(node)? == want).then_some(()));
@@ -303,7 +306,7 @@ fn wait_for_rules(cluster: &Cluster, want: u64) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_cluster_is_upgraded_node_by_node_under_load() {
-    with_releases(|_| true, rolling_upgrade);
+    with_releases(rolling_upgrade);
 }
 
 fn rolling_upgrade(release: Release) {
@@ -321,26 +324,104 @@ fn rolling_upgrade(release: Release) {
         restart(&mut cluster.nodes[node], today());
     }
     wait_for_rules(&cluster, NEWEST);
-    let done = json!({"rules": NEWEST, "next": null, "waits_for": [], "outdated": []});
-    wait("the upgrade is complete", || (upgrade(&cluster) == done).then_some(()));
+    wait_for_completion(&cluster);
     torture.judge();
     cluster.settle();
     let node = &mut cluster.nodes[2];
-    if !release.has_older_rules() {
-        // No format has changed, so the way back stays open.
-        restart(node, release.binary());
-        cluster.settle();
-        return;
-    }
     // From now on the released program refuses the files, and leaves them as they are.
     node.signal(Signal::TERM);
     assert_eq!(node.exit_code(), Some(0));
     node.program = release.binary();
     node.spawn();
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
-    assert!(node.log_tail().contains("databases have format 3"), "{}", node.log_tail());
+    let reason = if release.rules == 1 { "databases have format 3" } else { "needs a newer mmapd" };
+    assert!(node.log_tail().contains(reason), "{}", node.log_tail());
     node.program = today();
     node.start();
+    cluster.settle();
+}
+
+fn hold(node: &mut Node, is_held: bool) {
+    node.env =
+        Vec::from_iter(is_held.then(|| ("MMAPD_CLUSTER__HOLD_UPGRADE".into(), "true".into())));
+}
+
+fn finalize(cluster: &Cluster) -> Output {
+    mmapctl(cluster, &["cluster", "upgrade", "--finalize"]).output().expect("mmapctl runs")
+}
+
+#[test]
+fn a_held_upgrade_is_finalized_only_with_all_members() {
+    let mut cluster = Cluster::start(3, "[cluster]\nhold_upgrade = true\n");
+    wait_for_rules(&cluster, NEWEST - 1);
+    let held = json!({
+        "rules": NEWEST - 1, "next": NEWEST, "waits_for": [], "outdated": [], "held": [1, 2, 3]
+    });
+    wait("the upgrade is held", || (upgrade(&cluster) == held).then_some(()));
+    cluster.nodes[2].kill();
+    let rejected = finalize(&cluster);
+    let message = String::from_utf8_lossy(&rejected.stderr);
+    assert!(!rejected.status.success() && message.contains("node 3 is unreachable"), "{message}");
+    cluster.nodes[2].start();
+    cluster.settle();
+    assert_eq!(upgrade(&cluster), held);
+    for _ in 0..2 {
+        let output = finalize(&cluster);
+        assert!(output.status.success(), "{output:?}");
+    }
+    wait_for_rules(&cluster, NEWEST);
+    restart(&mut cluster.nodes[0], today());
+    wait_for_completion(&cluster);
+}
+
+#[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn a_held_upgrade_is_rolled_back_and_then_finalized_under_load() {
+    let _machine = whole_machine();
+    let [.., release] = RELEASES;
+    let mut cluster = of_released(release, 3, SHORT_LOG);
+    let torture = Torture::start(&cluster);
+    let switch = |cluster: &mut Cluster, is_new: bool| {
+        for node in &mut cluster.nodes {
+            hold(node, is_new);
+            restart(node, if is_new { today() } else { release.binary() });
+        }
+    };
+    switch(&mut cluster, true);
+    wait("the upgrade is held", || (upgrade(&cluster)["held"] == json!([1, 2, 3])).then_some(()));
+
+    // A deletion in the background, a snapshot and a backup, all made by the new version.
+    cluster.nodes[2].kill();
+    let put = |nth| format!("{{\"put\":{{\"key\":\"held/{nth:05}\",\"value\":\"{nth:0200}\"}}}}\n");
+    let mut client = cluster.nodes[0].client();
+    let batch: String = (0..10_000).map(put).collect();
+    let written = client.ask("POST", "/v1/batch", &[], batch.as_bytes()).expect("a response");
+    assert!(written.text().contains(r#""end":true"#));
+    let deleted = client.ask("DELETE", "/v1/keys?prefix=held/00", &[], b"").expect("a response");
+    assert_eq!(deleted.status, 200);
+    let deleted = client.ask("DELETE", "/v1/keys?prefix=held/0", &[], b"").expect("a response");
+    assert_eq!(deleted.status, 200);
+    assert_eq!(client.put("held/00007", "kept").expect("a response").status, 201);
+    cluster.nodes[2].start();
+    got_a_snapshot(&cluster.nodes[2]);
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("b"), client.get("/v1/backup").expect("a backup").body)
+        .expect("a file");
+    let mut restore = Command::new(release.binary());
+    restore.current_dir(&dir).args(["restore", "b", "--db", "db", "--log", "log"]);
+    assert!(restore.status().expect("it runs").success());
+
+    switch(&mut cluster, false);
+    for node in &cluster.nodes {
+        assert_eq!(rules(node), Some(release.rules));
+        assert_eq!(node.client().list("held/").expect("a listing"), ["held/00007"]);
+    }
+    switch(&mut cluster, true);
+    let output = finalize(&cluster);
+    assert!(output.status.success(), "{output:?}");
+    wait_for_rules(&cluster, NEWEST);
+    wait_for_completion(&cluster);
+    torture.judge();
     cluster.settle();
 }
 
@@ -349,7 +430,7 @@ fn rolling_upgrade(release: Release) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_node_that_was_off_during_the_switch_follows_it() {
-    with_releases(Release::has_older_rules, upgrade_with_a_node_down);
+    with_releases(upgrade_with_a_node_down);
 }
 
 fn upgrade_with_a_node_down(release: Release) {
@@ -373,10 +454,22 @@ fn upgrade_with_a_node_down(release: Release) {
     }
     cluster.nodes[3].program = release.binary();
     cluster.nodes[3].spawn();
-    wait("it is called too old", || (upgrade(&cluster)["outdated"] == json!([4])).then_some(()));
-    assert_eq!(cluster.nodes[3].number("keys"), Some(0), "it took nothing");
-    restart(&mut cluster.nodes[3], today());
+    upgrade_outdated(&mut cluster, release);
     cluster.settle();
+}
+
+/// Checks that node 4 is known to be too old and gets no keys, and upgrades it.
+fn upgrade_outdated(cluster: &mut Cluster, release: Release) {
+    if release.rules == 1 {
+        wait("it is called too old", || (upgrade(cluster)["outdated"] == json!([4])).then_some(()));
+        assert_eq!(cluster.nodes[3].number("keys"), Some(0), "it took nothing");
+        return restart(&mut cluster.nodes[3], today());
+    }
+    let node = &mut cluster.nodes[3];
+    assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
+    assert!(node.log_tail().contains("needs a newer mmapd"), "{}", node.log_tail());
+    node.program = today();
+    node.start();
 }
 
 /// Node 4, with the released program, which asks `via` to be taken in.
@@ -393,7 +486,7 @@ fn late_comer(release: Release, via: &Node, dir: &Path) -> Node {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_released_node_that_joins_too_late_gets_nothing_and_is_named() {
-    with_releases(Release::has_older_rules, join_after_the_upgrade);
+    with_releases(join_after_the_upgrade);
 }
 
 fn join_after_the_upgrade(release: Release) {
@@ -403,18 +496,13 @@ fn join_after_the_upgrade(release: Release) {
     let dir = tempfile::tempdir().expect("a folder");
     let mut late = late_comer(release, &cluster.nodes[leader], dir.path());
     late.spawn();
-    wait("it is called too old", || (upgrade(&cluster)["outdated"] == json!([4])).then_some(()));
     for key in 0..50 {
         let reply = cluster.nodes[leader].client().put(&format!("late/{key}"), "1");
         assert_eq!(reply.expect("an answer").status, 201, "the others go on");
     }
-    assert_eq!(late.number("keys"), Some(0), "it has none of them");
-    late.signal(Signal::TERM);
-    late.exit_code();
-    late.program = today();
-    late.start();
-    wait("it has caught up", || (late.number("keys")? == 50).then_some(()));
     cluster.nodes.push(late);
+    upgrade_outdated(&mut cluster, release);
+    wait("it has caught up", || (cluster.nodes[3].number("keys")? == 50).then_some(()));
     cluster.settle();
 }
 
@@ -429,12 +517,11 @@ fn got_a_snapshot(node: &Node) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn released_nodes_join_and_get_snapshots_from_upgraded_leaders() {
-    with_releases(|_| true, snapshots_in_a_mixed_cluster);
+    with_releases(snapshots_in_a_mixed_cluster);
 }
 
 fn snapshots_in_a_mixed_cluster(release: Release) {
-    let small = "[storage]\nsegment = \"64KiB\"\ncheckpoint_log = \"64KiB\"\nlog_retain = \"0B\"\n";
-    let mut cluster = of_released(release, 3, small);
+    let mut cluster = of_released(release, 3, SHORT_LOG);
     for node in 0..2 {
         restart(&mut cluster.nodes[node], today());
     }

@@ -377,7 +377,16 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let answer = self.stream(Call::new(Method::GET, "/v1/backup", Kind::Read)).await?;
+        let call = || Call::new(Method::GET, "/v1/backup", Kind::Read);
+        let mut answer = self.stream(call()).await;
+        // Corruption is local to a node, so another one may have a backup.
+        for _ in 1..self.endpoint_count() {
+            if matches!(&answer, Err(Error::Refused(problem)) if problem.code == "damaged") {
+                self.switch();
+                answer = self.stream(call()).await;
+            }
+        }
+        let answer = answer?;
         let revision = answer.text("mmapd-revision").and_then(|text| text.parse().ok());
         let lacks = || Error::Unexpected("a backup without its revision".into());
         Ok(Backup {

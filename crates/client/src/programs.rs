@@ -22,6 +22,8 @@ pub struct Running {
     /// The newest version of the rules that its program knows. It is 1 if the node does not report
     /// it.
     pub knows_rules: u8,
+    /// Does `cluster.hold_upgrade` keep the node at the rules of the previous release?
+    pub upgrade_held: bool,
     /// The entries that caused the alarm `entries-replaced`.
     pub replaced: Vec<Replaced>,
 }
@@ -41,6 +43,9 @@ pub struct Program {
     /// The newest version of the rules that its program knows; `None`: the node that answered does
     /// not know it.
     pub knows_rules: Option<u8>,
+    /// Does it hold the upgrade? Known only after [`Programs::hear`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub upgrade_held: bool,
 }
 
 /// All members with their programs, as seen by one node. The leader knows all of them.
@@ -70,8 +75,8 @@ pub struct Programs {
 impl From<StatusBody> for Running {
     fn from(mut answer: StatusBody) -> Self {
         let replaced = std::mem::take(&mut answer.replaced);
-        let (rules, knows_rules) = (answer.rules, answer.knows_rules);
-        Self { status: answer.into(), rules, knows_rules, replaced }
+        let StatusBody { rules, knows_rules, upgrade_held, .. } = answer;
+        Self { status: answer.into(), rules, knows_rules, upgrade_held, replaced }
     }
 }
 
@@ -79,7 +84,7 @@ impl From<answers::Member> for Program {
     fn from(mut answer: answers::Member) -> Self {
         let (version, knows_rules) = (answer.version.take(), answer.knows_rules);
         let answers = answer.answers;
-        Self { member: answer.into(), answers, version, knows_rules }
+        Self { member: answer.into(), answers, version, knows_rules, upgrade_held: false }
     }
 }
 
@@ -110,6 +115,8 @@ pub struct Upgrade {
     pub waits_for: Vec<u64>,
     /// Members whose program does not know the current version. They receive no entries.
     pub outdated: Vec<u64>,
+    /// Members that hold the upgrade until [`Client::finalize_upgrade`].
+    pub held: Vec<u64>,
 }
 
 impl Programs {
@@ -119,6 +126,7 @@ impl Programs {
         for it in self.members.iter_mut().filter(|it| it.member.id == id) {
             it.version = Some(running.status.version.clone());
             it.knows_rules = Some(running.knows_rules);
+            it.upgrade_held = running.upgrade_held;
         }
     }
 
@@ -126,21 +134,30 @@ impl Programs {
     #[must_use]
     pub fn upgrade(&self) -> Upgrade {
         let rules = self.rules;
-        let known = self.members.iter().filter_map(|it| it.knows_rules).max().unwrap_or(rules);
+        let knows = |it: &Program| it.knows_rules.map(|known| known + u8::from(it.upgrade_held));
+        let known = self.members.iter().filter_map(knows).max().unwrap_or(rules);
         let next = (known > rules).then(|| rules + 1);
         let who = |is: &dyn Fn(Option<u8>) -> bool| {
-            let members = self.members.iter().filter(|it| is(it.knows_rules));
+            let members = self.members.iter().filter(|it| is(knows(it)));
             members.map(|it| it.member.id).collect::<Vec<_>>()
         };
         let waits_for = next.map_or_else(Vec::new, |next| who(&|it| it.is_none_or(|it| it < next)));
-        Upgrade { rules, next, waits_for, outdated: who(&|it| it.is_some_and(|it| it < rules)) }
+        let outdated = who(&|it| it.is_some_and(|it| it < rules));
+        let held = self.members.iter().filter(|it| it.upgrade_held).map(|it| it.member.id);
+        Upgrade { rules, next, waits_for, outdated, held: held.collect() }
     }
 }
 
 impl From<Members> for Programs {
     fn from(members: Members) -> Self {
         let Members { cluster_id, node, term, leader, changing, members } = members;
-        let unsaid = |member| Program { member, answers: None, version: None, knows_rules: None };
+        let unsaid = |member| Program {
+            member,
+            answers: None,
+            version: None,
+            knows_rules: None,
+            upgrade_held: false,
+        };
         let members = members.into_iter().map(unsaid).collect();
         Self { cluster_id, node, term, leader, changing, rules: 1, told_by: 0, members }
     }
@@ -161,6 +178,15 @@ impl Client {
     /// See [`Error`].
     pub async fn programs(&self) -> Result<Programs, Error> {
         self.json(Call::of_node(Method::GET, "/v1/cluster", Kind::Read)).await
+    }
+
+    /// Finalizes an upgrade that `cluster.hold_upgrade` holds. Afterwards no node can be rolled
+    /// back.
+    ///
+    /// # Errors
+    /// See [`Error`]; `unprocessable` if a member is unreachable or not upgraded.
+    pub async fn finalize_upgrade(&self) -> Result<Programs, Error> {
+        self.json(Call::new(Method::POST, "/v1/cluster/upgrade", Kind::Repeatable)).await
     }
 }
 
@@ -190,7 +216,7 @@ mod tests {
     #[test]
     fn members_that_delay_an_upgrade_are_listed() {
         let of = |rules, known: &[Option<u8>]| {
-            let Upgrade { rules, next, waits_for, outdated } = programs(rules, known).upgrade();
+            let Upgrade { rules, next, waits_for, outdated, .. } = programs(rules, known).upgrade();
             (rules, next, waits_for, outdated)
         };
         assert_eq!(of(None, &[None, None]), (1, None, vec![], vec![]), "a leader of 0.1.0");

@@ -436,6 +436,15 @@ impl Client {
         }
     }
 
+    pub(super) fn endpoint_count(&self) -> usize {
+        self.inner.settings.endpoints.len()
+    }
+
+    /// Makes the next node the current one.
+    pub(super) fn switch(&self) {
+        self.switch_from(self.inner.node.load(Ordering::Relaxed));
+    }
+
     /// Makes the next node the current one, after this node has failed.
     pub(super) fn switch_from(&self, node: usize) {
         let next = node.wrapping_add(1);

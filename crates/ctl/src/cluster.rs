@@ -36,13 +36,20 @@ enum About {
     /// Prints the id of the cluster, for cluster.id in the settings of its nodes.
     Id,
     /// Shows which members delay an upgrade.
-    Upgrade,
+    Upgrade {
+        /// Finalize an upgrade that cluster.hold_upgrade holds. No node can be rolled back afterwards.
+        #[arg(long)]
+        finalize: bool,
+    },
 }
 
 impl Cluster {
     /// Prints the members, the id of the cluster, or the progress of an upgrade.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let all = common.client()?.programs().await.map_err(Failure::of_read)?;
+        let all = match self.about {
+            Some(About::Upgrade { finalize: true }) => common.client()?.finalize_upgrade().await?,
+            Some(_) | None => common.client()?.programs().await.map_err(Failure::of_read)?,
+        };
         match self.about {
             None => table(common, &all),
             Some(About::Id) => {
@@ -51,7 +58,7 @@ impl Cluster {
                     show::text(id.as_bytes())
                 })
             }
-            Some(About::Upgrade) => upgrade(common, all).await,
+            Some(About::Upgrade { .. }) => upgrade(common, all).await,
         }
     }
 }
@@ -91,6 +98,8 @@ async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
             "too old, gets no entries"
         } else if upgrade.waits_for.contains(&id) {
             "waited for"
+        } else if upgrade.held.contains(&id) {
+            "held"
         } else {
             "ready"
         };
@@ -102,6 +111,10 @@ async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
     show::line(&match upgrade.next {
         None if upgrade.outdated.is_empty() => format!("rules {rules}: the upgrade is complete"),
         None => format!("rules {rules}: members that are too old need the others' program"),
+        Some(next) if !upgrade.held.is_empty() => format!(
+            "rules {rules}: the upgrade is held; `{} cluster upgrade --finalize` begins rules {next}",
+            program()
+        ),
         Some(next) => format!("rules {rules}; rules {next} begin when all members know them"),
     })
 }

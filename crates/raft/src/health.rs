@@ -26,7 +26,8 @@ use super::{Raft, Role};
 
 impl Raft {
     /// Is the oldest write older than an election time-out?
-    pub(super) fn is_disk_stalled(&self) -> bool {
+    #[must_use]
+    pub fn is_disk_stalled(&self) -> bool {
         self.writes.oldest_age() >= self.config.election_ticks
     }
 

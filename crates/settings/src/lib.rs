@@ -200,6 +200,11 @@ pub struct Cluster {
     /// Otherwise it votes as soon as it is caught up.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub learner: bool,
+    /// Keep the formats of the previous release until `mmapctl cluster upgrade --finalize`.
+    ///
+    /// Until then every node can be rolled back. Set it on all nodes before you upgrade them.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub hold_upgrade: bool,
 }
 
 impl Cluster {

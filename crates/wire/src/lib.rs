@@ -140,7 +140,9 @@ pub enum Maintenance {
     NotAMember,
     /// The sender can be reached at the address that this stream announced.
     Here,
-    /// The receiver's program does not know the current rules of the cluster.
+    /// An operator finalizes the upgrade that the receiver holds. Never sent to 0.2.0 or older.
+    Finalize,
+    /// The receiver has announced older rules than the current ones of the cluster.
     Outdated {
         /// The current rules.
         rules: Rules,
@@ -199,6 +201,7 @@ pub fn encode_maintenance(us: Address, to: NodeId, message: Maintenance, frames:
         Maintenance::NeedState => 35,
         Maintenance::NotAMember => 36,
         Maintenance::Here => 39,
+        Maintenance::Finalize => 40,
         Maintenance::Outdated { rules } => {
             put(&mut out, &[u64::from(rules.0)]);
             37
@@ -329,6 +332,7 @@ fn take_maintenance(kind: u8, input: &mut Fields<'_>) -> Result<Maintenance, Wir
         37 => Maintenance::Outdated { rules: input.rules()? },
         38 => Maintenance::Replaced { first: input.index()?, last: input.index()? },
         39 => Maintenance::Here,
+        40 => Maintenance::Finalize,
         _ => return Err(WireError::Malformed("unknown kind of message")),
     })
 }

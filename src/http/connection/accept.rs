@@ -30,6 +30,7 @@ use super::waiting::WaitingConnections;
 use super::{forbid_embedding, http2};
 use crate::config::Config;
 use crate::metrics;
+use crate::node::Unavailable;
 use crate::repoll::repolled;
 use crate::tasks;
 use crate::tls::Material;
@@ -88,11 +89,12 @@ pub(crate) async fn accept(
             (router.clone(), http.clone(), Arc::clone(&settings), tls.now());
         let access = config.access.clone();
         let connection = permit.connection();
-        let mut stops = stopping.clone();
+        let (mut stops, mut availability) = (stopping.clone(), admission.availability.clone());
         let serve = async move |stream| {
+            let offers_http2 = settings.etcd.enabled && availability.borrow().is_none();
             let opened = tokio::select! {
                 biased;
-                opened = open(stream, material, &settings) => opened,
+                opened = open(stream, material, offers_http2, &settings) => opened,
                 _ = stops.wait_for(|stopping| *stopping) => return,
             };
             let (stream, is_http2) = match opened {
@@ -103,9 +105,15 @@ pub(crate) async fn accept(
             let is_node = certificate.as_ref().is_some_and(|it| access.now().is_node(it));
             let client = Client { address: remote, certificate };
             if is_http2 {
+                let stopped = async move {
+                    tokio::select! {
+                        _ = stops.wait_for(|stopping| *stopping) => {}
+                        Ok(_) = availability.wait_for(Option::is_some) => {}
+                    }
+                };
                 // Boxed, so that connections of HTTP/1.1 do not pay for its size.
                 let served =
-                    Box::pin(http2::serve(stream, router, client, settings, permit, stops));
+                    Box::pin(http2::serve(stream, router, client, settings, permit, stopped));
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a connection ended early");
                 }
@@ -165,12 +173,13 @@ pub(crate) async fn accept(
 async fn open(
     stream: TcpStream,
     material: Option<Arc<Material>>,
+    offers_http2: bool,
     config: &Config,
 ) -> std::io::Result<(Stream, bool)> {
-    let mut stream = Stream::accept(stream, material, config.etcd.enabled).await?;
+    let mut stream = Stream::accept(stream, material, offers_http2).await?;
     let limit = config.http.header_timeout;
-    let is_http2 = config.etcd.enabled
-        && tokio::time::timeout(limit, stream.begins_with(http2::PREFACE)).await??;
+    let is_http2 =
+        offers_http2 && tokio::time::timeout(limit, stream.begins_with(http2::PREFACE)).await??;
     Ok((stream, is_http2))
 }
 
@@ -182,6 +191,9 @@ pub(crate) struct Admission {
     reserved: Arc<Semaphore>,
     addresses: PerAddress,
     pub(crate) members: MemberAddresses,
+    /// An unavailable node speaks no HTTP/2. Clients of gRPC use every node that does, whatever its
+    /// calls return.
+    pub(crate) availability: watch::Receiver<Option<Unavailable>>,
     router: Router,
     overload_router: Router,
     refused: ::metrics::Counter,
@@ -196,6 +208,7 @@ impl Admission {
             spare: semaphore(SPARE),
             reserved: semaphore(RESERVED),
             members: MemberAddresses::default(),
+            availability: watch::channel(None).1,
             addresses: PerAddress::new(limits.connections_per_address),
             router,
             overload_router,

@@ -24,7 +24,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use hyper::body::Frame;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tower::ServiceExt as _;
 
@@ -52,21 +51,21 @@ const SEND_BUFFER: usize = 256 << 10;
 /// node makes the next ones.
 const ANSWERS: usize = 16;
 
-/// Serves requests until the client goes, the connection has been idle for too long, or `stopping`
-/// turns true and all requests are answered.
+/// Serves requests until the client goes, the connection has been idle for too long, or `stopped`
+/// resolves and all requests are answered.
 pub(super) async fn serve(
     mut stream: Stream,
     router: Router,
     client: Client,
     config: Arc<Config>,
     permit: ConnectionPermit,
-    stopping: watch::Receiver<bool>,
+    stopped: impl Future<Output = ()> + Send,
 ) -> Result<(), h2::Error> {
     // For what is left of responses when the socket itself takes nothing.
     stream.limit_silence(Some(config.http.write_timeout + AHEAD_MAX));
     stream.repair_authority();
     let (stream, flusher) = cork(stream);
-    let requests = pin!(take_requests(stream, &flusher, router, client, config, permit, stopping));
+    let requests = pin!(take_requests(stream, &flusher, router, client, config, permit, stopped));
     flusher.run(repolled(requests)).await
 }
 
@@ -77,7 +76,7 @@ async fn take_requests(
     client: Client,
     config: Arc<Config>,
     permit: ConnectionPermit,
-    mut stopping: watch::Receiver<bool>,
+    stopped: impl Future<Output = ()> + Send,
 ) -> Result<(), h2::Error> {
     let (limits, http) = (&config.limits, &config.http);
     let streams = limits.streams as usize;
@@ -96,7 +95,7 @@ async fn take_requests(
     // Clients of gRPC connect long before their first call.
     let wait = if permit.is_beyond() { http.header_timeout } else { http.idle_timeout };
     let (mut idle, mut is_closing) = (pin!(sleep(wait)), false);
-    let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
+    let mut stopped = pin!(stopped);
     let mut has_answers = false;
     let ending = loop {
         let is_idle = handlers.is_empty();

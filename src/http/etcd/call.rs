@@ -125,6 +125,17 @@ impl Call {
         Ok(view)
     }
 
+    /// The state of this member, for calls about its own data. It has all acknowledged writes if a
+    /// quorum confirms that in time.
+    pub(super) async fn own_view(&self) -> Result<View> {
+        if self.handle.status().leader.is_some() {
+            // Leaves time for the call itself.
+            let timeout = self.timeout.min(self.patience / 2);
+            drop(self.handle.view(Consistency::Linearizable, timeout).await);
+        }
+        self.view(true).await
+    }
+
     /// Runs `read` as a long read, within the time of the call and `etcd.answer_bytes`. `finish`
     /// gets its result on the same thread, with the share that counts it.
     pub(super) async fn metered<T, R: Send + 'static>(
@@ -168,7 +179,7 @@ impl Call {
         tokio::select! {
             biased;
             error = self.until_revoked(Vec::new()) => Err(error.into()),
-            () = self.handle.draining() => Err(ReadError::Draining.into()),
+            why = self.handle.leaving() => Err(why.into()),
             () = self.leaderless(), if self.requires_leader => Err(ReadError::NoLeader.into()),
             done = work => done,
         }

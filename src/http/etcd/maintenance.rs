@@ -103,7 +103,7 @@ pub(super) async fn hash(call: Call, _: HashRequest) -> Result<Reply<HashRespons
 /// A hash of all keys after a revision. It is the same on all members.
 pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Reply<HashKVResponse>> {
     call.allow(&[Need::all(Verb::Read), Need::all(Verb::Operate)])?;
-    let view = call.view(false).await?;
+    let view = call.own_view().await?;
     let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
     let compact_revision = compacted(view.compact_revision()).map_or(-1, u64::cast_signed);
     let read = move |meter: &mut Meter<'_>| {

@@ -5,16 +5,18 @@
 
 #![expect(clippy::big_endian_bytes, reason = "etcd has the numbers in its keys in that order")]
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::call::{Call, shown};
-use super::error::{COMPACTED, Code, Error, Result};
+use super::error::{CORRUPT, Code, Error, Result};
 use super::streams::Replies;
 use crate::http::request::ApiError;
 use crate::http::routes::backup::backup_needs;
-use crate::http::routes::pinned_view::PinnedView;
+use crate::node::Consistency;
 use crate::node::backup::padding;
 use etcd::messages::{Lease, ResponseHeader, SnapshotRequest, SnapshotResponse};
 use etcd::{Message, bolt};
@@ -27,10 +29,11 @@ pub(super) async fn snapshot(
     replies: Replies<SnapshotResponse>,
 ) -> Result<()> {
     let mut file = send_database(&call, replies).await?;
-    let (_, count, mut pieces) = call.begin_backup(None, Some(call.timeout)).await?;
+    let (_, count, mut pieces) = call.begin_backup(Some(Consistency::Stale), None).await?;
     for left in (1..=count).rev() {
         let piece =
             pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
+        // After Unavailable the client retries, and then learns of corruption before the first byte.
         let piece = piece.map_err(|why| {
             Error::from(ApiError::Draining(why.to_string())).with_code(Code::Unavailable)
         })?;
@@ -66,13 +69,14 @@ impl File {
 async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Result<File> {
     let needs = backup_needs();
     call.allow(&needs)?;
-    let view = call.view(false).await?;
-    let revision = view.revision();
-    let mut file = File { replies, header: call.header(revision), hash: Sha256::new(), len: 0 };
-    let pinned = PinnedView::new(view.clone(), Some(revision), call);
-    pinned.set_within_value(false);
+    drop(call.own_view().await?);
+    // A view would keep every page that is written while the client reads.
+    let frozen = Arc::new(call.handle.freeze().await?);
+    let view = move || View::new(Arc::new(frozen.snapshot()));
+    let header = call.header(view().revision());
+    let (mut file, first) = (File { replies, header, hash: Sha256::new(), len: 0 }, view.clone());
     let listed = call.metered(
-        move |meter| Database::list(&view, meter),
+        move |meter| Database::list(&first(), meter),
         |_, mut database, share| Ok((database.count_pages()?, database, share)),
     );
     let (pages, mut database, _share) = listed.await?;
@@ -80,12 +84,11 @@ async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Resul
     database.writer.out = bolt::head(pages);
     while database.pages.is_none() {
         call.check(&needs)?;
-        let view = pinned.view().ok_or(COMPACTED)?;
+        let view = view.clone();
         let read = move || {
-            let piece = database.piece(|key| {
-                let record = view.get_at(&key.name, revision)?.ok_or(COMPACTED)?;
-                Ok(stored(&key.name, Record { lease: key.lease, ..record }))
-            });
+            let view = view();
+            let piece =
+                database.piece(|key| Ok(stored(&key.name, view.get(&key.name)?.ok_or(CORRUPT)?)));
             Ok((piece, database))
         };
         let (piece, rest) = call.long_read(Instant::now() + call.patience, read).await?;
@@ -99,8 +102,6 @@ async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Resul
 struct Key {
     name: Box<[u8]>,
     mod_revision: u64,
-    /// It is kept here because a new time to live ends it without a revision.
-    lease: u64,
     stored_len: usize,
 }
 
@@ -121,9 +122,8 @@ impl Database {
     fn list(view: &View, meter: &mut Meter<'_>) -> std::result::Result<Self, Stopped> {
         let (mut keys, mut room) = (Vec::new(), Ok(()));
         view.scan(&Range::prefix(b""), |Item { key, record }| {
-            let Record { mod_revision, lease, .. } = record;
             let stored_len = stored(key, record).len();
-            keys.push(Key { name: key.into(), mod_revision, lease, stored_len });
+            keys.push(Key { name: key.into(), mod_revision: record.mod_revision, stored_len });
             room = meter.look(&record).and_then(|()| meter.hold(size_of::<Key>() + key.len()));
             room.is_ok()
         })?;

@@ -117,6 +117,11 @@ impl Edge {
         ))
     }
 
+    /// Rejects what a removed member or a node with a stalled disk cannot serve.
+    pub(crate) fn check_available(&self) -> Result<(), ApiError> {
+        self.handle.unavailable().map_or(Ok(()), |why| Err(why.into()))
+    }
+
     /// Whether the host is the one in the URL of this node or of another member.
     pub(crate) fn is_own_host(&self, host: &str) -> bool {
         let is_of = |url: &str| is_host_of(url, host);

@@ -6,7 +6,7 @@
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::node::{PeerError, ReadError, WriteError};
+use crate::node::{PeerError, ReadError, Unavailable, WriteError};
 use api::answers::{Outcome, Problem};
 use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
 use store::StoreError;
@@ -106,6 +106,8 @@ pub(crate) enum ApiError {
     },
     /// A long read did not finish in the time of its request.
     OutOfTime,
+    /// A write waited for unfinished deletions until its timeout.
+    Postponed,
     /// There is no leader.
     NoLeader(&'static str),
     /// This node has no cluster yet.
@@ -190,7 +192,9 @@ impl ApiError {
             Self::Overloaded | Self::TooManyWatches | Self::TooManyBytes { .. } => {
                 (StatusCode::TOO_MANY_REQUESTS, "overloaded", "Overloaded")
             }
-            Self::OutOfTime => (StatusCode::SERVICE_UNAVAILABLE, "out-of-time", "Out of time"),
+            Self::OutOfTime | Self::Postponed => {
+                (StatusCode::SERVICE_UNAVAILABLE, "out-of-time", "Out of time")
+            }
             Self::NoLeader(_) | Self::NoCluster(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "no-leader", "No leader")
             }
@@ -268,6 +272,9 @@ impl ApiError {
                 "the read did not finish in time: give a longer timeout, or read a smaller range"
                     .into()
             }
+            Self::Postponed => "the request would step over too many deleted keys that are still \
+                                being removed: retry it, or give a longer timeout"
+                .into(),
             Self::FromPage(detail)
             | Self::NoLeader(detail)
             | Self::OutcomeUnknown(detail)
@@ -308,6 +315,7 @@ impl ApiError {
             | Self::Overloaded
             | Self::TooManyWatches
             | Self::OutOfTime
+            | Self::Postponed
             | Self::NoLeader(_)
             | Self::NoCluster(_)
             | Self::NotTransferred(_)
@@ -364,6 +372,7 @@ impl ApiError {
             | Self::NotTransferred(_)
             | Self::Draining(_)
             | Self::Rebuilding
+            | Self::Postponed
             | Self::NotAudited(_) => true,
             Self::BadRequest(_)
             | Self::Unauthenticated
@@ -469,6 +478,7 @@ impl ApiError {
                 "a transaction that writes can read {DELETE_MAX} keys, and return or keep \
                  {WHOLE_MAX} bytes: use smaller ranges"
             )),
+            Applied::Postponed => Self::Postponed,
             Applied::Replayed(first) | Applied::WithoutValues(first) => Self::of(*first),
             Applied::Unknown
             | Applied::Put(_)
@@ -515,6 +525,7 @@ impl From<WriteError> for ApiError {
         match error {
             WriteError::NoLeader => Self::NoLeader("no leader could be reached in time"),
             WriteError::Draining => Self::Draining("this node is shutting down".into()),
+            WriteError::Unavailable(why) => why.into(),
             WriteError::Overloaded => Self::Overloaded,
             WriteError::Full { limit, actual } => Self::QuotaExceeded { limit, actual },
             WriteError::NoSpace => Self::NoSpace("the disk is full; reads still work"),
@@ -528,10 +539,17 @@ impl From<ReadError> for ApiError {
         match error {
             ReadError::NoLeader => Self::NoLeader("no leader could be reached in time"),
             ReadError::Draining => Self::Draining("this node is shutting down".into()),
+            ReadError::Unavailable(why) => why.into(),
             ReadError::Overloaded => Self::Overloaded,
             ReadError::Rebuilding => Self::Rebuilding,
             ReadError::TimedOut => Self::NoLeader("the leader could not confirm the read in time"),
         }
+    }
+}
+
+impl From<Unavailable> for ApiError {
+    fn from(why: Unavailable) -> Self {
+        Self::Draining(why.to_string())
     }
 }
 

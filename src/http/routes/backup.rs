@@ -64,6 +64,7 @@ parameters! {
                 ("mmapd-digest" = String, description = "the checksum of all keys, in hexadecimal"),
             )),
         (status = 422, description = "`unprocessable`: `consistency=lease` without `raft.lease`"),
+        (status = 500, description = "`damaged`: this node's database is corrupt; use another node"),
         (status = 503, description = "`no-leader`, `rebuilding`; `draining`: the node is shutting down, or its disk is too slow"),
     ),
 )]
@@ -95,7 +96,10 @@ impl Edge {
         let needs = backup_needs();
         self.allow(&needs)?;
         drop(self.view(&Reading { consistency, timeout, ..Reading::default() }).await?);
-        let backup = self.handle.backup().await?;
+        let mut backup = self.handle.backup().await?;
+        // Once the body has begun, an error can only break it off.
+        let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
+        let backup = verified.await.map_err(|_| BackupRefused::Stopping)??;
         let (description, count) = (backup.description().clone(), backup.pieces());
         let (sender, pieces) = mpsc::channel(READ_AHEAD);
         tasks::spawn(send(backup, sender, self.handle.clone(), self.until_revoked(needs.into())));

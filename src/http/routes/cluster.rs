@@ -7,13 +7,13 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use utoipa_axum::routes;
 
-use super::handover;
+use super::{handover, upgrade};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::node::{MemberStatus, NodeId, RELAYED, WaitsFor};
 use api::answers::{ClusterBody, ClusterStatus, Leader, Member, Replaced, Role, StatusBody};
-use state::RULES;
+use state::{PREVIOUS_RULES, RULES};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
@@ -21,6 +21,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         Declared::other(routes!(cluster)),
         Declared::other(routes!(statuses)),
         Declared::other(routes!(leader, handover::hand_over)),
+        Declared::other(routes!(upgrade::finalize)),
     ]
 }
 
@@ -79,7 +80,8 @@ fn own_status(edge: &Edge) -> StatusBody {
         replaced: status.replaced.iter().map(Replaced::from).collect(),
         version: api::VERSION.to_owned(),
         rules: status.rules,
-        knows_rules: RULES.0,
+        knows_rules: if status.upgrade_held { PREVIOUS_RULES.0 } else { RULES.0 },
+        upgrade_held: status.upgrade_held,
         uptime_seconds: status.uptime_ms / 1000,
     }
 }

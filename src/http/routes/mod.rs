@@ -23,6 +23,7 @@ mod pieces;
 pub(crate) mod pinned_view;
 pub(crate) mod raft;
 pub(crate) mod txn;
+mod upgrade;
 pub(crate) mod waiting;
 pub(crate) mod watch;
 mod whoami;

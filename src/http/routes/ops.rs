@@ -91,6 +91,7 @@ impl Edge {
     /// The checks of `/readyz`, each on a line, if all pass.
     pub(crate) fn readiness(&self, wants_leader: bool) -> Result<String, ApiError> {
         self.check_cluster()?;
+        self.check_available()?;
         let status = self.handle.status();
         let checks = [
             ("not draining", !self.handle.is_draining()),
@@ -102,11 +103,14 @@ impl Edge {
         for (name, good) in checks.iter().take(if wants_leader { 4 } else { 3 }) {
             text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
         }
-        match checks.iter().find(|(_, good)| !good) {
-            None => Ok(text),
-            Some(("leader known", _)) => Err(ApiError::NoLeader("this node knows no leader")),
-            Some((name, _)) => Err(ApiError::Draining(format!("not ready: {name}: no"))),
-        }
+        let Some((name, _)) = checks.iter().find(|(_, good)| !good) else { return Ok(text) };
+        let errors = self.handle.peer_errors().into_iter();
+        let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
+        Err(match *name {
+            "leader known" => ApiError::NoCluster(format!("this node knows no leader{errors}")),
+            "caught up" => ApiError::Draining(format!("not ready: {name}: no{errors}")),
+            _ => ApiError::Draining(format!("not ready: {name}: no")),
+        })
     }
 }
 

@@ -222,13 +222,20 @@ async fn start(
         selectors.iter().map(|selector| Need::new(Verb::Read, selector.span())).collect();
     edge.allow(&needs)?;
     let revoked = edge.until_revoked(needs);
-    let denied = Box::pin(async { drop(revoked.await) });
+    let mut availability = edge.handle.availability();
+    let cut_off = Box::pin(async move {
+        tokio::select! {
+            _ = revoked => CutOff::Denied,
+            Ok(_) = availability.wait_for(Option::is_some) => CutOff::Unavailable,
+        }
+    });
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
     let timeout = edge.timeout(given.timeout)?;
     if edge.handle.is_draining() {
         return Err(ApiError::Draining("this node is shutting down".into()));
     }
+    edge.check_available()?;
     let permit = edge.handle.watch(edge.config.limits.watches).ok_or(ApiError::TooManyWatches)?;
     let position = match after {
         Some(revision) => {
@@ -240,7 +247,7 @@ async fn start(
     };
     let settings = &edge.config.watch;
     let watch = permit.watch(selectors, position);
-    let stream = Stream::new(watch, fields, settings.progress, denied, edge.clone());
+    let stream = Stream::new(watch, fields, settings.progress, cut_off, edge.clone());
     InFlightPermit::free(&head.extensions);
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
@@ -295,6 +302,15 @@ fn after(headers: &HeaderMap, from: Option<u64>) -> Result<Option<u64>, ApiError
 type ValueRead = Pin<Box<dyn Future<Output = Result<(Bytes, Pieces), ApiError>> + Send>>;
 type PastRead = Pin<Box<dyn Future<Output = Result<Past, PastError>> + Send>>;
 
+/// Why this node ends a watch that could go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CutOff {
+    /// The caller may not watch these keys any more.
+    Denied,
+    /// This node gets no more changes.
+    Unavailable,
+}
+
 /// The messages of one watch.
 struct Stream {
     watch: Watch,
@@ -310,8 +326,7 @@ struct Stream {
     value_read: Option<ValueRead>,
     /// Set while the history is read.
     past_read: Option<PastRead>,
-    /// Resolves once the caller may not watch these keys any more.
-    denied: Pin<Box<dyn Future<Output = ()> + Send>>,
+    cut_off: Pin<Box<dyn Future<Output = CutOff> + Send>>,
     ended: bool,
     progress_interval: Duration,
     /// When the next progress message is due. The timer may fire earlier; then it is set again.
@@ -324,7 +339,7 @@ impl Stream {
         watch: Watch,
         fields: EventFields,
         progress_interval: Duration,
-        denied: Pin<Box<dyn Future<Output = ()> + Send>>,
+        cut_off: Pin<Box<dyn Future<Output = CutOff> + Send>>,
         edge: Edge,
     ) -> Self {
         let due = Instant::now() + progress_interval;
@@ -337,7 +352,7 @@ impl Stream {
             open: None,
             value_read: None,
             past_read: None,
-            denied,
+            cut_off,
             ended: false,
             progress_interval,
             due,
@@ -479,7 +494,11 @@ impl Stream {
     /// Finds the next messages. Ready once there is something to send, or the watch has ended.
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
         while self.out.is_empty() && !self.ended {
-            if self.denied.as_mut().poll(context).is_ready() {
+            if let Poll::Ready(why) = self.cut_off.as_mut().poll(context) {
+                if why == CutOff::Unavailable {
+                    self.end(PastError::Stopping)?;
+                    break;
+                }
                 self.ended = true;
                 if self.open.is_some() {
                     return Poll::Ready(Err(StreamError));

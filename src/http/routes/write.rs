@@ -16,8 +16,9 @@ use api::parse_duration;
 use raft::types::Rules;
 use state::{
     ANSWER_MAX, Applied, Command, Fence, Idempotency, Item, KeyRange, LOCK_NAME_MAX, Lifetime,
-    ONCE_MAX, Op, Range, Request, TTL_MAX_MS, View,
+    ONCE_MAX, Op, PREVIOUS_RULES, Request, TTL_MAX_MS, View,
 };
+use store::{Steps, StoreError};
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const FENCE: HeaderName = HeaderName::from_static("mmapd-fence");
@@ -96,27 +97,35 @@ impl Edge {
         if rules == Rules::FIRST || self.handle.until(timeout, |view| view.rules() >= rules).await {
             return Ok(());
         }
-        self.handle.status().leader.ok_or(WriteError::NoLeader)?;
-        Err(ApiError::Unprocessable(format!(
-            "this request needs rules {}: upgrade and start all members first",
-            rules.0
-        )))
+        let status = self.handle.status();
+        status.leader.ok_or(WriteError::NoLeader)?;
+        let remedy = if status.upgrade_held && rules > PREVIOUS_RULES {
+            "the upgrade is held until `mmapctl cluster upgrade --finalize`"
+        } else {
+            "upgrade and start all members first"
+        };
+        Err(ApiError::Unprocessable(format!("this request needs rules {}: {remedy}", rules.0)))
     }
 }
 
 /// What a key needs in an answer beside its own bytes and those of its value.
 const ITEM_BYTES: u64 = 512;
 
+/// The estimate runs on the thread of a connection. If it takes more steps, the answer is assumed to
+/// be as large as it can be.
+const ESTIMATE_STEPS: u64 = 50_000;
+
 /// Adds up what the answer to a command will need, as far as this node can tell.
 struct AnswerSize {
     view: View,
     stored: u64,
     items: u64,
+    steps: Steps,
 }
 
 impl AnswerSize {
     fn of(command: &Command, view: View) -> Result<u64, ApiError> {
-        let mut size = Self { view, stored: 0, items: 0 };
+        let mut size = Self { view, stored: 0, items: 0, steps: Steps::at_most(ESTIMATE_STEPS) };
         match command {
             Command::Put { key, prev: true, .. } | Command::Delete { key, prev: true, .. } => {
                 size.add(&KeyRange::key(key), 1)?;
@@ -172,13 +181,17 @@ impl AnswerSize {
         if limit == 0 || self.stored >= most {
             return Ok(());
         }
-        self.view.scan(&Range::of(range), |Item { key, record }| {
+        let scanned = self.view.scan_within(&mut self.steps, range, |Item { key, record }| {
             self.stored += (key.len() + record.encoded_len()) as u64;
             self.items += 1;
             limit -= 1;
             limit > 0 && self.stored < most
-        })?;
-        Ok(())
+        });
+        if let Err(StoreError::OverBudget) = scanned {
+            self.stored = most;
+            return Ok(());
+        }
+        Ok(scanned?)
     }
 }
 

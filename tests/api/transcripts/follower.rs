@@ -7,7 +7,6 @@
 
 use std::net::SocketAddr;
 
-use mmapd::config::Config;
 use mmapd::node::join::Joined;
 use raft::types::{Membership, NodeId};
 
@@ -88,10 +87,8 @@ fn settle_lives(cluster: &Cluster) {
     let mut membership = Membership::of(ids().zip(urls).collect());
     membership.incarnations = ids().map(|id| (id, id.0)).collect();
     for node in &cluster.nodes {
-        let mut config = Config::default();
-        config.storage.db = node.dir.join("db.mmapd");
         let joined = Joined { cluster: 1, incarnation: node.id, membership: membership.clone() };
-        joined.save(&config).expect("a note");
+        joined.save(&node.dir.join("db.mmapd")).expect("a note");
     }
 }
 

@@ -14,7 +14,7 @@ fn first_rules() -> u8 {
     "leader": 1, "commit_index": 42, "applied_index": 42, "revision": 42, "last_log_index": 42,
     "first_log_index": 1, "log_size_bytes": 12288, "db_size_bytes": 16777216,
     "db_live_bytes": 8192, "keys": 3, "alarms": [], "replaced": [], "version": "0.3.0", "rules": 2,
-    "knows_rules": 2, "uptime_seconds": 61
+    "knows_rules": 2, "upgrade_held": false, "uptime_seconds": 61
 })))]
 pub struct StatusBody {
     /// The id of the node.
@@ -58,10 +58,15 @@ pub struct StatusBody {
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub rules: u8,
-    /// The newest version of the rules that this program knows.
+    /// The newest version of the rules that this node announces. Its binary knows a newer one while
+    /// `upgrade_held` is true.
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub knows_rules: u8,
+    /// Whether `cluster.hold_upgrade` keeps this node at the rules of the previous release.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required = true))]
+    pub upgrade_held: bool,
     /// The time since the program started.
     pub uptime_seconds: u64,
 }

@@ -139,6 +139,16 @@ impl Backup {
         Self { description, pinned, check, crc: 0, next: Section::Head }
     }
 
+    /// Verifies all pages now if the database is known to have a corrupt one, which may or may not
+    /// be in this checkpoint. Blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`Backup::piece`].
+    pub fn verify_if_suspect(&mut self) -> Result<(), StoreError> {
+        let pages = if self.pinned.is_suspect() { u64::MAX } else { 0 };
+        self.pinned.check_some(&mut self.check, pages)
+    }
+
     /// Describes the state in the backup.
     #[must_use]
     pub fn description(&self) -> &Description {

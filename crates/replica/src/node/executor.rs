@@ -203,7 +203,12 @@ fn batch_of(task: &Task) -> u8 {
     match task {
         Task::Propose(..) => COMMANDS,
         Task::Read(_) => READS,
-        Task::LeaseRead(_) | Task::Event(_) | Task::Backup(..) | Task::Chore(_) | Task::Stop => 0,
+        Task::LeaseRead(_)
+        | Task::Event(_)
+        | Task::Backup(..)
+        | Task::Freeze(_)
+        | Task::Chore(_)
+        | Task::Stop => 0,
     }
 }
 
@@ -338,7 +343,7 @@ mod tests {
                         }
                     }
                     Task::Stop => self.stopped = true,
-                    Task::Event(_) | Task::Backup(..) | Task::Chore(_) => {
+                    Task::Event(_) | Task::Backup(..) | Task::Freeze(_) | Task::Chore(_) => {
                         unreachable!("no test sends these")
                     }
                 }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::backup::Backup;
 use super::clock::wall_ms;
+use super::core::Unavailable;
 use super::core::compaction_job::{Compacted, NotCompacted};
 use super::executor::{Inbox, SubmitError};
 use super::foreign_clusters::ForeignClusters;
@@ -26,8 +27,9 @@ use super::throttle::DiskPace;
 use super::waiter::{Proposed, Readable, Waiter};
 use super::watch::{Changes, WatchPermit};
 use crate::peers::{self, ForwardError, Peers, Reply, Seen};
+use raft::types::NodeId;
 use state::{Applied, Request, View};
-use store::{Disk, Published};
+use store::{Disk, Frozen, Published};
 use telemetry::logs::Trace;
 use wire::Address;
 
@@ -53,6 +55,9 @@ pub enum WriteError {
     /// This node is shutting down.
     #[error("this node is shutting down")]
     Draining,
+    /// This node serves no clients.
+    #[error(transparent)]
+    Unavailable(Unavailable),
     /// Too many writes are waiting.
     #[error("too many writes are in flight")]
     Overloaded,
@@ -82,6 +87,9 @@ pub enum ReadError {
     /// This node is shutting down.
     #[error("this node is shutting down")]
     Draining,
+    /// This node serves no clients.
+    #[error(transparent)]
+    Unavailable(Unavailable),
     /// Too many reads are waiting.
     #[error("too many reads are in flight")]
     Overloaded,
@@ -131,6 +139,9 @@ const NO_SPACE: Reply = Reply::Full(0, 0);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECKPOINT_POLL: Duration = Duration::from_millis(5);
 
+/// How often the request to finalize an upgrade is repeated, in case it was lost.
+const FINALIZE_POLL: Duration = Duration::from_millis(200);
+
 /// A handle to a running node: cheap to clone, safe to share.
 #[derive(Clone)]
 pub struct Handle {
@@ -145,6 +156,7 @@ pub(super) struct Shared {
     pub(super) status: watch::Receiver<Arc<Status>>,
     /// The term of the status. Each answer names it, and a read takes no lock for that.
     pub(super) term: Arc<AtomicU64>,
+    pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) published: Published,
     /// The newest entry that readers find applied.
     pub(super) applied: watch::Receiver<u64>,
@@ -270,6 +282,13 @@ impl Handle {
             self.wait_for_room(grows, renewed.is_some(), deadline).await?;
             let proposed = self.propose_or_renew(payload.clone(), renewed.as_deref(), deadline);
             let leader = match proposed.await? {
+                Proposed::Applied(Applied::Postponed) => {
+                    let seen = self.seen();
+                    if self.wait_for_deletions(seen, deadline).await {
+                        continue;
+                    }
+                    return Ok((Applied::Postponed, seen));
+                }
                 Proposed::Applied(applied) => return Ok((applied, self.seen())),
                 Proposed::NotLeader(leader) => {
                     leader.filter(|leader| *leader != self.shared.us.node)
@@ -286,6 +305,11 @@ impl Handle {
                 match Box::pin(peers.forward(leader, payload.clone(), left, trace)).await {
                     Ok(Reply::Applied(applied, seen)) => {
                         self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
+                        if applied == Applied::Postponed
+                            && self.wait_for_deletions(seen, deadline).await
+                        {
+                            continue;
+                        }
                         return Ok((applied, seen));
                     }
                     Ok(Reply::Overloaded) => return Err(WriteError::Overloaded),
@@ -303,10 +327,20 @@ impl Handle {
                     Ok(Reply::NotLeader) | Err(ForwardError::Unreachable) => {}
                 }
             }
+            if let Some(why @ Unavailable::Removed) = self.unavailable() {
+                return Err(WriteError::Unavailable(why));
+            }
             if !wait_for_leader(&mut status, deadline).await {
                 return Err(WriteError::NoLeader);
             }
         }
+    }
+
+    /// Waits until the deletions that postponed a command are finished. Returns `false` if that
+    /// takes until the deadline.
+    async fn wait_for_deletions(&self, seen: Seen, deadline: Instant) -> bool {
+        let left = deadline.saturating_duration_since(Instant::now());
+        Box::pin(self.until(left, |view| view.has_finished_deletions(seen.revision))).await
     }
 
     /// Revision and time of the state on this node.
@@ -439,6 +473,9 @@ impl Handle {
                 Err(_) if status.borrow().leader.is_none() => return Err(ReadError::NoLeader),
                 Err(_) => return Err(ReadError::TimedOut),
             }
+            if let Some(why) = self.unavailable() {
+                return Err(ReadError::Unavailable(why));
+            }
             if !wait_for_leader(&mut status, deadline).await {
                 return Err(ReadError::NoLeader);
             }
@@ -569,6 +606,50 @@ impl Handle {
         }
     }
 
+    /// The state of this replica, for a reader that takes long.
+    ///
+    /// # Errors
+    /// `Rebuilding`, `Draining`.
+    pub async fn freeze(&self) -> Result<Frozen, ReadError> {
+        let (reply, frozen) = oneshot::channel();
+        self.shared.inbox.send(Task::Freeze(reply)).await.map_err(|_| ReadError::Draining)?;
+        frozen.await.map_err(|_| ReadError::Draining)?.ok_or(ReadError::Rebuilding)
+    }
+
+    /// Finalizes an upgrade that members hold. Returns `false` if the newest rules have not begun
+    /// within `timeout`. The caller has checked that all members know them.
+    pub async fn finalize_upgrade(&self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
+        let mut status = self.shared.status.clone();
+        while Instant::now() < deadline {
+            drop(self.shared.inbox.send(Task::Event(Event::FinalizeUpgrade)).await);
+            let begun = status.wait_for(|status| status.rules == state::RULES.0);
+            if timeout_at(deadline.min(Instant::now() + FINALIZE_POLL), begun).await.is_ok() {
+                return self.status().rules == state::RULES.0;
+            }
+        }
+        false
+    }
+
+    /// Why this node serves no clients now.
+    #[must_use]
+    pub fn unavailable(&self) -> Option<Unavailable> {
+        *self.shared.unavailable.borrow()
+    }
+
+    /// Follows [`Handle::unavailable`].
+    #[must_use]
+    pub fn availability(&self) -> watch::Receiver<Option<Unavailable>> {
+        self.shared.unavailable.clone()
+    }
+
+    /// The last error of the connections to each member that has one.
+    #[must_use]
+    pub fn peer_errors(&self) -> Vec<(u64, String)> {
+        let error = |id| Some((id, self.shared.peers.last_error(NodeId(id))?));
+        self.status().members.iter().filter_map(|member| error(member.id)).collect()
+    }
+
     /// A permit for one more watch, if there are fewer than `limit`.
     #[must_use]
     pub fn watch(&self, limit: u32) -> Option<WatchPermit> {
@@ -588,11 +669,17 @@ impl Handle {
         *self.shared.draining.borrow()
     }
 
-    /// Waits until this node begins to shut down.
-    pub async fn draining(&self) {
-        let mut draining = self.shared.draining.subscribe();
-        // An error means that the node is gone.
-        drop(draining.wait_for(|draining| *draining).await);
+    /// Waits until clients have to use another node, because this one shuts down or is unavailable.
+    pub async fn leaving(&self) -> ReadError {
+        let (mut draining, mut unavailable) =
+            (self.shared.draining.subscribe(), self.availability());
+        tokio::select! {
+            // An error means that the node is gone.
+            _ = draining.wait_for(|draining| *draining) => ReadError::Draining,
+            why = unavailable.wait_for(Option::is_some) => {
+                why.ok().and_then(|why| *why).map_or(ReadError::Draining, ReadError::Unavailable)
+            }
+        }
     }
 
     /// Ends watches and the streams of peers. They would otherwise never end by themselves, and the
@@ -692,7 +779,8 @@ impl Handle {
         let proposed = self.propose_or_renew(payload, renewed.as_deref(), deadline);
         let reply = match proposed.await {
             Ok(Proposed::Applied(applied)) => Reply::Applied(applied, self.seen()),
-            Ok(Proposed::NotLeader(_)) | Err(WriteError::NoLeader | WriteError::Draining) => {
+            Ok(Proposed::NotLeader(_))
+            | Err(WriteError::NoLeader | WriteError::Draining | WriteError::Unavailable(_)) => {
                 Reply::NotLeader
             }
             Ok(Proposed::Overloaded) | Err(WriteError::Overloaded) => Reply::Overloaded,

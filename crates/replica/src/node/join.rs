@@ -2,7 +2,7 @@
 //! It is kept beside the database and written before any other file. So after a crash, a node has
 //! either not joined or knows its cluster. It never takes itself for a new cluster.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 pub use crate::peers::{JoinError, JoinRequest, join as ask};
 use raft::types::Membership;
@@ -22,17 +22,13 @@ pub struct Joined {
     pub membership: Membership,
 }
 
-fn place(config: &Config) -> PathBuf {
-    beside(&config.storage.db, "joined")
-}
-
 impl Joined {
     /// Reads the note; `None` if this node has not joined a cluster.
     ///
     /// # Errors
     /// `Io`, `Corrupt`.
     pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
-        let path = place(config);
+        let path = beside(&config.storage.db, "joined");
         let Some(bytes) = read_note(&LinuxDisk::new(None), &path)? else { return Ok(None) };
         Self::decode(&bytes).map(Some).ok_or_else(|| StoreError::Corrupt {
             file: path.display().to_string(),
@@ -42,12 +38,12 @@ impl Joined {
         })
     }
 
-    /// Writes the note. It is durable when this returns.
+    /// Writes the note beside the database `db`. It is durable when this returns.
     ///
     /// # Errors
     /// `Io`.
-    pub fn save(&self, config: &Config) -> Result<(), StoreError> {
-        write_note(&LinuxDisk::new(None), &place(config), &self.encode())
+    pub fn save(&self, db: &Path) -> Result<(), StoreError> {
+        write_note(&LinuxDisk::new(None), &beside(db, "joined"), &self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {

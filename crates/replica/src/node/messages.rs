@@ -14,8 +14,8 @@ use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
 use state::Applied;
 use store::{
-    CheckpointDone, CheckpointJob, Db, Finding, HeapPages, PinnedCheckpoint, Scrub, SpareDone,
-    SpareJob, StoreError, SyncJob, Synced,
+    CheckpointDone, CheckpointJob, Db, Finding, Frozen, HeapPages, PinnedCheckpoint, Scrub,
+    SpareDone, SpareJob, StoreError, SyncJob, Synced,
 };
 use wire::Packet;
 
@@ -79,6 +79,8 @@ pub enum Event<W> {
     },
     /// A client asks to move leadership to this voter, or to the one that is most caught up.
     HandOver(Option<NodeId>, W),
+    /// An operator finalizes an upgrade that members hold.
+    FinalizeUpgrade,
     /// This node shuts down and should hand leadership to the most caught-up voter.
     StepDown,
 }
@@ -275,6 +277,8 @@ pub(crate) enum Task {
     /// A backup needs a checkpoint that contains this entry. The reply is `None` if there is none
     /// yet.
     Backup(Index, oneshot::Sender<Option<PinnedCheckpoint>>),
+    /// A long reader needs the newest state.
+    Freeze(oneshot::Sender<Option<Frozen>>),
     /// Something that each thread of the node has to do for itself.
     Chore(fn()),
     /// Finish what is running and end.

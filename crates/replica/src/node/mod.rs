@@ -8,6 +8,7 @@ mod clock;
 mod core;
 mod executor;
 mod foreign_clusters;
+mod foreign_files;
 mod founder;
 pub mod founding;
 mod handle;
@@ -15,6 +16,7 @@ mod handover;
 pub mod import;
 pub mod join;
 mod leader_probe;
+pub mod markers;
 mod members;
 mod membership;
 mod mend;
@@ -43,8 +45,9 @@ use std::time::Duration;
 use tokio::sync::{self, mpsc};
 
 pub use self::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
-pub use self::core::{Core, CoreOptions};
+pub use self::core::{Core, CoreOptions, Unavailable};
 pub use clock::wall_ms;
+pub use foreign_files::refuse_foreign_files;
 pub use handle::{
     BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, PeerError, ReadError,
     WriteError,
@@ -117,10 +120,10 @@ impl Node {
         let reserve = Reserve::new(Arc::clone(&disk), beside(&config.storage.db, "reserve"));
         let mut options = open_options(config)?;
         options.db.grow_step = grow_step_within(&reserve);
-        let has_place = options.joined.is_some();
+        let place = markers::place(config)?;
         let (parts, recovered) = open(disk.clone(), options)?;
         check_cluster_id(&parts, config)?;
-        if has_place {
+        if place.is_some() {
             founding::note_start(config)?;
         }
         log_recovery(&parts, &recovered, metrics);
@@ -140,6 +143,11 @@ impl Node {
             })?;
         let mut core = Core::new(parts, core_options(config));
         core.locate(us.node, us.incarnation, config.node.advertise.clone());
+        if config.cluster.hold_upgrade {
+            core.hold_upgrade(state::PREVIOUS_RULES);
+            log_hold(core.holds_upgrade());
+        }
+        let (unavailable_sender, unavailable) = sync::watch::channel(None);
         let (status_sender, status) = sync::watch::channel(Arc::default());
         let (applied_sender, applied) = sync::watch::channel(core.applied().0);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
@@ -148,6 +156,8 @@ impl Node {
             interval: config.storage.scrub_interval,
             rate: config.storage.scrub_rate,
             requests: scrub_requests,
+            db: config.storage.db.clone(),
+            place,
             busy: Arc::default(),
             inbox: inbox.clone(),
             pace: Arc::new(throttle::DiskPace::new(Some(reserve))),
@@ -162,6 +172,7 @@ impl Node {
                 inbox: inbox.clone(),
                 status,
                 term: Arc::default(),
+                unavailable,
                 published: core.published(),
                 applied,
                 leader_revision: AtomicU64::new(0),
@@ -194,6 +205,7 @@ impl Node {
             tick: config.raft.tick,
             status: status_sender,
             term: Arc::clone(&handle.shared.term),
+            unavailable: unavailable_sender,
             applied: applied_sender,
             peers,
             runtime,
@@ -268,6 +280,14 @@ fn report_resident_bytes(
             }
         }
     });
+}
+
+fn log_hold(is_held: bool) {
+    if is_held {
+        telemetry::log!(INFO, "the upgrade is held until `mmapctl cluster upgrade --finalize`");
+    } else {
+        telemetry::log!(INFO, "cluster.hold_upgrade has no effect: the upgrade is already final");
+    }
 }
 
 /// Checks that the files belong to the cluster that the settings name.

@@ -26,6 +26,7 @@ use store::db::quarantine::quarantine_file;
 use store::db::{discard, unfinished};
 use store::disk::parent;
 use store::log::frame::Verified;
+use store::log::is_log_file;
 use store::{
     Db, DbOptions, Disk, Identity, Log, LogOptions, PendingInstall, Recovered, StoreError,
 };
@@ -82,7 +83,7 @@ pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recover
     // As in the log, this makes sure that a later crash does not undo a rename.
     disk.sync_dir(&parent(&db_path))?;
     let has_db = Db::exists(&*disk, &db_path)?;
-    let has_log = disk.list(&log_dir)?.iter().any(|name| name != "LOCK");
+    let has_log = disk.list(&log_dir)?.iter().any(|name| is_log_file(name));
     if has_db && !has_log {
         return Err(corrupt(
             &log_dir,

@@ -9,8 +9,8 @@ use store::disk::{beside, parent};
 use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
 use super::core::CoreOptions;
-use super::founder::Founder;
-use super::join::Joined;
+use super::foreign_files::refuse_foreign_files;
+use super::markers;
 use super::open::{OpenOptions, node_ids};
 use super::random::{chance, draw_cluster};
 use settings::Config;
@@ -35,6 +35,7 @@ impl std::fmt::Debug for Locks {
 
 pub(super) fn lock(disk: &dyn Disk, config: &Config) -> Result<Locks, StoreError> {
     let (db, log) = (&config.storage.db, &config.storage.log);
+    refuse_foreign_files(db, log)?;
     disk.make_dir(&parent(db))?;
     disk.make_dir(log)?;
     let locks = [disk.lock(&beside(db, "lock"))?, disk.lock(&log.join("LOCK"))?];
@@ -42,8 +43,7 @@ pub(super) fn lock(disk: &dyn Disk, config: &Config) -> Result<Locks, StoreError
 }
 
 pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
-    let founded = Founder::load(config)?.filter(|founder| founder.founded);
-    let joined = Joined::load(config)?.or_else(|| founded.map(|founder| founder.place()));
+    let joined = markers::place(config)?;
     let members = node_ids(&config.members());
     let node = NodeId(config.node.id);
     let mut raft = raft::config::Config::new(node, chance());

@@ -15,7 +15,7 @@
 //! durable: the database first and `hard.state` last.
 
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::backup::{BackupError, BackupReader, Description};
@@ -24,7 +24,7 @@ use super::founder::{Founder, Source};
 use super::import::{DraftFiles, ImportError, claim};
 use super::join::Joined;
 use super::open::OpenOptions;
-use super::options::open_options;
+use super::options::{db_options, open_options};
 use super::random::{chance, draw_cluster};
 use raft::message::IoToken;
 use raft::types::{HardState, Index, LogId, Membership, NodeId, Term};
@@ -133,6 +133,23 @@ pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored,
     })
 }
 
+/// Checks everything about a backup that [`restore`] checks, by writing its database to the file
+/// `scratch`. The caller removes that file.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn verify(
+    reader: &mut BackupReader<impl Read>,
+    scratch: &Path,
+    map_max: u64,
+) -> Result<(), RestoreError> {
+    let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(None));
+    let beginning = Beginning::after(reader.description(), NodeId(1), &Membership::default(), 1)?;
+    let options = DbOptions { path: scratch.to_owned(), map_max, ..db_options(&Config::default()) };
+    receive(&disk, reader, &options, beginning.identity)?;
+    rebase(&disk, options, &beginning).map(drop).map_err(|error| its_fault(reader.at(), error))
+}
+
 /// What the node tells the others when it first starts.
 fn founder(config: &Config, old: &Description, beginning: &Beginning) -> Founder {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
@@ -230,6 +247,7 @@ fn its_fault(at: u64, error: StoreError) -> RestoreError {
         | StoreError::Outdated { .. }
         | StoreError::Replaced { .. }
         | StoreError::Ended
+        | StoreError::OverBudget
         | StoreError::Io { .. }) => error.into(),
     }
 }

@@ -4,6 +4,7 @@
 //! begins at once and runs at full speed. The node decides what a pass reads, and gets every
 //! finding at once.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -12,6 +13,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use super::executor::Inbox;
+use super::join::Joined;
+use super::markers;
 use super::messages::{Event, Task};
 use super::throttle::DiskPace;
 use store::{Finding, Scrub};
@@ -64,6 +67,9 @@ pub(super) struct Scrubber {
     /// Bytes per second.
     pub(super) rate: u64,
     pub(super) requests: Receiver<ScrubRequest>,
+    /// The database file, and what its marker files said at the start.
+    pub(super) db: PathBuf,
+    pub(super) place: Option<Joined>,
     /// Whether a pass is running. The thread that changes it to `true` has to begin one.
     pub(super) busy: Arc<AtomicBool>,
     pub(super) inbox: Inbox,
@@ -154,6 +160,12 @@ impl Scrubber {
                 return Err(ScrubError::Stopping);
             }
         }
+        let corrupt = markers::repair(&self.db, self.place.as_ref());
+        for path in corrupt.map_err(|error| ScrubError::Failed(error.to_string()))? {
+            let finding = Finding::Marker { file: path.display().to_string() };
+            self.report(&finding);
+            scrubbed.findings.push(finding);
+        }
         self.metrics.scrub.passes.increment(1);
         self.send_event(Event::Scrubbed { clean: scrubbed.findings.is_empty() })?;
         if scrubbed.cached {
@@ -176,7 +188,7 @@ impl Scrubber {
     fn report(&self, finding: &Finding) {
         match finding {
             Finding::Log { .. } => self.metrics.scrub.findings_log.increment(1),
-            Finding::Db { .. } | Finding::Meta { .. } => {
+            Finding::Db { .. } | Finding::Meta { .. } | Finding::Marker { .. } => {
                 self.metrics.scrub.findings_db.increment(1);
             }
         }

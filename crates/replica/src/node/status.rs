@@ -117,6 +117,8 @@ pub struct Status {
     pub joint: bool,
     /// The rules that apply to the next entry.
     pub rules: u8,
+    /// Whether it holds an upgrade.
+    pub upgrade_held: bool,
     /// Committed entries that the cluster has replaced, by the member that still has them.
     pub replaced: Vec<super::messages::Replaced>,
     /// All members.
@@ -444,6 +446,7 @@ impl MetricsRecorder {
             uptime_ms: now_us / 1000,
             joint: membership.is_joint(),
             rules: snapshot.state().rules.0,
+            upgrade_held: core.holds_upgrade(),
             replaced: core.replaced(),
             members,
             silent: core.silent().map(|id| id.0).collect(),

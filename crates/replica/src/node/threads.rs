@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 
 use super::clock::Clock;
-use super::core::Core;
 use super::core::compaction_job::CompactionJob;
+use super::core::{Core, Unavailable};
 use super::executor::{COMMANDS, Inbox, READS, Remaining, Runnable, Runner};
 use super::foreign_clusters::ForeignClusters;
 use super::messages::{Actions, Event, Garbage, Measured, Shipment, Task};
@@ -100,6 +100,7 @@ pub(super) struct Context {
     pub(super) tick: Duration,
     pub(super) status: watch::Sender<Arc<Status>>,
     pub(super) term: Arc<AtomicU64>,
+    pub(super) unavailable: watch::Sender<Option<Unavailable>>,
     /// The newest entry that readers find applied.
     pub(super) applied: watch::Sender<u64>,
     pub(super) peers: Peers,
@@ -262,7 +263,7 @@ fn spawn_compact(context: &Context) -> Result<Worker<BackgroundJob>, StoreError>
 /// Long work that no client waits for.
 enum BackgroundJob {
     Spare(SpareJob),
-    Compact(CompactionJob),
+    Compact(Box<CompactionJob>),
     Drop(Garbage),
 }
 
@@ -448,6 +449,7 @@ impl NodeLoop {
                     // If the requester is gone, this unpins the pages at once.
                     drop(reply.send(self.core.pin_for_backup(upto)?));
                 }
+                Task::Freeze(reply) => drop(reply.send(self.core.freeze())),
                 Task::Chore(chore) => {
                     drop(self.syncs.send(Work::Chore(chore)));
                     drop(self.checkpoints.send(Work::Chore(chore)));
@@ -506,7 +508,8 @@ impl NodeLoop {
             drop(self.context.scrubs.send(ScrubRequest::Read(Box::new(scrub))));
         }
         let spare = actions.spare.take().map(BackgroundJob::Spare).into_iter();
-        let jobs = spare.chain(actions.compaction.take().map(BackgroundJob::Compact));
+        let jobs =
+            spare.chain(actions.compaction.take().map(|job| BackgroundJob::Compact(Box::new(job))));
         for job in jobs.chain(actions.garbage.drain(..).map(BackgroundJob::Drop)) {
             drop(self.compactions.send(Work::Job(job)));
         }
@@ -536,6 +539,14 @@ impl NodeLoop {
 
     /// Publishes a new status if one is due, or if the role, the term or the leader has changed.
     fn publish(&mut self, is_due: bool) {
+        let unavailable = self.core.unavailable();
+        if *self.context.unavailable.borrow() != unavailable {
+            match unavailable {
+                Some(cause) => telemetry::log!(ERROR, %cause, "not serving clients"),
+                None => telemetry::log!(INFO, "serving clients again"),
+            }
+            self.context.unavailable.send_replace(unavailable);
+        }
         let old = self.context.status.borrow().clone();
         let raft = self.core.raft();
         let changed = old.term != raft.term().0

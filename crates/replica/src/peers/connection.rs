@@ -14,7 +14,7 @@ use hyper_util::client::legacy::connect::dns::Name;
 use reqwest::dns::Resolve as _;
 use tower::{BoxError, Service as _, service_fn};
 
-use super::{CONNECT_TIMEOUT, IDLE_TIMEOUT, TCP_RETRIES, TCP_TIMEOUT, is_same, tls_of};
+use super::dialer::{CONNECT_TIMEOUT, IDLE_TIMEOUT, TCP_RETRIES, TCP_TIMEOUT, is_same, tls_of};
 use crate::repoll::SharedTask;
 use client::Names;
 use credentials::tls::Material;

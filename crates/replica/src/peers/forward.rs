@@ -101,7 +101,7 @@ pub(super) async fn forward(
     let body = addressed(us, leader, timeout, &command);
     let url = format!("{url}/v1/raft/propose");
     let request = client.post(url).timeout(timeout).body(body);
-    let response = with_trace(request, trace).send().await;
+    let response = client.send(leader, with_trace(request, trace)).await;
     let response = response.map_err(|error| {
         if error.is_connect() { ForwardError::Unreachable } else { ForwardError::Lost }
     })?;

@@ -41,6 +41,8 @@ impl FounderAsker {
 
     /// Asks the founder at `url`.
     pub async fn ask<T: DeserializeOwned>(&self, url: &str) -> Asked<T> {
+        // The name may have led to another node so far.
+        self.0.forget_connections();
         let request = self.0.request(Method::GET, format!("{url}{FOUNDER_ROUTE}"));
         let response = match request.timeout(TIMEOUT).send().await {
             Ok(response) => response,

@@ -71,6 +71,7 @@ pub async fn join(
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
+        client.forget_connections();
     }
 }
 
@@ -88,7 +89,7 @@ async fn ask(
         .await;
     let response = match sent {
         Ok(response) => response,
-        Err(error) => return Ok(Err(error.to_string())),
+        Err(error) => return Ok(Err(super::dialer::describe(&error))),
     };
     let status = response.status();
     if status.is_success() {

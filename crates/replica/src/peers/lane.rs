@@ -7,18 +7,19 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use hyper::{HeaderMap, Response};
+use hyper::{HeaderMap, StatusCode};
 use reqwest::RequestBuilder;
 use tokio::sync::mpsc;
 
 use super::connection::Connection;
-use super::{Dialer, Lost, PacketParts};
+use super::dialer::{Dialer, describe};
+use super::{Lost, PacketParts, Way};
 use crate::repoll::SharedTask;
 use raft::types::NodeId;
 use telemetry::metrics::VERSION;
@@ -34,19 +35,23 @@ const BACKOFF: [Duration; 5] = [
 ];
 /// An election message that takes longer is out of date.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this time a stream ends, behind its next packet. A packet that comes before the peer has
-/// answered waits for that, so it must not happen often.
-const STREAM_TIME: Duration = Duration::from_secs(10);
+/// The shortest and the longest time after which a stream ends. The next packet waits a round trip
+/// for the peer's response, so a stream lasts [`STREAM_ROUND_TRIPS`] of them within these bounds.
+const STREAM_TIME: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+const STREAM_ROUND_TRIPS: u32 = 100;
 /// How long the peer may take to answer the end of a stream, and the connection to take a packet,
-/// beside the time for the bytes that are still under way.
-const HANG_TIMEOUT: Duration = Duration::from_secs(5);
+/// beside the time for the bytes that may still be under way.
+const HANG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a lane looks whether its connection hangs.
-const HANG_POLL: Duration = Duration::from_secs(1);
-/// The most bytes that the buffers of a connection hold, and the bytes a second of a slow network.
+const HANG_POLL: Duration = Duration::from_millis(500);
+/// The most bytes that the buffers of a connection hold.
 const UNDER_WAY_MAX: u64 = 8 << 20;
-const SLOW_RATE: u64 = 128 << 10;
+/// Bytes a second of the slowest network, and of the one that a lane assumes at first.
+const RATE: (u64, u64) = (128 << 10, 32 << 20);
 /// After this many failures in a row, the stream tries another URL once.
 const ALTERNATE_EVERY: usize = 4;
+/// How many different errors of one outage are logged.
+const ERRORS_MAX: usize = 8;
 
 /// Where packets enter a lane.
 pub(super) struct Queue {
@@ -64,20 +69,112 @@ impl Queue {
     }
 }
 
+/// What the lanes to one peer share.
+pub(super) struct Link {
+    peer: NodeId,
+    /// For requests on behalf of clients.
+    pub(super) requests: Dialer,
+    /// For messages of elections. Its connections are its own, because the runtime that opens a
+    /// connection also serves it, and a runtime with work for clients would delay them.
+    votes: Dialer,
+    /// The errors since the peer last responded, the newest last. Each is logged once.
+    errors: Mutex<Vec<String>>,
+}
+
+impl Link {
+    pub(super) fn new(peer: NodeId, client: &Dialer) -> Self {
+        Self {
+            peer,
+            requests: client.separate(),
+            votes: client.separate(),
+            errors: Mutex::default(),
+        }
+    }
+
+    fn errors(&self) -> MutexGuard<'_, Vec<String>> {
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn last_error(&self) -> Option<String> {
+        self.errors().last().cloned()
+    }
+
+    fn failed(&self, url: &str, error: String) {
+        self.requests.forget_connections();
+        self.votes.forget_connections();
+        let mut errors = self.errors();
+        let is_known = errors.extract_if(.., |known| *known == error).count() > 0;
+        if !is_known && errors.len() < ERRORS_MAX {
+            telemetry::log!(WARN, peer = %self.peer, %url, %error, "peer is unreachable");
+        }
+        errors.truncate(ERRORS_MAX);
+        errors.push(error);
+    }
+
+    fn succeeded(&self) {
+        if !std::mem::take(&mut *self.errors()).is_empty() {
+            telemetry::log!(INFO, peer = %self.peer, "peer is reachable again");
+        }
+    }
+}
+
+/// Why a peer rejected a request.
+fn rejection(status: StatusCode) -> String {
+    if status == StatusCode::MISDIRECTED_REQUEST {
+        "another node responds at its address".to_owned()
+    } else {
+        format!("it responds with {status}")
+    }
+}
+
+/// What a lane has learned about its network.
+#[derive(Clone, Copy, Debug)]
+struct Network {
+    /// The shortest wait for the response to the end of a stream.
+    round_trip: Option<Duration>,
+    /// Bytes a second. No sender can tell a slow network from a connection that hangs, so this falls
+    /// when a connection is dropped with bytes under way, and rises when they arrive quickly.
+    rate: u64,
+}
+
+impl Network {
+    fn stream_time(self) -> Duration {
+        (self.round_trip.unwrap_or_default() * STREAM_ROUND_TRIPS)
+            .clamp(STREAM_TIME.0, STREAM_TIME.1)
+    }
+
+    fn time_for(self, bytes: u64) -> Duration {
+        Duration::from_millis(1000 * bytes.min(UNDER_WAY_MAX) / self.rate)
+    }
+
+    fn hung(&mut self, bytes: u64) {
+        if bytes > RATE.0 {
+            self.rate = (self.rate / 4).max(RATE.0);
+        }
+    }
+
+    fn delivered(&mut self, bytes: u64, waited: Duration) {
+        self.round_trip = Some(self.round_trip.map_or(waited, |known| known.min(waited)));
+        if bytes > RATE.0 && waited < self.time_for(bytes) / 4 {
+            self.rate = (self.rate * 2).min(RATE.1);
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Lane {
     pub(super) peer: NodeId,
     /// The URL of the peer, followed by others where it may be.
     pub(super) urls: Vec<String>,
     pub(super) cluster: u128,
-    pub(super) client: Dialer,
+    pub(super) link: Arc<Link>,
     pub(super) sender_url: String,
     pub(super) lost: Arc<dyn Lost>,
 }
 
 impl Lane {
     fn request(&self, url: &str, route: &str) -> RequestBuilder {
-        let request = self.client.post(format!("{url}/v1/raft/{route}"));
+        let request = self.link.votes.post(format!("{url}/v1/raft/{route}"));
         request.header(super::SENDER_URL, &self.sender_url).header(super::SENDER_VERSION, VERSION)
     }
 
@@ -100,48 +197,63 @@ impl Lane {
 
     /// Keeps one streaming request open while there are packets. Ends when the sender of the queue
     /// is dropped.
-    pub(super) async fn run(self, queue: mpsc::Receiver<PacketParts>, task: Arc<SharedTask>) {
+    pub(super) async fn run(
+        self,
+        way: Way,
+        queue: mpsc::Receiver<PacketParts>,
+        task: Arc<SharedTask>,
+    ) {
         let connection = Connection::new(Arc::clone(&task));
         tokio::select! {
-            () = self.send_streams(queue, connection) => {}
+            () = self.send_streams(way, queue, connection) => {}
             () = task.run() => {}
         }
     }
 
     async fn send_streams(
         &self,
+        way: Way,
         mut queue: mpsc::Receiver<PacketParts>,
         mut connection: Connection,
     ) {
-        let mut failures = 0;
-        // Connect only once there is a packet to send.
-        while let Some(first) = queue.recv().await {
-            let shared = Arc::new(Mutex::new(Stream::new(queue, first)));
+        let (mut failures, mut next) = (0, None);
+        let mut network = Network { round_trip: None, rate: RATE.1 };
+        loop {
+            // Connect only once there is a packet to send.
+            let first = if next.is_some() { next } else { queue.recv().await };
+            let Some(first) = first else { return };
+            let shared =
+                Arc::new(Mutex::new(Stream::new(way, network.stream_time(), queue, first)));
             let body = reqwest::Body::wrap(StreamBody(shared.clone()));
             let url = self.next_url(failures);
             let request = self.request(url, "append").body(body);
-            let response = tokio::select! {
-                result = connection.send(request, self.client.certificates.now()) => result.ok(),
-                () = hangs(&shared) => {
-                    telemetry::log!(DEBUG, peer = %self.peer, %url, "a connection hangs");
-                    self.client.forget_connections();
-                    None
+            let status = tokio::select! {
+                result = connection.send(request, self.link.votes.certificates.now()) => {
+                    let response = result.map_err(|error| describe(&*error));
+                    response.inspect(|it| self.report_other_cluster(it.headers())).map(|it| it.status())
+                }
+                bytes = hangs(&shared, network) => {
+                    network.hung(bytes);
+                    Err("the connection makes no progress".to_owned())
                 }
             };
-            let status = response.as_ref().map(Response::status);
-            let refused = status.filter(|status| !status.is_success());
-            if let (Some(response), Some(status)) = (&response, refused) {
-                self.report_other_cluster(response.headers());
-                telemetry::log!(WARN, peer = %self.peer, %url, %status, "peer refused our stream");
-            }
-            drop(response);
-            let Some((rest, progress)) = reclaim(&shared) else { return };
-            queue = rest;
-            let is_refused = refused.is_some();
+            let Some((rest, unsent, progress)) = reclaim(&shared) else { return };
+            (queue, next) = (rest, unsent);
+            let is_refused = status.as_ref().is_ok_and(|status| !status.is_success());
             failures = if progress.taken_at.is_some() && !is_refused { 0 } else { failures + 1 };
-            if status.is_some() && !is_refused && progress.ended_at.is_some() {
-                continue; // the peer has read everything
+            match (status, progress.ended_at) {
+                (Err(error), _) => self.link.failed(url, error),
+                (Ok(status), _) if is_refused => self.link.failed(url, rejection(status)),
+                // The peer has read everything.
+                (Ok(_), Some(ended_at)) => {
+                    network.delivered(progress.bytes, ended_at.elapsed());
+                    self.link.succeeded();
+                    continue;
+                }
+                // The peer shuts down.
+                (Ok(_), None) => {}
             }
+            next = None;
             connection.close();
             // The queued packets are out of date by now. The protocol sends again what is still
             // needed.
@@ -160,15 +272,13 @@ impl Lane {
             for url in &self.urls {
                 let request = self.request(url, "vote").timeout(VOTE_TIMEOUT).body(body.clone());
                 match request.send().await {
-                    Err(error) => {
-                        telemetry::log!(DEBUG, peer = %self.peer, %error, "an election message was lost");
-                    }
+                    Err(error) => self.link.failed(url, describe(&error)),
                     Ok(response) if !response.status().is_success() => {
                         self.report_other_cluster(response.headers());
-                        let status = response.status();
-                        telemetry::log!(WARN, peer = %self.peer, %url, %status, "peer refused our message");
+                        self.link.failed(url, rejection(response.status()));
                     }
                     Ok(response) => {
+                        self.link.succeeded();
                         if response.headers().contains_key(super::STRANGER) {
                             self.lost.disowned();
                         }
@@ -181,8 +291,8 @@ impl Lane {
 }
 
 /// Returns when the peer does not answer the end of a stream, or when the connection takes no packet
-/// although there is one.
-async fn hangs(shared: &Mutex<Stream>) {
+/// although there is one. The result is the number of bytes that it took.
+async fn hangs(shared: &Mutex<Stream>, network: Network) -> u64 {
     loop {
         tokio::time::sleep(HANG_POLL).await;
         let stream = shared.lock().unwrap_or_else(PoisonError::into_inner);
@@ -191,21 +301,27 @@ async fn hangs(shared: &Mutex<Stream>) {
         drop(stream);
         let taken_at = progress.taken_at.unwrap_or(progress.begun_at);
         let since = progress.ended_at.or_else(|| is_waiting.then_some(taken_at));
-        let under_way = Duration::from_secs(progress.bytes.min(UNDER_WAY_MAX) / SLOW_RATE);
-        if since.is_some_and(|since| since.elapsed() > HANG_TIMEOUT + under_way) {
-            return;
+        let timeout = HANG_TIMEOUT + network.time_for(progress.bytes);
+        if since.is_some_and(|since| since.elapsed() > timeout) {
+            return progress.bytes;
         }
     }
 }
 
-/// Takes the queue back after a request. The request is finished when this is called, so no other
+/// Takes the queue back after a request, with the packet for the next one. The request is finished when this is called, so no other
 /// task holds the lock for long. `None`: the lane has ended.
-fn reclaim(shared: &Mutex<Stream>) -> Option<(mpsc::Receiver<PacketParts>, Progress)> {
+fn reclaim(
+    shared: &Mutex<Stream>,
+) -> Option<(mpsc::Receiver<PacketParts>, Option<PacketParts>, Progress)> {
     let mut stream = shared.lock().unwrap_or_else(PoisonError::into_inner);
     let (_, closed) = mpsc::channel(1);
     let queue = std::mem::replace(&mut stream.queue, closed);
     stream.parts.clear();
-    (!queue.is_closed() || !queue.is_empty()).then_some((queue, stream.progress))
+    (!queue.is_closed() || !queue.is_empty()).then_some((
+        queue,
+        stream.next.take(),
+        stream.progress,
+    ))
 }
 
 /// How far a stream has got.
@@ -221,19 +337,37 @@ struct Progress {
 }
 
 struct Stream {
+    way: Way,
+    /// The age at which it ends.
+    lasts: Duration,
+    /// The first packet of the next stream.
+    next: Option<PacketParts>,
     queue: mpsc::Receiver<PacketParts>,
     /// The parts of the current packet that were not sent yet.
     parts: VecDeque<Bytes>,
     progress: Progress,
-    /// A packet was just sent. An idle stream goes on, or its end would delay the next packet.
+    /// A packet was just sent.
     is_behind_packet: bool,
 }
 
 impl Stream {
-    fn new(queue: mpsc::Receiver<PacketParts>, first: PacketParts) -> Self {
+    fn new(
+        way: Way,
+        lasts: Duration,
+        queue: mpsc::Receiver<PacketParts>,
+        first: PacketParts,
+    ) -> Self {
         let begun_at = Instant::now();
         let progress = Progress { begun_at, taken_at: None, ended_at: None, bytes: 0 };
-        Self { queue, parts: first.into(), progress, is_behind_packet: false }
+        Self {
+            way,
+            lasts,
+            next: None,
+            queue,
+            parts: first.into(),
+            progress,
+            is_behind_packet: false,
+        }
     }
 }
 
@@ -251,11 +385,19 @@ impl Body for StreamBody {
         let mut stream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if stream.parts.is_empty() {
-            if stream.is_behind_packet && now - stream.progress.begun_at >= STREAM_TIME {
+            let is_old = now - stream.progress.begun_at >= stream.lasts;
+            // The bulk lane ends a stream after a packet, so that a rare write is not delayed. The
+            // control lane ends it before one, so that a stream is open when this process dies: its
+            // end tells the followers.
+            if is_old && stream.is_behind_packet && stream.way == Way::Bulk {
                 stream.progress.ended_at = Some(now);
                 return Poll::Ready(None);
             }
             match stream.queue.poll_recv(context) {
+                Poll::Ready(Some(packet)) if is_old && stream.way == Way::Control => {
+                    (stream.next, stream.progress.ended_at) = (Some(packet), Some(now));
+                    return Poll::Ready(None);
+                }
                 Poll::Ready(Some(packet)) => stream.parts = packet.into(),
                 Poll::Ready(None) => return Poll::Ready(None),
                 Poll::Pending => {

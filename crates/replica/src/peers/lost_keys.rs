@@ -128,7 +128,7 @@ impl Peers {
     #[must_use]
     pub fn remote_keys(&self, to: NodeId) -> Option<RemoteKeys> {
         let url = format!("{}/v1/raft/keys", self.url(to)?);
-        let (client, us) = (self.inner.client.clone(), self.inner.us);
+        let (client, us) = (self.inner.client.separate(), self.inner.us);
         Some(RemoteKeys { client, us, to, url, runtime: self.inner.runtime.clone() })
     }
 }

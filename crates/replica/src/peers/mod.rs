@@ -10,10 +10,14 @@
 //! Queues are bounded. A full queue means that the peer is slow or gone. Then the packet is dropped
 //! and the loss reported to the protocol, so a dead peer costs no memory.
 //!
+//! When the wrong node responds or a peer makes no progress, all pooled connections to that peer are
+//! dropped, so that the next request looks up its host again.
+//!
 //! Packets are never retried. If a connection breaks, its queue is dropped, and the protocol sends
 //! again what is still needed.
 
 mod connection;
+mod dialer;
 mod forward;
 mod founder;
 mod handover;
@@ -25,13 +29,11 @@ mod probe;
 mod ship;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Names;
-use reqwest::header::AUTHORIZATION;
-use reqwest::{IntoUrl, Method, RequestBuilder};
+use reqwest::Method;
 use tokio::sync::mpsc;
 
 pub use forward::{ForwardError, Relayed, Reply, Seen, decode_forwarded, encode_reply};
@@ -43,8 +45,7 @@ pub use ship::{Incoming, IncomingError, Shipped, SnapshotHead, split_head};
 
 use crate::repoll::SharedTask;
 use crate::tasks;
-use credentials::auth::Access;
-use credentials::tls::{Material, Tls};
+use dialer::Dialer;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use settings::Config;
@@ -61,19 +62,6 @@ const VOTE_QUEUE: usize = 32;
 /// Up to this many bytes, frames are copied into the buffer of their head, and the thread that has
 /// such a packet writes it.
 const COPY_MAX: usize = 128 << 10;
-/// How long connecting may take. A look-up of the host goes on after that, and the next attempt has
-/// its answer.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a connection may be idle before TCP probes the peer, for example while the peer
-/// installs a snapshot. Also how long sent bytes may stay unacknowledged before the connection is
-/// closed. The kernel's own limit is much longer, and would delay the recovery from a network
-/// partition.
-const TCP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Probes without an answer that close a connection.
-const TCP_RETRIES: u32 = 2;
-/// A connection that was idle for longer is not used again, because the peer may be closing it.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The parts of one packet, in order.
 type PacketParts = Vec<Bytes>;
 
@@ -99,11 +87,8 @@ struct Inner {
     us: Address,
     /// The address of this node, for peers that do not know it.
     url: String,
-    /// For requests on behalf of clients, and for snapshots.
+    /// Each peer gets pools of its own with these credentials.
     client: Dialer,
-    /// For messages of elections. Its connections are its own, because the runtime that opens a
-    /// connection also serves it, and a runtime with work for clients would delay them.
-    votes: Dialer,
     lost: Arc<dyn Lost>,
     runtime: tokio::runtime::Handle,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
@@ -116,6 +101,7 @@ struct Inner {
 
 struct Peer {
     url: String,
+    link: Arc<lane::Link>,
     control: lane::Queue,
     bulk: lane::Queue,
     vote: mpsc::Sender<PacketParts>,
@@ -135,103 +121,6 @@ pub enum Way {
 impl std::fmt::Debug for Peers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Peers").field("us", &self.inner.us).finish_non_exhaustive()
-    }
-}
-
-/// The settings of connections between nodes.
-fn builder() -> reqwest::ClientBuilder {
-    reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .dns_resolver(Arc::new(Names::shared()))
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_user_timeout(TCP_TIMEOUT)
-        .tcp_keepalive(TCP_TIMEOUT)
-        .tcp_keepalive_interval(TCP_TIMEOUT)
-        .tcp_keepalive_retries(TCP_RETRIES)
-        .tcp_nodelay(true)
-        .pool_idle_timeout(IDLE_TIMEOUT)
-}
-
-/// The settings of TLS for these certificates, and whether connections without it are forbidden.
-fn tls_of(material: Option<&Material>) -> (rustls::ClientConfig, bool) {
-    match material {
-        // Client certificates and node credentials must not go to a server without TLS, unless the
-        // cluster is still moving to TLS.
-        Some(material) => (material.client(), !material.also_plain()),
-        None => (client::tls_config(&[]).expect("nobody is trusted"), false),
-    }
-}
-
-fn is_same(one: Option<&Arc<Material>>, other: Option<&Arc<Material>>) -> bool {
-    one.map(Arc::as_ptr) == other.map(Arc::as_ptr)
-}
-
-/// Makes requests with the credentials of a node.
-#[derive(Clone, Debug)]
-struct Dialer {
-    cached: Arc<Mutex<CachedClient>>,
-    access: Access,
-    certificates: Tls,
-}
-
-/// An HTTP client, and the certificates that it uses.
-#[derive(Debug)]
-struct CachedClient {
-    client: reqwest::Client,
-    material: Option<Arc<Material>>,
-}
-
-impl CachedClient {
-    fn new(material: Option<Arc<Material>>) -> Result<Self, reqwest::Error> {
-        let (config, https_only) = tls_of(material.as_deref());
-        let client = builder().tls_backend_preconfigured(config).https_only(https_only);
-        let client = client.build()?;
-        Ok(Self { client, material })
-    }
-}
-
-impl Dialer {
-    fn new(config: &Config) -> Result<Self, reqwest::Error> {
-        let certificates = config.certificates.clone();
-        let cached = Arc::new(Mutex::new(CachedClient::new(certificates.now())?));
-        Ok(Self { cached, access: config.access.clone(), certificates })
-    }
-
-    /// The client with the current certificates.
-    fn client(&self) -> reqwest::Client {
-        let now = self.certificates.now();
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if !is_same(cached.material.as_ref(), now.as_ref()) {
-            match CachedClient::new(now) {
-                Ok(new) => *cached = new,
-                Err(error) => {
-                    telemetry::log!(ERROR, %error, "the previous certificates stay in use")
-                }
-            }
-        }
-        cached.client.clone()
-    }
-
-    /// Later requests get new connections. Those under way go on.
-    fn forget_connections(&self) {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        // With the same certificates this succeeds, as it did before.
-        if let Ok(new) = CachedClient::new(cached.material.clone()) {
-            *cached = new;
-        }
-    }
-
-    fn request(&self, method: Method, url: impl IntoUrl) -> RequestBuilder {
-        let request = self.client().request(method, url);
-        match self.access.now().credentials() {
-            Some(credentials) => request.header(AUTHORIZATION, credentials),
-            None => request,
-        }
-    }
-
-    fn post(&self, url: impl IntoUrl) -> RequestBuilder {
-        self.request(Method::POST, url)
     }
 }
 
@@ -272,44 +161,39 @@ impl Peers {
         runtime: tokio::runtime::Handle,
     ) -> Result<Self, reqwest::Error> {
         let url = config.node.advertise.clone();
-        let (client, votes) = (Dialer::new(config)?, Dialer::new(config)?);
+        let client = Dialer::new(config)?;
         let (peers, versions) = (RwLock::default(), RwLock::default());
         let listed = config.members().into_iter().map(|(id, url)| (NodeId(id), url)).collect();
-        let inner = Inner { us, url, client, votes, lost, runtime, peers, listed, versions };
+        let inner = Inner { us, url, client, lost, runtime, peers, listed, versions };
         Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Adds the peer `id`, or changes its address to `url`.
     pub fn add(&self, id: NodeId, url: &str) {
-        let url = self.reachable_url(url.trim_end_matches('/'));
+        let url = url.trim_end_matches('/').to_owned();
+        let link = Arc::new(lane::Link::new(id, &self.inner.client));
         let (vote, vote_queue) = mpsc::channel(VOTE_QUEUE);
         let lane = lane::Lane {
             peer: id,
             urls: self.candidate_urls(id, &url),
             cluster: self.inner.us.cluster,
-            client: self.inner.votes.clone(),
+            link: Arc::clone(&link),
             sender_url: self.inner.url.clone(),
             lost: self.inner.lost.clone(),
         };
-        let [control, bulk] = [CONTROL_QUEUE, BULK_QUEUE].map(|capacity| {
-            let ((packets, queue), task) = (mpsc::channel(capacity), Arc::<SharedTask>::default());
-            tasks::spawn_on(&self.inner.runtime, lane.clone().run(queue, Arc::clone(&task)));
-            lane::Queue { packets, task }
-        });
+        let [control, bulk] =
+            [(Way::Control, CONTROL_QUEUE), (Way::Bulk, BULK_QUEUE)].map(|(way, capacity)| {
+                let ((packets, queue), task) =
+                    (mpsc::channel(capacity), Arc::<SharedTask>::default());
+                tasks::spawn_on(
+                    &self.inner.runtime,
+                    lane.clone().run(way, queue, Arc::clone(&task)),
+                );
+                lane::Queue { packets, task }
+            });
         tasks::spawn_on(&self.inner.runtime, lane.run_votes(vote_queue));
-        let peer = Peer { url, control, bulk, vote };
+        let peer = Peer { url, link, control, bulk, vote };
         self.write().insert(id, Arc::new(peer));
-    }
-
-    /// The URL to use for a peer. A node without certificates uses http, also for peers that have
-    /// moved to https already: their ports accept both until all nodes have moved.
-    fn reachable_url(&self, url: &str) -> String {
-        match url.strip_prefix("https://") {
-            Some(rest) if self.inner.client.certificates.now().is_none() => {
-                format!("http://{rest}")
-            }
-            Some(_) | None => url.to_owned(),
-        }
     }
 
     /// All URLs where a peer may be, the likeliest first. The settings may have a newer one than
@@ -377,8 +261,13 @@ impl Peers {
     /// # Errors
     /// Who or what is at that address, for the operator.
     pub async fn check_address(&self, id: NodeId, url: &str) -> Result<(), String> {
-        let (url, cluster) = (self.reachable_url(url), self.inner.us.cluster);
-        identify::check(&self.inner.client, &url, cluster, id).await
+        identify::check(&self.inner.client.separate(), url, self.inner.us.cluster, id).await
+    }
+
+    /// Why the last attempt to reach a peer failed, unless a later one succeeded.
+    #[must_use]
+    pub fn last_error(&self, id: NodeId) -> Option<String> {
+        self.peer(id)?.link.last_error()
     }
 
     /// Whether the machine of `id` refuses connections, so that no process listens there.
@@ -400,9 +289,9 @@ impl Peers {
         timeout: Duration,
         trace: Option<&Trace>,
     ) -> Result<Reply, ForwardError> {
-        let url = self.url(leader).ok_or(ForwardError::Unreachable)?;
-        let (client, us) = (&self.inner.client, self.inner.us);
-        forward::forward(client, us, leader, &url, command, timeout, trace).await
+        let peer = self.peer(leader).ok_or(ForwardError::Unreachable)?;
+        let (client, us) = (&peer.link.requests, self.inner.us);
+        forward::forward(client, us, leader, &peer.url, command, timeout, trace).await
     }
 
     /// Relays an operator's request to another node, at the same path, and returns the response.
@@ -418,14 +307,16 @@ impl Peers {
         timeout: Duration,
         trace: Option<&Trace>,
     ) -> Result<Relayed, ForwardError> {
-        let url = self.url(to).ok_or(ForwardError::Unreachable)?;
+        let peer = self.peer(to).ok_or(ForwardError::Unreachable)?;
+        let (client, url) = (&peer.link.requests, &peer.url);
         let method =
             Method::from_bytes(method.as_bytes()).map_err(|_| ForwardError::Unreachable)?;
-        let request = self.inner.client.request(method, format!("{url}{path}"));
+        let request = client.request(method, format!("{url}{path}"));
         let request = request.timeout(timeout).header(RELAYED, "1").body(body);
-        let response = forward::with_trace(request, trace).send().await.map_err(|error| {
-            if error.is_connect() { ForwardError::Unreachable } else { ForwardError::Lost }
-        })?;
+        let response =
+            client.send(to, forward::with_trace(request, trace)).await.map_err(|error| {
+                if error.is_connect() { ForwardError::Unreachable } else { ForwardError::Lost }
+            })?;
         let status = response.status().as_u16();
         let content_type = response.headers().get("content-type");
         let content_type =
@@ -443,9 +334,10 @@ impl Peers {
         pinned: PinnedCheckpoint,
         resumed: &::metrics::Counter,
     ) -> Shipped {
-        let Some(url) = self.url(to) else { return Shipped::Lost };
-        let (client, us) = (&self.inner.client, self.inner.us);
-        ship::ship(client, us, to, &url, (term, meta), pinned, resumed).await
+        let Some(peer) = self.peer(to) else { return Shipped::Lost };
+        // A pool of its own, so that no transfer begins on the connection of one that failed.
+        let (client, us) = (&self.inner.client.separate(), self.inner.us);
+        ship::ship(client, us, to, &peer.url, (term, meta), pinned, resumed).await
     }
 
     fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {

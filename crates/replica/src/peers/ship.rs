@@ -341,6 +341,7 @@ fn damaged(error: StoreError) -> IncomingError {
         | StoreError::BeingRead { .. }
         | StoreError::Invalid { .. }
         | StoreError::Ended
+        | StoreError::OverBudget
         | StoreError::Io { .. }) => IncomingError::Store(error),
     }
 }

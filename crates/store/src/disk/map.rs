@@ -239,7 +239,7 @@ pub fn name_faults() {
 mod raw {
     use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
-    use super::{File, faults, io};
+    use super::{Arc, File, faults, io};
     use crate::disk::unmap::unmap_in_steps;
 
     #[derive(Debug)]
@@ -248,7 +248,7 @@ mod raw {
         _noted: Option<faults::RegisteredMap>,
         map: MmapRaw,
         /// The mapped file. Its length says how much of the map can have pages.
-        file: Option<File>,
+        file: Option<Arc<File>>,
     }
 
     impl Drop for Raw {
@@ -265,11 +265,11 @@ mod raw {
     }
 
     impl Raw {
-        pub(crate) fn of_file(file: &File, len: usize, name: &str) -> io::Result<Self> {
-            let map = MmapOptions::new().len(len).map_raw_read_only(file)?;
+        pub(crate) fn of_file(file: &Arc<File>, len: usize, name: &str) -> io::Result<Self> {
+            let map = MmapOptions::new().len(len).map_raw_read_only(&**file)?;
             map.advise(Advice::DontDump)?;
             let noted = faults::register(map.as_ptr().addr(), len, name);
-            Ok(Self { map, _noted: Some(noted), file: Some(file.try_clone()?) })
+            Ok(Self { map, _noted: Some(noted), file: Some(file.clone()) })
         }
 
         pub(crate) fn anonymous(len: usize) -> io::Result<Self> {
@@ -305,7 +305,7 @@ mod raw {
 mod raw {
     use std::sync::atomic::{AtomicPtr, Ordering};
 
-    use super::{File, PAGE, io};
+    use super::{Arc, File, PAGE, io};
 
     #[repr(align(4096))]
     #[derive(Clone, Debug)]
@@ -321,7 +321,7 @@ mod raw {
     }
 
     impl Raw {
-        pub(crate) fn of_file(_: &File, _: usize, _: &str) -> io::Result<Self> {
+        pub(crate) fn of_file(_: &Arc<File>, _: usize, _: &str) -> io::Result<Self> {
             Err(io::ErrorKind::Unsupported.into())
         }
 
@@ -361,7 +361,7 @@ pub struct Memory {
 impl Memory {
     /// Maps `file` read-only with `reserve` bytes of address space. Bytes behind the end of the
     /// file become readable when the file grows. `name` is used in error messages.
-    pub(crate) fn of_file(file: &File, reserve: u64, name: &str) -> io::Result<Self> {
+    pub(crate) fn of_file(file: &Arc<File>, reserve: u64, name: &str) -> io::Result<Self> {
         let len = usize::try_from(reserve).map_err(io::Error::other)?;
         Ok(Self { raw: Raw::of_file(file, len, name)?, anonymous: false })
     }

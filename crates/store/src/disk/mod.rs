@@ -274,7 +274,7 @@ impl LinuxDisk {
     ) -> Result<Box<dyn Region>, StoreError> {
         let name = path.display().to_string();
         let len = file.metadata().map_err(StoreError::io("stat", &name))?.len();
-        let reserve = reserve.max(len).max(4096);
+        let (reserve, file) = (reserve.max(len).max(4096), Arc::new(file));
         let memory =
             Memory::of_file(&file, reserve, &name).map_err(StoreError::io("mmap", &name))?;
         if let Some(observer) = &self.observer {
@@ -495,7 +495,8 @@ pub fn parent(path: &Path) -> PathBuf {
 struct LinuxRegion {
     name: String,
     kind: FileKind,
-    file: File,
+    /// Shared with `memory`, so that a region takes one file descriptor.
+    file: Arc<File>,
     len: AtomicU64,
     memory: Arc<Memory>,
     reserve: u64,
@@ -628,7 +629,9 @@ impl Region for LinuxRegion {
     }
 
     fn read_disk(&self, offset: u64, into: &mut [u8]) -> Result<bool, StoreError> {
-        if let Some(direct) = self.direct.get_or_init(|| open_direct(&self.file)) {
+        // A log may have thousands of segments, so they do not keep the second descriptor.
+        let direct = if self.kind == FileKind::Log { &OnceLock::new() } else { &self.direct };
+        if let Some(direct) = direct.get_or_init(|| open_direct(&self.file)) {
             let is_direct = Cell::new(true);
             let read = |offset, into: &mut [u8]| {
                 let read = read_sectors(direct, offset, into)?;
@@ -643,7 +646,7 @@ impl Region for LinuxRegion {
         // The next best: drop the range from the page cache. That works for clean pages that are
         // not mapped by any process.
         let len = std::num::NonZeroU64::new(into.len() as u64);
-        rustix::fs::fadvise(&self.file, offset, len, rustix::fs::Advice::DontNeed)
+        rustix::fs::fadvise(&*self.file, offset, len, rustix::fs::Advice::DontNeed)
             .map_err(|errno| StoreError::io("fadvise", &self.name)(errno.into()))?;
         self.read_at(offset, into).map(|()| false)
     }

@@ -27,7 +27,7 @@ pub struct ReadOnlyDisk;
 #[derive(Debug)]
 struct ReadOnlyRegion {
     name: String,
-    file: File,
+    file: Arc<File>,
     len: u64,
     memory: Arc<Memory>,
 }
@@ -80,7 +80,7 @@ impl Disk for ReadOnlyDisk {
         // Drops the file from the page cache, so that reads come from the disk.
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
             .map_err(|errno| StoreError::io("fadvise", &name)(errno.into()))?;
-        let reserve = reserve.max(len).max(4096);
+        let (reserve, file) = (reserve.max(len).max(4096), Arc::new(file));
         let mut memory =
             Memory::of_file(&file, reserve, &name).map_err(StoreError::io("mmap", &name))?;
         // The pages of a database are probed one by one, when they are first read.

@@ -63,6 +63,11 @@ pub enum Finding {
         /// The page number of its slot.
         slot: u64,
     },
+    /// In one of the marker files beside the database.
+    Marker {
+        /// The file.
+        file: String,
+    },
 }
 
 impl Finding {
@@ -70,7 +75,10 @@ impl Finding {
     #[must_use]
     pub fn file(&self) -> &str {
         match self {
-            Self::Log { file, .. } | Self::Db { file, .. } | Self::Meta { file, .. } => file,
+            Self::Log { file, .. }
+            | Self::Db { file, .. }
+            | Self::Meta { file, .. }
+            | Self::Marker { file } => file,
         }
     }
 
@@ -79,6 +87,7 @@ impl Finding {
     pub fn offset(&self) -> u64 {
         match self {
             Self::Log { offset, .. } => *offset,
+            Self::Marker { .. } => 0,
             Self::Db { page, .. } | Self::Meta { slot: page, .. } => {
                 page.saturating_mul(PAGE as u64)
             }
@@ -94,6 +103,7 @@ impl fmt::Display for Finding {
             Self::Log { first, last, .. } => write!(f, "entries {} to {}", first.0, last.0),
             Self::Db { page, pages, .. } => write!(f, "{pages} pages from page {page}"),
             Self::Meta { .. } => write!(f, "the meta page"),
+            Self::Marker { .. } => write!(f, "the marker file"),
         }
     }
 }
@@ -182,6 +192,7 @@ fn is_lost(error: &StoreError) -> bool {
         | StoreError::Locked { .. }
         | StoreError::BeingRead { .. }
         | StoreError::Invalid { .. }
+        | StoreError::OverBudget
         | StoreError::Ended => false,
     }
 }

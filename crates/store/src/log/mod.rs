@@ -41,6 +41,7 @@ use hard_state::{HardStateFile, NotedMembers, PendingInstall};
 use raft::message::IoToken;
 use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Rules};
 use reader::{EntryTable, FrameLocation, LogReader};
+pub use recovery::is_log_file;
 use segment::{ALIGN, BATCH, BatchHeader, HEADER, MARK, REPAIR, SEAL, SEAL_ROOM, SegmentHeader};
 use spare::SpareSegments;
 

@@ -131,11 +131,23 @@ pub(crate) fn refuse_without_hard_state(disk: &dyn Disk, dir: &Path) -> Result<(
     Ok(())
 }
 
+/// Is this a segment or `hard.state`? Other files in the directory do not make it a log.
+#[must_use]
+pub fn is_log_file(name: &str) -> bool {
+    name == "hard.state" || sequence_of(name).is_some()
+}
+
+/// Is this one of those files before it got its name?
+fn is_draft(name: &str) -> bool {
+    name.strip_suffix(".tmp")
+        .is_some_and(|stem| stem == "hard" || is_log_file(&format!("{stem}.seg")))
+}
+
 /// Removes unfinished files and lists the segments.
 fn tidy(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StoreError> {
     let mut sequences = Vec::new();
     for name in disk.list(dir)? {
-        if name.ends_with(".tmp") || is_spare(&name) {
+        if is_draft(&name) || is_spare(&name) {
             disk.remove(&dir.join(name))?;
         } else if let Some(sequence) = sequence_of(&name) {
             sequences.push(sequence);

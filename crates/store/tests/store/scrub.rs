@@ -151,7 +151,7 @@ fn every_bit_that_rots_below_a_good_cache_is_found_at_its_place() {
                     assert!(offset < end, "{finding} does not hold byte {offset}");
                     1
                 }
-                Finding::Meta { .. } => 2,
+                Finding::Meta { .. } | Finding::Marker { .. } => 2,
             }] += 1;
         }
     }

@@ -79,7 +79,7 @@ impl Wait {
             tokio::select! {
                 biased;
                 error = &mut revoked => return Err(error),
-                () = edge.handle.draining() => return Err(stopping()),
+                why = edge.handle.leaving() => return Err(why.into()),
                 change = applied.changed() => change.map_err(|_| stopping())?,
                 () = sleep_until(self.deadline) => timed_out = true,
             }

@@ -54,7 +54,7 @@ pub(crate) enum WaitError {
     Draining,
     /// The client may not take the lock any more.
     Revoked(ApiError),
-    /// This node cannot read its database.
+    /// This node cannot read its database, or its clients have to use another one.
     Unreadable(ApiError),
 }
 
@@ -90,7 +90,7 @@ impl QueuedLock {
         let ended = tokio::select! {
             biased;
             result = self.watch() => result,
-            () = self.handle.draining() => Err(WaitError::Draining),
+            why = self.handle.leaving() => Err(WaitError::Unreadable(why.into())),
             () = disconnected() => Err(WaitError::Disconnected),
             () = sleep_until(self.deadline) => Err(WaitError::TimedOut),
             never = self.keep_alive(new_lease_ttl) => match never {},

@@ -109,7 +109,12 @@ impl<W> Core<W> {
         changed >= due * limit.changed / 3 || with_pinned >= due * limit.with_pinned / 3
     }
 
-    fn answer(&mut self, id: LogId, applied: Option<state::Applied>, actions: &mut Actions<W>) {
+    pub(super) fn answer(
+        &mut self,
+        id: LogId,
+        applied: Option<state::Applied>,
+        actions: &mut Actions<W>,
+    ) {
         while self.proposals.front().is_some_and(|first| first.id.index <= id.index) {
             let proposal = self.proposals.pop_front().expect("just seen");
             let answer = if proposal.id == id {

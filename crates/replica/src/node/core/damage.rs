@@ -45,6 +45,8 @@ impl<W> Core<W> {
                 }
             }
             Finding::Meta { .. } => self.checkpoint_wanted = true,
+            // The scrubber has rewritten it.
+            Finding::Marker { .. } => {}
         }
     }
 

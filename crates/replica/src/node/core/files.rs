@@ -6,7 +6,7 @@ use crate::node::messages::{Actions, Answer, Arrived, Shipment};
 use raft::message::{Input, SnapshotMeta};
 use raft::progress::Progress;
 use raft::types::{Index, NodeId};
-use store::{PendingInstall, PinnedCheckpoint, StoreError};
+use store::{Frozen, PendingInstall, PinnedCheckpoint, StoreError};
 
 /// A checkpoint is made early when 1/`CHEAP_PART` of the bytes that make one due have changed, and
 /// it writes at most `CHEAP_TIMES` times as many bytes as were written to the log since the last
@@ -93,6 +93,11 @@ impl<W> Core<W> {
             return Ok(None);
         }
         self.db.pin()
+    }
+
+    /// The newest state, for a reader that takes long. `None` while the database is being rebuilt.
+    pub fn freeze(&mut self) -> Option<Frozen> {
+        (!self.is_rebuilding()).then(|| self.db.freeze())
     }
 
     /// Drops log segments that neither a restart needs nor, within limits, a follower.

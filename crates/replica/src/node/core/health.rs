@@ -22,7 +22,6 @@ use bytes::Bytes;
 
 use super::Core;
 use crate::node::messages::{APPLY_LAG_MAX, Actions, Outgoing};
-use crate::node::open::refuse_newer;
 use crate::peers::Way;
 use raft::message::{Input, NodeHealth};
 use raft::types::{EntryKind, Index, NodeId};
@@ -215,7 +214,9 @@ impl<W> Core<W> {
     pub(super) fn report_health(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let health = NodeHealth {
             damaged: self.damaged_ahead(),
-            unfit_to_lead: self.log.damaged().is_some() || self.ending.is_some(),
+            unfit_to_lead: self.log.damaged().is_some()
+                || self.ending.is_some()
+                || self.blocks_writes(),
             lacks_state: self.health.rebuild_to.is_some(),
         };
         if health == self.health.reported {
@@ -302,7 +303,11 @@ impl<W> Core<W> {
         }
         match message {
             Maintenance::NotAMember | Maintenance::Here => Ok(()),
-            Maintenance::Outdated { rules } => refuse_newer(rules, self.us.rules, "the cluster"),
+            Maintenance::Finalize => {
+                self.lift_hold();
+                Ok(())
+            }
+            Maintenance::Outdated { rules } => self.follow_rules(rules),
             Maintenance::Replaced { first, last } => self.note_replaced(from, (first, last)),
             Maintenance::Fetch { first, last } => {
                 let found = self.reader.frames(first, last, self.options.batch_bytes);

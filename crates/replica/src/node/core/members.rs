@@ -18,7 +18,7 @@ use super::Core;
 use crate::node::membership::{MemberChange, NotChanged};
 use crate::node::messages::{Actions, Answer};
 use raft::message::{Input, Message};
-use raft::types::{LogId, Membership, NodeId};
+use raft::types::{LogId, Membership, NodeId, Rules};
 use store::StoreError;
 use wire::{Content, Maintenance, Packet};
 
@@ -191,15 +191,18 @@ impl<W> Core<W> {
 
     /// Sends this node's address to the other members if it has moved and no leader reaches it.
     /// Peers cannot connect to its old address. The address goes out with each new stream, so an
-    /// empty message is enough.
+    /// empty message is enough. A learner starts no elections, so it learns from the response to the
+    /// same message that it was removed.
     pub(super) fn announce_address(&mut self, actions: &mut Actions<W>) {
         let us = self.us.node;
         let stored = self.raft.membership().addresses.get(&us).map(String::as_str);
-        if self.raft.leader().is_none()
-            && self.ticks.is_multiple_of(NOTIFY_TICKS)
-            && self.address(us) != stored
-        {
-            for to in self.others() {
+        if self.raft.leader().is_some() || !self.ticks.is_multiple_of(NOTIFY_TICKS) {
+            return;
+        }
+        let (has_moved, is_voter) =
+            (self.address(us) != stored, self.raft.membership().is_voter(us));
+        for to in self.others() {
+            if has_moved || !is_voter && self.known_rules(to) != Some(Rules::FIRST) {
                 actions.packets.push(self.maintenance_packet(to, Maintenance::Here, Vec::new()));
             }
         }

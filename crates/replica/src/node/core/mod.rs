@@ -30,6 +30,7 @@
 //! back as an event.
 
 mod apply;
+mod availability;
 mod clock;
 mod compact;
 pub(super) mod compaction_job;
@@ -56,6 +57,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 
+pub use availability::Unavailable;
 use clock::ReplicatedClock;
 use health::Health;
 use hot_pages::HotPages;
@@ -121,12 +123,18 @@ struct Proposal<W> {
     id: LogId,
     waiter: W,
     since_us: u64,
+    /// Its entry is in the log's files, so other nodes may have it.
+    is_written: bool,
 }
 
 /// The state machine of a node, see the module.
 #[derive(Debug)]
 pub struct Core<W> {
+    /// Its `rules` are those that this node announces.
     us: Address,
+    /// The newest rules that this program knows.
+    program_rules: Rules,
+    hold: Option<rules::Hold>,
     options: CoreOptions,
     raft: Raft,
     log: Log,
@@ -138,6 +146,10 @@ pub struct Core<W> {
     ticks: u64,
     /// The tick of the last write to the log.
     wrote_at_tick: u64,
+    /// The time of that write, in microseconds.
+    wrote_at_us: u64,
+    /// The last tick at which this node was a member or had a leader.
+    member_at_tick: u64,
     /// The newest token that the protocol has issued. It covers everything that is staged.
     io: IoToken,
     syncing: bool,
@@ -225,6 +237,8 @@ impl<W> Core<W> {
             checkpoint_wanted: false,
             hot_pages: HotPages::new(&db, options.checkpoint_dirty_bytes),
             us,
+            program_rules: us.rules,
+            hold: None,
             options,
             reader: log.reader(),
             raft,
@@ -235,6 +249,8 @@ impl<W> Core<W> {
             now: Now::default(),
             ticks: 0,
             wrote_at_tick: 0,
+            wrote_at_us: 0,
+            member_at_tick: 0,
             io: IoToken::default(),
             syncing: false,
             checkpointing: false,
@@ -380,6 +396,10 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::HandOver(to, waiter) => self.hand_over(to, waiter, actions),
+            Event::FinalizeUpgrade => {
+                self.finalize_upgrade(actions);
+                Ok(())
+            }
             Event::StepDown => match self.raft.most_caught_up() {
                 Some(to) => self.step_raft(Input::Transfer { to }, actions),
                 None => Ok(()),
@@ -395,6 +415,7 @@ impl<W> Core<W> {
         self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
         self.step_raft(Input::Tick, actions)?;
         self.check_readiness(actions)?;
+        self.check_availability(actions);
         self.end_pauses(actions)?;
         self.listen(actions);
         self.clock.count(self.raft.term(), self.raft.served_until());
@@ -416,6 +437,10 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
         input: impl Fn(u64) -> Input,
     ) -> Result<(), StoreError> {
+        if self.unavailable().is_some() {
+            actions.answers.extend(waiters.into_iter().map(|it| (it, Answer::NotReadable(None))));
+            return Ok(());
+        }
         for waiter in waiters {
             self.next_read += 1;
             self.reads.insert(self.next_read, waiter);
@@ -545,7 +570,7 @@ impl<W> Core<W> {
         let since_us = self.now.mono_us;
         for (index, waiter) in (first.index.0..).zip(waiters) {
             let id = LogId { term: first.term, index: Index(index) };
-            self.proposals.push_back(Proposal { id, waiter, since_us });
+            self.proposals.push_back(Proposal { id, waiter, since_us, is_written: false });
         }
     }
 
@@ -574,6 +599,9 @@ impl<W> Core<W> {
             self.log.stage_hard_state(state);
         }
         for append in effects.appends.drain(..) {
+            if append.source == AppendSource::Received {
+                self.release_unwritten(append.first, actions);
+            }
             self.stage(append, frames, own)?;
         }
         if let Some(io) = effects.io.take() {

@@ -46,7 +46,9 @@ impl<W> Core<W> {
         }
         if let Some(job) = written? {
             self.syncing = true;
-            self.wrote_at_tick = self.ticks;
+            (self.wrote_at_tick, self.wrote_at_us) = (self.ticks, self.now.mono_us);
+            let new = self.proposals.iter_mut().rev().take_while(|it| !it.is_written);
+            new.for_each(|it| it.is_written = true);
             self.log_bytes_since_checkpoint += job.bytes();
             actions.measured.batch_entries += self.log.written().index.0.saturating_sub(before.0);
             actions.sync = Some(job);

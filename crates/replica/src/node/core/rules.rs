@@ -10,6 +10,11 @@
 //! that a member went back, the member refuses the packet, which names the rules that it needs.
 //! Before a node writes the entry to its log, its database records that older programs must not
 //! open it.
+//!
+//! A node that *holds* an upgrade announces the rules of the previous release, so no newer ones
+//! begin. To finalize the upgrade, an operator has all members announce what they really know, for a
+//! short time. So a failed attempt leaves the hold in place, and a successful one needs no other
+//! record than the entry that begins the rules.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +29,63 @@ use wire::{Maintenance, Packet};
 /// The newest rules that each member knows, from its last packet.
 pub(super) type MemberRules = BTreeMap<NodeId, Rules>;
 
+/// For how many ticks a held node announces the newest rules after a request to finalize.
+const FINALIZE_TICKS: u64 = 40;
+
+/// An upgrade that this node holds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hold {
+    /// The rules that it announces.
+    rules: Rules,
+    /// The tick until which it announces those of its program instead.
+    lifted_until: u64,
+}
+
 impl<W> Core<W> {
+    /// Announces these rules until an operator finalizes the upgrade, unless newer ones have begun.
+    pub fn hold_upgrade(&mut self, rules: Rules) {
+        self.hold = Some(Hold { rules, lifted_until: 0 });
+        self.announce_rules();
+    }
+
+    /// Does this node hold an upgrade?
+    #[must_use]
+    pub fn holds_upgrade(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    /// Lifts the hold for a short time.
+    pub(super) fn lift_hold(&mut self) {
+        if let Some(hold) = &mut self.hold {
+            hold.lifted_until = self.ticks + FINALIZE_TICKS;
+        }
+        self.announce_rules();
+    }
+
+    /// Lifts the holds of all members. The caller has checked that all know the message.
+    pub(super) fn finalize_upgrade(&mut self, actions: &mut Actions<W>) {
+        self.lift_hold();
+        for to in self.others() {
+            actions.packets.push(self.maintenance_packet(to, Maintenance::Finalize, Vec::new()));
+        }
+    }
+
+    /// Handles the notice that the cluster has begun rules that this node has not announced.
+    pub(super) fn follow_rules(&mut self, rules: Rules) -> Result<(), StoreError> {
+        refuse_newer(rules, self.program_rules, "the cluster")?;
+        self.hold.take_if(|hold| hold.rules < rules);
+        self.announce_rules();
+        Ok(())
+    }
+
+    /// Decides which rules the packets of this node announce.
+    pub(super) fn announce_rules(&mut self) {
+        let begun = self.db.promised().max(self.db.state().rules);
+        self.hold.take_if(|hold| hold.rules < begun);
+        let hold = self.hold.filter(|hold| self.ticks >= hold.lifted_until);
+        self.us.rules = hold.map_or(self.program_rules, |hold| hold.rules);
+    }
+
     /// The newest rules that a member's program knows; `None` if no packet came from it yet.
     #[must_use]
     pub fn known_rules(&self, id: NodeId) -> Option<Rules> {
@@ -94,6 +155,7 @@ impl<W> Core<W> {
         &mut self,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
+        self.announce_rules();
         if let Some(rules) = self.next_rules() {
             // If the protocol refuses it now, the next tick tries again.
             self.propose_own(EntryKind::Rules, rules.encode().to_vec().into(), actions)?;
@@ -105,7 +167,7 @@ impl<W> Core<W> {
     /// open it. Runs before each write to the log.
     pub(super) fn promise_rules(&mut self) -> Result<(), StoreError> {
         let Some((_, &newest)) = self.log.rules().last_key_value() else { return Ok(()) };
-        refuse_newer(newest, self.us.rules, "the cluster")?;
+        refuse_newer(newest, self.program_rules, "the cluster")?;
         self.db.promise(newest)
     }
 }

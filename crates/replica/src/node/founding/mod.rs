@@ -35,6 +35,7 @@ use settings::Config;
 use store::db::discard;
 use store::disk::LinuxDisk;
 use store::disk::note::{read_note, write_note};
+use store::log::is_log_file;
 use store::{Db, Disk, StoreError};
 
 use agree::Decision;
@@ -285,7 +286,7 @@ fn has_log(disk: &LinuxDisk, config: &Config) -> Result<bool, StoreError> {
     if config.storage.log.is_file() {
         disk.make_dir(&config.storage.log)?; // refuses, and says what to do
     }
-    Ok(disk.list(&config.storage.log)?.iter().any(|name| name != "LOCK"))
+    Ok(disk.list(&config.storage.log)?.iter().any(|name| is_log_file(name)))
 }
 
 /// Notes that the node has files. If they are missing at a later start, they were lost.
@@ -339,7 +340,7 @@ async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(
     };
     waiting.say(asks_to_join(&urls));
     let (cluster, membership) = ask(&urls, &request, config).await?;
-    Joined { cluster, incarnation, membership }.save(config)?;
+    Joined { cluster, incarnation, membership }.save(&config.storage.db)?;
     // Removes the notes of the previous incarnation.
     for name in ["started", "founder"] {
         discard(&LinuxDisk::new(None), &note(config, name))?;

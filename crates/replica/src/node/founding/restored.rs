@@ -14,6 +14,7 @@ use super::super::restore::{Beginning, make_log, rebase};
 use super::{Founder, Need, NoPlace};
 use raft::types::{LogId, NodeId};
 use settings::Config;
+use store::log::is_log_file;
 use store::{Db, Disk, Identity, StoreError};
 
 /// The name of the new log's directory until it is complete.
@@ -89,7 +90,7 @@ pub(in crate::node) fn settle_files(
     log.dir.clone_from(&files.draft_log);
     make_log(disk, log, &beginning)?;
     for name in disk.list(&config.storage.log)? {
-        if name != "LOCK" && name != DRAFT {
+        if is_log_file(&name) {
             disk.remove(&config.storage.log.join(name))?;
         }
     }

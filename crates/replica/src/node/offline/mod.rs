@@ -21,6 +21,8 @@ use bytes::Bytes;
 
 use super::core::compaction_job::APPLY_BATCH;
 use super::import::is_data;
+use super::join::Joined;
+use super::markers;
 use super::open::{membership_of, refuse_newer};
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
 use state::{Item, Record, View};
@@ -31,6 +33,9 @@ use store::inspect::{
     WhichCheckpoint, inspect_log,
 };
 use store::{Db, DbOptions, DbState, Disk, Identity, Shrink, StoreError, Tree};
+
+/// What a finding in a marker file is about.
+const MARKER: &str = "marker file";
 
 /// The files of a node, locked so that no daemon can use them.
 pub struct Files {
@@ -159,7 +164,26 @@ impl Files {
         }
         let state = newest.map(|newest| newest.state.clone()).unwrap_or_default();
         let alone = members(&log, &state, configured).voters.len() <= 1;
+        let has_place = place_of(&log, &state).is_some();
+        for (name, path) in markers::corrupt(&*self.disk, &self.db)? {
+            let is_spare = markers::can_rebuild(&*self.disk, &self.db, name, has_place);
+            findings.push(Finding {
+                file: path.display().to_string(),
+                what: MARKER,
+                why: "it does not match its checksum".to_owned(),
+                harm: if is_spare { Severity::Spare } else { Severity::Vote },
+                ..Finding::default()
+            });
+        }
         Ok(Checked { log, db, alone, findings, notes })
+    }
+
+    /// The node's cluster and its members, if log and database name them.
+    pub(super) fn place(&self) -> Result<Option<Joined>, StoreError> {
+        let log = inspect_log(&*self.disk, &self.log, &mut |_| {})?;
+        let file = DbInspector::open(&*self.disk, &self.db, &mut Findings::default())?;
+        let state = file.as_ref().and_then(DbInspector::state).cloned().unwrap_or_default();
+        Ok(place_of(&log, &state))
     }
 
     /// The newest state that is certain: the last checkpoint, and the log entries that are known to
@@ -274,6 +298,18 @@ fn time_left(view: &View, record: &Record<'_>) -> Result<Option<u64>, StoreError
     };
     // What has ended is deleted soon.
     Ok(end.map(|end| end.saturating_sub(view.time_ms()).max(1)))
+}
+
+/// The identity in the log, with members that are known to be committed.
+fn place_of(log: &LogReport, state: &DbState) -> Option<Joined> {
+    let Identity { cluster, incarnation, .. } = log.saved()?.identity;
+    let committed = (log.first().0..=log.commit.min(log.last().index).0).map(Index);
+    let mut entries = committed.filter_map(|index| log.entry(index));
+    let membership = wire::decode_membership(&state.membership).ok().or_else(|| {
+        let first = entries.find(|entry| entry.kind == EntryKind::Config)?;
+        wire::decode_membership(&first.payload).ok()
+    })?;
+    Some(Joined { cluster, incarnation, membership })
 }
 
 /// The newest members that the files name, or else the configured ones.
@@ -470,6 +506,14 @@ pub fn meaning(finding: &Finding, checked: &Checked) -> (Repair, String) {
     let applied = newest.map_or(Index(0), |newest| newest.state.applied.index);
     let has_all_keys = checked.db.as_ref().is_some_and(|db| db.digest.is_some());
     match finding.harm {
+        Severity::Spare if finding.what == MARKER => {
+            text(Repair::Here, "no key is lost: the next start replaces the file")
+        }
+        Severity::Vote if finding.what == MARKER => text(
+            Repair::Rebuild,
+            "the node has not learned its cluster's members yet, so it has no data of its own: \
+             empty its data directory, and join, bootstrap or restore it again",
+        ),
         Severity::Contradiction if !checked.log.found && checked.alone && has_all_keys => text(
             Repair::Rebuild,
             "if the log is on a volume of its own, mount that. If it is lost, the database still \

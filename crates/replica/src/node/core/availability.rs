@@ -1,0 +1,113 @@
+//! A node that cannot serve lets its clients go, so that they use another one.
+//!
+//! *A removed member* gets no more entries. It keeps running, and serves again when it is added again.
+//!
+//! *A stalled disk* makes a leader step down (`raft::health`), with requests in progress. An entry
+//! that the others have committed is applied here only when the disk returns, so its result is
+//! computed ahead of that. An entry that was never written has reached no other node, so its request
+//! can go to the next leader.
+
+use super::Core;
+use super::compaction_job::APPLY_MAX;
+use crate::node::messages::{Actions, Answer};
+use raft::types::Index;
+use state::Applied;
+
+/// A sync that takes this long means that the disk is stalled, and not just slow.
+const STALL_US: u64 = 3_000_000;
+
+/// Why a node serves no clients, although its cluster may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unavailable {
+    /// It is not a member.
+    #[error(
+        "this node was removed from the cluster, or its data directory is not the one that the \
+         cluster knows; use another node. To add it again, see \"Add a removed member again\" in \
+         docs/operations.md"
+    )]
+    Removed,
+    /// Its log cannot be synced, and another node leads.
+    #[error("this node's disk has not finished a sync for seconds; use another node")]
+    DiskStalled,
+}
+
+impl<W> Core<W> {
+    /// Why this node serves no clients now.
+    #[must_use]
+    pub fn unavailable(&self) -> Option<Unavailable> {
+        let patience = u64::from(self.options.active_ticks);
+        // A member that is behind may not know a new one. An election corrects that.
+        if self.ticks - self.member_at_tick > patience / 2 {
+            return Some(Unavailable::Removed);
+        }
+        // The ticks do not count the time for which the process was paused.
+        let is_stalled = self.syncing
+            && self.ticks - self.wrote_at_tick > patience
+            && self.now.mono_us.saturating_sub(self.wrote_at_us) > STALL_US;
+        let follows = self.raft.leader().is_some_and(|leader| leader != self.us.node);
+        (is_stalled && follows).then_some(Unavailable::DiskStalled)
+    }
+
+    /// Is this a leader whose new entries wait behind a stalled sync, such as that of a mark? They
+    /// reach no follower, so the protocol cannot find out that the other disks work.
+    pub(super) fn blocks_writes(&self) -> bool {
+        self.raft.is_disk_stalled()
+            && self.syncing
+            && self.ticks - self.wrote_at_tick > 2 * u64::from(self.options.active_ticks)
+            && self.raft.commit() >= self.log.written().index
+            && self.raft.most_caught_up().is_some()
+    }
+
+    /// Answers the requests that need not wait for this node. Runs at every tick.
+    pub(super) fn check_availability(&mut self, actions: &mut Actions<W>) {
+        if self.raft.leader().is_some() || self.is_member() {
+            self.member_at_tick = self.ticks;
+        }
+        if self.raft.is_disk_stalled() {
+            self.answer_committed(actions);
+        }
+        if self.unavailable().is_some() {
+            let unconfirmed = std::mem::take(&mut self.reads).into_values();
+            let waiters = unconfirmed.chain(self.readable.drain(..).map(|(_, waiter)| waiter));
+            actions.answers.extend(waiters.map(|waiter| (waiter, Answer::NotReadable(None))));
+        }
+    }
+
+    /// Answers proposals that are committed but not durable here. Their entries are applied to a
+    /// batch that is then dropped, so the database never gets ahead of the durable log.
+    fn answer_committed(&mut self, actions: &mut Actions<W>) {
+        let upto = self.raft.commit().min(self.log.written().index);
+        let is_waiting = self.proposals.front().is_some_and(|first| first.id.index <= upto);
+        if !is_waiting || self.applied < self.commit || self.is_rebuilding() {
+            return;
+        }
+        let (mut txn, mut outcomes) = (self.db.begin().preview(), Vec::new());
+        for index in (self.applied.0 + 1..=upto.0.min(self.applied.0 + APPLY_MAX)).map(Index) {
+            // The entry in the files may be about to be replaced.
+            let entry = self.reader.entry(index);
+            let Some(entry) = entry.filter(|it| self.raft.terms().at(index) == Some(it.id.term))
+            else {
+                break;
+            };
+            match state::apply(&mut txn, &entry, &self.options.limits) {
+                // A rollback has discarded the earlier entries too. An error shows again later.
+                Ok(Some(Applied::Postponed | Applied::TooLarge)) | Err(_) => break,
+                Ok(outcome) => outcomes.push((entry.id, outcome)),
+            }
+        }
+        drop(txn);
+        for (id, outcome) in outcomes {
+            self.answer(id, outcome, actions);
+        }
+    }
+
+    /// Rejects the proposals that a new leader's entries replace from `first` on before they were
+    /// written.
+    pub(super) fn release_unwritten(&mut self, first: Index, actions: &mut Actions<W>) {
+        while let Some(gone) =
+            self.proposals.pop_back_if(|it| !it.is_written && it.id.index >= first)
+        {
+            actions.answers.push((gone.waiter, Answer::NotLeader(self.raft.leader())));
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Recognizes the files of other programs, so that a node never takes them for its own corrupt ones.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use store::StoreError;
+use store::disk::map::PAGE;
+use store::log::is_log_file;
+
+/// The offset and the bytes by which a database is recognized, and what it is.
+const SIGNATURES: [(u64, &[u8], &str); 3] = [
+    (16, &0xed0c_daed_u32.to_le_bytes(), "a bbolt database, as etcd and Consul write it"),
+    (16, &0xbeef_c0de_u32.to_le_bytes(), "an LMDB database"),
+    (0, b"SQLite format 3\0", "an SQLite database"),
+];
+/// How both meta pages of mmapd begin, and where they are.
+const OWN: (&[u8], [u64; 2]) = (b"mmapd-db", [0, 16 * PAGE as u64]);
+
+/// Rejects paths that lead to another program's files. Only reads, so call it before anything is
+/// created there. A file that cannot be read is left to those who open it.
+///
+/// # Errors
+/// `Invalid`, with what was found.
+pub fn refuse_foreign_files(db: &Path, log: &Path) -> Result<(), StoreError> {
+    let found = |path: &Path, what: &str| {
+        let why = format!("is {what}, and nothing was changed. To import data, see docs/moving.md");
+        Err(StoreError::Invalid { file: path.display().to_string(), why })
+    };
+    let entries = fs::read_dir(log).into_iter().flatten().flatten();
+    let names: Vec<String> = entries.map(|it| it.file_name().to_string_lossy().into()).collect();
+    let has_own_log = names.iter().any(|name| is_log_file(name));
+    if fs::metadata(db).is_ok_and(|meta| meta.is_file() && meta.len() > 0)
+        && let Ok(file) = File::open(db)
+    {
+        let has = |offset: u64, wanted: &[u8]| {
+            let mut bytes = vec![0; wanted.len()];
+            file.read_exact_at(&mut bytes, offset).is_ok() && bytes == wanted
+        };
+        if !OWN.1.iter().any(|offset| has(*offset, OWN.0)) {
+            match SIGNATURES.iter().find(|(offset, bytes, _)| has(*offset, bytes)) {
+                Some((.., what)) => return found(db, what),
+                // Beside the node's own log it is a corrupt database, which is rebuilt.
+                None if has_own_log => {}
+                None => return found(db, "not a database of mmapd"),
+            }
+        }
+    }
+    let is_of_etcd =
+        |name: &&String| name.ends_with(".wal") || name.ends_with(".snap") || *name == "member";
+    match names.iter().find(is_of_etcd).filter(|_| !has_own_log) {
+        Some(name) => found(log, &format!("a directory of etcd: it contains {name:?}")),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,85 @@
+//! Finds and rebuilds corrupt marker files, the small files beside the database.
+//!
+//! | marker | rebuilt |
+//! |---|---|
+//! | `started`, `claimed` | always, because only their existence matters |
+//! | `joined`, `founder` | as `joined`, from the identity and the members in the log or the database |
+//! | `replaced` | never: it is removed, and its alarm ends |
+
+use std::path::{Path, PathBuf};
+
+use super::founder::Founder;
+use super::join::Joined;
+use super::offline::Files;
+use settings::Config;
+use store::db::discard;
+use store::disk::note::{read_note, write_note};
+use store::disk::{LinuxDisk, beside};
+use store::{Db, Disk, StoreError};
+
+const NAMES: [&str; 5] = ["started", "claimed", "joined", "founder", "replaced"];
+
+/// The cluster that this node has joined or bootstrapped with others.
+pub(super) fn place(config: &Config) -> Result<Option<Joined>, StoreError> {
+    let founded = Founder::load(config)?.filter(|founder| founder.founded);
+    Ok(Joined::load(config)?.or_else(|| founded.map(|founder| founder.place())))
+}
+
+/// The name and the path of each marker beside `db` that does not match its checksum.
+pub(super) fn corrupt(
+    disk: &dyn Disk,
+    db: &Path,
+) -> Result<Vec<(&'static str, PathBuf)>, StoreError> {
+    let mut found = Vec::new();
+    for name in NAMES {
+        let path = beside(db, name);
+        match read_note(disk, &path) {
+            Err(StoreError::Corrupt { .. }) => found.push((name, path)),
+            read => drop(read?),
+        }
+    }
+    Ok(found)
+}
+
+/// Can this marker be rebuilt? `has_place`: the other files name the node's cluster and its members.
+pub(super) fn can_rebuild(disk: &dyn Disk, db: &Path, name: &str, has_place: bool) -> bool {
+    match name {
+        "joined" => has_place,
+        // Before the first start it may describe a bootstrap or a restore that is not finished.
+        "founder" => has_place && Db::exists(disk, &beside(db, "started")).unwrap_or(false),
+        _ => true,
+    }
+}
+
+/// Rebuilds the corrupt markers that can be rebuilt, and returns the paths of all corrupt ones.
+pub(super) fn repair(db: &Path, place: Option<&Joined>) -> Result<Vec<PathBuf>, StoreError> {
+    let disk = LinuxDisk::new(None);
+    let found = corrupt(&disk, db)?;
+    for (name, path) in &found {
+        if !can_rebuild(&disk, db, name, place.is_some()) {
+            continue;
+        }
+        match (*name, place) {
+            ("joined", Some(place)) => place.save(db)?,
+            ("founder", Some(place)) => place.save(db).and_then(|()| discard(&disk, path))?,
+            ("replaced", _) => discard(&disk, path)?,
+            _ => write_note(&disk, path, &[])?,
+        }
+        telemetry::log!(ERROR, file = %path.display(), "a corrupt marker file was replaced");
+    }
+    Ok(found.into_iter().map(|(_, path)| path).collect())
+}
+
+/// Rebuilds corrupt markers before a node starts. The others are reported when they are read.
+///
+/// # Errors
+/// Those of the store.
+pub fn repair_before_start(config: &Config) -> Result<(), StoreError> {
+    let (disk, db) = (LinuxDisk::new(None), &config.storage.db);
+    if corrupt(&disk, db)?.is_empty() {
+        return Ok(());
+    }
+    let files = Db::exists(&disk, db)?.then(|| Files::open(db, &config.storage.log)).transpose()?;
+    let place = files.map(|files| files.place()).transpose()?.flatten();
+    repair(db, place.as_ref()).map(drop)
+}

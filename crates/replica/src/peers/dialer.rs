@@ -1,0 +1,182 @@
+//! HTTP clients with the credentials of a node, each with a pool of connections.
+
+use std::error::Error;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use client::Names;
+use reqwest::header::AUTHORIZATION;
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
+
+use credentials::auth::Access;
+use credentials::tls::{Material, Tls};
+use raft::types::NodeId;
+use settings::Config;
+
+/// How long connecting may take. A look-up of the host goes on after that, and the next attempt has
+/// its answer.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a connection may be idle before TCP probes the peer, for example while the peer
+/// installs a snapshot. Also how long sent bytes may stay unacknowledged before the connection is
+/// closed. The kernel's own limit is much longer, and would delay the recovery from a network
+/// partition.
+pub(super) const TCP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Probes without an answer that close a connection.
+pub(super) const TCP_RETRIES: u32 = 2;
+/// A connection that was idle for longer is not used again, because the peer may be closing it.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A pool is dropped at most this often, so that an overloaded peer does not get a handshake for each
+/// request.
+const POOL_LIFE_MIN: Duration = Duration::from_secs(1);
+
+/// The settings of connections between nodes.
+fn builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .dns_resolver(Arc::new(Names::shared()))
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_user_timeout(TCP_TIMEOUT)
+        .tcp_keepalive(TCP_TIMEOUT)
+        .tcp_keepalive_interval(TCP_TIMEOUT)
+        .tcp_keepalive_retries(TCP_RETRIES)
+        .tcp_nodelay(true)
+        .pool_idle_timeout(IDLE_TIMEOUT)
+}
+
+/// The settings of TLS for these certificates, and whether connections without it are forbidden.
+pub(super) fn tls_of(material: Option<&Material>) -> (rustls::ClientConfig, bool) {
+    match material {
+        // Client certificates and node credentials must not go to a server without TLS, unless the
+        // cluster is still moving to TLS.
+        Some(material) => (material.client(), !material.also_plain()),
+        None => (client::tls_config(&[]).expect("nobody is trusted"), false),
+    }
+}
+
+pub(super) fn is_same(one: Option<&Arc<Material>>, other: Option<&Arc<Material>>) -> bool {
+    one.map(Arc::as_ptr) == other.map(Arc::as_ptr)
+}
+
+/// Makes requests with the credentials of a node.
+#[derive(Clone, Debug)]
+pub(super) struct Dialer {
+    cached: Arc<Mutex<CachedClient>>,
+    access: Access,
+    pub(super) certificates: Tls,
+}
+
+/// An HTTP client, and the certificates that it uses.
+#[derive(Debug)]
+struct CachedClient {
+    client: reqwest::Client,
+    material: Option<Arc<Material>>,
+    made_at: Instant,
+}
+
+impl CachedClient {
+    fn new(material: Option<Arc<Material>>) -> Result<Self, reqwest::Error> {
+        let (config, https_only) = tls_of(material.as_deref());
+        let client = builder().tls_backend_preconfigured(config).https_only(https_only);
+        let client = client.build()?;
+        Ok(Self { client, material, made_at: Instant::now() })
+    }
+}
+
+impl Dialer {
+    pub(super) fn new(config: &Config) -> Result<Self, reqwest::Error> {
+        let certificates = config.certificates.clone();
+        let cached = Arc::new(Mutex::new(CachedClient::new(certificates.now())?));
+        Ok(Self { cached, access: config.access.clone(), certificates })
+    }
+
+    /// The client with the current certificates.
+    fn client(&self) -> reqwest::Client {
+        let now = self.certificates.now();
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_same(cached.material.as_ref(), now.as_ref()) {
+            match CachedClient::new(now) {
+                Ok(new) => *cached = new,
+                Err(error) => {
+                    telemetry::log!(ERROR, %error, "the previous certificates stay in use")
+                }
+            }
+        }
+        cached.client.clone()
+    }
+
+    /// The same credentials with a pool of its own.
+    pub(super) fn separate(&self) -> Self {
+        // With the same certificates this succeeds, as it did before.
+        let own = CachedClient::new(self.certificates.now()).map(|it| Arc::new(Mutex::new(it)));
+        Self { cached: own.unwrap_or_else(|_| Arc::clone(&self.cached)), ..self.clone() }
+    }
+
+    /// Later requests get new connections, and so look up the host again. Those under way go on.
+    pub(super) fn forget_connections(&self) {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.made_at.elapsed() >= POOL_LIFE_MIN
+            && let Ok(new) = CachedClient::new(cached.material.clone())
+        {
+            *cached = new;
+        }
+    }
+
+    /// A request to a peer. Its URL may be from before TLS was turned on or off, so the scheme follows
+    /// this node's certificates. With `tls.also_plain` both schemes work.
+    pub(super) fn request(&self, method: Method, url: impl AsRef<str>) -> RequestBuilder {
+        let url = url.as_ref();
+        let url = match self.certificates.now() {
+            None => url.replacen("https://", "http://", 1),
+            Some(material) if material.also_plain() => url.to_owned(),
+            Some(_) => url.replacen("http://", "https://", 1),
+        };
+        let request = self.client().request(method, url);
+        match self.access.now().credentials() {
+            Some(credentials) => request.header(AUTHORIZATION, credentials),
+            None => request,
+        }
+    }
+
+    pub(super) fn post(&self, url: impl AsRef<str>) -> RequestBuilder {
+        self.request(Method::POST, url)
+    }
+
+    /// Sends a request of this dialer. Drops the pool unless the node `to` responds, because its
+    /// other connections may lead to the same wrong node, or hang as well.
+    pub(super) async fn send(
+        &self,
+        to: NodeId,
+        request: RequestBuilder,
+    ) -> reqwest::Result<Response> {
+        let response = request.send().await;
+        let is_from_peer = response.as_ref().is_ok_and(|response| {
+            let node = response.headers().get("mmapd-node").and_then(|id| id.to_str().ok());
+            response.status() != StatusCode::MISDIRECTED_REQUEST
+                && node.is_none_or(|id| id.parse() == Ok(to.0))
+        });
+        if !is_from_peer {
+            self.forget_connections();
+        }
+        response
+    }
+}
+
+/// Why a request failed, for operators.
+pub(super) fn describe(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| (*error).source());
+    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+    // These are the messages of the libraries for a response in the other protocol.
+    if cause.contains("InvalidContentType") {
+        "it does not use TLS, but this node does: restart it with TLS, or set tls.also_plain here \
+         until all nodes have certificates"
+            .into()
+    } else if cause.contains("invalid HTTP version") {
+        "it uses TLS, but this node does not: restart this node with TLS, or set tls.also_plain \
+         there until all nodes have certificates"
+            .into()
+    } else {
+        cause
+    }
+}
