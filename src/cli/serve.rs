@@ -33,7 +33,7 @@ use crate::http::{Probes, serve_apart};
 use crate::logs::Audit;
 use crate::metrics::{self, Metrics};
 use crate::node::founding::{Need, Waiting, need, settle};
-use crate::node::{Node, markers, refuse_foreign_files};
+use crate::node::{Node, offline};
 use crate::tasks;
 use store::StoreError;
 
@@ -95,8 +95,8 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
     let listener = bind(&mut config)?;
     let numbers = metrics::install();
     let probes = start_probes(&config)?;
-    refuse_foreign_files(&config.storage.db, &config.storage.log)?;
-    markers::repair_before_start(&config)?;
+    store::refuse_foreign_files(&config.storage.db, &config.storage.log)?;
+    offline::repair_markers(&config)?;
     private::warn_of_readable(&config);
     private::close_folders(&config);
     // The clones share their certificates and tokens, so a reload affects all of them.

@@ -2,8 +2,9 @@
 //!
 //! One entry may delete millions of keys, and no other client may wait for that. So an entry
 //! deletes only a few keys at once ([`Room`]). Beyond that it records which range or which lease
-//! it deletes. For every reader the keys are gone from then on (`read.rs`). The next sweeps remove
-//! them in pieces, and an entry that needs such a key earlier removes it first (`write.rs`).
+//! it deletes. For every reader the keys are gone from then on (`deletion_reads.rs`). The next
+//! sweeps remove them in pieces, and an entry that needs such a key earlier removes it first
+//! (`deletion_writes.rs`).
 //!
 //! A record belongs to the first deletion that covers it and is newer than it. Its event gets the
 //! revision of that deletion, whenever it is written, and a number from [`LATE`] on. So all keys
@@ -20,14 +21,10 @@
 //! | 9.. | a range: length (u16) and bytes of its start, the same of its end | |
 //! | 9.. | a lease: its id; for kind 3 then length (u16) and bytes of the next pair to visit | |
 
-mod read;
-mod write;
-
-pub(super) use read::{Budgeted, Source, Unfinished};
-
 use bytes::{Buf as _, Bytes};
 
 use super::command::KeyRange;
+use super::deletion_reads::{Budgeted, Source};
 use super::history::Reason;
 use super::leases::corrupt;
 use super::limits::Limits;
@@ -37,18 +34,18 @@ use super::state::{as_slices, prefix_bounds, tree_key};
 use store::{Snapshot, StoreError, Tree, Txn};
 
 /// The number of the first event that a later entry writes for a revision.
-const LATE: u32 = 1 << 31;
+pub(super) const LATE: u32 = 1 << 31;
 /// How many keys are looked at in one go.
-const PIECE: usize = 64;
+pub(super) const PIECE: usize = 64;
 /// The number of keys of a lease, if counting them would have exceeded the budget of its entry.
-const UNCOUNTED: u64 = u64::MAX;
+pub(super) const UNCOUNTED: u64 = u64::MAX;
 
 /// How many keys, and bytes of records, one entry may still delete at once.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
-    keys: usize,
-    bytes: usize,
-    is_unused: bool,
+    pub(super) keys: usize,
+    pub(super) bytes: usize,
+    pub(super) is_unused: bool,
 }
 
 impl Room {
@@ -75,7 +72,7 @@ impl Room {
 
 /// What a deletion covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+pub(super) enum Part {
     /// The keys of a range that were not looked at yet.
     Range(KeyRange),
     /// The keys and locks of a lease.
@@ -89,14 +86,14 @@ enum Part {
 }
 
 impl Part {
-    fn covers(&self, key: &[u8], record: &Record<'_>) -> bool {
+    pub(super) fn covers(&self, key: &[u8], record: &Record<'_>) -> bool {
         match self {
             Self::Range(range) => range.contains(key),
             Self::Lease { id, .. } => record.lease == *id,
         }
     }
 
-    fn reason(&self) -> Reason {
+    pub(super) fn reason(&self) -> Reason {
         match self {
             Self::Range(_) => Reason::Request,
             Self::Lease { .. } => Reason::Lease,
@@ -106,18 +103,18 @@ impl Part {
 
 /// The unfinished deletions of one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Deletion {
-    revision: u64,
-    wall_ms: u64,
-    removed: u32,
+pub(super) struct Deletion {
+    pub(super) revision: u64,
+    pub(super) wall_ms: u64,
+    pub(super) removed: u32,
     /// What is deleted, and how many keys of it are left.
-    parts: Vec<(Part, u64)>,
+    pub(super) parts: Vec<(Part, u64)>,
     /// Its value in the tree; `None`: the entry is being applied.
-    stored: Option<Bytes>,
+    pub(super) stored: Option<Bytes>,
 }
 
 impl Deletion {
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.removed.to_le_bytes().to_vec();
         bytes.extend(self.wall_ms.to_le_bytes());
         let key = |bytes: &mut Vec<u8>, key: &[u8]| {
@@ -179,7 +176,7 @@ fn short_key(bytes: &mut Bytes) -> Option<Bytes> {
     (len <= bytes.len()).then(|| bytes.split_to(len))
 }
 
-fn deletion_key(revision: u64) -> Vec<u8> {
+pub(super) fn deletion_key(revision: u64) -> Vec<u8> {
     tree_key(&[b"D", &revision.to_be_bytes()])
 }
 
@@ -194,7 +191,7 @@ pub(super) type Place = (usize, usize);
 /// All unfinished deletions, in the order of their revisions. [`Tree::Kv`] still has keys that
 /// they deleted.
 #[derive(Clone, Debug, Default)]
-pub struct Deletions(Vec<Deletion>);
+pub struct Deletions(pub(super) Vec<Deletion>);
 
 impl Deletions {
     /// Reads those of a batch.
@@ -258,12 +255,12 @@ impl Deletions {
     }
 
     /// Each range and lease, with the revision of its deletion and the number of its keys.
-    fn parts(&self) -> impl Iterator<Item = (u64, &Part, u64)> {
+    pub(super) fn parts(&self) -> impl Iterator<Item = (u64, &Part, u64)> {
         self.0.iter().flat_map(|it| it.parts.iter().map(|(part, left)| (it.revision, part, *left)))
     }
 
     /// The number of ranges and leases.
-    fn len(&self) -> u64 {
+    pub(super) fn len(&self) -> u64 {
         self.0.iter().map(|deletion| deletion.parts.len() as u64).sum()
     }
 

@@ -43,7 +43,8 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::KeyRange;
-use super::deletions::{Budgeted, Deletions, Unfinished};
+use super::deletion_reads::{Budgeted, Unfinished};
+use super::deletions::Deletions;
 use super::leases::corrupt;
 use super::record::{OwnedRecord, Record};
 use super::state::tree_key;

@@ -22,6 +22,8 @@ mod changed_keys;
 mod code;
 mod codec;
 mod command;
+mod deletion_reads;
+mod deletion_writes;
 mod deletions;
 mod history;
 mod idempotency;

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::KeyRange;
-use super::deletions::Budgeted;
+use super::deletion_reads::Budgeted;
 use super::history::{self, Before, History, Kind, Reason, end_of, event_key};
 use super::record::Record;
 use super::view::View;

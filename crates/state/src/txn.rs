@@ -8,7 +8,8 @@ use bytes::Bytes;
 use super::command::{
     Applied, Compare, DELETE_MAX, Keep, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
 };
-use super::deletions::{Budgeted, Deletions, Source};
+use super::deletion_reads::{Budgeted, Source};
+use super::deletions::Deletions;
 use super::meter::{Cost, Meter, Stopped};
 use super::query::{Picker, Query, weight};
 use super::range_set::RangeSet;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::changed_keys::ChangedKeys;
 use super::command::KeyRange;
-use super::deletions::{Budgeted, Deletions};
+use super::deletion_reads::Budgeted;
+use super::deletions::Deletions;
 use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::leases::{self, Lease};
 use super::locks::{self, Claim};

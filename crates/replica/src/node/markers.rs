@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use super::founder::Founder;
 use super::join::Joined;
-use super::offline::Files;
 use settings::Config;
 use store::db::discard;
 use store::disk::note::{read_note, write_note};
@@ -68,18 +67,4 @@ pub(super) fn repair(db: &Path, place: Option<&Joined>) -> Result<Vec<PathBuf>, 
         telemetry::log!(ERROR, file = %path.display(), "a corrupt marker file was replaced");
     }
     Ok(found.into_iter().map(|(_, path)| path).collect())
-}
-
-/// Rebuilds corrupt markers before a node starts. The others are reported when they are read.
-///
-/// # Errors
-/// Those of the store.
-pub fn repair_before_start(config: &Config) -> Result<(), StoreError> {
-    let (disk, db) = (LinuxDisk::new(None), &config.storage.db);
-    if corrupt(&disk, db)?.is_empty() {
-        return Ok(());
-    }
-    let files = Db::exists(&disk, db)?.then(|| Files::open(db, &config.storage.log)).transpose()?;
-    let place = files.map(|files| files.place()).transpose()?.flatten();
-    repair(db, place.as_ref()).map(drop)
 }

@@ -8,7 +8,6 @@ mod clock;
 mod core;
 mod executor;
 mod foreign_clusters;
-mod foreign_files;
 mod founder;
 pub mod founding;
 mod handle;
@@ -16,7 +15,7 @@ mod handover;
 pub mod import;
 pub mod join;
 mod leader_probe;
-pub mod markers;
+mod markers;
 mod members;
 mod membership;
 mod mend;
@@ -47,7 +46,6 @@ use tokio::sync::{self, mpsc};
 pub use self::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
 pub use self::core::{Core, CoreOptions, Unavailable};
 pub use clock::wall_ms;
-pub use foreign_files::refuse_foreign_files;
 pub use handle::{
     BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, PeerError, ReadError,
     WriteError,

@@ -9,7 +9,6 @@ use store::disk::{beside, parent};
 use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
 use super::core::CoreOptions;
-use super::foreign_files::refuse_foreign_files;
 use super::markers;
 use super::open::{OpenOptions, node_ids};
 use super::random::{chance, draw_cluster};
@@ -35,7 +34,7 @@ impl std::fmt::Debug for Locks {
 
 pub(super) fn lock(disk: &dyn Disk, config: &Config) -> Result<Locks, StoreError> {
     let (db, log) = (&config.storage.db, &config.storage.log);
-    refuse_foreign_files(db, log)?;
+    store::refuse_foreign_files(db, log)?;
     disk.make_dir(&parent(db))?;
     disk.make_dir(log)?;
     let locks = [disk.lock(&beside(db, "lock"))?, disk.lock(&log.join("LOCK"))?];

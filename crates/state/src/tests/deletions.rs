@@ -1,7 +1,8 @@
 //! Deletions that take several entries. In tests an entry deletes three keys at once.
 
 use super::*;
-use crate::deletions::{Budgeted, Deletions};
+use crate::deletion_reads::Budgeted;
+use crate::deletions::Deletions;
 use store::Steps;
 
 const ALL: fn() -> KeyRange = || KeyRange::prefix(b"");

@@ -53,7 +53,7 @@ impl<W> Core<W> {
     pub(super) fn blocks_writes(&self) -> bool {
         self.raft.is_disk_stalled()
             && self.syncing
-            && self.ticks - self.wrote_at_tick > 2 * u64::from(self.options.active_ticks)
+            && self.ticks - self.wrote_at_tick > u64::from(self.options.active_ticks / 2)
             && self.raft.commit() >= self.log.written().index
             && self.raft.most_caught_up().is_some()
     }

@@ -7,6 +7,20 @@
 mod backup;
 mod dump;
 mod json;
+/// Rebuilds corrupt markers before a node starts. The others are reported when they are read.
+///
+/// # Errors
+/// Those of the store.
+pub fn repair_markers(config: &settings::Config) -> Result<(), StoreError> {
+    let (disk, db) = (store::disk::LinuxDisk::new(None), &config.storage.db);
+    if markers::corrupt(&disk, db)?.is_empty() {
+        return Ok(());
+    }
+    let files = Db::exists(&disk, db)?.then(|| Files::open(db, &config.storage.log)).transpose()?;
+    let place = files.map(|files| files.place()).transpose()?.flatten();
+    markers::repair(db, place.as_ref()).map(drop)
+}
+
 #[cfg(test)]
 mod tests;
 

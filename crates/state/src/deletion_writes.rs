@@ -4,20 +4,20 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{Deletion, LATE, PIECE, Part, Place, UNCOUNTED, deletion_key};
-use crate::command::KeyRange;
-use crate::history::Reason;
-use crate::leases::{ENDING, attached_prefix, corrupt};
-use crate::locks::lease_locks_prefix;
-use crate::record::OwnedRecord;
-use crate::state::{Current, State, as_slices, prefix_bounds};
-use crate::txn::Answers;
+use super::command::KeyRange;
+use super::deletions::{Deletion, LATE, PIECE, Part, Place, UNCOUNTED, deletion_key};
+use super::history::Reason;
+use super::leases::{ENDING, attached_prefix, corrupt};
+use super::locks::lease_locks_prefix;
+use super::record::OwnedRecord;
+use super::state::{Current, State, as_slices, prefix_bounds};
+use super::txn::Answers;
 use store::{StoreError, Tree};
 
 impl State<'_, '_> {
     /// Deletes all keys of a range. Returns their number, and the records that fit the answer, if
     /// there is one.
-    pub(crate) fn delete_keys(
+    pub(super) fn delete_keys(
         &mut self,
         range: &KeyRange,
         answers: Option<&mut Answers>,
@@ -146,7 +146,7 @@ impl State<'_, '_> {
 
     /// Cuts a key that is about to be created out of the deleted ranges, so that reads can still
     /// seek past the rest. The caller has removed its old record.
-    pub(crate) fn exclude(&mut self, key: &[u8]) -> Result<(), StoreError> {
+    pub(super) fn exclude(&mut self, key: &[u8]) -> Result<(), StoreError> {
         if self.deletions.is_empty()
             || !self.is_bounded()
             || self.deletions.len() >= self.limits.split_unfinished
@@ -173,7 +173,7 @@ impl State<'_, '_> {
 
     /// Ends a lease: deletes its keys and releases its locks. Returns the number of keys; `None`:
     /// there is no such lease, or it has ended before.
-    pub(crate) fn end(&mut self, id: u64) -> Result<Option<u64>, StoreError> {
+    pub(super) fn end(&mut self, id: u64) -> Result<Option<u64>, StoreError> {
         let lease = self.any_lease(id)?.filter(|_| !self.deletions.has_lease(id));
         let Some(lease) = lease else { return Ok(None) };
         if !self.defers() || self.has_room_for_lease(id)? {
@@ -217,7 +217,7 @@ impl State<'_, '_> {
     }
 
     /// Removes a key that was deleted before.
-    pub(crate) fn remove_deleted(
+    pub(super) fn remove_deleted(
         &mut self,
         (nth, part): Place,
         key: &[u8],
@@ -238,7 +238,7 @@ impl State<'_, '_> {
 
     /// Removes keys of the unfinished deletions, the oldest first, as far as there is room. Returns
     /// whether there are more.
-    pub(crate) fn continue_deletions(&mut self) -> Result<bool, StoreError> {
+    pub(super) fn continue_deletions(&mut self) -> Result<bool, StoreError> {
         while let Some(nth) = self.deletions.0.iter().position(|it| !it.parts.is_empty()) {
             let finished = match self.deletions.0[nth].parts[0].0.clone() {
                 Part::Range(range) => self.remove_range(nth, &range)?,
@@ -348,7 +348,7 @@ impl State<'_, '_> {
     }
 
     /// Stores what this entry has changed in the unfinished deletions.
-    pub(crate) fn close(mut self) -> Result<(), StoreError> {
+    pub(super) fn close(mut self) -> Result<(), StoreError> {
         for deletion in std::mem::take(&mut self.deletions.0) {
             let stored_key = deletion_key(deletion.revision);
             let old = deletion.stored.as_deref();

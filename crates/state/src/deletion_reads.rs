@@ -8,13 +8,13 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{Deletions, PIECE, Part, Place, UNCOUNTED};
-use crate::command::KeyRange;
-use crate::decode;
-use crate::history::Reason;
-use crate::leases::{attached_key, attached_prefix};
-use crate::record::Record;
-use crate::state::{as_slices, prefix_bounds};
+use super::command::KeyRange;
+use super::decode;
+use super::deletions::{Deletions, PIECE, Part, Place, UNCOUNTED};
+use super::history::Reason;
+use super::leases::{attached_key, attached_prefix};
+use super::record::Record;
+use super::state::{as_slices, prefix_bounds};
 use store::{DbState, Snapshot, Steps, StoreError, Tree, Txn};
 
 /// So many ranges are compared with a key or a range in the time of one step.
@@ -27,7 +27,7 @@ const ALL_DELETED: u64 = u64::MAX;
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 /// Where to read pairs: a snapshot, or a batch of entries.
-pub(crate) trait Source {
+pub(super) trait Source {
     fn db_state(&self) -> &DbState;
 
     /// Charges for work beside the reads.
@@ -45,13 +45,13 @@ pub(crate) trait Source {
 }
 
 /// A snapshot whose reads are charged as those of a batch are.
-pub(crate) struct Budgeted<'a> {
-    pub(crate) snapshot: &'a Snapshot,
-    pub(crate) steps: Steps,
+pub(super) struct Budgeted<'a> {
+    pub(super) snapshot: &'a Snapshot,
+    pub(super) steps: Steps,
 }
 
 impl<'a> Budgeted<'a> {
-    pub(crate) fn unlimited(snapshot: &'a Snapshot) -> Self {
+    pub(super) fn unlimited(snapshot: &'a Snapshot) -> Self {
         Self { snapshot, steps: Steps::UNLIMITED }
     }
 }
@@ -274,7 +274,7 @@ impl Deletions {
 
     /// Calls `visit` with each key of a range in order, without deleted ones, until it returns
     /// `false`.
-    pub(crate) fn visit<E: From<StoreError>>(
+    pub(super) fn visit<E: From<StoreError>>(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -284,7 +284,7 @@ impl Deletions {
     }
 
     /// Like [`Deletions::visit`], without the keys deleted up to `revision`, and in any direction.
-    pub(crate) fn visit_at<E: From<StoreError>>(
+    pub(super) fn visit_at<E: From<StoreError>>(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -316,7 +316,7 @@ impl Deletions {
     }
 
     /// Counts the keys of a range, without deleted ones.
-    pub(crate) fn count(
+    pub(super) fn count(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -325,7 +325,7 @@ impl Deletions {
     }
 
     /// Counts the keys of a range that are in the tree, without those deleted up to `revision`.
-    pub(crate) fn count_at(
+    pub(super) fn count_at(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -386,7 +386,7 @@ impl Deletions {
     }
 
     /// Counts the keys of a lease, without deleted ones.
-    pub(crate) fn count_lease(
+    pub(super) fn count_lease(
         &self,
         source: &mut impl Source,
         lease: u64,
@@ -419,7 +419,7 @@ impl Deletions {
 
     /// Calls `visit` with each key of a lease in order, without deleted ones, until it returns
     /// `false`.
-    pub(crate) fn visit_lease(
+    pub(super) fn visit_lease(
         &self,
         source: &mut impl Source,
         lease: u64,
@@ -448,7 +448,7 @@ impl Deletions {
 
     /// The revisions after `revision` whose deletions are not finished, and why the keys that are
     /// left were deleted.
-    pub(crate) fn after(&self, revision: u64) -> impl Iterator<Item = (u64, Vec<Unfinished>)> {
+    pub(super) fn after(&self, revision: u64) -> impl Iterator<Item = (u64, Vec<Unfinished>)> {
         let first = self.0.partition_point(|deletion| deletion.revision <= revision);
         self.0.iter().enumerate().skip(first).map(|(nth, deletion)| {
             let parts = deletion.parts.iter().enumerate().map(|(place, (part, left))| Unfinished {
@@ -471,19 +471,19 @@ impl Segment {
 
 /// A range or lease whose keys are not all removed.
 #[derive(Clone, Debug)]
-pub(crate) struct Unfinished {
+pub(super) struct Unfinished {
     place: Place,
     part: Part,
     left: u64,
 }
 
 impl Unfinished {
-    pub(crate) fn reason(&self) -> Reason {
+    pub(super) fn reason(&self) -> Reason {
         self.part.reason()
     }
 
     /// Counts the keys of a range that are still to be removed.
-    pub(crate) fn left_in(
+    pub(super) fn left_in(
         &self,
         deletions: &Deletions,
         source: &mut impl Source,
@@ -502,7 +502,7 @@ impl Unfinished {
 
     /// Calls `visit` with each record within `range` that is still to be removed, in order, until it
     /// returns `false`. The result says whether it never did.
-    pub(crate) fn visit(
+    pub(super) fn visit(
         &self,
         deletions: &Deletions,
         source: &mut impl Source,

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use store::StoreError;
-use store::disk::map::PAGE;
-use store::log::is_log_file;
+use crate::StoreError;
+use crate::disk::map::PAGE;
+use crate::log::is_log_file;
 
 /// The offset and the bytes by which a database is recognized, and what it is.
 const SIGNATURES: [(u64, &[u8], &str); 3] = [
