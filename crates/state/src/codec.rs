@@ -304,6 +304,7 @@ const WHOLE_TXN: u8 = 13;
 const SWEEP_OF_OLD: u8 = 14;
 const COMPACT: u8 = 15;
 const ALARM: u8 = 16;
+const COMPACT_BEFORE: u8 = 17;
 
 impl Code for Command {
     fn put(&self, out: &mut Vec<u8>) {
@@ -382,6 +383,10 @@ impl Code for Command {
                 out.push(COMPACT);
                 revision.put(out);
             }
+            Self::CompactBefore { revision } => {
+                out.push(COMPACT_BEFORE);
+                revision.put(out);
+            }
             Self::Alarm { member, raised } => {
                 out.push(ALARM);
                 (*member, *raised).put(out);
@@ -434,6 +439,7 @@ impl Code for Command {
                 Self::Sweep(Sweep { young, ..Sweep::parse(input)? })
             }
             COMPACT => Self::Compact { revision: u64::parse(input)? },
+            COMPACT_BEFORE => Self::CompactBefore { revision: u64::parse(input)? },
             ALARM => Self::Alarm { member: u64::parse(input)?, raised: bool::parse(input)? },
             _ => return None,
         })
@@ -456,6 +462,17 @@ const ONCE: u8 = 64;
 const FENCE: u8 = 65;
 const WALL: u8 = 66;
 const OWNER: u8 = 67;
+
+/// Is this a sweep or a compaction? Other requests are not decoded.
+pub(super) fn trims_history(payload: &Bytes) -> bool {
+    let rest = if payload.first() == Some(&WALL) { payload.get(9..) } else { Some(&payload[..]) };
+    let first = rest.and_then(<[u8]>::first);
+    matches!(first, Some(&(SWEEP | SWEEP_OF_OLD | COMPACT | COMPACT_BEFORE | OWNER | ONCE | FENCE)))
+        && Request::decode(payload).is_some_and(|request| {
+            use Command::{Compact, CompactBefore, Sweep};
+            matches!(request.command, Sweep(_) | Compact { .. } | CompactBefore { .. })
+        })
+}
 
 impl Request {
     /// Encodes the payload of a log entry.
@@ -586,6 +603,7 @@ mod tests {
                 whole: true,
             }),
             Command::Compact { revision: 3 },
+            Command::CompactBefore { revision: 3 },
             Command::Alarm { member: 2, raised: true },
             Command::Sweep(Sweep { young: Some(8), ..Sweep::default() }),
             Command::Batch(vec![

@@ -171,6 +171,11 @@ pub enum Command {
         /// The oldest revision whose state can still be read afterwards.
         revision: u64,
     },
+    /// The same as etcd does it: the changes of the oldest readable revision stay, for watches.
+    CompactBefore {
+        /// The oldest revision whose state can still be read afterwards.
+        revision: u64,
+    },
     /// Raise or clear an operator's alarm: see `alarms.rs`.
     Alarm {
         /// The member that the operator names.
@@ -493,6 +498,7 @@ impl Command {
             | Self::Unlock { .. }
             | Self::Sweep(_)
             | Self::Compact { .. }
+            | Self::CompactBefore { .. }
             | Self::Alarm { .. } => 1,
         };
         steps as u64
@@ -517,6 +523,9 @@ impl Command {
     /// The oldest rules that know this command.
     #[must_use]
     pub fn rules(&self) -> Rules {
+        if let Self::CompactBefore { .. } = self {
+            return Rules(6);
+        }
         let is_newer = matches!(self, Self::Txn(txn) if !txn.is_plain())
             || matches!(self, Self::Sweep(sweep) if sweep.young.is_some())
             || matches!(self, Self::Compact { .. } | Self::Alarm { .. });
@@ -538,6 +547,7 @@ impl Command {
             | Self::Unlock { .. }
             | Self::Sweep(_)
             | Self::Compact { .. }
+            | Self::CompactBefore { .. }
             | Self::Alarm { .. } => false,
         }
     }

@@ -30,6 +30,7 @@ mod idempotency;
 mod leases;
 mod limits;
 mod locks;
+mod marks;
 mod meter;
 mod outcome;
 mod past;
@@ -73,6 +74,7 @@ pub use view::{Item, LeaseView, LockView, Range, View, keys};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
+use marks::Mark;
 use prefetch::prefetch;
 use raft::types::{EntryKind, Rules};
 use state::{Current, State};
@@ -112,6 +114,12 @@ pub fn apply_all(
     Ok(outcomes)
 }
 
+/// May this entry remove changes from the history?
+#[must_use]
+pub fn trims_history(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Command && codec::trims_history(&entry.payload)
+}
+
 fn request_of(entry: &Entry) -> Option<Request> {
     (entry.kind == EntryKind::Command).then(|| Request::decode(&entry.payload))?
 }
@@ -125,7 +133,16 @@ fn apply_decoded(
     let applied = match entry.kind {
         EntryKind::Command => Some(apply_command(txn, entry, request, limits)?),
         EntryKind::Config => {
-            txn.state_mut().membership = entry.payload.to_vec();
+            let old = std::mem::replace(&mut txn.state_mut().membership, entry.payload.to_vec());
+            let highest = marks::highest_member(&old);
+            if txn.state().rules >= rules::BOUNDED
+                && highest > marks::highest_member(&entry.payload)
+            {
+                let request = Command::Batch(Vec::new()).into();
+                let mut state = State::new(txn, entry.id.index.0, &request, limits)?;
+                state.raise(Mark::RemovedMember, highest)?;
+                state.close()?;
+            }
             None
         }
         EntryKind::Rules => {
@@ -228,6 +245,11 @@ impl State<'_, '_> {
             }
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Compact { revision } => Ok(self.compact(*revision)),
+            Command::CompactBefore { revision } => {
+                let revision = self.txn.state().revision.min(*revision);
+                self.raise(Mark::OldestRevision, revision)?;
+                Ok(self.compact(revision.saturating_sub(1)))
+            }
             Command::Alarm { member, raised } => self.alarm(*member, *raised),
         }
     }

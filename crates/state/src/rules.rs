@@ -16,7 +16,7 @@
 //! | 3 | 0.2.0 | large deletions take several entries (`deletions.rs`), long values move to the history, and records have the time of day |
 //! | 4 | 0.2.0 | the holder of a lock and the clients in its queue have the time since when |
 //! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
-//! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once |
+//! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once; the numbers of `marks.rs` |
 
 use xxhash_rust::xxh3::Xxh3;
 

@@ -249,6 +249,10 @@ impl Model {
                 self.compact = self.compact.max(self.revision.min(*revision));
                 Applied::Tidied { more: true }
             }
+            Command::CompactBefore { revision } => {
+                self.compact = self.compact.max(self.revision.min(*revision).saturating_sub(1));
+                Applied::Tidied { more: true }
+            }
             Command::Alarm { member, raised } => {
                 let all = &mut self.alarms;
                 Applied::Alarmed {

@@ -653,6 +653,13 @@ impl Db {
         self.disk.free_bytes(&parent(&self.options.path))
     }
 
+    /// By how many bytes the state can grow before the disk or the map is full.
+    #[must_use]
+    pub fn room(&self) -> u64 {
+        let end = self.free_bytes().map_or(u64::MAX, |free| free.saturating_add(self.size_bytes()));
+        end.min(self.options.map_max).saturating_sub(self.live_bytes())
+    }
+
     /// Bytes used by the newest state.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {

@@ -4,6 +4,8 @@ use crate::error::StoreError;
 
 /// A value costs one more step for each of so many bytes, because its checksum is verified.
 const BYTES_PER_STEP: usize = 1024;
+/// When an entry visits a longer value again, it pays for this length.
+pub(super) const LONG_VALUE: usize = 64 << 10;
 
 /// The steps taken so far, and how many are allowed.
 #[derive(Clone, Copy, Debug)]

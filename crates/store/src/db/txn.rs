@@ -3,6 +3,7 @@
 //! Every read of a batch is charged in [`Steps`], so a caller can limit the work of any code that
 //! reads through it. The price depends only on keys and values, never on how pages hold them.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::meta::{MEMBERSHIP_MAX, ROOTS, Root};
 use super::page::{KEY_MAX, VALUE_MAX};
 use super::prefetch::prefetch;
 use super::scan::Cursor;
-use super::steps::Steps;
+use super::steps::{LONG_VALUE, Steps};
 use super::tree::{self, PageBatch, TreeWriter};
 use super::{Db, DbState, Snapshot, Tree};
 use crate::disk::map::PAGE;
@@ -28,6 +29,9 @@ pub struct Txn<'a> {
     /// Did every change succeed? A batch with a half-done change must not be published.
     whole: bool,
     steps: Steps,
+    /// The keys of the long values that visits have paid for within the current budget. The checksum
+    /// of a value is verified once.
+    paid: BTreeSet<(u8, Vec<u8>)>,
     is_preview: bool,
 }
 
@@ -38,7 +42,16 @@ impl<'a> Txn<'a> {
     pub(crate) fn new(db: &'a mut Db) -> Self {
         let (roots, state) = (db.current.roots, db.current.state.clone());
         let batch = PageBatch { pool: std::mem::take(&mut db.pool), ..PageBatch::default() };
-        Self { batch, roots, state, whole: true, steps: Steps::UNLIMITED, is_preview: false, db }
+        Self {
+            batch,
+            roots,
+            state,
+            whole: true,
+            steps: Steps::UNLIMITED,
+            paid: BTreeSet::new(),
+            is_preview: false,
+            db,
+        }
     }
 }
 
@@ -68,6 +81,9 @@ impl Txn<'_> {
         self.steps.limit = outer.min(self.steps.taken.saturating_add(steps));
         let result = work(self);
         self.steps.limit = outer;
+        if outer == u64::MAX {
+            self.paid.clear();
+        }
         result
     }
 
@@ -144,18 +160,21 @@ impl Txn<'_> {
         reverse: bool,
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
-        let mut steps = self.steps;
+        let (mut steps, mut paid) = (self.steps, std::mem::take(&mut self.paid));
         steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
             let mut walk = Cursor::new(work, *root, bounds, reverse);
             while let Some((key, value)) = walk.next()? {
-                if steps.charge_pair(value).is_err() || !visit(key, value) {
+                let is_long = value.len() >= LONG_VALUE && steps.limit < u64::MAX;
+                let is_paid = is_long && !paid.insert((tree as u8, key.to_vec()));
+                let charged = if is_paid { &value[..LONG_VALUE] } else { value };
+                if steps.charge_pair(charged).is_err() || !visit(key, value) {
                     break;
                 }
             }
             Ok(())
         })?;
-        self.steps = steps;
+        (self.steps, self.paid) = (steps, paid);
         self.steps.charge(0)
     }
 
