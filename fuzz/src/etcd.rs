@@ -37,6 +37,9 @@ pub fn run(data: &[u8]) {
     round_trips::<TxnRequest>(data);
     round_trips::<WatchRequest>(data);
     round_trips::<MemberAddRequest>(data);
+    if let Ok(Some((plain, taken))) = Codec::Grpc.decompress_first(data, 1000) {
+        assert!(plain.len() <= 1005 && taken <= data.len());
+    }
     assert_eq!(repaired(data, 7), repaired(data, usize::MAX));
 }
 
@@ -48,6 +51,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         br#"{"create_request":{"start_revision":"-3","filters":[1]},"peerURLs":["a"]}"#,
         b"\0\0\0\0\x0b\x12\x09\x22\x07\x12\x05\x12\x03\x0a\x01a",
         b"\0\0\0\0\x06\x0a\x04\x2a\x02\x01\x00",
+        b"\x01\0\0\0\x14\x1f\x8b\x08\0\0\0\0\0\0\x03\x03\0\0\0\0\0\0\0\0\0",
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x0d\x01\x04\0\0\0\x01\x83\x41\x0ahttp://a:1",
     ]
     .map(<[u8]>::to_vec)

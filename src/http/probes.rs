@@ -16,7 +16,7 @@ use tower::ServiceExt;
 
 use super::connection::{Admission, accept};
 use super::request::layer::{REQUEST_ID, request_id, write_problem};
-use super::request::{ApiError, Edge};
+use super::request::{ApiError, Edge, is_probe};
 use super::router::router;
 use super::routes::waiting;
 use crate::config::Config;
@@ -88,9 +88,9 @@ impl Probes {
 async fn only_probes(request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
     let mut response = match request.uri().path() {
-        "/livez" | "/readyz" | "/metrics" => next.run(request).await,
+        path if is_probe(path) || path == "/metrics" => next.run(request).await,
         path => ApiError::NotFound(format!(
-            "there is no route {path} here, but only /livez, /readyz and /metrics"
+            "there is no route {path} here, but only /livez, /readyz, /health and /metrics"
         ))
         .into_response(),
     };

@@ -203,7 +203,7 @@ fn the_password_is_a_token() {
     let write = |grpc: &Http2| {
         grpc.call::<PutResponse>("KV/Put", &message::<PutRequest>(json!({"key": "a"})))
     };
-    assert_eq!(write(&grpc), Err("16 etcdserver: invalid auth token".into()));
+    assert_eq!(write(&grpc), Err("3 etcdserver: user name is empty".into()));
     wait("the health needs no token", || {
         let health = grpc.call("grpc.health.v1.Health/Check", &HealthCheckRequest::default());
         (health == Ok(HealthCheckResponse { status: ServingStatus::Serving })).then_some(())

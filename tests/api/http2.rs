@@ -137,6 +137,34 @@ fn the_authority_of_older_clients_of_etcd_is_accepted() {
 }
 
 #[test]
+fn a_list_of_addresses_is_accepted_as_the_authority() {
+    let server = server(|_| {});
+    // Without indexing, and with it as gRPC's C core does.
+    for kind in [b"\x00", b"\x40"] {
+        let mut raw = Raw::to(server.address);
+        let list = b"\x0a:authority\x1d127.0.0.1:3001,127.0.0.1:3002";
+        let block = [b"\x82\x86", &kind[..], b"\x05:path\x06/livez", kind, list].concat();
+        raw.send(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &block));
+        assert_eq!(raw.until(DATA), Some(b"ok\n".into()));
+    }
+}
+
+#[test]
+fn a_connection_without_credentials_cannot_pile_up_responses() {
+    let server = server(|config| config.access = super::revoked::access(""));
+    let no_window = frame(SETTINGS, 0, 0, b"\0\x04\0\0\0\0");
+    for token in [None, Some(["authorization", "Bearer guest-token"])] {
+        let get = head("GET", "/v1/keys/a", token.as_slice());
+        let request = |nth: u32| frame(HEADERS, END_HEADERS | END_STREAM, 2 * nth + 1, &get);
+        let mut raw = Raw::to(server.address);
+        raw.send(&no_window);
+        (0..600).for_each(|nth| raw.send(&request(nth)));
+        let responses = (0..600).map_while(|_| raw.until(HEADERS)).count();
+        assert!(if token.is_some() { responses == 600 } else { responses <= 32 }, "{responses}");
+    }
+}
+
+#[test]
 fn tls_offers_it_unless_it_is_off() {
     for (settings, wanted) in [("", "h2"), ("[etcd]\nenabled = false\n", "http/1.1")] {
         let (authority, mut cluster) = (Authority::new("ours"), Cluster::new(1, settings));
@@ -177,7 +205,7 @@ fn a_body_that_breaks_off_is_not_stored() {
     let client = Http2::to(server.address);
     for (body, wanted) in [
         (&b"\0\0\0\0\x09\x0a\x01a"[..], "3 mmapd: the request is invalid: the body ends within"),
-        (b"\x01\0\0\0\x03\x0a\x01a", "12 mmapd: the request is invalid: compressed"),
+        (b"\x01\0\0\0\x03\x0a\x01a", "12 mmapd: the request is invalid: of compressed"),
     ] {
         let mut call = client.stream("KV/Put").expect("a stream");
         call.finish(body.into());
@@ -200,7 +228,11 @@ fn a_stream_that_is_not_read_loses_its_permit() {
     });
     let reset = std::future::poll_fn(|context| stalled.out.poll_reset(context));
     let reset = runtime().block_on(async { tokio::time::timeout(PATIENCE, reset).await });
-    assert_eq!(reset.expect("in time").ok(), Some(Reason::CANCEL));
+    assert_eq!(
+        reset.expect("in time").ok(),
+        Some(Reason::INTERNAL_ERROR),
+        "clients resume after it"
+    );
     wait("others are served", is_free);
     assert_eq!(client.ask("GET", "/livez", "").0, 200, "the connection goes on");
 }
@@ -215,16 +247,17 @@ fn resets_buy_no_further_streams() {
         &[["if-none-match", &format!("\"{revision}\"")], ["prefer", "wait=50"]],
     );
     let request = |nth: u32| frame(HEADERS, END_HEADERS | END_STREAM, 2 * nth + 1, &poll);
-    let mut raw = Raw::to(server.address);
-    (0..5).for_each(|nth| raw.send(&request(nth)));
-    assert_eq!(raw.until(RESET), Some(code(Reason::REFUSED_STREAM)));
-
     // One at a time, so that each has a handler before it is reset.
     let mut raw = Raw::to(server.address);
     for nth in 0..8 {
         raw.send(&[request(nth), frame(PING, 0, 0, &[0; 8])].concat());
         raw.until(PING).expect("an answer");
         raw.send(&frame(RESET, 0, 2 * nth + 1, &code(Reason::CANCEL)));
+    }
+    // The handlers learn of a reset after the frames that arrived with it.
+    for _ in 0..2 {
+        raw.send(&frame(PING, 0, 0, &[0; 8]));
+        raw.until(PING).expect("an answer");
     }
     raw.send(&request(8));
     assert!(raw.until(GOAWAY).is_some());

@@ -13,6 +13,7 @@ mod cli;
 mod client;
 mod dumps;
 mod etcd_calls;
+mod etcd_clients;
 mod etcd_streams;
 mod forms;
 mod guards;

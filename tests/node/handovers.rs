@@ -37,6 +37,34 @@ fn only_a_voter_that_is_there_may_lead_next() {
     assert_eq!(ask(&mut alone, 1, None), Err(NotHandedOver::Alone));
 }
 
+/// One pause of two seconds, and half a second for each further election.
+#[test]
+fn a_key_expires_neither_early_nor_much_later_while_leaders_change() {
+    for every in [40, 60, 200] {
+        let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+        let pass = |lab: &mut Lab| {
+            lab.now_us += 25_000;
+            lab.go_on(&ALL, 1);
+        };
+        (0..100).for_each(|_| pass(&mut lab));
+        lab.put_for(1, "short", "1", 3000);
+        let (start_us, mut elections) = (lab.now_us, 0);
+        for tick in 1..1000 {
+            pass(&mut lab);
+            if tick > 4 && lab.get(1, "short").is_none() {
+                break;
+            }
+            if tick % every == 0 {
+                let leader = ALL.into_iter().find(|id| lab.leads(*id)).expect("a leader");
+                elections += u64::from(ask(&mut lab, leader, None).is_ok());
+            }
+        }
+        let took_ms = (lab.now_us - start_us) / 1000;
+        let latest_ms = 3000 + 1500 + elections * (500 + 100) + 200;
+        assert!((3000..latest_ms).contains(&took_ms), "{took_ms} ms, {elections} elections");
+    }
+}
+
 #[test]
 fn a_voter_that_lacks_too_much_may_not_lead_next() {
     for (lacks, outcome) in [(1024, Ok(3)), (1025, Err(NotHandedOver::Behind(NodeId(3), 1025)))] {

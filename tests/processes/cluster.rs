@@ -475,6 +475,8 @@ fn a_damaged_database_is_made_anew_from_the_others() {
         put(&mut client, &format!("k{n}"), &value(1, n));
     }
     wait("the log begins after the first entry", || {
+        // The log is kept for the older of two checkpoints, so that may need more writes.
+        put(&mut client, "k299", &value(1, 299));
         (cluster.nodes[victim].number("first_log_index")? > 1).then_some(())
     });
     // Noticed at the start: everything but the meta pages is damaged.

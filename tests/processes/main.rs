@@ -27,6 +27,7 @@ mod net;
 mod overview;
 mod readers;
 mod remedies;
+mod resuming;
 mod skip;
 mod snapshots;
 mod sse;

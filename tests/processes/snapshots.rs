@@ -157,6 +157,10 @@ fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_later() {
     let cluster = Cluster::start(1, TINY_LOG);
     let first = &cluster.nodes[0];
     write_mebibytes(&mut first.client(), 60);
+    wait("an older snapshot, which would fit, is no longer of use", || {
+        first.client().put("filler", vec![b'x'; 64 << 10]).ok()?;
+        (first.number("first_log_index")? > 58).then_some(())
+    });
     let dir = tempfile::tempdir().expect("a temporary directory");
     let small = dir.path().join("small");
     let Some(mounted) = Mounted::new(&small, 48 << 20) else { return };

@@ -318,7 +318,8 @@ fn who_takes_nothing_is_cut_off() {
 #[test]
 fn a_state_that_arrives_whole_leaves_no_gap() {
     let small = "[storage]\nsegment = \"256KiB\"\ncheckpoint_log = \"256KiB\"\n\
-        checkpoint_interval = \"200ms\"\nlog_retain = \"256KiB\"\n";
+        checkpoint_interval = \"200ms\"\nlog_retain = \"256KiB\"\n\
+        [raft]\nmax_batch = \"64KiB\"\nmax_inflight_bytes = \"128KiB\"\n";
     let cluster = Cluster::start(3, small);
     let (leader, _) = cluster.leader_after(0);
     let sleeper = &cluster.nodes[(leader + 1) % 3];
@@ -336,7 +337,8 @@ fn a_state_that_arrives_whole_leaves_no_gap() {
             written.push(put(&mut client, &format!("a{n}"), &value));
             put(&mut client, "other", &value);
         }
-        (first_log_index()? > applied + 1).then_some(())
+        // The first entries wait for it in its socket.
+        (first_log_index()? > applied + 100).then_some(())
     });
     sleeper.signal(Signal::CONT);
     let seen: Vec<u64> = written.iter().flat_map(|_| revisions(&stream.change())).collect();

@@ -116,6 +116,10 @@ impl Exchange<'_> {
         drop(self.out.send_data(Codec::Grpc.encode(message), false));
     }
 
+    pub(crate) fn send_raw(&mut self, bytes: Bytes) {
+        drop(self.out.send_data(bytes, false));
+    }
+
     pub(crate) fn finish(&mut self, last: Bytes) {
         drop(self.out.send_data(last, true));
     }

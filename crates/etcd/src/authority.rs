@@ -1,5 +1,6 @@
-//! Repairs the `:authority` of etcd's Go clients. Version 3.4 sends a whole URL there for calls of
-//! maintenance, and 3.5.0 sends `#initially=[...]` for all. Both are illegal, and `h2` refuses them.
+//! Repairs the `:authority` of etcd's clients. Go's version 3.4 sends a whole URL there for calls of
+//! maintenance, and 3.5.0 sends `#initially=[...]` for all. gRPC's C core, which the clients in Python,
+//! C++ and Ruby use, sends its whole list of addresses. All are illegal, and `h2` rejects them.
 //!
 //! Such a value becomes `localhost`. That is shorter, so the server's table of HPACK still has each
 //! entry that the client's has. Names of hosts only keep browsers out, and no browser sends these.
@@ -17,8 +18,8 @@ const PAYLOAD_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 /// With these flags other fields come before the headers. Go's clients set neither.
 const PADDED_OR_PRIORITY: u8 = 0x28;
-/// A new value for `:authority` (RFC 7541, 6.2.1).
-const AUTHORITY: u8 = 0x41;
+/// The index of `:authority` in the static table (RFC 7541, appendix A).
+const AUTHORITY: usize = 1;
 /// How the illegal values begin: as they are, and in the code of RFC 7541, appendix B.
 const PLAIN: [&[u8]; 3] = [b"http://", b"https://", b"#i"];
 const HUFFMAN: [&[u8]; 3] = [b"\x9d\x29\xae\xe3\x0c", b"\x9d\x29\xad\x17\x18", b"\xff\xa3"];
@@ -87,20 +88,35 @@ fn illegal_value(block: &[u8]) -> Option<Range<usize>> {
         match first {
             0x80.. => drop(integer(block, &mut at, 0x7f)?),
             0x20..=0x3f => drop(integer(block, &mut at, 0x1f)?),
-            AUTHORITY.. => {
-                integer(block, &mut at, 0x3f)?;
-                let (start, len) = (at, integer(block, &mut at, 0x7f)?);
-                let value = block.get(at..at + len)?;
-                at += len;
-                if first == AUTHORITY {
-                    let illegal = if block[start] < 0x80 { PLAIN } else { HUFFMAN };
-                    return illegal.iter().any(|it| value.starts_with(it)).then_some(start..at);
+            _ => {
+                let is_authority =
+                    match integer(block, &mut at, if first < 0x40 { 0x0f } else { 0x3f })? {
+                        0 => string(block, &mut at)? == b":authority",
+                        index => index == AUTHORITY,
+                    };
+                let (start, value) = (at, string(block, &mut at)?);
+                if is_authority {
+                    let is_plain = block[start] < 0x80;
+                    let illegal = if is_plain { PLAIN } else { HUFFMAN };
+                    let is_illegal = illegal.iter().any(|it| value.starts_with(it));
+                    return (is_illegal || is_plain && is_list(value)).then_some(start..at);
                 }
             }
-            // Go's clients send no such field before it.
-            _ => return None,
         }
     }
+}
+
+/// Does this name several addresses with ports?
+fn is_list(value: &[u8]) -> bool {
+    let with_port = value.split(|byte| *byte == b',').filter(|address| address.contains(&b':'));
+    value.len() >= REPLACEMENT.len() && with_port.count() > 1
+}
+
+/// A string behind its length (RFC 7541, 5.2).
+fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
+    let len = integer(block, at, 0x7f)?;
+    *at += len;
+    block.get(*at - len..*at)
 }
 
 /// A number that begins in the bits of `mask` (RFC 7541, 5.1).

@@ -2,13 +2,18 @@
 
 #![expect(clippy::big_endian_bytes, reason = "gRPC has its lengths in that order")]
 
+use std::io::Read;
+
 use bytes::{Buf as _, Bytes};
+use flate2::bufread::MultiGzDecoder;
 use serde_json::{Deserializer, Value};
 
 use crate::message::{Malformed, Message, Room};
 
 /// The bytes before a message of gRPC: whether it is compressed, and its length.
 const PREFIX: usize = 5;
+/// How a gzip member begins (RFC 1952, 2.3.1).
+const GZIP: &[u8] = &[0x1f, 0x8b];
 
 /// How a body carries messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,14 +103,52 @@ impl Codec {
             return Ok(false);
         };
         let len = u32::from_be_bytes(*len) as usize;
-        if compressed != 0 {
-            return Err(Malformed::Compressed);
-        }
         if input.len() - PREFIX < len {
             return Ok(false);
         }
+        if compressed != 0 {
+            return Err(Malformed::Compressed);
+        }
         input.advance(PREFIX);
         into.merge_fields(input.split_to(len), &mut Room::new(parts)).map(|()| true)
+    }
+
+    /// If `input` begins with a complete message that is compressed with gzip: that message without
+    /// compression, and how many bytes of the input it took.
+    ///
+    /// # Errors
+    /// The message is corrupt, or has more than `most` bytes.
+    pub fn decompress_first(
+        self,
+        input: &[u8],
+        most: usize,
+    ) -> Result<Option<(Bytes, usize)>, Malformed> {
+        let (Self::Grpc, Some((&[1, ref len @ ..], rest))) =
+            (self, input.split_first_chunk::<PREFIX>())
+        else {
+            return Ok(None);
+        };
+        let packed = rest.get(..u32::from_be_bytes(*len) as usize);
+        let Some(packed) = packed.filter(|it| it.starts_with(GZIP)) else { return Ok(None) };
+        let mut plain = vec![0; PREFIX];
+        let mut decoder = Read::take(MultiGzDecoder::new(packed), (most as u64).saturating_add(1));
+        let len = decoder.read_to_end(&mut plain).map_err(Malformed::invalid)?;
+        let len = u32::try_from(len).ok().filter(|_| len <= most).ok_or(Malformed::TooLarge)?;
+        plain[1..PREFIX].copy_from_slice(&len.to_be_bytes());
+        Ok(Some((plain.into(), PREFIX + packed.len())))
+    }
+
+    /// The same for a body that is one message.
+    ///
+    /// # Errors
+    /// As [`Self::decompress_first`], or something follows the message.
+    pub fn decompress(self, body: &[u8], most: usize) -> Result<Option<Bytes>, Malformed> {
+        match self.decompress_first(body, most)? {
+            Some((_, taken)) if taken < body.len() => {
+                Err(Malformed::invalid("something follows the message"))
+            }
+            found => Ok(found.map(|(plain, _)| plain)),
+        }
     }
 
     /// Is this nothing of a message?

@@ -18,8 +18,11 @@ pub enum Malformed {
     /// They have more fields than the caller allows, or too many levels.
     #[error("the message has too many parts")]
     TooManyParts,
-    /// They are compressed.
-    #[error("compressed messages are not supported")]
+    /// They are larger than the caller allows once they are decompressed.
+    #[error("the message is too large after decompression")]
+    TooLarge,
+    /// They are compressed in another way than with gzip.
+    #[error("of compressed messages only gzip is supported")]
     Compressed,
 }
 

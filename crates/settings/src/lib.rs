@@ -144,7 +144,8 @@ pub struct Storage {
     pub history: u64,
     /// Size of these changes.
     ///
-    /// The leader's value counts.
+    /// The leader's value counts. Beyond 64MiB the history takes no more space than is still free
+    /// on its disk.
     #[serde(with = "units::size")]
     pub history_bytes: u64,
     /// Younger changes are kept beyond `storage.history`, as far as `storage.history_bytes` allows.
@@ -152,6 +153,11 @@ pub struct Storage {
     /// The leader's value counts. `0s`: only the number and the size count.
     #[serde(with = "units::duration")]
     pub history_age: Duration,
+    /// Whether the three settings above trim the history. If not, only clients do, as with etcd.
+    ///
+    /// The leader's value counts. The history is still trimmed when the disk runs low.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub auto_compaction: bool,
     /// How long the outcome of a request with an `Idempotency-Key` is kept, at most 366d.
     ///
     /// The leader's value counts.
@@ -319,7 +325,9 @@ pub struct Limits {
     /// Other members have no such limit.
     #[serde(deserialize_with = "spelling::number")]
     pub connections_per_address: u32,
-    /// Requests in progress on one connection of HTTP/2.
+    /// Requests in progress on one connection of HTTP/2. Further ones wait.
+    ///
+    /// Watches, other streams and requests that wait for a lock do not count.
     #[serde(deserialize_with = "spelling::number")]
     pub streams: u32,
     /// Requests to the data API in progress. Beyond: 429.
@@ -327,7 +335,8 @@ pub struct Limits {
     pub in_flight: u32,
     /// Bytes of their bodies and answers in memory, until a client has its answer.
     ///
-    /// One address may use three quarters. Beyond: 429, before anything is written.
+    /// One address may use three quarters. Beyond: 429, before anything is written. Writes of etcd's
+    /// API wait for room first.
     #[serde(with = "units::size")]
     pub in_flight_bytes: u64,
     /// Changed pages that stay in memory while long answers are read from an older state: [listings
@@ -693,7 +702,8 @@ impl Default for Storage {
             checkpoint_interval: Duration::from_secs(30),
             log_retain: 64 << 20,
             history: 100_000,
-            history_bytes: 64 << 20,
+            history_bytes: 1 << 30,
+            auto_compaction: true,
             history_age: Duration::from_mins(10),
             idempotency_window: Duration::from_hours(24),
             idempotency_bytes: 64 << 20,
@@ -724,7 +734,7 @@ impl Default for Limits {
         Self {
             value: 8 << 20,
             connections: 10_000,
-            connections_per_address: 1000,
+            connections_per_address: 8000,
             streams: 1024,
             in_flight: 4096,
             in_flight_bytes: 64 << 20,
@@ -732,7 +742,7 @@ impl Default for Limits {
             list_items: 1000,
             txn_operations: 1024,
             txn_bytes: 8 << 20,
-            watches: 8192,
+            watches: 131_072,
             request_timeout: Duration::from_secs(5),
             max_timeout: Duration::from_mins(1),
             headers: 64,
@@ -753,7 +763,7 @@ impl Default for Watch {
 
 impl Default for Etcd {
     fn default() -> Self {
-        Self { enabled: true, streams: 16_384, answer_bytes: 512 << 20 }
+        Self { enabled: true, streams: 131_072, answer_bytes: 512 << 20 }
     }
 }
 

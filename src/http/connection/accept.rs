@@ -23,6 +23,7 @@ use tower::ServiceExt;
 use super::arrival::{Arrival, Client};
 use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
 use super::in_flight::InFlightPermit;
+use super::limit_log::limit_reached;
 use super::limits::{ConnectionPermit, MemberAddresses, PerAddress, TotalPermit};
 use super::origin::is_from_node;
 use super::stream::{Stream, set_options};
@@ -103,7 +104,7 @@ pub(crate) async fn accept(
             };
             let certificate = stream.certificate().map(Arc::new);
             let is_node = certificate.as_ref().is_some_and(|it| access.now().is_node(it));
-            let client = Client { address: remote, certificate };
+            let client = Client { address: remote, certificate, streams: None };
             if is_http2 {
                 let stopped = async move {
                     tokio::select! {
@@ -221,6 +222,9 @@ impl Admission {
     fn admit(&self, address: IpAddr) -> Option<(ConnectionPermit, &Router)> {
         let is_member = self.members.contains(address);
         let address_permit = self.addresses.acquire(address, is_member);
+        if address_permit.is_none() {
+            limit_reached("limits.connections_per_address");
+        }
         let admitted = address_permit.and_then(|address_permit| {
             let (total, router) = self.total(is_member)?;
             Some((ConnectionPermit::new(total, address_permit), router))
@@ -233,7 +237,10 @@ impl Admission {
 
     fn total(&self, is_member: bool) -> Option<(TotalPermit, &Router)> {
         let acquire = |semaphore: &Arc<Semaphore>| semaphore.clone().try_acquire_owned().ok();
-        let usual = acquire(&self.connections).or_else(|| self.waiting.close_longest());
+        let usual = acquire(&self.connections).or_else(|| {
+            limit_reached("limits.connections");
+            self.waiting.close_longest()
+        });
         if let Some(permit) = usual {
             return Some((TotalPermit::Usual(self.waiting.add(permit)), &self.router));
         }

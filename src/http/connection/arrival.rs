@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::http::Extensions;
 
-use super::{CutHead, DisconnectSignal, InFlightPermit};
+use super::{CutHead, DisconnectSignal, InFlightPermit, Streams};
 use crate::auth::Certificate;
 
 /// The other end of a connection.
@@ -14,6 +14,8 @@ use crate::auth::Certificate;
 pub(crate) struct Client {
     pub(crate) address: SocketAddr,
     pub(crate) certificate: Option<Arc<Certificate>>,
+    /// Set if it speaks HTTP/2.
+    pub(crate) streams: Option<Arc<Streams>>,
 }
 
 /// How a request arrived.

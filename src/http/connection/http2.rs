@@ -7,6 +7,10 @@
 //! The handlers run in the task of the connection. So calls that arrive together share one batch of
 //! the log, and their answers few writes. In return, a connection uses one core at a time.
 //!
+//! A client of gRPC holds back all calls beyond the announced number of streams, without an error.
+//! So that number is higher than any limit on watches and streams. `limits.streams` counts only
+//! requests that end by themselves, and further ones wait here.
+//!
 //! `h2` limits header lists, and frames that carry nothing. It reads no further frame while it
 //! cannot send the answer to a `PING` or to `SETTINGS`.
 
@@ -20,6 +24,7 @@ use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderName, HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
@@ -34,6 +39,7 @@ use super::forbid_embedding;
 use super::framing::CutHead;
 use super::limits::ConnectionPermit;
 use super::stream::Stream;
+use super::streams::{Streams, WINDOWS};
 use crate::config::Config;
 use crate::logs::REQUEST_ID;
 use crate::node::wall_ms;
@@ -41,8 +47,9 @@ use crate::repoll::repolled;
 
 /// How the preface of a client begins (RFC 9113, 3.4). No method of HTTP/1.1 does.
 pub(super) const PREFACE: &[u8] = b"PRI";
-/// Bytes that a client may send before a handler has read them: in one stream, and in all.
-const WINDOWS: (u32, u32) = (128 << 10, 1 << 20);
+/// Until a caller with some permission has used a connection, it may have this many requests in
+/// progress, and this many in total. It is asked to close after a quarter of those.
+const UNAUTHENTICATED: (usize, usize) = (32, 512);
 /// What `h2` may spend on keeping small frames. Renewals of leases can fill the window of a stream.
 const SMALL_FRAMES: usize = 4 << 20;
 /// Bytes of one response that may wait for the socket.
@@ -73,16 +80,20 @@ async fn take_requests(
     stream: Corked<Stream>,
     flusher: &Flusher<Stream>,
     router: Router,
-    client: Client,
+    mut client: Client,
     config: Arc<Config>,
     permit: ConnectionPermit,
     stopped: impl Future<Output = ()> + Send,
 ) -> Result<(), h2::Error> {
     let (limits, http) = (&config.limits, &config.http);
-    let streams = limits.streams as usize;
+    let announced = (limits.streams.saturating_add(limits.watches))
+        .saturating_add(config.etcd.streams)
+        .min(i32::MAX.cast_unsigned());
+    let streams = Arc::new(Streams::new(limits.streams));
+    client.streams = Some(Arc::clone(&streams));
     let handshake = Builder::new()
-        .max_concurrent_streams(limits.streams)
-        .max_pending_accept_reset_streams(streams)
+        .max_concurrent_streams(announced)
+        .max_pending_accept_reset_streams(limits.streams as usize)
         // With room for a head that the request layer refuses, and says why.
         .max_header_list_size(u32::try_from(2 * limits.header_bytes).unwrap_or(u32::MAX))
         .initial_window_size(WINDOWS.0)
@@ -96,22 +107,39 @@ async fn take_requests(
     let wait = if permit.is_beyond() { http.header_timeout } else { http.idle_timeout };
     let (mut idle, mut is_closing) = (pin!(sleep(wait)), false);
     let mut stopped = pin!(stopped);
-    let mut has_answers = false;
+    let (mut has_answers, mut window, mut unauthenticated) = (false, WINDOWS.1, 0);
     let ending = loop {
         let is_idle = handlers.is_empty();
+        let accept = poll_fn(|context| {
+            if streams.window() != window {
+                window = streams.window();
+                connection.set_target_window_size(window);
+            }
+            connection.poll_accept(context)
+        });
         let closes = tokio::select! {
             biased;
             () = &mut stopped, if !is_closing => true,
             () = &mut idle, if is_idle => if is_closing { break Ok(()) } else { true },
-            accepted = connection.accept() => match accepted {
+            accepted = accept => match accepted {
                 // A stream that the client has reset may still have its handler.
-                Some(Ok((_, mut respond))) if handlers.len() >= 2 * streams => {
+                Some(Ok((_, mut respond))) if streams.abandoned() / 2 >= limits.streams => {
                     respond.send_reset(Reason::REFUSED_STREAM);
                     true
                 }
                 Some(Ok((request, respond))) if permit.end_wait() => {
+                    if !streams.is_authenticated() {
+                        // The requests so far may have credentials, or may be finished at once.
+                        while handlers.next().now_or_never().flatten().is_some() {}
+                    }
+                    unauthenticated = if streams.is_authenticated() { 0 } else { unauthenticated + 1 };
+                    let (at_once, total) = UNAUTHENTICATED;
+                    if unauthenticated > 0 && (handlers.len() >= at_once || unauthenticated > total) {
+                        tracing::debug!("too many requests without credentials on one connection");
+                        break Ok(());
+                    }
                     handlers.push(answer(&router, &client, &config, request, respond));
-                    permit.is_beyond()
+                    permit.is_beyond() || unauthenticated > total / 4
                 }
                 Some(Ok(_)) | None => break Ok(()),
                 Some(Err(error)) => break Err(error),
@@ -150,7 +178,14 @@ async fn answer(
 ) {
     let disconnect = DisconnectSignal::default();
     let cut = (request.headers().len() > config.limits.headers as usize).then_some(CutHead::Lines);
-    let _permit = Arrival::mark(request.extensions_mut(), client, cut, disconnect.clone());
+    let permit = Arrival::mark(request.extensions_mut(), client, cut, disconnect.clone());
+    if let Some(streams) = &client.streams {
+        tokio::select! {
+            biased;
+            slot = streams.slot() => permit.hold_slot(slot),
+            _ = poll_fn(|context| respond.poll_reset(context)) => return,
+        }
+    }
     let is_post = request.method() == Method::POST;
     let mut handler = pin!(router.clone().oneshot(request.map(RequestBody)));
     let Ok(response) = tokio::select! {
@@ -158,6 +193,7 @@ async fn answer(
         response = &mut handler => response,
         _ = poll_fn(|context| respond.poll_reset(context)) => {
             disconnect.raise();
+            let _abandoned = client.streams.as_deref().map(Streams::abandon);
             return drop(handler.await);
         }
     };
@@ -220,7 +256,8 @@ async fn send(
                 let opened = poll_fn(|context| stream.poll_capacity(context));
                 let opened = timeout_at(due.max(Instant::now()) + stall.limit, opened).await;
                 let opened = opened.inspect_err(|_| stall.cut_off.increment(1));
-                room = opened.ok().flatten().ok_or(Reason::CANCEL)??;
+                // After CANCEL, the clients of etcd would not resume their watches.
+                room = opened.map_err(|_| Reason::INTERNAL_ERROR)?.ok_or(Reason::CANCEL)??;
             }
             let piece = data.split_to(room.min(data.len()));
             due = read_by(due, Instant::now(), piece.len());

@@ -1,6 +1,6 @@
 //! The permit that a request of the data API needs while it is in flight.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::http::Extensions;
 use tokio::sync::OwnedSemaphorePermit;
@@ -10,16 +10,31 @@ use super::Arrival;
 /// The place for one of the `limits.in_flight` permits. The request holds it until the client has
 /// the response. Routes whose response has no end, or is produced while it is sent, release it
 /// earlier, so that they do not block others.
+/// The slot of an HTTP/2 stream among `limits.streams` is released together with it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct InFlightPermit(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+pub(crate) struct InFlightPermit(Arc<Mutex<Permits>>);
+
+#[derive(Debug, Default)]
+struct Permits {
+    request: Option<OwnedSemaphorePermit>,
+    slot: Option<OwnedSemaphorePermit>,
+}
 
 impl InFlightPermit {
+    fn permits(&self) -> MutexGuard<'_, Permits> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn hold(&self, permit: OwnedSemaphorePermit) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
+        self.permits().request = Some(permit);
+    }
+
+    pub(super) fn hold_slot(&self, slot: Option<OwnedSemaphorePermit>) {
+        self.permits().slot = slot;
     }
 
     pub(crate) fn give_away(&self) {
-        drop(self.0.lock().unwrap_or_else(PoisonError::into_inner).take());
+        *self.permits() = Permits::default();
     }
 
     /// Releases the permit of a request, if it has one.

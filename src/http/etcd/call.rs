@@ -2,6 +2,7 @@
 
 use std::marker::PhantomData;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::request::Parts;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::error::{COMPACTED, Code, Error, FUTURE, Result};
-use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit};
+use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams, limit_reached};
 use crate::http::request::{ApiError, ByteShare, Edge};
 use crate::http::routes::write::WriteResult;
 use crate::node::{Consistency, ReadError};
@@ -23,7 +24,8 @@ const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const GATEWAY_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 /// How long a read of this replica waits for the writes that this node has acknowledged.
 const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
-/// For how many election time-outs a stream that requires a leader may be without one.
+/// For how many election timeouts a node without a leader serves calls that require one. So an
+/// ordinary election rejects none.
 const LEADERLESS_MAX: u32 = 3;
 /// Shorter answers are not refused for `etcd.answer_bytes`. Longer ones take it in such steps.
 pub(super) const SHORT: usize = 64 << 10;
@@ -41,6 +43,8 @@ pub(super) struct Call {
     requires_leader: bool,
     pub(super) permit: Option<InFlightPermit>,
     disconnect: Option<DisconnectSignal>,
+    /// Those of its connection.
+    pub(super) streams: Option<Arc<Streams>>,
 }
 
 impl Deref for Call {
@@ -81,13 +85,15 @@ impl Call {
         let patience = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
         let name = if codec == Codec::Grpc { HAS_LEADER } else { GATEWAY_HAS_LEADER };
         let requires_leader = head.headers.get(name).is_some_and(|value| value == "true");
-        if requires_leader && edge.handle.status().leader.is_none() {
+        if requires_leader && patience_for_leader(&edge).is_zero() {
             return Err(ReadError::NoLeader.into());
         }
         let timeout = patience.min(limits.request_timeout);
         let arrival = head.extensions.remove::<Arrival>();
-        let (permit, disconnect) = arrival.map(|it| (it.permit, it.disconnect)).unzip();
-        Ok(Self { edge, codec, timeout, patience, requires_leader, permit, disconnect })
+        let (signals, streams) =
+            arrival.map(|it| ((it.permit, it.disconnect), it.client.streams)).unzip();
+        let ((permit, disconnect), streams) = (signals.unzip(), streams.flatten());
+        Ok(Self { edge, codec, timeout, patience, requires_leader, permit, disconnect, streams })
     }
 
     pub(super) fn reply<A: Message>(&self, message: &A) -> Reply<A> {
@@ -171,7 +177,11 @@ impl Call {
     }
 
     pub(super) fn never_fits(&self, bytes: usize) -> bool {
-        bytes as u64 > self.config.etcd.answer_bytes
+        let never_fits = bytes as u64 > self.config.etcd.answer_bytes;
+        if never_fits {
+            limit_reached("etcd.answer_bytes");
+        }
+        never_fits
     }
 
     /// Runs work that may have no end, as long as this node can serve this client.
@@ -187,10 +197,11 @@ impl Call {
 
     /// It looks from time to time, because the status changes with each write.
     async fn leaderless(&self) {
-        let mut missed = 0;
-        while missed < LEADERLESS_MAX {
-            sleep(self.config.raft.election_timeout).await;
-            missed = if self.handle.status().leader.is_none() { missed + 1 } else { 0 };
+        loop {
+            match patience_for_leader(self) {
+                Duration::ZERO => return,
+                left => sleep(left).await,
+            }
         }
     }
 
@@ -201,6 +212,13 @@ impl Call {
             None => std::future::pending().await,
         }
     }
+}
+
+/// For how long this node will at least serve calls that require a leader.
+fn patience_for_leader(edge: &Edge) -> Duration {
+    let since = edge.handle.status().leaderless_since;
+    let leaderless = since.map_or(Duration::ZERO, |since| since.elapsed());
+    (LEADERLESS_MAX * edge.config.raft.election_timeout).saturating_sub(leaderless)
 }
 
 /// An empty etcd has revision 1. No write here has it, because a log begins with another entry.
@@ -219,14 +237,21 @@ pub(super) fn compacted(gone: u64) -> Option<u64> {
     (gone > 0).then_some(gone + 1)
 }
 
+/// The revision of the last compaction in etcd's terms, which is the oldest that can be read.
+pub(super) fn oldest(view: &View) -> Result<Option<u64>> {
+    if view.rules() < (Command::CompactBefore { revision: 0 }).rules() {
+        // These rules do not record which API has compacted.
+        return Ok(compacted(view.compact_revision()));
+    }
+    Ok(Some(view.oldest_revision()?).filter(|oldest| *oldest > 0))
+}
+
 /// The revision to read for a request that names this one.
 pub(super) fn readable(view: &View, revision: i64) -> Result<u64> {
     let newest = shown(view.revision());
     match given(revision).unwrap_or(newest) {
         revision if revision > newest => Err(FUTURE.into()),
-        revision if revision < newest && Some(revision) < compacted(view.compact_revision()) => {
-            Err(COMPACTED.into())
-        }
+        revision if revision < newest && Some(revision) < oldest(view)? => Err(COMPACTED.into()),
         revision => Ok(revision),
     }
 }

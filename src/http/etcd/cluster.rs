@@ -44,7 +44,9 @@ pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<Reply<M
     if known.iter().any(|member| member.peer_urls == request.peer_urls) {
         return Err(URL_EXISTS.into());
     }
-    let id = known.iter().map(|member| member.id).max().unwrap_or(0).saturating_add(1);
+    // With the id of a removed member, a repeated MemberRemove would remove the new one.
+    let highest = call.view(false).await?.highest_member_id()?;
+    let id = known.iter().map(|member| member.id).fold(highest, u64::max).saturating_add(1);
     let role = if request.is_learner { "learner" } else { "voter" };
     let rest = rest(Method::POST, MEMBERS, &json!({"id": id, "url": url, "role": role}));
     let done = members::add(Edge::clone(&call), rest).await;
@@ -164,12 +166,14 @@ async fn answer<T: DeserializeOwned>(
 }
 
 fn shown(cluster: ClusterBody) -> Vec<Member> {
-    let shown = |member: api::answers::Member| Member {
-        id: member.id,
-        name: format!("node{}", member.id),
-        peer_urls: vec![member.url.clone()],
-        client_urls: vec![member.url],
-        is_learner: !member.voter,
+    let shown = |member: api::answers::Member| {
+        let (id, peer_urls) = (member.id, vec![member.url.clone()]);
+        let unstarted = Member { id, peer_urls, is_learner: !member.voter, ..Member::default() };
+        // In etcd a member gets its name and its client URLs when it starts.
+        if member.incarnation.is_none() && id != cluster.node {
+            return unstarted;
+        }
+        Member { name: format!("node{id}"), client_urls: vec![member.url], ..unstarted }
     };
     cluster.members.into_iter().map(shown).collect()
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use crate::http::request::ApiError;
+use crate::http::request::layer::NoCredentials;
 use api::answers::Problem;
 use etcd::Malformed;
 use state::Applied;
@@ -96,6 +97,7 @@ statuses! {
     AUTH_FAILED: InvalidArgument "etcdserver: authentication failed, invalid user ID or password",
     AUTH_OFF: FailedPrecondition "etcdserver: authentication is not enabled",
     BAD_TOKEN: Unauthenticated "etcdserver: invalid auth token",
+    NO_USER: InvalidArgument "etcdserver: user name is empty",
     DENIED: PermissionDenied "etcdserver: permission denied",
     NO_LEADER: Unavailable "etcdserver: no leader",
     STOPPED: Unavailable "etcdserver: server stopped",
@@ -177,6 +179,7 @@ impl Error {
         match why {
             Malformed::Invalid(_) => error,
             Malformed::TooManyParts => error.shown_as(TOO_MANY_OPS),
+            Malformed::TooLarge => error.shown_as(TOO_LARGE),
             Malformed::Compressed => error.with_code(Code::Unimplemented),
         }
     }
@@ -231,7 +234,14 @@ impl IntoResponse for Error {
 
 /// Writes a refusal as a response of gRPC that has only headers.
 pub(super) fn write_grpc(problem: Problem, _: &str, response: &mut Response) {
-    let trailers = Error::of_response(problem, response).trailers();
+    let mut error = Error::of_response(problem, response);
+    // After `BAD_TOKEN`, etcd's client would ask for a new token and retry, a hundred times.
+    if error.status.0 == Code::Unauthenticated
+        && response.extensions().get::<NoCredentials>().is_some()
+    {
+        error = error.shown_as(NO_USER);
+    }
+    let trailers = error.trailers();
     *response.status_mut() = StatusCode::OK;
     response.headers_mut().extend(trailers);
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC);

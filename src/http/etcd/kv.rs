@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::call::{Call, Reply, SHORT, compacted, given, readable};
+use super::call::{Call, Reply, SHORT, given, oldest, readable};
 use super::error::{COMPACTED, Error, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
 use crate::http::request::{ApiError, ByteShare, Need, Verb, extract, json_body};
 use etcd::messages::{
@@ -84,19 +84,17 @@ pub(super) async fn compact(
     let view = call.view(false).await?;
     readable(&view, request.revision)?;
     let wanted = given(request.revision).unwrap_or(0);
-    if request.revision < 0 || Some(wanted) <= compacted(view.compact_revision()) {
+    if request.revision < 0 || Some(wanted) <= oldest(&view)? {
         return Err(COMPACTED.into());
     }
+    let (revision, exact) = (wanted.saturating_sub(1), Command::CompactBefore { revision: wanted });
+    let command = if view.rules() >= exact.rules() { exact } else { Command::Compact { revision } };
     drop(view);
-    let revision = wanted.saturating_sub(1);
-    let done = call.write(Command::Compact { revision }).await?;
+    let done = call.write(command).await?;
     let Applied::Tidied { .. } = done.applied else { return Err(Error::of(done.applied)) };
     let is_done = call.handle.until(call.patience, |view| {
-        if request.physical {
-            view.is_swept(revision).unwrap_or(false)
-        } else {
-            view.compact_revision() >= revision
-        }
+        let is_applied = oldest(view).is_ok_and(|it| it.unwrap_or(1) >= wanted);
+        is_applied && (!request.physical || view.is_swept(revision).unwrap_or(false))
     });
     if !is_done.await {
         return Err(

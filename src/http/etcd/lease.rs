@@ -67,7 +67,7 @@ pub(super) async fn keep_alive(
 ) -> Result<()> {
     call.precheck(&[Need::all(Verb::Lease)])?;
     while let Some(first) = requests.next().await? {
-        // A client renews all its leases in one stream, and the leader pauses between its entries.
+        // A client renews all its leases in one stream, without waiting for the responses.
         let mut ids = vec![first.id.cast_unsigned()];
         while ids.len() < RENEWALS_MAX
             && let Some(next) = requests.arrived()?

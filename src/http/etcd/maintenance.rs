@@ -3,7 +3,7 @@
 use crc32c::{crc32c, crc32c_append};
 
 use super::VERSION;
-use super::call::{Call, Reply, compacted, readable};
+use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, Error, NO_LEADER, Result, Status};
 use crate::http::request::{Edge, Need, Verb};
 use crate::node::RoleName;
@@ -80,8 +80,9 @@ fn kind_of(alarm: &str) -> Option<AlarmType> {
     }
 }
 
-pub(super) fn has_alarm(edge: &Edge) -> bool {
-    edge.alarms().iter().any(|name| kind_of(name).is_some())
+/// Does this node have an alarm of this kind?
+pub(super) fn has_alarm(edge: &Edge, kind: AlarmType) -> bool {
+    edge.alarms().iter().any(|name| kind_of(name) == Some(kind))
 }
 
 pub(super) async fn defragment(
@@ -105,7 +106,7 @@ pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Repl
     call.allow(&[Need::all(Verb::Read), Need::all(Verb::Operate)])?;
     let view = call.own_view().await?;
     let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
-    let compact_revision = compacted(view.compact_revision()).map_or(-1, u64::cast_signed);
+    let compact_revision = oldest(&view)?.map_or(-1, u64::cast_signed);
     let read = move |meter: &mut Meter<'_>| {
         let (mut hash, mut time) = (crc32c(&revision.to_le_bytes()), Ok(()));
         view.scan_at(&Range::prefix(b""), revision, &mut ChangedKeys::default(), |item| {

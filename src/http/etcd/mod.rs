@@ -31,8 +31,8 @@ use rpc::Rpc;
 use streams::{Replies, Requests};
 
 /// The version of etcd whose API this is. Clients choose their features by it: Kubernetes sends
-/// progress requests from 3.5.13 on.
-const VERSION: &str = "3.5.13";
+/// progress requests from 3.5.13 on, and kubeadm rejects versions before 3.5.24.
+const VERSION: &str = "3.5.30";
 const CLUSTER_VERSION: &str = "3.5.0";
 
 /// All calls, with their paths in the gateway.

@@ -1,4 +1,7 @@
-//! `/version`, `/health`, and the health service of gRPC. They need no credentials.
+//! `/version`, `/health`, the single checks below `/livez` and `/readyz`, and the health service of
+//! gRPC. They need no credentials.
+
+use std::time::Duration;
 
 use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
@@ -11,10 +14,16 @@ use super::maintenance::has_alarm;
 use super::{CLUSTER_VERSION, VERSION, error};
 use crate::http::request::layer::RouteLayer;
 use crate::http::request::{ApiError, Edge, Need, Verb};
-use etcd::messages::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
+use crate::node::{Consistency, RoleName};
+use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 
 pub(super) fn router(edge: &Edge) -> Router<Edge> {
-    let routes = [("/version", get(version)), ("/health", get(health))];
+    let routes = [
+        ("/version", get(version)),
+        ("/health", get(health)),
+        ("/livez/{check}", get(single)),
+        ("/readyz/{check}", get(single)),
+    ];
     routes.into_iter().fold(Router::new(), |router, (path, route)| {
         router.route(path, route.layer(RouteLayer::of(edge, path, |_| false, false)))
     })
@@ -28,10 +37,29 @@ async fn version(edge: Edge) -> Result<impl IntoResponse, ApiError> {
 /// Probes for liveness ask with `serializable=true`, and get an answer that needs no other node.
 async fn health(edge: Edge, uri: Uri) -> Result<impl IntoResponse, ApiError> {
     edge.allow(&[Need::all(Verb::Probe)])?;
-    let is_alone = uri.query().is_some_and(|it| it.split('&').any(|it| it == "serializable=true"));
-    let is_healthy = is_alone || edge.readiness(false).is_ok() && !has_alarm(&edge);
+    let has = |pair: &str| uri.query().is_some_and(|it| it.split('&').any(|it| it == pair));
+    let alarms = [(AlarmType::NoSpace, "exclude=NOSPACE"), (AlarmType::Corrupt, "exclude=CORRUPT")];
+    let is_raised = |(kind, excluded)| has_alarm(&edge, kind) && !has(excluded);
+    let is_healthy = has("serializable=true")
+        || edge.readiness(false).is_ok() && !alarms.into_iter().any(is_raised);
     let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok((status, Json(json!({"health": is_healthy.to_string()}))))
+}
+
+/// One of etcd's checks, such as `/readyz/linearizable_read`.
+async fn single(edge: Edge, uri: Uri) -> Result<&'static str, ApiError> {
+    edge.allow(&[Need::all(Verb::Probe)])?;
+    let passes = match uri.path() {
+        "/livez/serializable_read" => true,
+        "/readyz/serializable_read" => {
+            edge.handle.view(Consistency::Stale, Duration::ZERO).await.is_ok()
+        }
+        "/readyz/linearizable_read" => edge.readiness(false).map(|_| true)?,
+        "/readyz/data_corruption" => !has_alarm(&edge, AlarmType::Corrupt),
+        "/readyz/non_learner" => edge.handle.status().role != RoleName::Learner,
+        _ => return Err(ApiError::NotFound("there is no such check".into())),
+    };
+    if passes { Ok("ok\n") } else { Err(ApiError::Draining("not ready: this check fails".into())) }
 }
 
 pub(super) async fn check(

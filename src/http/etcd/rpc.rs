@@ -16,7 +16,7 @@ use super::error::{Code, Error, Result, Status, write_grpc, write_json};
 use super::streams::{self, Replies, Requests, SHORT_REQUEST};
 use crate::config::Limits;
 use crate::http::request::layer::{Dialect, RouteLayer, Waited};
-use crate::http::request::{ApiError, ByteShare, Edge, Verb, json_body};
+use crate::http::request::{ApiError, ByteShare, Edge, Patience, Verb, json_body};
 use etcd::reflection::Method;
 use etcd::{Codec, Message};
 
@@ -175,14 +175,19 @@ fn layer(edge: &Edge, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
 
 /// Answers the calls of etcd that this service does not have.
 pub(super) fn refuse_others(mut router: Router<Edge>, edge: &Edge) -> Router<Edge> {
-    let refuse = |codec| {
-        let why = "this call is not supported; users and roles are in the file of auth.tokens";
+    let refuse = |codec, service: &str| {
+        let why = if service.to_lowercase().ends_with("auth") {
+            "this call is not supported; users and roles are in the file of auth.tokens"
+        } else {
+            "this call is not supported; docs/etcd.md lists those that are"
+        };
         let handler = move || async move { Error::from(Status::own(Code::Unimplemented, why)) };
         post(handler).layer(layer(edge, "unmatched", codec, Kind::Other))
     };
     for prefix in PREFIXES {
         for service in ["auth", "maintenance"] {
-            router = router.route(&format!("{prefix}/{service}/{{*call}}"), refuse(Codec::Json));
+            router = router
+                .route(&format!("{prefix}/{service}/{{*call}}"), refuse(Codec::Json, service));
         }
     }
     for service in [
@@ -191,7 +196,7 @@ pub(super) fn refuse_others(mut router: Router<Edge>, edge: &Edge) -> Router<Edg
         "etcdserverpb.Maintenance",
         "grpc.health.v1.Health",
     ] {
-        router = router.route(&format!("/{service}/{{call}}"), refuse(Codec::Grpc));
+        router = router.route(&format!("/{service}/{{call}}"), refuse(Codec::Grpc, service));
     }
     router
 }
@@ -215,7 +220,15 @@ async fn read(
         call.precheck_any(&[Verb::Write, Verb::Read, Verb::Lease, Verb::Operate])?;
         most = request_max(limits) / 3 * if call.codec == Codec::Json { 4 } else { 3 };
     }
-    let (mut body, share) = call.body(&headers, body, most).await?;
+    // Clients of etcd do not retry a write that was rejected.
+    let (mut share, patience) =
+        (call.share(), Patience::Waits(call.patience, call.streams.as_deref()));
+    let mut body = call.body_into(&mut share, &headers, body, most, patience).await?;
+    let most = usize::try_from(most).unwrap_or(usize::MAX);
+    if let Some(plain) = call.codec.decompress(&body, most).map_err(Error::malformed)? {
+        share.grow_to(plain.len() as u64)?;
+        body = plain;
+    }
     if call.codec == Codec::Json
         && let std::borrow::Cow::Owned(text) = json_body::text(&body)?
     {

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::call::Call;
 use super::error::{Error, GRPC, GRPC_STATUS, JSON, Result};
-use crate::http::connection::WriteStall;
+use crate::http::connection::{InFlightPermit, WriteStall, limit_reached};
 use crate::http::request::{ApiError, ByteShare};
 use crate::metrics;
 use etcd::{Codec, Malformed, Message};
@@ -87,6 +87,13 @@ impl<Q: Message + Default> Requests<Q> {
     fn take(&mut self) -> Result<Option<Q>> {
         let len = self.unread.len().min(SHORT_REQUEST);
         let (mut first, mut message) = (self.unread.slice(..len), Q::default());
+        if let Some((plain, packed)) =
+            self.codec.decompress_first(&first, SHORT_REQUEST).map_err(Error::malformed)?
+        {
+            self.codec.decode(plain, SHORT_REQUEST, &mut message).map_err(Error::malformed)?;
+            self.unread.advance(packed);
+            return Ok(Some(message));
+        }
         if self.codec.take(&mut first, len, &mut message).map_err(Error::malformed)? {
             self.unread.advance(len - first.len());
             return Ok(Some(message));
@@ -208,7 +215,11 @@ async fn begin(
     sent: mpsc::Receiver<Bytes>,
 ) -> Result<Response> {
     call.check_cluster()?;
-    let permit = call.etcd_streams.clone().try_acquire_owned().map_err(|_| ApiError::Overloaded)?;
+    let permit = call.etcd_streams.clone().try_acquire_owned().map_err(|_| {
+        limit_reached("etcd.streams");
+        ApiError::Overloaded
+    })?;
+    call.permit.iter().for_each(InFlightPermit::give_away);
     let (codec, own) = (call.codec, call.clone());
     let handler: Handler = Box::pin(async move {
         let _permit = permit;

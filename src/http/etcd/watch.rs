@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::call::{Call, compacted, given, shown};
-use super::error::{Error, Result, Status};
+use super::error::{COMPACTED, Error, Result, Status};
 use super::kv::{key_value, span};
 use super::streams::{Replies, Requests};
 use super::watcher::{Next, Watcher};
@@ -122,6 +122,9 @@ impl Stream {
         &mut self,
         request: WatchCreateRequest,
     ) -> std::result::Result<(i64, u64), String> {
+        if request.start_revision < 0 {
+            return Err(COMPACTED.1.into_owned());
+        }
         let call = &self.call;
         // Copies, because the request shares its memory with others, and the watch may last long.
         let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });

@@ -3,13 +3,13 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Poll, Waker, ready};
 
 use super::call::{Call, SHORT};
 use super::error::{Code, Result};
 use crate::http::request::{ApiError, ByteShare, Need, Verb};
 use crate::node::ReadError;
-use crate::node::watch::{Past, PastError, Revision, Taken, Watch};
+use crate::node::watch::{PastError, Piece, Revision, Watch};
 use etcd::Message as _;
 use etcd::messages::Event;
 use state::{Change, Gone, KeyRange, View};
@@ -38,8 +38,7 @@ pub(super) enum Next {
 impl Watcher {
     /// Begins after `position`. The caller may read these keys.
     pub(super) fn new(call: &Call, spans: Vec<KeyRange>, position: u64) -> Result<Self> {
-        let permit =
-            call.handle.watch(call.config.limits.watches).ok_or(ApiError::TooManyWatches)?;
+        let permit = call.watch_permit()?;
         let needs = spans.iter().map(|span| Need::new(Verb::Read, span.clone())).collect();
         Ok(Self {
             watch: permit.watch(spans.into_iter().map(Into::into).collect(), position),
@@ -71,17 +70,16 @@ impl Watcher {
         }
         let (mut events, mut bytes, mut share) = (Vec::new(), 0, call.answer_share());
         loop {
-            let revisions = match self.watch.take(SHORT, waker) {
-                Taken::Some(revisions) => revisions,
-                Taken::Nothing if end.is_none() => return Ok(Next::Nothing),
-                Taken::Nothing | Taken::Behind if end.is_some_and(|end| end <= self.position()) => {
-                    return Ok(Next::Nothing);
+            let piece =
+                poll_fn(|context| self.watch.poll_next(SHORT, waker, context, || self.view.take()));
+            let revisions = match (piece.await, end) {
+                (Ok(Some(piece)), _) => self.whole(piece, end),
+                (Ok(None), Some(end)) if self.position() < end => {
+                    self.watch.wait_for(end).await;
+                    continue;
                 }
-                Taken::Ended => return Err(ReadError::Draining.into()),
-                Taken::Nothing | Taken::Behind => match self.read_history().await? {
-                    Ok(revisions) => revisions,
-                    Err(gone) => return Ok(Next::Gone(gone.oldest)),
-                },
+                (Ok(None), _) => return Ok(Next::Nothing),
+                (Err(error), _) => return oldest(error).map(Next::Gone),
             };
             let last = if self.view.is_some() {
                 self.position() + 1
@@ -119,38 +117,38 @@ impl Watcher {
     /// returns the oldest that is left.
     pub(super) async fn changed(mut self) -> Result<u64> {
         loop {
-            let taken = poll_fn(|context| {
-                let taken = self.watch.take(1, context.waker());
-                if let Taken::Nothing = taken { Poll::Pending } else { Poll::Ready(taken) }
+            let piece = poll_fn(|context| {
+                let polled = self.watch.poll_next(1, context.waker(), context, || self.view.take());
+                ready!(polled).transpose().map_or(Poll::Pending, Poll::Ready)
             });
-            let revisions = match taken.await {
-                Taken::Some(revisions) => revisions,
-                Taken::Nothing | Taken::Ended => return Err(ReadError::Draining.into()),
-                Taken::Behind => match self.read_history().await? {
-                    Ok(revisions) => revisions,
-                    Err(gone) => return Ok(gone.oldest),
-                },
-            };
-            if let Some(first) = revisions.first() {
-                return Ok(first.revision);
+            match piece.await {
+                Ok(piece) => {
+                    if let Some(first) = self.whole(piece, None).first() {
+                        return Ok(first.revision);
+                    }
+                }
+                Err(error) => return oldest(error),
             }
         }
     }
 
-    /// Reads on, either to the end of a revision or within the next one.
-    async fn read_history(&mut self) -> Result<std::result::Result<Vec<Arc<Revision>>, Gone>> {
-        match self.watch.past(self.view.take()).await {
-            Ok(Past { revisions, reached, view }) => {
-                self.view = (reached.revision() == self.position()).then_some(view);
-                self.watch.reached(reached);
-                if self.view.is_none() {
-                    self.watch.restart_revision();
-                }
-                Ok(Ok(revisions))
-            }
-            Err(PastError::Gone(gone)) => Ok(Err(gone)),
-            Err(PastError::Store(error)) => Err(error.into()),
-            Err(PastError::Released | PastError::Stopping) => Err(ReadError::Draining.into()),
+    /// The revisions of a piece. If it completes none, its view is kept for the rest. Otherwise an
+    /// incomplete last one is read again later.
+    fn whole(&mut self, piece: Piece, end: Option<u64>) -> Vec<Arc<Revision>> {
+        let goes_on = piece.after == self.position() && end.is_none_or(|end| piece.after < end);
+        self.view = piece.history.map(|(view, _)| view).filter(|_| goes_on);
+        if self.view.is_none() {
+            self.watch.restart_revision();
         }
+        piece.revisions
+    }
+}
+
+/// The oldest revision that is left, if the history has lost the next changes.
+fn oldest(error: PastError) -> Result<u64> {
+    match error {
+        PastError::Gone(gone) => Ok(gone.oldest),
+        PastError::Store(error) => Err(error.into()),
+        PastError::Released | PastError::Stopping => Err(ReadError::Draining.into()),
     }
 }

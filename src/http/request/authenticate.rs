@@ -299,7 +299,7 @@ mod tests {
         for path in ["/livez", "/ui", "/ui/", "/ui/app.js", "/docs", "/docs/x", "/openapi.json"] {
             assert!(is_public(path), "{path}");
         }
-        for path in ["/", "/uix", "/docsx", "/metrics", "/v1/keys/ui", "/v1/status", "/livez/x"] {
+        for path in ["/", "/uix", "/docsx", "/metrics", "/v1/keys/ui", "/v1/status", "/livezx"] {
             assert!(!is_public(path), "{path}");
         }
     }

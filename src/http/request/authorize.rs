@@ -47,7 +47,10 @@ pub(crate) fn needs(request: &Request) -> Vec<Need> {
             needs.extend(writes.iter().map(|write| key(Verb::Write, &write.key)));
             needs
         }
-        Command::Sweep(_) | Command::Compact { .. } | Command::Alarm { .. } => {
+        Command::Sweep(_)
+        | Command::Compact { .. }
+        | Command::CompactBefore { .. }
+        | Command::Alarm { .. } => {
             vec![Need::all(Verb::Operate)]
         }
     };

@@ -3,23 +3,32 @@
 //! A body counts as its bytes arrive. Its `Content-Length` does not count: otherwise a few clients
 //! could announce much, send nothing and block all others. An answer counts from before it is built
 //! until the connection has sent it. Requests of nodes are not counted.
+//!
+//! A body may wait for room instead of being rejected. Bodies that have all arrived in part would wait
+//! for each other, so one of them at a time may exceed the limit.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, HttpBody};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use hyper::body::{Frame, SizeHint};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::edge::Edge;
 use super::error::ApiError;
 use super::extract;
-use crate::http::connection::address_group;
+use crate::http::connection::{Streams, address_group, limit_reached};
+
+/// A waiting body has about this many unread bytes in its connection.
+const UNREAD: u64 = 128 << 10;
 
 /// The bytes in memory for all requests, and their limit.
 #[derive(Debug)]
@@ -28,6 +37,14 @@ pub(crate) struct ByteBudget {
     /// What all requests of one client may use together.
     part: u64,
     used: Mutex<Used>,
+    /// The setting with the limit.
+    name: &'static str,
+    /// Signals that a share has become smaller.
+    freed: Notify,
+    /// Permits to wait for room.
+    waiting: Semaphore,
+    /// The one permit to exceed the limit.
+    excess: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
@@ -54,12 +71,26 @@ impl ByteBudget {
     /// `largest` body.
     pub(crate) fn new(limit: u64, largest: u64) -> Self {
         let kept = Some(limit / 4).filter(|kept| *kept >= largest).unwrap_or(0);
-        Self { limit, part: limit - kept, used: Mutex::default() }
+        let waiting = usize::try_from(limit / UNREAD).unwrap_or(0).min(Semaphore::MAX_PERMITS);
+        Self {
+            limit,
+            part: limit - kept,
+            used: Mutex::default(),
+            name: "limits.in_flight_bytes",
+            freed: Notify::new(),
+            waiting: Semaphore::new(waiting),
+            excess: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// The same budget for another setting than `limits.in_flight_bytes`.
+    pub(crate) fn named(self, name: &'static str) -> Self {
+        Self { name, ..self }
     }
 
     /// An empty share for one request of this client.
     pub(crate) fn share(self: &Arc<Self>, client: Option<IpAddr>) -> ByteShare {
-        ByteShare { of: self.clone(), client: client.map(address_group), bytes: 0 }
+        ByteShare { of: self.clone(), client: client.map(address_group), bytes: 0, excess: None }
     }
 
     fn used(&self) -> MutexGuard<'_, Used> {
@@ -73,6 +104,7 @@ pub(crate) struct ByteShare {
     of: Arc<ByteBudget>,
     client: Option<IpAddr>,
     bytes: u64,
+    excess: Option<OwnedSemaphorePermit>,
 }
 
 impl ByteShare {
@@ -85,6 +117,45 @@ impl ByteShare {
     /// # Errors
     /// `TooManyBytes`: the budget is too small. The share stays as it was.
     pub(crate) fn grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
+        self.try_grow_to(bytes).inspect_err(|_| limit_reached(self.of.name))
+    }
+
+    /// Like [`Self::grow_to`], but waits for room for at most `timeout`. `streams` are those of the
+    /// connection that the bytes come from.
+    async fn wait_to_grow(
+        &mut self,
+        bytes: u64,
+        streams: Option<&Streams>,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
+        if self.excess.is_none() && self.try_grow_to(bytes).is_err() {
+            // Boxed, so that other requests do not pay for its size.
+            drop(Box::pin(tokio::time::timeout(timeout, self.wait_for_room(bytes, streams))).await);
+        }
+        if self.excess.is_some() {
+            self.set(bytes);
+        }
+        self.grow_to(bytes)
+    }
+
+    async fn wait_for_room(&mut self, bytes: u64, streams: Option<&Streams>) {
+        let budget = Arc::clone(&self.of);
+        let Ok(_waiting) = budget.waiting.try_acquire() else { return };
+        let _paused = OptionFuture::from(streams.map(Streams::pause)).await;
+        let mut excess = pin!(Arc::clone(&budget.excess).acquire_owned());
+        loop {
+            let freed = budget.freed.notified();
+            if self.try_grow_to(bytes).is_ok() {
+                return;
+            }
+            tokio::select! {
+                permit = &mut excess => return self.excess = permit.ok(),
+                () = freed => {}
+            }
+        }
+    }
+
+    fn try_grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
         if counted(bytes) <= counted(self.bytes) {
             self.bytes = self.bytes.max(bytes);
             return Ok(());
@@ -142,6 +213,9 @@ impl ByteShare {
         let (before, after) = (counted(self.bytes), counted(bytes));
         if before != after {
             self.of.used().change(self.client, before, after);
+        }
+        if after < before {
+            self.of.freed.notify_waiters();
         }
         self.bytes = bytes;
     }
@@ -201,6 +275,15 @@ impl HttpBody for CountedBody {
     }
 }
 
+/// What a body does when the budget has no room for its next bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Patience<'a> {
+    /// It is rejected.
+    None,
+    /// It waits for so long in total, among these streams of HTTP/2.
+    Waits(Duration, Option<&'a Streams>),
+}
+
 impl Edge {
     /// An empty share, which grows as the request stores bytes.
     pub(crate) fn share(&self) -> ByteShare {
@@ -215,9 +298,42 @@ impl Edge {
         limit: u64,
     ) -> Result<(Bytes, ByteShare), ApiError> {
         let mut share = self.share();
-        let count = |bytes| share.grow_to(bytes);
-        let bytes = extract::counted_body(headers, body, limit, &self.config.http, count).await?;
+        let bytes = self.body_into(&mut share, headers, body, limit, Patience::None).await?;
         Ok((bytes, share))
+    }
+
+    /// Reads such a body, and counts it in `share`.
+    pub(crate) async fn body_into(
+        &self,
+        share: &mut ByteShare,
+        headers: &HeaderMap,
+        body: Body,
+        limit: u64,
+        patience: Patience<'_>,
+    ) -> Result<Bytes, ApiError> {
+        let mut reader = extract::BodyReader::new(headers, body, limit, &self.config.http);
+        let mut waited = Duration::ZERO;
+        let read = async {
+            while let Some(bytes) = reader.next_length(waited).await? {
+                match (share.try_grow_to(bytes), patience) {
+                    (Ok(()), _) => {}
+                    (Err(_), Patience::None) => share.grow_to(bytes)?,
+                    (Err(_), Patience::Waits(timeout, streams)) => {
+                        let start = Instant::now();
+                        share.wait_to_grow(bytes, streams, timeout.saturating_sub(waited)).await?;
+                        waited += start.elapsed();
+                    }
+                }
+            }
+            Ok(())
+        };
+        read.await.inspect_err(|error| {
+            if let ApiError::TooLarge { .. } = error {
+                let is_value = limit == self.config.limits.value;
+                limit_reached(if is_value { "limits.value" } else { "limits.txn_bytes" });
+            }
+        })?;
+        Ok(reader.finish())
     }
 }
 

@@ -21,8 +21,10 @@ use super::long_reads::LongReads;
 use crate::auth::Caller;
 use crate::config::Config;
 use crate::http::connection::Arrival;
+use crate::http::connection::limit_reached;
 use crate::logs::Trace;
 use crate::metrics::load::Load;
+use crate::node::watch::WatchPermit;
 use crate::node::{Consistency, Handle};
 use state::View;
 
@@ -75,7 +77,9 @@ impl Edge {
         let largest = limits.value.max(limits.txn_bytes);
         let shared = Shared {
             byte_budget: Arc::new(ByteBudget::new(limits.in_flight_bytes, largest)),
-            etcd_answers: Arc::new(ByteBudget::new(config.etcd.answer_bytes, u64::MAX)),
+            etcd_answers: Arc::new(
+                ByteBudget::new(config.etcd.answer_bytes, u64::MAX).named("etcd.answer_bytes"),
+            ),
             etcd_streams: Arc::new(Semaphore::new(config.etcd.streams as usize)),
             config,
             in_flight: Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS))),
@@ -120,6 +124,14 @@ impl Edge {
     /// Rejects what a removed member or a node with a stalled disk cannot serve.
     pub(crate) fn check_available(&self) -> Result<(), ApiError> {
         self.handle.unavailable().map_or(Ok(()), |why| Err(why.into()))
+    }
+
+    /// A permit for one more watch.
+    pub(crate) fn watch_permit(&self) -> Result<WatchPermit, ApiError> {
+        self.handle.watch(self.config.limits.watches).ok_or_else(|| {
+            limit_reached("limits.watches");
+            ApiError::TooManyWatches
+        })
     }
 
     /// Whether the host is the one in the URL of this node or of another member.

@@ -547,6 +547,12 @@ impl From<ReadError> for ApiError {
     }
 }
 
+/// Checks that the state after `revision` may still be read.
+pub(crate) fn check_readable(view: &state::View, revision: u64) -> Result<(), ApiError> {
+    let oldest = view.oldest_revision()?;
+    if revision < oldest { Err(ApiError::Compacted { oldest }) } else { Ok(()) }
+}
+
 impl From<Unavailable> for ApiError {
     fn from(why: Unavailable) -> Self {
         Self::Draining(why.to_string())

@@ -194,44 +194,73 @@ pub(crate) async fn body(
     limit: u64,
     http: &Http,
 ) -> Result<Bytes, ApiError> {
-    counted_body(headers, body, limit, http, |_| Ok(())).await
+    let mut reader = BodyReader::new(headers, body, limit, http);
+    while reader.next_length(Duration::ZERO).await?.is_some() {}
+    Ok(reader.finish())
 }
 
-/// Like [`body`], and calls `count` with the length so far each time bytes arrive.
-pub(crate) async fn counted_body(
-    headers: &HeaderMap,
-    mut body: Body,
+/// Reads a body in the parts in which it arrives.
+pub(crate) struct BodyReader {
+    /// `None`: it has ended.
+    body: Option<Body>,
+    length: Option<u64>,
     limit: u64,
-    http: &Http,
-    mut count: impl FnMut(u64) -> Result<(), ApiError>,
-) -> Result<Bytes, ApiError> {
-    let length = headers
-        .get(header::CONTENT_LENGTH)
-        .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    if let Some(actual) = length.filter(|actual| *actual > limit) {
-        return Err(ApiError::TooLarge { limit, actual: Some(actual) });
+    deadline: Instant,
+    /// The part that has arrived last. It is copied only if another one follows.
+    last: Bytes,
+    earlier: BytesMut,
+}
+
+impl BodyReader {
+    pub(crate) fn new(headers: &HeaderMap, body: Body, limit: u64, http: &Http) -> Self {
+        let length = headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|value| value.to_str().ok()?.parse().ok());
+        let (deadline, earlier) = (Instant::now() + http.body_timeout, BytesMut::new());
+        Self { body: Some(body), length, limit, deadline, last: Bytes::new(), earlier }
     }
-    let start = Instant::now();
-    let mut whole = BytesMut::new();
-    loop {
-        let earned = Duration::from_secs(whole.len() as u64 / BODY_RATE);
-        let frame = timeout_at(start + http.body_timeout + earned, body.frame()).await;
-        let frame = frame.map_err(|_| ApiError::TooSlow)?;
-        let Some(frame) = frame else { return Ok(whole.freeze()) };
+
+    /// Reads the next part, and returns the length so far. `None`: the body is complete. The caller
+    /// has spent `waited` on other things, which does not count against the client.
+    pub(crate) async fn next_length(&mut self, waited: Duration) -> Result<Option<u64>, ApiError> {
+        let (limit, before) = (self.limit, (self.earlier.len() + self.last.len()) as u64);
+        if let Some(actual) = self.length.filter(|actual| *actual > limit) {
+            return Err(ApiError::TooLarge { limit, actual: Some(actual) });
+        }
+        let Some(body) = &mut self.body else { return Ok(None) };
+        let earned = Duration::from_secs(before / BODY_RATE);
+        let frame = timeout_at(self.deadline + earned + waited, body.frame()).await;
+        let Some(frame) = frame.map_err(|_| ApiError::TooSlow)? else { return Ok(None) };
         let frame =
             frame.map_err(|error| ApiError::BadRequest(format!("the body broke off: {error}")))?;
-        let Ok(data) = frame.into_data() else { continue };
-        if whole.len() as u64 + data.len() as u64 > limit {
+        let Ok(data) = frame.into_data() else { return Ok(Some(before)) };
+        let after = before + data.len() as u64;
+        if after > limit {
             return Err(ApiError::TooLarge { limit, actual: None });
         }
-        count((whole.len() + data.len()) as u64)?;
-        if whole.is_empty() && (length == Some(data.len() as u64) || body.is_end_stream()) {
-            return Ok(data);
+        if before == 0 && (self.length == Some(after) || body.is_end_stream()) {
+            self.body = None;
         }
-        // Memory that no bytes have reached costs nothing, and a buffer that grows is copied.
-        let left = length.unwrap_or(0).saturating_sub(whole.len() as u64);
-        whole.reserve(usize::try_from(left).unwrap_or(0));
-        whole.extend_from_slice(&data);
+        self.keep_last();
+        self.last = data;
+        Ok(Some(after))
+    }
+
+    fn keep_last(&mut self) {
+        if !self.last.is_empty() {
+            // Memory that no bytes have reached costs nothing, and a buffer that grows is copied.
+            let left = self.length.unwrap_or(0).saturating_sub(self.earlier.len() as u64);
+            self.earlier.reserve(usize::try_from(left).unwrap_or(0));
+            self.earlier.extend_from_slice(&std::mem::take(&mut self.last));
+        }
+    }
+
+    /// The complete body.
+    pub(crate) fn finish(mut self) -> Bytes {
+        if self.earlier.is_empty() {
+            return self.last;
+        }
+        self.keep_last();
+        self.earlier.freeze()
     }
 }
 

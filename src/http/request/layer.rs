@@ -27,7 +27,7 @@ use super::edge::{Edge, Origin, Viewed};
 use super::error::{ApiError, name_silent};
 use super::{is_probe, short_value};
 use crate::auth::Caller;
-use crate::http::connection::{Arrival, CutHead};
+use crate::http::connection::{Arrival, CutHead, limit_reached};
 use crate::metrics::{self, HttpSeries};
 use crate::node::wall_ms;
 use api::answers::Problem;
@@ -43,6 +43,10 @@ const REVISION: HeaderName = HeaderName::from_static("mmapd-revision");
 /// How long a request only waited, for example for a change. The metrics do not count this time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waited(pub(crate) Duration);
+
+/// Marks the rejection of a request that has no credentials at all.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NoCredentials;
 
 /// Whether requests with this method need an in-flight permit.
 pub(crate) type NeedsPermit = fn(&Method) -> bool;
@@ -157,6 +161,7 @@ struct Exchange {
     origin: Option<Arc<Origin>>,
     /// The metrics count it under the name of its route.
     is_measured: bool,
+    has_credentials: bool,
 }
 
 impl Exchange {
@@ -171,6 +176,7 @@ impl Exchange {
             learns_revision: false,
             origin: None,
             is_measured: false,
+            has_credentials: request.headers().contains_key(header::AUTHORIZATION),
         }
     }
 
@@ -182,6 +188,13 @@ impl Exchange {
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
         self.learns_revision = request.uri().path().starts_with("/v1/")
             && config.access.now().allows_any(known, &Verb::OF_CLIENTS, wall_ms());
+        let arrival = request.extensions().get::<Arrival>();
+        if let Some(streams) = arrival.and_then(|it| it.client.streams.as_ref())
+            && !streams.is_authenticated()
+            && caller.as_ref().is_ok_and(|caller| !config.access.now().has_no_rights(caller))
+        {
+            streams.authenticate();
+        }
         match caller {
             Ok(caller) => {
                 let origin = Arc::new(Origin {
@@ -204,7 +217,7 @@ impl Exchange {
     }
 
     fn end(self, mut response: Response) -> Response {
-        let Self { route, id, log, learns_revision, origin, is_measured } = self;
+        let Self { route, id, log, learns_revision, origin, is_measured, has_credentials } = self;
         let (edge, origin, status) = (&route.edge, origin.as_deref(), response.status());
         if is_measured {
             route.measure(&log, &response);
@@ -214,6 +227,9 @@ impl Exchange {
         }
         if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
             name_silent(&mut problem, &edge.handle.status().silent);
+            if status == StatusCode::UNAUTHORIZED && !has_credentials {
+                response.extensions_mut().insert(NoCredentials);
+            }
             (route.dialect.refuse)(problem, log.trace().request_id(), &mut response);
         }
         let headers = response.headers_mut();
@@ -243,13 +259,18 @@ impl Route {
             let limits = &self.edge.config.limits;
             return Err(match cut {
                 CutHead::Bytes(actual) => {
+                    limit_reached("limits.header_bytes");
                     ApiError::HeadTooLarge { limit: limits.header_bytes, actual }
                 }
-                CutHead::Lines => ApiError::TooManyHeaders { limit: limits.headers.into() },
+                CutHead::Lines => {
+                    limit_reached("limits.headers");
+                    ApiError::TooManyHeaders { limit: limits.headers.into() }
+                }
             });
         }
         let (head, limit) = (head_bytes(request), self.edge.config.limits.header_bytes);
         if head > limit {
+            limit_reached("limits.header_bytes");
             return Err(ApiError::HeadTooLarge { limit, actual: head });
         }
         let valid = authenticate::validate(request, &self.edge.config.access.now(), |host| {
@@ -294,7 +315,10 @@ impl Route {
             (Err(_), _) if self.edge.handle.is_draining() => {
                 return Err(ApiError::Draining("this node is shutting down".into()));
             }
-            (Err(_), _) => return Err(ApiError::Overloaded),
+            (Err(_), _) => {
+                limit_reached("limits.in_flight");
+                return Err(ApiError::Overloaded);
+            }
         }
         Ok(())
     }

@@ -28,9 +28,9 @@ pub(crate) use authorize::DENIED;
 pub(crate) use authorize::{Need, Verb, needs, txn_needs};
 #[cfg(test)]
 pub(crate) use byte_budget::ByteBudget;
-pub(crate) use byte_budget::ByteShare;
+pub(crate) use byte_budget::{ByteShare, Patience};
 pub(crate) use edge::Edge;
-pub(crate) use error::{ApiError, etag};
+pub(crate) use error::{ApiError, check_readable, etag};
 pub(crate) use long_reads::SLICE;
 pub(crate) use parameters::NUMBER_MAX;
 
@@ -46,4 +46,6 @@ fn short_value(text: std::fmt::Arguments<'_>) -> HeaderValue {
 /// Whether this is the path of a health probe.
 pub(crate) fn is_probe(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz" | "/version" | "/health" | "/grpc.health.v1.Health/Check")
+        || path.starts_with("/livez/")
+        || path.starts_with("/readyz/")
 }

@@ -10,7 +10,7 @@ use super::keys::list::PAGE_BYTES;
 use super::pages::percent_encode;
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, parameters, query};
-use crate::http::request::{ApiError, ByteShare, Edge, Need, Verb};
+use crate::http::request::{ApiError, ByteShare, Edge, Need, Verb, check_readable};
 use api::answers::{DiffPage, Difference};
 use state::{KeyRange, Record, View};
 
@@ -76,7 +76,7 @@ fn page(
     if newer > view.revision() {
         return Err(ApiError::Beyond { what: "revision", limit: view.revision(), actual: newer });
     }
-    view.kept(older)?;
+    check_readable(view, older)?;
     let has_values = wanted.keys_only != Some(true);
     let keys = view.changed_between(range, (older, newer), limit + 1)?;
     let (mut items, mut bytes, mut compared, mut last) = (Vec::new(), 0, 0, None);

@@ -117,8 +117,8 @@ pub(crate) async fn history(edge: Edge, request: Request) -> Result<Response, Ap
 }
 
 fn page(view: &View, key: &[u8], before: Option<u64>, most: usize) -> Result<Past, ApiError> {
-    let oldest = view.compact_revision();
-    if before.is_some_and(|before| before <= oldest) {
+    let oldest = view.oldest_revision()?;
+    if before.is_some_and(|before| before <= view.compact_revision()) {
         return Err(ApiError::Compacted { oldest });
     }
     let changes = |before: Option<u64>, most: usize| {
@@ -181,7 +181,7 @@ pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, 
         let items: Vec<_> = found.into_iter().take(limit).filter_map(shown_revision).collect();
         let next_before =
             items.last().filter(|_| more && after.is_none()).map(|last| last.revision);
-        let (revision, oldest_revision) = (view.revision(), view.compact_revision());
+        let (revision, oldest_revision) = (view.revision(), view.oldest_revision()?);
         Ok(RevisionPage { revision, items, more, next_before, oldest_revision })
     })
     .await
@@ -218,7 +218,7 @@ pub(crate) async fn forget(edge: Edge, request: Request) -> Result<Response, Api
         return Ok(redirect);
     }
     let view = edge.view(&Reading { timeout, ..Reading::default() }).await?;
-    let (newest, oldest_revision) = (view.revision(), view.compact_revision().max(revision));
+    let (newest, oldest_revision) = (view.revision(), view.oldest_revision()?.max(revision));
     drop(view);
     if revision > newest {
         return Err(ApiError::Unprocessable(format!(

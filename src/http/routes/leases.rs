@@ -54,7 +54,7 @@ fn shown(ms: u64) -> String {
 /// Make a lease
 ///
 /// A lease lasts for `ttl`, and for another `ttl` each time it is kept alive. When it ends, the
-/// keys written with `lease=ID` are deleted and its locks are released. For about two seconds after
+/// keys written with `lease=ID` are deleted and its locks are released. For up to two seconds after
 /// a change of leaders no lease ends, so that clients can find the new leader.
 #[utoipa::path(
     post, path = "/v1/leases", operation_id = "makeLease", tag = "leases",

@@ -29,6 +29,9 @@ parameters! {
     LivezParameters {
         /// return the result of each check on its own line
         verbose: Option<bool>,
+        /// a check to leave out, as with etcd; may be repeated
+        #[param(value_type = Option<Vec<String>>)]
+        exclude: Vec<Bytes>,
     }
 }
 
@@ -44,14 +47,18 @@ parameters! {
 )]
 pub(crate) async fn livez(edge: Edge, request: Request) -> Result<Response, ApiError> {
     edge.allow(&[Need::all(Verb::Probe)])?;
-    let LivezParameters { verbose } = query(request.uri())?;
-    Ok(if verbose == Some(true) { "[+] process ok\nok\n" } else { "ok\n" }.into_response())
+    let LivezParameters { verbose, exclude } = query(request.uri())?;
+    let is_shown = verbose == Some(true) && !exclude.iter().any(|name| name == "process");
+    Ok(if is_shown { "[+] process ok\nok\n" } else { "ok\n" }.into_response())
 }
 
 parameters! {
     ReadyzParameters {
         /// return the result of each check on its own line
         verbose: Option<bool>,
+        /// a check to leave out, as with etcd; may be repeated. Without `linearizable_read` the node needs no quorum
+        #[param(value_type = Option<Vec<String>>)]
+        exclude: Vec<Bytes>,
         /// `leader`: report ready only if this node is the leader
         role: Option<String>,
     }
@@ -73,7 +80,7 @@ parameters! {
 )]
 pub(crate) async fn readyz(edge: Edge, request: Request) -> Result<Response, ApiError> {
     edge.allow(&[Need::all(Verb::Probe)])?;
-    let ReadyzParameters { verbose, role } = query(request.uri())?;
+    let ReadyzParameters { verbose, exclude, role } = query(request.uri())?;
     let wants_leader = match role.as_deref() {
         None => false,
         Some("leader") => true,
@@ -83,7 +90,13 @@ pub(crate) async fn readyz(edge: Edge, request: Request) -> Result<Response, Api
             )));
         }
     };
-    let checks = edge.readiness(wants_leader)?;
+    let is_local = !wants_leader && exclude.iter().any(|name| name == "linearizable_read");
+    let checks = if is_local && !edge.handle.is_draining() {
+        edge.check_cluster().and_then(|()| edge.check_available())?;
+        "[+] not draining\n".to_owned()
+    } else {
+        edge.readiness(wants_leader)?
+    };
     Ok(if verbose == Some(true) { checks + "ok\n" } else { "ok\n".into() }.into_response())
 }
 

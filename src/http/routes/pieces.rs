@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use crate::http::request::ApiError;
+use crate::node::watch::OmittedValue;
 use state::View;
 
 /// Values up to this length are written at once.
@@ -46,8 +47,13 @@ pub(crate) struct LongValue {
 impl LongValue {
     /// The `value` that `key` has after `revision`.
     pub(crate) fn new(key: &[u8], revision: u64, value: &[u8]) -> Self {
-        let is_text = std::str::from_utf8(value).is_ok();
-        Self { key: Bytes::copy_from_slice(key), revision, at: 0, len: value.len(), is_text }
+        Self::of(key, revision, OmittedValue::of(value))
+    }
+
+    /// The same for a value that is not in memory.
+    pub(crate) fn of(key: &[u8], revision: u64, value: OmittedValue) -> Self {
+        let OmittedValue { len, is_text } = value;
+        Self { key: Bytes::copy_from_slice(key), revision, at: 0, len, is_text }
     }
 
     /// Whether the value is written as text, not in base64.

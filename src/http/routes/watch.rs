@@ -37,7 +37,7 @@ use crate::http::request::parameters::{parameters, query};
 use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::metrics;
 use crate::node::Consistency;
-use crate::node::watch::{Past, PastError, Revision, Selector, Taken, Watch};
+use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector, Watch};
 use api::answers::{
     WatchChange, WatchDenied, WatchDraining, WatchEvent, WatchKind, WatchLagged, WatchPrev,
     WatchProgress, WatchReason,
@@ -71,14 +71,22 @@ struct EventFields {
     longest: usize,
 }
 
-fn shown_event<'a>(change: &'a Change, fields: EventFields) -> WatchEvent<'a> {
-    let value = |record: &'a OwnedRecord| {
-        let text = || {
-            if record.value.len() <= fields.longest {
-                return encode(&record.value);
-            }
-            let is_text = std::str::from_utf8(&record.value).is_ok();
-            (Cow::Borrowed(""), if is_text { Encoding::Utf8 } else { Encoding::Base64 })
+impl EventFields {
+    /// Describes the value of a record if it is written later.
+    fn long(self, record: &OwnedRecord, omitted: Option<OmittedValue>) -> Option<OmittedValue> {
+        omitted.or_else(|| {
+            (record.value.len() > self.longest).then(|| OmittedValue::of(&record.value))
+        })
+    }
+}
+
+fn shown_event<'a>(cached: &'a CachedChange, fields: EventFields) -> WatchEvent<'a> {
+    let CachedChange { change, omitted: [omitted, omitted_prev], .. } = cached;
+    let value = |record: &'a OwnedRecord, omitted| {
+        let text = || match fields.long(record, omitted) {
+            None => encode(&record.value),
+            Some(OmittedValue { is_text: true, .. }) => (Cow::Borrowed(""), Encoding::Utf8),
+            Some(_) => (Cow::Borrowed(""), Encoding::Base64),
         };
         fields.values.then(text).unzip()
     };
@@ -88,14 +96,14 @@ fn shown_event<'a>(change: &'a Change, fields: EventFields) -> WatchEvent<'a> {
         (text, Encoding::Base64) => (None, Some(text.into_owned())),
     };
     let record = change.record.as_ref();
-    let (text, encoding) = record.map(value).unwrap_or_default();
+    let (text, encoding) = record.map(|it| value(it, *omitted)).unwrap_or_default();
     let prev = change.prev.as_ref().filter(|_| fields.prev).map(|record| {
-        let (text, encoding) = value(record);
+        let (text, encoding) = value(record, *omitted_prev);
         WatchPrev {
             value: text,
             encoding,
             content_type: content_type(record),
-            size: record.value.len() as u64,
+            size: omitted_prev.map_or(record.value.len(), |it| it.len) as u64,
             create_revision: record.create_revision,
             mod_revision: record.mod_revision,
             version: record.version,
@@ -129,18 +137,18 @@ fn shown_event<'a>(change: &'a Change, fields: EventFields) -> WatchEvent<'a> {
 
 /// The values of a change that are left empty in its text, and `None` for those that are empty
 /// anyway.
-fn long_values(change: &Change, fields: EventFields) -> Vec<Option<LongValue>> {
+fn long_values(cached: &CachedChange, fields: EventFields) -> Vec<Option<LongValue>> {
+    let change = &cached.change;
     let records = [
         (change.revision, change.record.as_ref()),
         (change.revision.saturating_sub(1), change.prev.as_ref().filter(|_| fields.prev)),
     ];
-    let empty = |(revision, record): (u64, Option<&OwnedRecord>)| {
-        let value = &record.filter(|_| fields.values)?.value;
-        let is_long = value.len() > fields.longest;
-        let long = is_long.then(|| LongValue::new(&change.key, revision, value));
-        (is_long || value.is_empty()).then_some(long)
+    let empty = |((revision, record), omitted): ((u64, Option<&OwnedRecord>), _)| {
+        let record = record.filter(|_| fields.values)?;
+        let long = fields.long(record, omitted).map(|it| LongValue::of(&change.key, revision, it));
+        (long.is_some() || record.value.is_empty()).then_some(long)
     };
-    records.into_iter().filter_map(empty).collect()
+    records.into_iter().zip(cached.omitted).filter_map(empty).collect()
 }
 
 fn json(data: &impl Serialize) -> Bytes {
@@ -236,7 +244,7 @@ async fn start(
         return Err(ApiError::Draining("this node is shutting down".into()));
     }
     edge.check_available()?;
-    let permit = edge.handle.watch(edge.config.limits.watches).ok_or(ApiError::TooManyWatches)?;
+    let permit = edge.watch_permit()?;
     let position = match after {
         Some(revision) => {
             edge.handle.view(Consistency::Stale, timeout).await?.kept(revision)?;
@@ -246,7 +254,8 @@ async fn start(
         None => edge.handle.view(Consistency::Linearizable, timeout).await?.revision(),
     };
     let settings = &edge.config.watch;
-    let watch = permit.watch(selectors, position);
+    let mut watch = permit.watch(selectors, position);
+    watch.omit_values_over(LONG);
     let stream = Stream::new(watch, fields, settings.progress, cut_off, edge.clone());
     InFlightPermit::free(&head.extensions);
     let headers = [
@@ -300,7 +309,6 @@ fn after(headers: &HeaderMap, from: Option<u64>) -> Result<Option<u64>, ApiError
 }
 
 type ValueRead = Pin<Box<dyn Future<Output = Result<(Bytes, Pieces), ApiError>> + Send>>;
-type PastRead = Pin<Box<dyn Future<Output = Result<Past, PastError>> + Send>>;
 
 /// Why this node ends a watch that could go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -324,8 +332,6 @@ struct Stream {
     open: Option<u64>,
     /// Set while a part of a long value is read. It has the rest of `out`.
     value_read: Option<ValueRead>,
-    /// Set while the history is read.
-    past_read: Option<PastRead>,
     cut_off: Pin<Box<dyn Future<Output = CutOff> + Send>>,
     ended: bool,
     progress_interval: Duration,
@@ -351,7 +357,6 @@ impl Stream {
             pin: None,
             open: None,
             value_read: None,
-            past_read: None,
             cut_off,
             ended: false,
             progress_interval,
@@ -442,15 +447,15 @@ impl Stream {
                     line.extend_from_slice(b",");
                 }
                 let fields = EventFields { longest, ..self.fields };
-                let long_values = long_values(&shown.change, fields);
+                let long_values = long_values(shown, fields);
                 if long_values.iter().any(Option::is_some) {
                     pinned.get_or_insert(before);
                     self.out.push(line.split());
-                    let event = shown_event(&shown.change, fields);
+                    let event = shown_event(shown, fields);
                     self.out.push_json(json(&event), long_values);
                     continue;
                 }
-                let render = |change: &Change| json(&shown_event(change, fields));
+                let render = |_: &Change| json(&shown_event(shown, fields));
                 if !fields.values {
                     line.extend_from_slice(&render(&shown.change));
                     continue;
@@ -507,36 +512,18 @@ impl Stream {
                 self.message("denied", Some(revision), &WatchDenied { revision });
                 break;
             }
-            match self.watch.take(PIECE, context.waker()) {
-                Taken::Some(revisions) => {
-                    self.push_changes(&revisions, self.edge.handle.stale_view(), None);
+            let view = || self.pin.as_ref().and_then(PinnedView::last_view);
+            match self.watch.poll_next(PIECE, context.waker(), context, view) {
+                Poll::Pending | Poll::Ready(Ok(None)) => return self.wait(context),
+                Poll::Ready(Ok(Some(Piece { revisions, history, .. }))) => {
+                    let (view, reached) = history.unzip();
+                    let view = view.unwrap_or_else(|| self.edge.handle.stale_view());
+                    self.push_changes(&revisions, view, reached.as_ref());
                 }
-                Taken::Ended => self.end(PastError::Stopping)?,
-                Taken::Nothing => return self.wait(context),
-                Taken::Behind => {
-                    let (watch, pin) = (&self.watch, &self.pin);
-                    let past_read = self.past_read.get_or_insert_with(|| {
-                        // The next revision is read from a new view.
-                        let pin = pin.as_ref().filter(|_| watch.is_within_revision());
-                        Box::pin(watch.past(pin.and_then(PinnedView::last_view)))
-                    });
-                    match past_read.as_mut().poll(context) {
-                        Poll::Pending => return self.wait(context),
-                        Poll::Ready(read) => {
-                            self.past_read = None;
-                            match read {
-                                Ok(Past { revisions, reached, view }) => {
-                                    self.push_changes(&revisions, view, Some(&reached));
-                                    self.watch.reached(reached);
-                                }
-                                Err(PastError::Released) if self.open.is_none() => {
-                                    self.watch.restart_revision();
-                                }
-                                Err(why) => self.end(why)?,
-                            }
-                        }
-                    }
+                Poll::Ready(Err(PastError::Released)) if self.open.is_none() => {
+                    self.watch.restart_revision();
                 }
+                Poll::Ready(Err(why)) => self.end(why)?,
             }
         }
         Poll::Ready(Ok(()))

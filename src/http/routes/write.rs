@@ -149,6 +149,7 @@ impl AnswerSize {
             | Command::Batch(_)
             | Command::Sweep(_)
             | Command::Compact { .. }
+            | Command::CompactBefore { .. }
             | Command::Alarm { .. } => {}
         }
         Ok(size.bytes())

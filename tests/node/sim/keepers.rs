@@ -2,6 +2,8 @@
 //! waiting for answers, so one of them is the leader soon. Their leases must never end, and the lock
 //! that the first of them holds must stay with it.
 
+use mmapd::node::RenewalBatch;
+
 use super::*;
 
 /// The times to live of their leases.
@@ -18,6 +20,13 @@ pub(super) struct Keeper {
     next_node: usize,
     /// The token of its lock.
     token: Option<u64>,
+}
+
+/// A renewal shares its entry with those of other clients, whose leases do not exist.
+fn batch(lease: u64) -> RenewalBatch {
+    let mut batch = RenewalBatch::default();
+    assert!([&[u64::MAX, lease][..], &[lease, 0], &[lease]].iter().all(|ids| batch.add(ids)));
+    batch
 }
 
 impl Sim {
@@ -40,7 +49,6 @@ impl Sim {
         let (node, kept) = (it.next_node, *it);
         let is_due = self.now >= kept.renewed_us + ttl_ms * 1000 / 3;
         self.later(if is_due { PAUSE_US } else { PAUSE_US * 3 }, Happening::Keep { keeper });
-        let ids = vec![kept.lease];
         let command = match kept {
             // Nobody else asks for this id. A repetition is told that the lease exists.
             Keeper { lease: 0, .. } => Command::Grant { id: 1_000_001 + keeper as u64, ttl_ms },
@@ -48,7 +56,7 @@ impl Sim {
                 let (name, owner) = (Bytes::from_static(b"kept"), String::new());
                 Command::Lock { name, lease, ttl_ms: 0, owner, queue: false }
             }
-            _ if is_due => Command::KeepAlive { ids },
+            _ if is_due => batch(kept.lease).command(),
             _ => return Ok(()),
         };
         if self.nodes[node].core.is_none() || self.nodes[node].paused {
@@ -63,7 +71,7 @@ impl Sim {
         let Answer::Written(applied) = answer else { return };
         let ttl_ms = TTLS_MS[keeper];
         let it = &mut self.keepers[keeper];
-        match applied {
+        match &batch(it.lease).split(applied.clone())(&[it.lease]) {
             Applied::Granted(granted) => {
                 (it.lease, it.renewed_us) = (granted.id, it.renewed_us.max(sent_us));
             }
@@ -93,6 +101,10 @@ impl Sim {
             return Ok(());
         };
         let view = state::View::new(core.published().snapshot());
+        let lease_of_lock = view.lease(lease).ok().flatten().map(|it| it.lease);
+        if let Some(it) = lease_of_lock.filter(|it| it.expiry_ms > view.time_ms() + it.ttl_ms) {
+            return Err(Violation(format!("{it:?} has more than its time to live left")));
+        }
         let holder = view.lock(b"kept", 0).ok().flatten().map(|lock| lock.holder);
         match holder {
             Some(holder) if (holder.lease, holder.token) == (lease, token) => Ok(()),

@@ -163,7 +163,7 @@ impl Version {
                 let (succeeded, results) = self.transact(index, &self.keys.clone(), txn);
                 Applied::Txn { succeeded, revision: self.changed_at(index), results }
             }),
-            Command::Compact { revision } => {
+            Command::Compact { revision } | Command::CompactBefore { revision } => {
                 self.compacted = self.compacted.max(*revision);
                 Applied::Tidied { more: true }
             }

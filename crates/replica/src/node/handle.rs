@@ -168,6 +168,8 @@ pub(super) struct Shared {
     pub(super) founder: Option<Founder>,
     /// Becomes `true` when the node begins to shut down.
     pub(super) draining: watch::Sender<bool>,
+    /// The streams of clients have to end.
+    pub(super) released: watch::Sender<bool>,
     pub(super) quota: u64,
     /// Where received snapshots are written.
     pub(super) disk: Arc<dyn Disk>,
@@ -294,6 +296,8 @@ impl Handle {
                     leader.filter(|leader| *leader != self.shared.us.node)
                 }
                 Proposed::Overloaded => return Err(WriteError::Overloaded),
+                // A renewal may be applied twice.
+                Proposed::Unknown if renewed.is_some() => None,
                 Proposed::Unknown => {
                     return Err(WriteError::Unknown("leadership changed while it was replicated"));
                 }
@@ -302,7 +306,13 @@ impl Handle {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let (peers, trace) = (&self.shared.peers, self.trace.as_deref());
                 // Boxed, so that writes on the leader do not pay for its size.
-                match Box::pin(peers.forward(leader, payload.clone(), left, trace)).await {
+                let forward = Box::pin(peers.forward(leader, payload.clone(), left, trace));
+                let reply = if renewed.is_some() {
+                    Box::pin(self.retry_if_lost(forward, leader)).await
+                } else {
+                    forward.await
+                };
+                match reply {
                     Ok(Reply::Applied(applied, seen)) => {
                         self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
                         if applied == Applied::Postponed
@@ -671,11 +681,11 @@ impl Handle {
 
     /// Waits until clients have to use another node, because this one shuts down or is unavailable.
     pub async fn leaving(&self) -> ReadError {
-        let (mut draining, mut unavailable) =
-            (self.shared.draining.subscribe(), self.availability());
+        let (mut released, mut unavailable) =
+            (self.shared.released.subscribe(), self.availability());
         tokio::select! {
             // An error means that the node is gone.
-            _ = draining.wait_for(|draining| *draining) => ReadError::Draining,
+            _ = released.wait_for(|released| *released) => ReadError::Draining,
             why = unavailable.wait_for(Option::is_some) => {
                 why.ok().and_then(|why| *why).map_or(ReadError::Draining, ReadError::Unavailable)
             }
@@ -685,19 +695,29 @@ impl Handle {
     /// Ends watches and the streams of peers. They would otherwise never end by themselves, and the
     /// listener waits for all connections.
     pub fn end_streams(&self) {
-        self.shared.changes.end();
+        self.release_clients();
         self.shared.stopping.send_replace(true);
     }
 
-    /// Prepares the shutdown: `/readyz` fails, watches end, and leadership is handed over. Other
-    /// requests are still served.
+    /// Prepares the shutdown: `/readyz` fails and leadership is handed over. Then watches end, so
+    /// that they resume on nodes that have a leader. Other requests are still served.
     ///
     /// If this node led, it returns only when its followers had time to learn of the next leader.
     /// If they still had commands on the way to this node when its connections close, the outcome
     /// of those commands would be unknown.
     pub async fn drain(&self) {
         self.shared.draining.send_replace(true);
+        self.give_up_leadership().await;
+        self.release_clients();
+    }
+
+    /// Ends the streams of clients.
+    fn release_clients(&self) {
         self.shared.changes.end();
+        self.shared.released.send_replace(true);
+    }
+
+    async fn give_up_leadership(&self) {
         let led = self.status().role == RoleName::Leader;
         let step_down = Task::Event(Event::StepDown);
         if self.shared.inbox.send(step_down).await.is_err() {

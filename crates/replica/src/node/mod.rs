@@ -3,6 +3,7 @@
 //! `core` makes all decisions and knows nothing about threads, `threads` runs it, and [`open()`]
 //! makes the files consistent before either starts. Start reading at `core/mod.rs`.
 
+mod backlog;
 pub mod backup;
 mod clock;
 mod core;
@@ -60,7 +61,7 @@ pub use open::{OpenOptions, Parts, node_ids, open};
 pub use raft::WaitsFor;
 pub use raft::types::NodeId;
 pub use random::chance;
-pub use renewals::RENEWALS_MAX;
+pub use renewals::{RENEWALS_MAX, RenewalBatch};
 pub use scrub::{ScrubError, Scrubbed};
 pub use status::{MemberStatus, RoleName, Status};
 pub use threads::Fatal;
@@ -162,7 +163,7 @@ impl Node {
             metrics,
         };
         let recent = config.watch.recent;
-        let changes = Changes::new(core.published(), applied.clone(), &metrics.watch, recent);
+        let changes = Changes::new(&core, applied.clone(), &metrics.watch, recent);
         tasks::spawn_on(&runtime, Arc::clone(&changes).follow());
         let handle = Handle {
             shared: Arc::new(Shared {
@@ -178,6 +179,7 @@ impl Node {
                 foreign_clusters: foreign_clusters.clone(),
                 founder: Founder::load(config)?.filter(|founder| founder.founded),
                 draining: sync::watch::Sender::new(false),
+                released: sync::watch::Sender::new(false),
                 quota: config.storage.quota,
                 disk,
                 snapshots: SnapshotPlace::new(unfinished(&config.storage.db), &scrubber.pace),

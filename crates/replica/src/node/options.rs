@@ -90,6 +90,7 @@ pub(super) fn grow_step_within(reserve: &Reserve) -> u64 {
 pub(super) fn core_options(config: &Config) -> CoreOptions {
     let tick = config.raft.tick.as_millis().max(1);
     let interval = config.storage.checkpoint_interval.as_millis() / tick;
+    let trims = config.storage.auto_compaction;
     CoreOptions {
         batch_bytes: usize::try_from(config.raft.max_batch).unwrap_or(usize::MAX),
         inflight_bytes: usize::try_from(config.raft.max_inflight_bytes).unwrap_or(usize::MAX),
@@ -107,8 +108,8 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         tidy: Sweep {
             young: None,
             expire: true,
-            history_events: config.storage.history,
-            history_bytes: config.storage.history_bytes,
+            history_events: if trims { config.storage.history } else { u64::MAX },
+            history_bytes: if trims { config.storage.history_bytes } else { u64::MAX },
             once_ms: u64::try_from(config.storage.idempotency_window.as_millis())
                 .unwrap_or(u64::MAX),
             once_count: u64::MAX,

@@ -1,26 +1,56 @@
 //! Collects renewals of leases, so that the log gets one entry for many of them.
 //!
-//! Ten thousand services that renew their leases every ten seconds would be a thousand entries a
-//! second. So the leader writes the first renewal at once, and those that arrive in the next moment
-//! together. Each client is answered when the entry with its renewal was applied. So no renewal is
-//! lost with the leader.
+//! The leader writes a renewal at once. Those that arrive while that entry is in flight share the next
+//! one, which names each lease once. Each client is answered when the entry with its renewal was
+//! applied. So no renewal is lost with the leader.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::handle::{Handle, WriteError};
 use super::waiter::Proposed;
+use crate::peers::{ForwardError, Reply};
 use crate::tasks;
+use raft::types::NodeId;
 use state::{Applied, Command, Request};
 
-/// The pause between two entries with renewals.
-const INTERVAL: Duration = Duration::from_millis(200);
-/// Most leases in one entry. The next entry follows without a pause.
+/// Most leases in one entry.
 pub const RENEWALS_MAX: usize = 4096;
+
+/// The leases that one entry renews for several requests.
+#[derive(Debug, Default)]
+pub struct RenewalBatch(BTreeSet<u64>);
+
+impl RenewalBatch {
+    /// Adds the leases of a request. Returns `false` if the batch is too full for them.
+    pub fn add(&mut self, ids: &[u64]) -> bool {
+        let new: BTreeSet<u64> = ids.iter().copied().filter(|id| !self.0.contains(id)).collect();
+        let fits = self.0.is_empty() || self.0.len() + new.len() <= RENEWALS_MAX;
+        if fits {
+            self.0.extend(new);
+        }
+        fits
+    }
+
+    /// The command of the entry.
+    #[must_use]
+    pub fn command(&self) -> Command {
+        Command::KeepAlive { ids: self.0.iter().copied().collect() }
+    }
+
+    /// Turns the outcome of the entry into a function from the leases of a request to its outcome.
+    pub fn split(self, applied: Applied) -> impl Fn(&[u64]) -> Applied {
+        let ids = Vec::from_iter(self.0);
+        move |own| {
+            let Applied::KeptAlive { ttls_ms } = &applied else { return applied.clone() };
+            let ttl_ms = |id| *ttls_ms.get(ids.binary_search(id).ok()?)?;
+            Applied::KeptAlive { ttls_ms: own.iter().map(ttl_ms).collect() }
+        }
+    }
+}
 
 /// The outcome of a proposal on this node.
 type Outcome = Result<Proposed, WriteError>;
@@ -55,20 +85,12 @@ impl Renewals {
         !std::mem::replace(&mut queue.is_served, true)
     }
 
-    /// Takes as many renewals as one entry may have, and says whether some are left. If there are
-    /// none, the task has to end.
-    fn take(&self) -> (Vec<Renewal>, bool) {
-        let mut queue = self.queue();
-        let mut leases = 0;
-        let fits = |renewal: &Renewal| {
-            leases += renewal.ids.len();
-            leases <= RENEWALS_MAX
-        };
-        let count = queue.waiting.iter().map(fits).take_while(|fits| *fits).count();
-        let count = count.max(1).min(queue.waiting.len());
+    /// Takes as many renewals as one entry may have. If there are none, the task has to end.
+    fn take(&self) -> (Vec<Renewal>, RenewalBatch) {
+        let (mut queue, mut batch) = (self.queue(), RenewalBatch::default());
+        let count = queue.waiting.iter().take_while(|renewal| batch.add(&renewal.ids)).count();
         queue.is_served = count > 0;
-        let taken = queue.waiting.drain(..count).collect();
-        (taken, !queue.waiting.is_empty())
+        (queue.waiting.drain(..count).collect(), batch)
     }
 }
 
@@ -105,33 +127,39 @@ impl Handle {
 
     async fn write_renewals(self) {
         loop {
-            let next = Instant::now() + INTERVAL;
-            let (renewals, more) = self.shared.renewals.take();
+            let (renewals, batch) = self.shared.renewals.take();
             let Some(deadline) = renewals.iter().map(|renewal| renewal.deadline).max() else {
                 return;
             };
-            let ids = renewals.iter().flat_map(|renewal| renewal.ids.iter().copied()).collect();
-            let command = Command::KeepAlive { ids };
-            answer(renewals, &self.propose_here(command.encode(), deadline).await);
-            if !more {
-                sleep_until(next).await;
+            let outcome = self.propose_here(batch.command().encode(), deadline).await;
+            let split = match &outcome {
+                Ok(Proposed::Applied(applied)) => Some(batch.split(applied.clone())),
+                Ok(_) | Err(_) => None,
+            };
+            for Renewal { ids, reply, .. } in renewals {
+                let own = split.as_ref().map(|split| Ok(Proposed::Applied(split(&ids))));
+                // The client may have disconnected.
+                drop(reply.send(own.unwrap_or_else(|| outcome.clone())));
             }
         }
     }
-}
 
-/// Gives each client its part of the outcome.
-fn answer(renewals: Vec<Renewal>, outcome: &Outcome) {
-    let mut rest = match outcome {
-        Ok(Proposed::Applied(Applied::KeptAlive { ttls_ms })) => Some(&ttls_ms[..]),
-        Ok(_) | Err(_) => None,
-    };
-    for Renewal { ids, reply, .. } in renewals {
-        let part = rest.and_then(|ttls| ttls.split_at_checked(ids.len()));
-        rest = part.map(|(_, rest)| rest);
-        let own = part
-            .map(|(own, _)| Ok(Proposed::Applied(Applied::KeptAlive { ttls_ms: own.to_vec() })));
-        // The client may have disconnected.
-        drop(reply.send(own.unwrap_or_else(|| outcome.clone())));
+    /// Waits for a forwarded renewal. It may be applied twice, so it is sent again if its outcome is
+    /// unknown, and as soon as another node leads.
+    pub(super) async fn retry_if_lost(
+        &self,
+        forward: impl Future<Output = Result<Reply, ForwardError>>,
+        leader: NodeId,
+    ) -> Result<Reply, ForwardError> {
+        let mut status = self.shared.status.clone();
+        let replaced = status.wait_for(|status| status.leader.is_some_and(|new| new != leader.0));
+        tokio::select! {
+            biased;
+            reply = forward => match reply {
+                Ok(Reply::Unknown) | Err(ForwardError::Lost) => Ok(Reply::NotLeader),
+                reply => reply,
+            },
+            _ = replaced => Ok(Reply::NotLeader),
+        }
     }
 }

@@ -89,6 +89,8 @@ pub struct Status {
     pub voted_for: Option<u64>,
     /// The leader, if this node knows one.
     pub leader: Option<u64>,
+    /// Since when it knows none.
+    pub leaderless_since: Option<Instant>,
     /// Last entry known to be committed.
     pub commit_index: u64,
     /// Last entry applied.
@@ -432,6 +434,7 @@ impl MetricsRecorder {
             term: raft.term().0,
             voted_for: raft.voted_for().map(|vote| vote.0),
             leader: raft.leader().map(|leader| leader.0),
+            leaderless_since: None,
             commit_index: raft.commit().0,
             applied_index: core.applied().0,
             revision: snapshot.state().revision,

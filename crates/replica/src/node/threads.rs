@@ -559,6 +559,12 @@ impl NodeLoop {
             let Context { recorder, peers, .. } = &self.context;
             recorder.status(&self.core, peers, self.clock.now().mono_us)
         };
+        if status.leader.is_none() {
+            status.leaderless_since = old.leaderless_since.or_else(|| Some(Instant::now()));
+        }
+        if self.core.is_history_short() {
+            status.alarms.push("history-short".to_owned());
+        }
         if status.caught_up {
             self.context.pace.snapshot(true);
         }

@@ -55,7 +55,7 @@ const REQUEST_DURATION: &str = "mmapd_http_request_duration_seconds";
 const REQUESTS: &str = "mmapd_http_requests_total";
 
 /// All values that `alarms` of `/v1/status` can have. Each has a series from the first scrape on.
-pub const ALARMS: [&str; 17] = [
+pub const ALARMS: [&str; 18] = [
     "quota",
     "audit",
     "no-space",
@@ -73,6 +73,7 @@ pub const ALARMS: [&str; 17] = [
     "snapshot-refused",
     "apply-lag",
     "clock-differs",
+    "history-short",
 ];
 
 const BUCKETS: [(&str, &[f64]); 7] = [

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::search::Search;
 use crate::http::request::parameters::{Reading, parameters};
-use crate::http::request::{ApiError, Edge, SLICE};
+use crate::http::request::{ApiError, Edge, SLICE, check_readable};
 use crate::node::Consistency;
 use state::{ChangedKeys, Item, KEY_MAX, KeyRange, Range, View};
 use store::StoreError;
@@ -375,7 +375,7 @@ impl Edge {
         if revision > newest {
             return Err(ApiError::Beyond { what: "revision", limit: newest, actual: revision });
         }
-        view.kept(revision)?;
+        check_readable(&view, revision)?;
         self.answers_from(revision);
         Ok((view, revision))
     }

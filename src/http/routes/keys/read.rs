@@ -16,7 +16,7 @@ use crate::http::request::accept;
 use crate::http::request::extract;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Reading, parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb, etag};
+use crate::http::request::{ApiError, Edge, Need, Verb, check_readable, etag};
 use crate::node::Consistency;
 use api::answers::Envelope;
 use state::{Conditions, KeyRange, Record, Tags, View};
@@ -205,7 +205,7 @@ fn check_kept(view: &View, revision: u64) -> Result<(), ApiError> {
     if revision > limit {
         return Err(ApiError::Beyond { what: "revision", limit, actual: revision });
     }
-    Ok(view.kept(revision)?)
+    check_readable(view, revision)
 }
 
 /// Adds the headers of a value, which keep browsers from running it.

@@ -210,6 +210,7 @@ impl Edge {
             if self.handle.is_draining() {
                 ApiError::Draining("this node is shutting down".into())
             } else {
+                crate::http::connection::limit_reached("limits.in_flight");
                 ApiError::Overloaded
             }
         })

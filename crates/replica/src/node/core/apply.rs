@@ -40,6 +40,7 @@ impl<W> Core<W> {
             let upto = Index(self.applied.0 + APPLY_BATCH).min(end).min(self.commit);
             let upto = upto.min(self.next_digest_index());
             let upto = self.damaged_ahead().map_or(upto, |first| upto.min(first.prev()));
+            let upto = self.keep_unread_changes(upto);
             let outcomes = match apply_batch(&mut self.db, &self.reader, upto, &self.options.limits)
             {
                 Ok(outcomes) => outcomes.ok_or_else(|| unreadable(self.applied.next()))?,
@@ -74,6 +75,22 @@ impl<W> Core<W> {
         let ready = self.readable.extract_if(.., |(index, _)| *index <= applied);
         actions.answers.extend(ready.map(|(_, waiter)| (waiter, Answer::Readable)));
         Ok(())
+    }
+
+    /// Ends the next batch before an entry that trims the history. If it begins with one, the
+    /// watches get the state before it.
+    fn keep_unread_changes(&self, upto: Index) -> Index {
+        if !self.backlog.has_reader() {
+            return upto;
+        }
+        let trims =
+            |index| self.reader.entry(Index(index)).is_some_and(|it| state::trims_history(&it));
+        if trims(self.applied.0 + 1) && !self.is_rebuilding() {
+            self.backlog.offer(state::View::new(self.db.published().snapshot()));
+        }
+        (self.applied.0 + 2..=upto.0)
+            .find(|index| trims(*index))
+            .map_or(upto, |index| Index(index - 1))
     }
 
     /// Is there an entry that can be applied now?

@@ -5,8 +5,9 @@
 //!
 //! * It advances while a majority answers the leader's heartbeats, by at most one election time-out
 //!   a step.
-//! * It stands still without a leader, and for [`GRACE_US`] after a new one has begun to serve. So
-//!   clients that could reach nobody have time to renew their leases.
+//! * It stands still without a leader, and for one step after a new one has begun to serve. If it
+//!   has run for [`GRACE_EVERY_US`] since the last time, it pauses for [`GRACE_US`] instead. So clients
+//!   that could reach nobody have time to renew their leases, and frequent elections do not stop it.
 //! * Heartbeats and entries carry it to the followers. So the next leader goes on where the last one
 //!   stopped.
 //!
@@ -21,6 +22,8 @@ use raft::types::Term;
 /// How long the clock stands still after a new leader has begun to serve, in microseconds. It is as
 /// long as one step at least.
 const GRACE_US: u64 = 2_000_000;
+/// How long the clock has to run between two such pauses.
+const GRACE_EVERY_US: u64 = 10_000_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -30,6 +33,10 @@ pub(super) struct ReplicatedClock {
     /// The term that this node leads, and until when it has counted, in microseconds of its own
     /// clock.
     leading: Option<(Term, u64)>,
+    /// The newest term in which this node has seen a leader, and how long that leader pauses.
+    pause: Option<(Term, u64)>,
+    /// The counted time at the last long pause that this node has seen since its start.
+    grace_at_us: Option<u64>,
     /// The longest step.
     step_max_us: u64,
     /// The counted time in milliseconds, for readers.
@@ -38,8 +45,14 @@ pub(super) struct ReplicatedClock {
 
 impl ReplicatedClock {
     pub(super) fn new(time_ms: u64, step_max_us: u64) -> Self {
-        let mut clock =
-            Self { counted_us: 0, leading: None, step_max_us, published: Arc::default() };
+        let mut clock = Self {
+            counted_us: 0,
+            leading: None,
+            pause: None,
+            grace_at_us: None,
+            step_max_us,
+            published: Arc::default(),
+        };
         clock.hear(time_ms);
         clock
     }
@@ -65,6 +78,21 @@ impl ReplicatedClock {
         self.publish();
     }
 
+    /// Notes that this term has a leader, and returns how long it pauses the clock. Followers do so
+    /// too, so that each knows the last long pause when it leads.
+    pub(super) fn note_leader(&mut self, term: Term) -> u64 {
+        if let Some((_, pause_us)) = self.pause.filter(|(known, _)| *known == term) {
+            return pause_us;
+        }
+        let is_long = self.grace_at_us.is_none_or(|at| self.counted_us - at >= GRACE_EVERY_US);
+        // The first leader that a node sees may have been elected long ago.
+        if is_long && self.pause.is_some() {
+            self.grace_at_us = Some(self.counted_us);
+        }
+        let pause_us = if is_long { GRACE_US.max(self.step_max_us) } else { self.step_max_us };
+        self.pause.insert((term, pause_us)).1
+    }
+
     /// Counts the time until `served_until_us`, when a majority was certainly there. `None`: this
     /// node does not lead.
     pub(super) fn count(&mut self, term: Term, served_until_us: Option<u64>) {
@@ -74,7 +102,7 @@ impl ReplicatedClock {
         };
         let until_us = match self.leading {
             Some((led, until_us)) if led == term => until_us,
-            Some(_) | None => served_us.saturating_add(GRACE_US.max(self.step_max_us)),
+            Some(_) | None => served_us.saturating_add(self.note_leader(term)),
         };
         let step_us = served_us.saturating_sub(until_us).min(self.step_max_us);
         self.counted_us = self.counted_us.saturating_add(step_us);
@@ -136,13 +164,23 @@ mod tests {
         clock.count(Term(1), None);
         clock.hear(7000);
         clock.hear(6000);
-        for (term, start) in [(Term(3), 50_000_000), (Term(4), 60_000_000)] {
-            clock.count(term, Some(start));
-            assert!(!clock.is_running(start));
-            clock.count(term, Some(start + GRACE_US - 1));
-            assert_eq!((clock.counted_ms(), clock.for_entry(start + GRACE_US - 1)), (7000, 7000));
-        }
-        clock.count(Term(4), Some(60_000_000 + GRACE_US + 3000));
+        let start = 50_000_000;
+        clock.count(Term(3), Some(start));
+        assert!(!clock.is_running(start));
+        clock.count(Term(3), Some(start + GRACE_US - 1));
+        assert_eq!((clock.counted_ms(), clock.for_entry(start + GRACE_US - 1)), (7000, 7000));
+        clock.count(Term(3), Some(start + GRACE_US + 3000));
         assert_eq!(clock.counted_ms(), 7003);
+    }
+
+    #[test]
+    fn a_long_pause_needs_ten_seconds_since_the_last_one() {
+        let mut clock = running(10_000_000);
+        let pauses = [(2, 2000), (3, 2000), (4, 11_999), (5, 12_000), (5, 30_000), (6, 30_000)]
+            .map(|(term, time_ms)| {
+                clock.hear(time_ms);
+                clock.note_leader(Term(term))
+            });
+        assert_eq!(pauses, [GRACE_US, STEP, STEP, GRACE_US, GRACE_US, GRACE_US]);
     }
 }

@@ -57,6 +57,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 
+use super::backlog::Backlog;
 pub use availability::Unavailable;
 use clock::ReplicatedClock;
 use health::Health;
@@ -135,6 +136,7 @@ pub struct Core<W> {
     /// The newest rules that this program knows.
     program_rules: Rules,
     hold: Option<rules::Hold>,
+    backlog: Arc<Backlog>,
     options: CoreOptions,
     raft: Raft,
     log: Log,
@@ -239,6 +241,7 @@ impl<W> Core<W> {
             us,
             program_rules: us.rules,
             hold: None,
+            backlog: Arc::default(),
             options,
             reader: log.reader(),
             raft,
@@ -305,6 +308,11 @@ impl<W> Core<W> {
     /// The replicated clock in milliseconds, for readers on other threads.
     pub fn time_ms(&self) -> Arc<AtomicU64> {
         self.clock.published()
+    }
+
+    /// Where this node leaves the states that watches still need.
+    pub(super) fn backlog(&self) -> Arc<Backlog> {
+        Arc::clone(&self.backlog)
     }
 
     /// Has this node applied everything that it knows to be committed?
@@ -715,6 +723,7 @@ impl<W> Core<W> {
         };
         if let Some(clocks) = clocks.filter(|_| envelope.term >= self.raft.term()) {
             self.clock.hear(clocks.time_ms);
+            self.clock.note_leader(envelope.term);
             self.leader_ahead_ms = clocks.wall_ms.cast_signed() - self.now.wall_ms.cast_signed();
         }
         if matches!(envelope.message, Message::HeartbeatReply { .. })

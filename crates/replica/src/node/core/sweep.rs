@@ -11,6 +11,8 @@ use store::StoreError;
 
 /// A full disk keeps 1/`FULL_DISK_PART` of the history.
 const FULL_DISK_PART: u64 = 16;
+/// Beyond this size the history takes no more space than is still free.
+const HISTORY_MIN: u64 = 64 << 20;
 
 /// What this leader has proposed so far.
 #[derive(Debug, Default)]
@@ -20,6 +22,10 @@ pub(super) struct SweepState {
     /// The last sweep has not removed everything that is due.
     pub(super) more: bool,
     ages: Ages,
+    /// The newest sweep trims the history for its size.
+    trims_for_size: bool,
+    /// The newest revision that was dropped for that reason.
+    trimmed: u64,
 }
 
 /// The age of a change is known to 1/`AGE_STEPS` of `storage.history_age`.
@@ -45,6 +51,26 @@ impl Ages {
 }
 
 impl<W> Core<W> {
+    /// Has this node, as the leader, dropped changes that are younger than `storage.history_age`?
+    #[must_use]
+    pub fn is_history_short(&self) -> bool {
+        let SweepState { ages, trimmed, .. } = &self.sweep_state;
+        self.options.history_age_us > 0 && ages.0.front().is_some_and(|(_, old)| trimmed > old)
+    }
+
+    /// How large the history may be now.
+    fn history_limit(&self) -> u64 {
+        let configured = self.options.tidy.history_bytes;
+        if self.is_disk_full() {
+            // What was deleted is still in the history. Its pages must become free.
+            return configured.min(HISTORY_MIN) / FULL_DISK_PART;
+        }
+        if self.db.state().history_bytes <= HISTORY_MIN {
+            return configured;
+        }
+        configured.min(self.db.room().max(HISTORY_MIN))
+    }
+
     /// Proposes a sweep if something is due. Only one such entry is under way at a time.
     pub(super) fn sweep_when_due(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let (now_us, age_us) = (self.now.mono_us, self.options.history_age_us);
@@ -58,14 +84,23 @@ impl<W> Core<W> {
             return Ok(());
         }
         self.sweep_state.more = false;
+        if std::mem::take(&mut self.sweep_state.trims_for_size) {
+            let was_short = self.is_history_short();
+            self.sweep_state.trimmed = self.db.state().compact_revision;
+            if self.is_history_short() && !was_short {
+                telemetry::log!(
+                    WARN,
+                    limit = self.history_limit(),
+                    "changes younger than storage.history_age were dropped: raise \
+                     storage.history_bytes, or free disk space"
+                );
+            }
+        }
         let rules = self.db.state().rules;
         let young = (age_us > 0 && rules >= Rules(5)).then_some(young);
         // Clients that had no leader get time to renew their leases.
-        let mut sweep = Sweep { expire: self.clock.is_running(now_us), young, ..self.options.tidy };
-        if self.is_disk_full() {
-            // What was deleted is still in the history. Its pages must become free.
-            sweep.history_bytes /= FULL_DISK_PART;
-        }
+        let (expire, history_bytes) = (self.clock.is_running(now_us), self.history_limit());
+        let sweep = Sweep { expire, young, history_bytes, ..self.options.tidy };
         let now_ms = self.time_ms.max(self.clock.for_entry(now_us));
         match state::is_due(&self.db.published().snapshot(), now_ms, &sweep) {
             Ok(false) => return Ok(()),
@@ -81,6 +116,7 @@ impl<W> Core<W> {
         let payload = request.encode();
         if let Some(entry) = self.propose_own(EntryKind::Command, payload, actions)? {
             self.sweep_state.proposed = entry.index;
+            self.sweep_state.trims_for_size = self.db.state().history_bytes > history_bytes;
         }
         Ok(())
     }

@@ -234,7 +234,7 @@ impl CommandOut {
             Command::Txn(_) => ("txn", None, None),
             Command::Batch(_) => ("batch", None, None),
             Command::Sweep(_) => ("tidy", None, None),
-            Command::Compact { .. } => ("compact", None, None),
+            Command::Compact { .. } | Command::CompactBefore { .. } => ("compact", None, None),
             Command::Alarm { .. } => ("alarm", None, None),
         };
         let writes = if let Command::Txn(txn) = command {

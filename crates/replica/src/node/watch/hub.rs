@@ -1,6 +1,6 @@
 //! The newest revisions, and the watches that have to be woken for each of them.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -12,7 +12,8 @@ use super::{Revision, Selector, Taken};
 const SCAN_MAX: usize = 1024;
 
 /// Invariants:
-/// * `ring` contains every revision with changes after `base`, up to and including `newest`;
+/// * `ring` contains every revision with changes after `base`, up to and including `newest`. A
+///   large one has an [`Audience`] instead of its changes;
 /// * if `first` of a subscriber is 0, there is nothing for it between its position and `newest`.
 #[derive(Debug, Default)]
 pub(super) struct Hub {
@@ -24,6 +25,25 @@ pub(super) struct Hub {
     last_id: u64,
     interests: Interests,
     ended: bool,
+}
+
+/// The watches that a revision concerns, if it is too large for the ring.
+#[derive(Debug)]
+pub(super) struct Audience {
+    ids: BTreeSet<u64>,
+    /// Watches with higher ids began after the first keys were matched.
+    last_id: u64,
+}
+
+impl Audience {
+    /// Roughly how much memory it takes.
+    pub(super) fn weight(&self) -> usize {
+        128 + 16 * self.ids.len()
+    }
+
+    fn contains(&self, id: u64) -> bool {
+        id > self.last_id || self.ids.contains(&id)
+    }
 }
 
 /// What the hub knows about one watch.
@@ -105,7 +125,14 @@ impl Hub {
             // Meanwhile all watches ended and new ones began, so the ring has started again.
             return wakers;
         }
+        self.interests.round += 1;
         for revision in revisions {
+            if let Some(audience) = &revision.audience {
+                for (_, it) in self.subscribers.iter_mut().filter(|(id, _)| audience.contains(**id))
+                {
+                    it.notify(revision.revision, &mut wakers);
+                }
+            }
             for cached in &revision.changes {
                 let subscribers = &mut self.subscribers;
                 self.interests.in_key(&cached.change.key, |id| {
@@ -129,6 +156,19 @@ impl Hub {
         wakers
     }
 
+    /// Begins to match the keys of a large revision.
+    pub(super) fn audience(&mut self) -> Audience {
+        self.interests.round += 1;
+        Audience { ids: BTreeSet::new(), last_id: self.last_id }
+    }
+
+    /// Adds the watches that are interested in one of these keys.
+    pub(super) fn match_keys(&mut self, keys: &[Bytes], audience: &mut Audience) {
+        for key in keys {
+            self.interests.in_key(key, |id| audience.ids.extend([id]));
+        }
+    }
+
     /// Jumps from `from` to `to` because the changes in between are no longer available. All
     /// watches have to look.
     pub(super) fn skip(&mut self, from: u64, to: u64) -> Vec<Waker> {
@@ -143,7 +183,7 @@ impl Hub {
         wakers
     }
 
-    /// See [`super::Watch::take`].
+    /// See [`super::Watch::poll_next`].
     pub(super) fn take(
         &mut self,
         id: u64,
@@ -172,6 +212,10 @@ impl Hub {
         let end = self.ring.len().min(start + SCAN_MAX);
         let (mut taken, mut weight) = (Vec::new(), 0);
         for revision in self.ring.range(start..end) {
+            if revision.audience.as_ref().is_some_and(|audience| audience.contains(id)) {
+                (*position, subscriber.first) = (revision.revision - 1, revision.revision);
+                return if taken.is_empty() { Taken::Behind } else { Taken::Some(taken) };
+            }
             *position = revision.revision;
             let wanted = revision.changes.iter().filter(|cached| wants(&cached.change.key));
             let (count, more) = wanted
@@ -199,23 +243,33 @@ impl Hub {
 /// its keys share.
 #[derive(Debug, Default)]
 struct Interests {
-    keys: HashMap<Bytes, Vec<u64>>,
-    prefixes: HashMap<Bytes, Vec<u64>>,
+    keys: HashMap<Bytes, Group>,
+    prefixes: HashMap<Bytes, Group>,
+    /// Within one round each group is reported once, however many keys concern it.
+    round: u64,
     /// How many prefixes there are of each length, so that only existing lengths are looked up.
     lengths: BTreeMap<usize, usize>,
+}
+
+/// The watches of one key or prefix.
+#[derive(Debug, Default)]
+struct Group {
+    ids: BTreeSet<u64>,
+    /// The last round in which they were reported.
+    round: u64,
 }
 
 impl Interests {
     fn add(&mut self, selector: &Selector, id: u64) {
         match selector {
-            Selector::Key(key) => self.keys.entry(key.clone()).or_default().push(id),
+            Selector::Key(key) => self.keys.entry(key.clone()).or_default().ids.extend([id]),
             Selector::Prefix(_) | Selector::Range(_) => {
                 let prefix = selector.prefix();
-                let ids = self.prefixes.entry(prefix.clone()).or_default();
+                let ids = &mut self.prefixes.entry(prefix.clone()).or_default().ids;
                 if ids.is_empty() {
                     *self.lengths.entry(prefix.len()).or_default() += 1;
                 }
-                ids.push(id);
+                ids.insert(id);
             }
         }
     }
@@ -223,8 +277,8 @@ impl Interests {
     fn remove(&mut self, selector: &Selector, id: u64) {
         let (is_key, bytes) = (matches!(selector, Selector::Key(_)), &selector.prefix());
         let map = if is_key { &mut self.keys } else { &mut self.prefixes };
-        let Some(ids) = map.get_mut(bytes) else { return };
-        ids.retain(|other| *other != id);
+        let Some(Group { ids, .. }) = map.get_mut(bytes) else { return };
+        ids.remove(&id);
         if !ids.is_empty() {
             return;
         }
@@ -239,14 +293,17 @@ impl Interests {
 
     /// Calls `notify` with the id of every watch that is interested in this key. An id may occur
     /// several times.
-    fn in_key(&self, key: &[u8], mut notify: impl FnMut(u64)) {
-        let exactly = self.keys.get(key);
-        let fitting = self.lengths.range(..=key.len()).filter_map(|(length, _)| {
-            let prefix = key.get(..*length)?;
-            self.prefixes.get(prefix)
-        });
-        for id in exactly.into_iter().chain(fitting).flatten() {
-            notify(*id);
+    fn in_key(&mut self, key: &[u8], mut notify: impl FnMut(u64)) {
+        let round = self.round;
+        let mut report = |group: Option<&mut Group>| {
+            if let Some(group) = group.filter(|group| group.round != round) {
+                group.round = round;
+                group.ids.iter().copied().for_each(&mut notify);
+            }
+        };
+        report(self.keys.get_mut(key));
+        for (length, _) in self.lengths.range(..=key.len()) {
+            report(key.get(..*length).and_then(|prefix| self.prefixes.get_mut(prefix)));
         }
     }
 }

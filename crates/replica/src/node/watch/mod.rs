@@ -14,16 +14,20 @@
 
 mod hub;
 
+use std::cell::RefCell;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::task::Waker;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
+use super::backlog::Backlog;
+use super::core::Core;
 use crate::tasks;
-use hub::Hub;
+use hub::{Audience, Hub};
 use state::{Change, ChangeBudget, ChangePosition, Gone, KeyRange, View};
 use store::{Published, StoreError};
 use telemetry::metrics::WatchMetrics;
@@ -31,8 +35,8 @@ use telemetry::metrics::WatchMetrics;
 /// Events that one read of the history examines, and bytes of changes that it returns. A watch that
 /// reads the history by itself may get a part of a revision.
 const PIECE: (usize, usize) = (4096, 256 << 10);
-/// The largest revision that all watches share. Each watch reads a larger one by itself, so that a
-/// deletion of many keys costs little memory.
+/// The largest revision that all watches share. Of a larger one only the keys are matched once, and
+/// the watches that it concerns read it by themselves. So a deletion of many keys costs little memory.
 const SHARED_MAX: (usize, usize) = (16 * PIECE.0, 4 * PIECE.1);
 /// Watches that may read the history at the same time. Others wait.
 const READERS: usize = 2;
@@ -99,7 +103,26 @@ impl Selector {
 pub struct CachedChange {
     /// The change.
     pub change: Change,
+    /// Set if the new or the previous value was left out: see [`Watch::omit_values_over`].
+    pub omitted: [Option<OmittedValue>; 2],
     texts: [OnceLock<Bytes>; 2],
+}
+
+/// What is known of a value that was left out.
+#[derive(Clone, Copy, Debug)]
+pub struct OmittedValue {
+    /// Its length.
+    pub len: usize,
+    /// Whether it is UTF-8.
+    pub is_text: bool,
+}
+
+impl OmittedValue {
+    /// Describes this value.
+    #[must_use]
+    pub fn of(value: &[u8]) -> Self {
+        Self { len: value.len(), is_text: std::str::from_utf8(value).is_ok() }
+    }
 }
 
 impl CachedChange {
@@ -119,20 +142,35 @@ pub struct Revision {
     pub changes: Vec<CachedChange>,
     /// Roughly how much memory the revision takes, including the texts of its changes.
     weight: usize,
+    /// Set in place of the changes if these are too many. No watch gets such a revision.
+    audience: Option<Audience>,
 }
 
-/// Groups ordered changes by revision.
-fn by_revision(changes: Vec<Change>) -> Vec<Arc<Revision>> {
+impl Revision {
+    fn large(revision: u64, audience: Audience) -> Arc<Self> {
+        let weight = audience.weight();
+        Arc::new(Self { revision, changes: Vec::new(), weight, audience: Some(audience) })
+    }
+}
+
+/// Groups ordered changes by revision. Values that are longer than `longest` are left out.
+fn by_revision(changes: Vec<Change>, longest: usize) -> Vec<Arc<Revision>> {
     let mut revisions: Vec<Revision> = Vec::new();
-    for change in changes {
+    for mut change in changes {
+        let omitted = [&mut change.record, &mut change.prev].map(|record| {
+            let long = record.as_mut().filter(|record| record.value.len() > longest)?;
+            Some(OmittedValue::of(&std::mem::take(&mut long.value)))
+        });
         let (revision, weight) = (change.revision, 3 * change.weight());
-        let cached = CachedChange { change, texts: [const { OnceLock::new() }; 2] };
+        let cached = CachedChange { change, omitted, texts: [const { OnceLock::new() }; 2] };
         match revisions.last_mut() {
             Some(last) if last.revision == revision => {
                 last.changes.push(cached);
                 last.weight += weight;
             }
-            Some(_) | None => revisions.push(Revision { revision, changes: vec![cached], weight }),
+            Some(_) | None => {
+                revisions.push(Revision { revision, changes: vec![cached], weight, audience: None })
+            }
         }
     }
     revisions.into_iter().map(Arc::new).collect()
@@ -149,7 +187,10 @@ struct Demand {
 #[derive(Debug)]
 pub(super) struct Changes {
     published: Published,
+    backlog: Arc<Backlog>,
     applied: watch::Receiver<u64>,
+    /// Signals that the hub has newer revisions, or has ended.
+    advanced: watch::Sender<()>,
     metrics: &'static WatchMetrics,
     recent_bytes: usize,
     hub: Mutex<Hub>,
@@ -170,15 +211,17 @@ enum NextStep {
 }
 
 impl Changes {
-    pub(super) fn new(
-        published: Published,
+    pub(super) fn new<W>(
+        core: &Core<W>,
         applied: watch::Receiver<u64>,
         metrics: &'static WatchMetrics,
         recent_bytes: u64,
     ) -> Arc<Self> {
         Arc::new(Self {
-            published,
+            published: core.published(),
+            backlog: core.backlog(),
             applied,
+            advanced: watch::Sender::default(),
             metrics,
             recent_bytes: usize::try_from(recent_bytes).unwrap_or(usize::MAX),
             hub: Mutex::default(),
@@ -205,6 +248,7 @@ impl Changes {
     pub(super) fn end(&self) {
         let wakers = self.hub().end();
         self.demand.send_modify(|demand| demand.ended = true);
+        self.advanced.send_replace(());
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -253,33 +297,54 @@ impl Changes {
         if self.published.is_withheld() {
             return Ok(NextStep::Retry);
         }
-        // The history was trimmed beyond what was read, or the next revision is large. Each watch
-        // finds out by itself what it has missed.
-        let skip = |to| {
-            let wakers = self.hub().skip(from, to);
-            wakers.into_iter().for_each(Waker::wake);
-            Ok(NextStep::Read)
+        let view = match view.kept(from).map_err(|gone| (gone, self.backlog.state_after(from))) {
+            Ok(()) => view,
+            Err((_, Some(older))) => older,
+            // Each watch finds out by itself that it has missed changes.
+            Err((Gone { oldest }, None)) => return Ok(self.advance(|hub| hub.skip(from, oldest))),
         };
-        if let Err(Gone { oldest }) = view.kept(from) {
-            return skip(oldest);
-        }
         let budget = ChangeBudget { between: PIECE, within: SHARED_MAX };
         let (mut changes, next) =
             view.changes_of(&ChangePosition::after(from), |_| true, budget)?;
-        let reached = next.revision();
-        if next.is_within_revision() {
-            if reached == from {
-                return skip(from + 1);
-            }
-            changes.retain(|change| change.revision <= reached);
-        }
-        let revisions = by_revision(changes);
+        let mut reached = next.revision();
+        changes.retain(|change| change.revision <= reached);
+        let mut revisions = by_revision(changes, usize::MAX);
         if reached == from {
-            return Ok(NextStep::Wait);
+            if !next.is_within_revision() {
+                self.advance(|_| Vec::new());
+                return Ok(NextStep::Wait);
+            }
+            reached += 1;
+            revisions.push(Revision::large(reached, self.audience(&view, reached)?));
         }
-        let wakers = self.hub().add(from, revisions, reached, self.recent_bytes);
+        Ok(self.advance(|hub| hub.add(from, revisions, reached, self.recent_bytes)))
+    }
+
+    /// Changes the hub, and wakes those who wait for that.
+    fn advance(&self, change: impl FnOnce(&mut Hub) -> Vec<Waker>) -> NextStep {
+        let mut hub = self.hub();
+        let wakers = change(&mut hub);
+        self.backlog.set_position((!hub.is_empty()).then(|| hub.newest()));
+        drop(hub);
         wakers.into_iter().for_each(Waker::wake);
-        Ok(NextStep::Read)
+        self.advanced.send_replace(());
+        NextStep::Read
+    }
+
+    /// Matches the keys of a revision against all watches, without reading values.
+    fn audience(&self, view: &View, revision: u64) -> Result<Audience, StoreError> {
+        let (mut audience, mut at) = (self.hub().audience(), ChangePosition::after(revision - 1));
+        while at.revision() < revision {
+            // A few keys of later revisions may be among them, which costs a watch one read.
+            let keys = RefCell::new(Vec::new());
+            let collect = |key: &[u8]| {
+                keys.borrow_mut().push(Bytes::copy_from_slice(key));
+                false
+            };
+            at = view.changes_of(&at, collect, ChangeBudget { between: (0, 0), within: PIECE })?.1;
+            self.hub().match_keys(&keys.into_inner(), &mut audience);
+        }
+        Ok(audience)
     }
 }
 
@@ -302,17 +367,26 @@ impl WatchPermit {
         let id = {
             let mut hub = self.0.hub();
             if hub.is_empty() {
+                // The core may trim the history at any moment.
+                self.0.backlog.set_position(Some(0));
                 hub.begin(View::new(self.0.published.snapshot()).revision());
             }
             hub.join(&selectors, position)
         };
         self.0.demand.send_modify(|demand| demand.watches += 1);
-        Watch { permit: self, id, selectors, position, within: None }
+        Watch {
+            permit: self,
+            id,
+            selectors,
+            position,
+            within: None,
+            reading: None,
+            longest: usize::MAX,
+        }
     }
 }
 
 /// A watch of some keys that has seen every change up to some revision.
-#[derive(Debug)]
 pub struct Watch {
     permit: WatchPermit,
     id: u64,
@@ -320,16 +394,40 @@ pub struct Watch {
     position: u64,
     /// Set while the watch has seen a part of the next revision.
     within: Option<ChangePosition>,
+    /// Longer values are left out of what it reads from the history.
+    longest: usize,
+    /// Set while it reads the history.
+    reading: Option<Mutex<PastRead>>,
 }
 
-/// What [`Watch::take`] finds.
+type PastRead = Pin<Box<dyn Future<Output = Result<Past, PastError>> + Send>>;
+
+impl std::fmt::Debug for Watch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watch").field("position", &self.position).finish_non_exhaustive()
+    }
+}
+
+/// The next changes of a watch.
 #[derive(Debug)]
-pub enum Taken {
+pub struct Piece {
+    /// Revisions with selected changes, and perhaps with others. There may be none.
+    pub revisions: Vec<Arc<Revision>>,
+    /// The position of the watch before them.
+    pub after: u64,
+    /// If they were read from the history: from which view, and how far. If that position is within
+    /// a revision, the other changes of that revision follow in the next piece.
+    pub history: Option<(View, ChangePosition)>,
+}
+
+/// What a watch finds in the ring.
+#[derive(Debug)]
+enum Taken {
     /// Revisions with selected changes. If the list is empty, ask again at once.
     Some(Vec<Arc<Revision>>),
     /// Nothing new. The waker is called when there is.
     Nothing,
-    /// The next changes are only in the history, see [`Watch::past`].
+    /// The next changes are only in the history.
     Behind,
     /// The node stops.
     Ended,
@@ -342,41 +440,77 @@ impl Watch {
         self.position
     }
 
+    /// Leaves longer values out of what is read from the history, for a caller that reads them from
+    /// the view of the [`Piece`]. They are then freed by the thread that allocated them; the allocator
+    /// reuses the large blocks of other threads only much later.
+    pub fn omit_values_over(&mut self, longest: usize) {
+        self.longest = longest;
+    }
+
     /// Is the watch interested in this key?
     #[must_use]
     pub fn wants(&self, key: &[u8]) -> bool {
         self.selectors.iter().any(|selector| selector.selects(key))
     }
 
-    /// Takes the next changes, about `bytes` bytes at most but at least one revision. If there are
-    /// none, `waker` is woken when there are, or when the node stops.
-    pub fn take(&mut self, bytes: usize, waker: &Waker) -> Taken {
-        if self.within.is_some() {
-            return Taken::Behind;
-        }
-        let selectors = &self.selectors;
-        let wants = |key: &[u8]| selectors.iter().any(|selector| selector.selects(key));
-        self.permit.0.hub().take(self.id, &mut self.position, wants, bytes, waker)
-    }
-
-    /// Reads the next changes from the history. Pass the view of the last [`Past`] if that ended
-    /// within a revision and the view is still there.
+    /// The next changes, about `bytes` bytes at most, from the ring or else from the history.
+    /// `None`: there are none, and `changed` is woken when there are, or when the node stops.
+    /// `Pending`: the history is being read.
+    ///
+    /// If the last piece ended within a revision, `view` should return the view of that piece.
     ///
     /// # Errors
     /// See [`PastError`].
-    pub fn past(
-        &self,
-        view: Option<View>,
-    ) -> impl Future<Output = Result<Past, PastError>> + Send + 'static {
-        let (changes, selectors) = (Arc::clone(&self.permit.0), Arc::clone(&self.selectors));
-        let from = self.within.clone().unwrap_or_else(|| ChangePosition::after(self.position));
-        changes.past(selectors, from, view)
+    pub fn poll_next(
+        &mut self,
+        bytes: usize,
+        changed: &Waker,
+        context: &mut Context<'_>,
+        view: impl FnOnce() -> Option<View>,
+    ) -> Poll<Result<Option<Piece>, PastError>> {
+        let (changes, selectors) = (&self.permit.0, &self.selectors);
+        let mut after = self.position;
+        if self.within.is_none() {
+            let wants = |key: &[u8]| selectors.iter().any(|selector| selector.selects(key));
+            match changes.hub().take(self.id, &mut self.position, wants, bytes, changed) {
+                Taken::Some(revisions) => {
+                    self.reading = None;
+                    return Poll::Ready(Ok(Some(Piece { revisions, after, history: None })));
+                }
+                Taken::Nothing => return Poll::Ready(Ok(None)),
+                Taken::Ended => return Poll::Ready(Err(PastError::Stopping)),
+                Taken::Behind => after = self.position,
+            }
+        }
+        let reading = self.reading.get_or_insert_with(|| {
+            // The next revision is read from a new view.
+            let view = self.within.as_ref().and_then(|_| view());
+            let from = self.within.clone().unwrap_or_else(|| ChangePosition::after(self.position));
+            Mutex::new(Box::pin(Arc::clone(changes).past(
+                Arc::clone(selectors),
+                self.longest,
+                from,
+                view,
+            )))
+        });
+        let reading = reading.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let read = ready!(reading.as_mut().poll(context));
+        self.reading = None;
+        let Past { revisions, reached, view } = read?;
+        self.position = self.position.max(reached.revision());
+        self.within = reached.is_within_revision().then(|| reached.clone());
+        Poll::Ready(Ok(Some(Piece { revisions, after, history: Some((view, reached)) })))
     }
 
-    /// Notes that the watch has seen every change up to this position.
-    pub fn reached(&mut self, position: ChangePosition) {
-        self.position = self.position.max(position.revision());
-        self.within = position.is_within_revision().then_some(position);
+    /// Waits until the changes up to a revision that this node has applied can be taken.
+    pub async fn wait_for(&self, revision: u64) {
+        let changes = &self.permit.0;
+        let mut advanced = changes.advanced.subscribe();
+        let is_behind = || changes.hub().newest() < revision && !changes.demand.borrow().ended;
+        while is_behind() {
+            // The sender lives as long as this watch.
+            let _ = advanced.changed().await;
+        }
     }
 
     /// Has the watch seen a part of the next revision?
@@ -411,21 +545,26 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.permit.0.hub().leave(self.id, &self.selectors);
+        let mut hub = self.permit.0.hub();
+        hub.leave(self.id, &self.selectors);
+        if hub.is_empty() {
+            self.permit.0.backlog.set_position(None);
+        }
+        drop(hub);
         self.permit.0.demand.send_modify(|demand| demand.watches -= 1);
     }
 }
 
 /// A part of the history.
 #[derive(Debug)]
-pub struct Past {
+struct Past {
     /// Contains only the selected changes. If `reached` is within a revision, this can be the last
     /// one, and its other changes follow in the next part.
-    pub revisions: Vec<Arc<Revision>>,
+    revisions: Vec<Arc<Revision>>,
     /// The position up to which the part is complete.
-    pub reached: ChangePosition,
+    reached: ChangePosition,
     /// The view that it was read from.
-    pub view: View,
+    view: View,
 }
 
 /// Why the history could not be read.
@@ -445,6 +584,7 @@ impl Changes {
     async fn past(
         self: Arc<Self>,
         selectors: Arc<[Selector]>,
+        longest: usize,
         from: ChangePosition,
         view: Option<View>,
     ) -> Result<Past, PastError> {
@@ -455,7 +595,7 @@ impl Changes {
                 let _permit = self.readers.acquire().await.map_err(|_| PastError::Stopping)?;
                 let (changes, selectors) = (Arc::clone(&self), Arc::clone(&selectors));
                 let (from, view) = (from.clone(), view.clone());
-                let read = move || changes.read_past(&selectors, &from, view);
+                let read = move || changes.read_past(&selectors, longest, &from, view);
                 tasks::spawn_blocking(read).await
             };
             match read.map_err(|_| PastError::Stopping)?? {
@@ -470,6 +610,7 @@ impl Changes {
     fn read_past(
         &self,
         selectors: &[Selector],
+        longest: usize,
         from: &ChangePosition,
         view: Option<View>,
     ) -> Result<Option<Past>, PastError> {
@@ -484,6 +625,6 @@ impl Changes {
         let wanted = |key: &[u8]| selectors.iter().any(|selector| selector.selects(key));
         let budget = ChangeBudget { between: PIECE, within: PIECE };
         let (changes, reached) = view.changes_of(from, wanted, budget).map_err(PastError::Store)?;
-        Ok(Some(Past { revisions: by_revision(changes), reached, view }))
+        Ok(Some(Past { revisions: by_revision(changes, longest), reached, view }))
     }
 }

@@ -74,7 +74,7 @@ fn revision(revision: u64, keys: &[&str]) -> Arc<Revision> {
         record: None,
         prev: None,
     };
-    let mut one = crate::node::watch::by_revision(keys.iter().map(change).collect());
+    let mut one = crate::node::watch::by_revision(keys.iter().map(change).collect(), usize::MAX);
     one.pop().unwrap()
 }
 
@@ -190,6 +190,31 @@ fn a_gap_sends_all_watches_to_the_history() {
 }
 
 #[test]
+fn a_large_revision_sends_only_its_audience_to_the_history() {
+    let mut hub = Hub::default();
+    hub.begin(5);
+    let [mut hit, mut busy, mut idle] =
+        ["a", "b", "c"].map(|text| Listener::join(&mut hub, &[prefix(text)], 5));
+    assert_eq!((hit.all(&mut hub), idle.all(&mut hub)), (vec![], vec![]));
+    add(&mut hub, &[(6, &["b"])], 6);
+    let mut audience = hub.audience();
+    hub.match_keys(&["a/1".into()], &mut audience);
+    let mut late = Listener::join(&mut hub, &[key("a/1")], 6);
+    assert_eq!(late.all(&mut hub), NOTHING);
+    hub.match_keys(&["a/2".into()], &mut audience);
+    let large = vec![Revision::large(7, audience)];
+    hub.add(6, large, 7, usize::MAX).into_iter().for_each(Waker::wake);
+    add(&mut hub, &[(8, &["a", "b"])], 8);
+    assert_eq!((hit.woken(), late.woken(), idle.woken()), (1, 1, 0));
+    assert_eq!((busy.all(&mut hub), idle.all(&mut hub)), (vec![6, 8], vec![]));
+    for one in [&mut hit, &mut late] {
+        assert!(matches!(one.take(&mut hub, 1), Taken::Behind) && one.position == 6);
+    }
+    hit.position = 7;
+    assert_eq!(hit.all(&mut hub), [8]);
+}
+
+#[test]
 fn all_watches_see_the_end() {
     let mut hub = Hub::default();
     let mut one = Listener::join(&mut hub, &[key("a")], 0);
@@ -207,18 +232,19 @@ fn a_watch_that_leaves_is_removed_from_the_interests() {
     let selectors = [prefix("a"), prefix("a"), prefix("ab"), key("a"), key("a")];
     let one = Listener::join(&mut hub, &selectors, 0);
     let two = Listener::join(&mut hub, &[prefix("ab")], 0);
-    let interested = |hub: &Hub, key: &str| {
+    let interested = |hub: &mut Hub, key: &str| {
+        hub.interests.round += 1;
         let mut ids = Vec::new();
         hub.interests.in_key(key.as_bytes(), |id| ids.push(id));
         ids.sort_unstable();
         ids.dedup();
         ids
     };
-    assert_eq!(interested(&hub, "a"), [one.id]);
-    assert_eq!(interested(&hub, "abc"), [one.id, two.id]);
+    assert_eq!(interested(&mut hub, "a"), [one.id]);
+    assert_eq!(interested(&mut hub, "abc"), [one.id, two.id]);
     hub.leave(one.id, &one.selectors);
-    assert_eq!((interested(&hub, "a"), interested(&hub, "abc")), (vec![], vec![two.id]));
+    assert_eq!((interested(&mut hub, "a"), interested(&mut hub, "abc")), (vec![], vec![two.id]));
     hub.leave(two.id, &two.selectors);
-    let Interests { keys, prefixes, lengths } = &hub.interests;
+    let Interests { keys, prefixes, lengths, .. } = &hub.interests;
     assert!(keys.is_empty() && prefixes.is_empty() && lengths.is_empty());
 }
