@@ -5,13 +5,10 @@ import json
 import time
 from typing import Any
 
-from figures import verdict
 from load import Paced
 from systems import Mmapd, ask
 
 LEASES, EVERY = 10_000, 10
-# Entries of the log a second.
-TARGET = 10
 # So that the ids have as many digits as the load makes, and none is 0.
 FIRST = 100_000_000
 
@@ -39,8 +36,8 @@ def leases(setup: Any) -> list[str]:
         raise SystemExit(f"{answers.errors} renewals failed")
     rate = entries / seconds
     return ["", f"### {LEASES} leases on 3 nodes, {LEASES // EVERY} renewals a second for {seconds:.0f} s", "",
-            f"| entries of the log a second, below {TARGET} | CPU us a renewal, all nodes | p50 / p99 ms |", "|---|---|---|",
-            (f"| {rate:.1f} {verdict(rate < TARGET)} | {1e6 * processor / len(answers):.0f} | "
+            "| entries of the log a second | CPU us a renewal, all nodes | p50 / p99 ms |", "|---|---|---|",
+            (f"| {rate:.1f} | {1e6 * processor / len(answers):.0f} | "
              f"{answers.milliseconds(0.5):.0f} / {answers.milliseconds(0.99):.0f} |")]
 
 

@@ -6,7 +6,7 @@
     python3 benches/end_to_end/run.py target/release/mmapd --quick      all parts, shortened
     python3 benches/end_to_end/run.py target/release/mmapd --parts throughput,failover
 
-Needs Debian's etcd-server, redis-server, redis-tools and wrk. Services take turns within each
+Needs Debian's redis-server, redis-tools and wrk. Services take turns within each
 repetition, so what else the machine does hits all of them: read the ratios. Prints Markdown, and
 puts it into the section of its part in --out/end_to_end.md (benches/results), with a plot of
 `throughput` beside it. Parts can be run at different times; each section says how it was made.
@@ -14,6 +14,7 @@ puts it into the section of its part in --out/end_to_end.md (benches/results), w
 
 import argparse
 import json
+import os
 import pathlib
 import shutil
 import signal
@@ -110,6 +111,13 @@ def command(part):
     return " ".join([f"python3 benches/end_to_end/run.py target/{Mmapd.binary.parent.name}/mmapd", *others, f"--parts {part}"])
 
 
+def installed_etcd():
+    """The etcd of the project's test suites."""
+    sys.path.append(str(HERE.parents[1]))
+    from tests.etcd import install
+    return install.etcd()
+
+
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("binary", type=pathlib.Path)
@@ -122,7 +130,7 @@ def main():
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
     parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
     parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")
-    parser.add_argument("--other-etcd", type=pathlib.Path, help="a second etcd for grpc, of version 3.4 or 3.5")
+    parser.add_argument("--other-etcd", type=pathlib.Path, help="a second etcd for grpc")
     parser.add_argument("--out", type=pathlib.Path, default=HERE.parent / "results")
     parser.add_argument("--dir", type=pathlib.Path, default=pathlib.Path("target/end_to_end"),
                         help="where the data goes: on a real disk")
@@ -130,9 +138,10 @@ def main():
     parser.add_argument("--grpc", type=pathlib.Path, help="benches/grpc.rs, built; otherwise cargo builds it")
     parser.add_argument("--no-bare", action="store_true", help="throughput without it")
     arguments = parser.parse_args()
-    for program in ("etcd", "redis-server", "redis-benchmark", "wrk"):
+    os.environ["PATH"] = f"{installed_etcd().parent}:{os.environ['PATH']}"
+    for program in ("redis-server", "redis-benchmark", "wrk"):
         if shutil.which(program) is None:
-            sys.exit(f"{program} is missing: apt-get install etcd-server redis-server redis-tools wrk")
+            sys.exit(f"{program} is missing: apt-get install redis-server redis-tools wrk")
     parts = arguments.parts.split(",")
     for kind, names, known in (("part", arguments.parts, PARTS), ("call", arguments.calls, WORK),
                                ("case", arguments.cases, CASES)):

@@ -286,7 +286,7 @@ class Mmapd(Clustered):
 
 
 class Etcd(Clustered):
-    """etcd 3.4 with its REST API v2."""
+    """etcd with its REST API v2."""
 
     name = "etcd-v2"
     role = ("/v2/stats/self", "state", "StateLeader")
@@ -332,7 +332,7 @@ class Etcd(Clustered):
 
 
 class EtcdGrpc(Etcd):
-    """etcd 3.4 with gRPC."""
+    """etcd with gRPC."""
 
     name = "etcd-grpc"
 
@@ -345,7 +345,7 @@ class OtherEtcdGrpc(Etcd):
 
 
 class EtcdJson(Etcd):
-    """etcd 3.4 with the JSON gateway of its API v3."""
+    """etcd with the JSON gateway of its API v3."""
 
     name = "etcd-v3-json"
 

@@ -331,7 +331,7 @@ def haproxy():
     headers = 1024 * int(DEFAULTS["limits"]["header_bytes"].removesuffix("KiB"))
     need(size - spare > headers, "haproxy.cfg: tune.bufsize is below limits.header_bytes")
     backends = dict(re.findall(r"(?ms)^backend (\w+)$(.*?)(?=^\S|\Z)", text))
-    need(set(backends) == {"ready", "leader", "dashboard"}, f"haproxy.cfg: backends {', '.join(backends)}")
+    need(set(backends) == {"ready", "leader", "dashboard", "grpc"}, f"haproxy.cfg: backends {', '.join(backends)}")
     most = 0
     for name, lines in backends.items():
         servers = re.findall(r"(?m)^    server (\w+) 127\.0\.0\.1:300(\d)( cookie \1)?$", lines)

@@ -236,6 +236,13 @@ def through_haproxy():
             told.add(answer.headers["mmapd-node"])
     need(len(told) == 1, f"HAProxy shows a page of nodes {told}")
     print("  HAProxy keeps a page at one node", flush=True)
+    # A Put of the key "k" with the value "v".
+    headers = subprocess.run(
+        ["curl", "-sS", "--noproxy", "*", "--http2-prior-knowledge", "-H", "content-type: application/grpc", "-D", "-",
+         "-o", os.devnull, "--data-binary", "@-", "http://127.0.0.1:3020/etcdserverpb.KV/Put"],
+        input=b"\0\0\0\0\x06\x0a\x01k\x12\x01v", capture_output=True, timeout=DEADLINE, check=False).stdout
+    need(b"grpc-status: 0" in headers and http(f"{ANY}/v1/keys/k") == (200, "v"), f"HAProxy: gRPC got {headers!r}")
+    print("  HAProxy passes gRPC", flush=True)
 
 
 # Prometheus

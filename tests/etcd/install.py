@@ -5,6 +5,7 @@ import hashlib
 import json
 import shutil
 import sys
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from tests.support.commands import ROOT, run
 
 CACHE = ROOT / "target/etcd"
 LOGS = CACHE / "logs"
+# Debian 13 has etcd 3.5, and its programs run on Debian 12 too.
+ETCD_SUITE = "trixie"
 
 
 def cached(name: str, make: Callable[[Path], None]) -> Path:
@@ -39,19 +42,38 @@ def debian(*packages: str) -> Path:
             # A new machine has no lists of packages, or old ones.
             run("apt-get", "update")
             run("apt-get", "download", *packages, cwd=folder)
-        for archive in folder.glob("*.deb"):
-            run("dpkg", "-x", archive, folder)
-            archive.unlink()
+        unpack(folder)
 
     return cached(f"debian/{'+'.join(packages)}", make)
 
 
+def unpack(folder: Path) -> None:
+    for archive in folder.glob("*.deb"):
+        run("dpkg", "-x", archive, folder)
+        archive.unlink()
+
+
+def fetch_etcd(folder: Path) -> None:
+    """From the machine's own mirror, with package lists of its own."""
+    mirrors = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
+    if not mirrors:
+        sys.exit("apt knows no mirror of Debian: run apt-get update")
+    with tempfile.TemporaryDirectory() as state:
+        Path(state, "lists/partial").mkdir(parents=True)
+        Path(state, "sources.list").write_text(f"deb {mirrors[0]} {ETCD_SUITE} main\n")
+        options = [f"-oDir::Etc::SourceList={state}/sources.list", "-oDir::Etc::SourceParts=-",
+                   f"-oDir::State::Lists={state}/lists", f"-oDir::Cache={state}/cache"]
+        run("apt-get", *options, "update")
+        run("apt-get", *options, "download", "etcd-server", "etcd-client", cwd=folder)
+    unpack(folder)
+
+
 def etcd() -> Path:
-    return debian("etcd-server") / "usr/bin/etcd"
+    return cached(f"debian/etcd-{ETCD_SUITE}", fetch_etcd) / "usr/bin/etcd"
 
 
 def etcdctl() -> Path:
-    return debian("etcd-client") / "usr/bin/etcdctl"
+    return etcd().with_name("etcdctl")
 
 
 def venv(name: str, *requirements: str) -> Path:

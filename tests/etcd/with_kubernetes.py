@@ -25,7 +25,7 @@ from urllib.error import HTTPError
 
 from tests.etcd import application, install
 from tests.support import commands
-from tests.support.nodes import Etcd, Store, free_port, wait_for
+from tests.support.nodes import Store, free_port, wait_for
 
 KUBERNETES = "1.34.3"
 PATIENCE = 180
@@ -135,11 +135,13 @@ def named(name: str, **fields: object) -> dict[str, Any]:
     return {"metadata": {"name": name}, **fields}
 
 
-def start(cluster: Cluster) -> None:
+def start(cluster: Cluster, compaction: str = "15s",
+          # That controller would put a ConfigMap among ours.
+          controllers: str = "*,-root-ca-certificate-publisher-controller") -> None:
     cluster.spawn(
-        "kube-apiserver", f"--etcd-servers={','.join(cluster.store.urls)}", "--etcd-compaction-interval=15s",
-        "--bind-address=127.0.0.1", f"--secure-port={cluster.port}", "--tls-cert-file=cert",
-        "--tls-private-key-file=key", "--token-auth-file=tokens", "--authorization-mode=RBAC",
+        "kube-apiserver", f"--etcd-servers={','.join(cluster.store.urls)}",
+        f"--etcd-compaction-interval={compaction}", "--bind-address=127.0.0.1", f"--secure-port={cluster.port}",
+        "--tls-cert-file=cert", "--tls-private-key-file=key", "--token-auth-file=tokens", "--authorization-mode=RBAC",
         "--service-account-key-file=cert", "--service-account-signing-key-file=key",
         f"--service-account-issuer=https://127.0.0.1:{cluster.port}", "--service-cluster-ip-range=10.0.0.0/24",
         # An endpoint of a service may not be on loopback.
@@ -147,8 +149,7 @@ def start(cluster: Cluster) -> None:
     cluster.wait(lambda: cluster.get("/readyz"), "the API server is ready")
     cluster.spawn(
         "kube-controller-manager", "--kubeconfig=config", "--secure-port=0", "--flex-volume-plugin-dir=plugins",
-        # It would put a ConfigMap among ours.
-        "--controllers=*,-root-ca-certificate-publisher-controller",
+        f"--controllers={controllers}",
         # A write lost with etcd's leader takes 7 s to fail, and a busy machine adds to that.
         "--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=40s")
     cluster.wait(lambda: cluster.get("/api/v1/namespaces/default/serviceaccounts/default"), "controllers work")
@@ -221,8 +222,7 @@ def consistent_lists(cluster: Cluster) -> str:
         assert version(written) in map(version, cluster.get(path)["items"]), "a list missed the write before it"
     cached = from_cache() - before
     # If progress requests get no answer, the API server falls back to the store, which hides it.
-    # Debian's etcd is too old to be sent any.
-    assert cached >= lists or isinstance(cluster.store, Etcd), f"only {cached} of {lists} lists came from the cache"
+    assert cached >= lists, f"only {cached} of {lists} lists came from the cache"
     return f"{cached} of {lists} from the cache"
 
 
