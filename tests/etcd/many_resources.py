@@ -47,10 +47,6 @@ def kubeadm_preflight(cluster: Cluster) -> None:
     assert "ExternalEtcdVersion" not in output, output
 
 
-def start(cluster: Cluster) -> None:
-    kubernetes.start(cluster, compaction="1m", controllers="namespace-controller,serviceaccount-controller")
-
-
 def custom_resources(cluster: Cluster) -> None:
     def create(nth: int) -> None:
         version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object"}}}
@@ -104,15 +100,23 @@ def large_namespace(cluster: Cluster) -> None:
     assert not cluster.stored("configmaps/large")
 
 
-def verdict(cluster: Cluster) -> None:
-    for nth in range(CRDS):
+def initializations(cluster: Cluster) -> dict[str, int]:
+    """A cache of the API server is initialized again whenever its watch has ended for good."""
+    lines = [line.split() for line in cluster.get("/metrics").splitlines()
+             if line.startswith("apiserver_watch_cache_initializations_total{")]
+    return {name: int(count) for name, count in lines}
+
+
+def verdict(cluster: Cluster, at_start: dict[str, int]) -> None:
+    def write(nth: int) -> None:
         path = f"/apis/g{nth}.test/v1/hats"
         cluster.call("POST", path, named("red", apiVersion=f"g{nth}.test/v1", kind="Hat"))
-        cluster.wait(lambda path=path: cluster.get(f"{path}?resourceVersion=0")["items"], "its watch has the write")
-    # A cache is initialized again whenever its watch has ended for good.
-    counts = [line for line in cluster.get("/metrics").splitlines()
-              if line.startswith("apiserver_watch_cache_initializations_total{")]
-    again = [line for line in counts if line.split()[-1] != "1"]
+        cluster.wait(lambda: cluster.get(f"{path}?resourceVersion=0")["items"], "its watch has the write")
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(write, range(CRDS)))
+    counts = initializations(cluster)
+    again = [name for name, count in counts.items() if count != at_start.get(name, 1)]
     assert len(counts) >= CRDS and not again, f"{len(again)} of {len(counts)} watches ended: {again[:5]}"
     for node in cluster.store.processes:
         assert "a limit is reached" not in cluster.store.log(node).read_text(), cluster.store.log(node)
@@ -125,12 +129,15 @@ def main(binary: str) -> None:
     shutil.rmtree(logs, ignore_errors=True)
     with Mmapd(binary, 3, logs=logs) as store, ExitStack() as stack:
         cluster = Cluster(store, programs, stack)
-        for step in (kubeadm_preflight, start, custom_resources, rolling_restarts, killed_leader, large_namespace,
-                     verdict):
+        kubernetes.start(cluster, compaction="1m", controllers="namespace-controller,serviceaccount-controller")
+        at_start = initializations(cluster)
+        for step in kubeadm_preflight, custom_resources, rolling_restarts, killed_leader, large_namespace:
             began = time.monotonic()
             step(cluster)
             cluster.check_alive()
             print(f"{step.__name__.replace('_', ' ')}: {time.monotonic() - began:.1f} s", flush=True)
+        verdict(cluster, at_start)
+        print(f"no watch ended; at the start these had several caches: {[k for k, n in at_start.items() if n > 1]}")
 
 
 if __name__ == "__main__":

@@ -61,7 +61,10 @@ class Side:
         try:
             answer = self.store.post(f"/v3/{path}", self.to_store(request), self.turn % len(self.store.urls))
         except urllib.error.HTTPError as error:
-            return error.code, json.load(error)
+            # For FailedPrecondition, mmapd has the status of etcd 3.4.
+            status = 400 if error.code == 412 else error.code
+            # Debian builds etcd with a newer gateway, which does not repeat the message as "error".
+            return status, {name: value for name, value in json.load(error).items() if name != "error"}
         if (revision := int(answer["header"]["revision"])) > self.revisions[-1]:
             self.revisions.append(revision)
         if path == "lease/timetolive":

@@ -37,7 +37,7 @@ fn only_a_voter_that_is_there_may_lead_next() {
     assert_eq!(ask(&mut alone, 1, None), Err(NotHandedOver::Alone));
 }
 
-/// One pause of two seconds, and half a second for each further election.
+/// One pause of two seconds, and half a second and two heartbeats for each further election.
 #[test]
 fn a_key_expires_neither_early_nor_much_later_while_leaders_change() {
     for every in [40, 60, 200] {
@@ -60,7 +60,7 @@ fn a_key_expires_neither_early_nor_much_later_while_leaders_change() {
             }
         }
         let took_ms = (lab.now_us - start_us) / 1000;
-        let latest_ms = 3000 + 1500 + elections * (500 + 100) + 200;
+        let latest_ms = 3000 + 1500 + elections * (500 + 250) + 200;
         assert!((3000..latest_ms).contains(&took_ms), "{took_ms} ms, {elections} elections");
     }
 }

@@ -263,7 +263,19 @@ impl Handle {
         request: impl Into<Request>,
         timeout: Duration,
     ) -> Result<(Applied, Seen), WriteError> {
-        let mut request = request.into();
+        let mut is_uncertain = false;
+        let outcome = self.propose_until(request.into(), timeout, &mut is_uncertain).await;
+        let unknown = WriteError::Unknown("an earlier attempt may have succeeded");
+        outcome.map_err(|error| if is_uncertain { unknown } else { error })
+    }
+
+    /// Sets `is_uncertain` when it retries a renewal whose outcome is unknown.
+    async fn propose_until(
+        &self,
+        mut request: Request,
+        timeout: Duration,
+        is_uncertain: &mut bool,
+    ) -> Result<(Applied, Seen), WriteError> {
         if request.command.grows() {
             self.within_quota()?;
         }
@@ -297,7 +309,10 @@ impl Handle {
                 }
                 Proposed::Overloaded => return Err(WriteError::Overloaded),
                 // A renewal may be applied twice.
-                Proposed::Unknown if renewed.is_some() => None,
+                Proposed::Unknown if renewed.is_some() => {
+                    *is_uncertain = true;
+                    None
+                }
                 Proposed::Unknown => {
                     return Err(WriteError::Unknown("leadership changed while it was replicated"));
                 }
@@ -308,7 +323,9 @@ impl Handle {
                 // Boxed, so that writes on the leader do not pay for its size.
                 let forward = Box::pin(peers.forward(leader, payload.clone(), left, trace));
                 let reply = if renewed.is_some() {
-                    Box::pin(self.retry_if_lost(forward, leader)).await
+                    let reply = Box::pin(self.unless_lost(forward, leader)).await;
+                    *is_uncertain |= reply.is_none();
+                    reply.unwrap_or(Ok(Reply::NotLeader))
                 } else {
                     forward.await
                 };

@@ -144,22 +144,22 @@ impl Handle {
         }
     }
 
-    /// Waits for a forwarded renewal. It may be applied twice, so it is sent again if its outcome is
-    /// unknown, and as soon as another node leads.
-    pub(super) async fn retry_if_lost(
+    /// Waits for a forwarded renewal. `None`: its outcome is unknown, or another node leads by now. It
+    /// may be applied twice, so the caller sends it again.
+    pub(super) async fn unless_lost(
         &self,
         forward: impl Future<Output = Result<Reply, ForwardError>>,
         leader: NodeId,
-    ) -> Result<Reply, ForwardError> {
+    ) -> Option<Result<Reply, ForwardError>> {
         let mut status = self.shared.status.clone();
         let replaced = status.wait_for(|status| status.leader.is_some_and(|new| new != leader.0));
         tokio::select! {
             biased;
             reply = forward => match reply {
-                Ok(Reply::Unknown) | Err(ForwardError::Lost) => Ok(Reply::NotLeader),
-                reply => reply,
+                Ok(Reply::Unknown) | Err(ForwardError::Lost) => None,
+                reply => Some(reply),
             },
-            _ = replaced => Ok(Reply::NotLeader),
+            _ = replaced => None,
         }
     }
 }
