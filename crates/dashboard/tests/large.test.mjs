@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { code, follow, press, row, scenario, shows, texts, type } from "./browser.mjs";
 import { cluster, proxy, until } from "./nodes.mjs";
 
-const [node] = await cluster(1);
+// The history is too small for all of these keys.
+const [node] = await cluster(1, () => 'storage.history_bytes = "64MiB"');
 const key = (n) => `users/${Math.floor(n / 100_000)}/${String(n).padStart(6, "0")}`;
 const earlier = await node.fill(950_000, (n) => ({ key: key(n), value: `value ${n}` }));
 await node.fill(50_000, (n) => ({ key: key(950_000 + n), value: `late ${n}` }));
