@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { code, follow, press, row, scenario, shows, texts, type } from "./browser.mjs";
 import { cluster, proxy, until } from "./nodes.mjs";
 
-// The history is too small for all of these keys.
+// The history is too small for all of these keys, so the node raises the alarm `history-short`.
 const [node] = await cluster(1, () => 'storage.history_bytes = "64MiB"');
 const key = (n) => `users/${Math.floor(n / 100_000)}/${String(n).padStart(6, "0")}`;
 const earlier = await node.fill(950_000, (n) => ({ key: key(n), value: `value ${n}` }));
@@ -104,7 +104,7 @@ scenario("every view works on a slow line, and the slider does not flood it", as
   await row(page, "slow").waitFor();
   await until(() => code(page), "but saved");
   for (const [view, selector, text] of [
-    ["Cluster", ".finding", "All is well"],
+    ["Cluster", ".finding", "history-short"],
     ["Load", "canvas"],
     ["Locks", ".empty", "No lock"],
     ["Leases", ".empty", "no leases"],
