@@ -5,7 +5,8 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`http`] | the REST service |
+//! | [`http`] | the REST API and etcd's API: they parse requests and render responses |
+//! | `service` | authorization, audit, admission and the operations beneath both APIs |
 //! | [`node`] | turns the decisions of the protocol into effects, in one fixed order |
 //! | [`peers`] | connections to the other nodes |
 //! | [`auth`], [`tls`] | who a caller is and what it may do |
@@ -17,6 +18,7 @@
 
 pub mod cli;
 pub mod http;
+mod service;
 
 #[doc(inline)]
 pub use ::client;

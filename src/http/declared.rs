@@ -7,8 +7,8 @@ use utoipa::openapi::OpenApi;
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::shared_answers;
-use crate::http::request::Edge;
 use crate::http::request::layer::{NeedsPermit, RouteLayer};
+use crate::service::Edge;
 
 /// The parameters of a path that may have any bytes, also a `/`.
 const NAMES: [&str; 2] = ["{key}", "{name}"];

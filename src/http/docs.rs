@@ -12,10 +12,11 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
-use utoipa_swagger_ui::{Config, Url};
 
+use crate::auth::{Need, Verb};
 use crate::http::request::extract::percent_decode;
-use crate::http::request::{ApiError, Edge, Need, Verb};
+use crate::service::{ApiError, Edge};
+use utoipa_swagger_ui::{Config, Url};
 
 const FOLDER: &str = "/docs/";
 /// The pages may load their own files, and inline images and styles.

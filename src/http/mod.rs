@@ -25,18 +25,18 @@ use tokio::net::TcpListener;
 use tokio::runtime;
 use tokio::sync::watch;
 
-pub(crate) use connection::BEYOND_LIMIT;
-use connection::{Admission, accept};
-pub use openapi::{client_openapi, openapi};
-pub use probes::Probes;
-use request::Edge;
-use router::{overload_router, router};
-use routes::waiting;
-
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::founding::Waiting;
+use crate::service::Edge;
 use crate::tasks;
+use connection::{Admission, accept};
+use router::{overload_router, router};
+use routes::waiting;
+
+pub(crate) use connection::BEYOND_LIMIT;
+pub use openapi::{client_openapi, openapi};
+pub use probes::Probes;
 
 /// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
 /// caller limits how long that may take.
@@ -72,7 +72,7 @@ pub async fn serve_apart(
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.
     let drained = async {
-        edge.drain().await;
+        crate::service::admission::drain(&edge).await;
         handle.end_streams();
     };
     tokio::join!(graceful.shutdown(), drained);

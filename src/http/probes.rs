@@ -15,15 +15,16 @@ use tokio::sync::watch;
 use tower::ServiceExt;
 
 use super::connection::{Admission, accept};
-use super::request::layer::{REQUEST_ID, request_id, write_problem};
-use super::request::{ApiError, Edge, is_probe};
+use super::request::is_probe;
+use super::request::layer::{REQUEST_ID, request_id};
+use super::request::problem::write_problem;
 use super::router::router;
 use super::routes::waiting;
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::founding::Waiting;
+use crate::service::{ApiError, Edge};
 use crate::tls::Tls;
-use api::answers::Problem;
 
 /// Connections at once. When they are used up, the one that has waited longest is closed.
 const CONNECTIONS: u32 = 32;
@@ -94,8 +95,8 @@ async fn only_probes(request: Request, next: Next) -> Response {
         ))
         .into_response(),
     };
-    if let Some(problem) = response.extensions_mut().remove::<Problem>() {
-        write_problem(problem, id.to_str().unwrap_or_default(), &mut response);
+    if let Some(error) = response.extensions_mut().remove::<ApiError>() {
+        write_problem(&error.problem(id.to_str().unwrap_or_default()), &mut response);
     }
     response.headers_mut().entry(REQUEST_ID).or_insert(id);
     response

@@ -7,9 +7,9 @@ use axum::middleware::map_response;
 use axum::response::Response;
 
 use super::request::layer::{RouteLayer, unmatched};
-use super::routes::{self, ops, raft};
-use super::{docs, etcd, ui};
-use crate::http::request::{ApiError, Edge};
+use super::routes::{ops, raft};
+use super::{docs, etcd, routes, ui};
+use crate::service::{ApiError, Edge};
 
 /// All routes.
 pub(super) fn router(edge: Edge) -> Router {
@@ -60,9 +60,9 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::http::openapi;
-    use crate::http::request::DENIED;
     use crate::metrics;
     use crate::node::{Consistency, Node};
+    use crate::service::auth::DENIED;
 
     /// Requests that reach the permission check. The examples of the description do, except for
     /// routes that are named here.
@@ -137,8 +137,7 @@ mod tests {
             }
             let fields = r#"{"key":"YQ==","leader":{"key":"YQ=="},"create_request":{},
                 "ID":1,"peerURLs":["http://localhost:1"]}"#;
-            // No member of this cluster can be promoted, so that request ends before the check.
-            for path in etcd::gateway_paths().into_iter().filter(|it| !it.ends_with("promote")) {
+            for path in etcd::gateway_paths() {
                 is_denied(&router, "post", &path, fields.into()).await;
             }
             for page in ["/version", "/health", "/docs/", "/docs/swagger-ui.css", "/ui/"] {

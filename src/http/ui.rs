@@ -10,12 +10,14 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use utoipa_axum::routes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::declared::Declared;
 use super::request::layer::RouteLayer;
+use crate::auth::{Need, Verb};
+use crate::http::request::accept;
 use crate::http::request::parameters::query;
-use crate::http::request::{ApiError, Edge, Need, Verb, accept};
+use crate::service::{ApiError, Edge};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The content security policy: the page may load its own files and call this node.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \

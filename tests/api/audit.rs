@@ -294,3 +294,62 @@ fn calls_of_etcd_are_checked_and_told_like_the_others() {
     let lines: Vec<_> = told(&node.dir.join("audit.json"), 3).iter().map(summary).collect();
     assert_eq!(lines, ["app write app/1 done -", "app write a - -", "- - - - unknown credentials"]);
 }
+
+#[test]
+fn each_change_names_its_object_in_both_apis() {
+    let cluster = guarded(1, "");
+    let node = &cluster.nodes[0];
+    let path = node.dir.join("audit.json");
+    let mut count = 0;
+    let mut check = |request: &str, body: Json, want: &str| {
+        let reply =
+            ask(node, "admin", request.split_once(' ').expect("a method"), &[], &body.to_string());
+        count += 1;
+        let all = told(&path, count);
+        assert_eq!(all.len(), count, "{request} writes one line: {all:?}");
+        let line = ["action", "object", "outcome"]
+            .map(|name| all[count - 1][name].as_str().unwrap_or("-"));
+        let body: Json = serde_json::from_slice(&reply.body).unwrap_or_default();
+        let id = body.pointer("/results/0/lease/id").unwrap_or(&body["id"]).to_string();
+        assert_eq!(line.join(" "), want.replace("ID", &id), "{request}: {body}");
+    };
+    check("POST /v1/leases", json!({"ttl": "1h"}), "grant lease ID done");
+    check("POST /v1/txn", json!({"then": [{"lease": {"ttl": "1h"}}]}), "grant lease ID done");
+    check("POST /v3/lease/grant", json!({"TTL": 600, "ID": 471}), "grant lease 471 done");
+    check("POST /v1/leases/keepalive", json!({"ids": [471, 99]}), "renew lease 471, 99 done");
+    check("POST /v3/lease/keepalive", json!({"ID": 471}), "renew lease 471 done");
+    check("POST /v3/lease/revoke", json!({"ID": 471}), "revoke lease 471 done");
+    check("DELETE /v1/leases/471", json!({}), "revoke lease 471 not_done");
+    for (action, name) in [("ACTIVATE", "raise"), ("DEACTIVATE", "clear")] {
+        let alarm = json!({"action": action, "alarm": "NOSPACE", "memberID": 1});
+        check(
+            "POST /v3/maintenance/alarm",
+            alarm,
+            &format!("{name} alarm NOSPACE of member 1 done"),
+        );
+    }
+    check(
+        "POST /v3/kv/compaction",
+        json!({"revision": 1}),
+        "compact history before revision 1 done",
+    );
+    check("DELETE /v1/history?before=0", json!({}), "compact history before revision 0 done");
+    let url = "http://127.0.0.1:9";
+    let learner = json!({"peerURLs": [url], "isLearner": true});
+    check(
+        "POST /v3/cluster/member/add",
+        learner,
+        &format!("add member 2 as learner at {url} done"),
+    );
+    check(
+        "PATCH /v1/cluster/members/2",
+        json!({"role": "voter"}),
+        "update member 2 as voter not_done",
+    );
+    check("POST /v3/cluster/member/remove", json!({"ID": 2}), "remove member 2 done");
+    check("POST /v1/cluster/leader", json!({"to": 1}), "transfer leadership to member 1 done");
+    check("POST /v3/maintenance/defragment", json!({}), "defragment member 1 done");
+    check("POST /v1/admin/scrub", json!({}), "scrub member 1 done");
+    check("GET /v1/backup", json!({}), "backup member 1 done");
+    check("POST /v3/maintenance/snapshot", json!({}), "backup member 1 done");
+}

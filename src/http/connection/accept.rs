@@ -23,7 +23,6 @@ use tower::ServiceExt;
 use super::arrival::{Arrival, Client};
 use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
 use super::in_flight::InFlightPermit;
-use super::limit_log::limit_reached;
 use super::limits::{ConnectionPermit, MemberAddresses, PerAddress, TotalPermit};
 use super::origin::is_from_node;
 use super::stream::{Stream, set_options};
@@ -33,6 +32,7 @@ use crate::config::Config;
 use crate::metrics;
 use crate::node::Unavailable;
 use crate::repoll::repolled;
+use crate::service::admission::limit_reached;
 use crate::tasks;
 use crate::tls::Material;
 

@@ -2,7 +2,7 @@
 //! connect whatever clients do, so the addresses of the other members are known here.
 
 use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::waiting::{Connection, Wait};
 use crate::node::Handle;
+use crate::service::admission::address_group;
 
 /// How often the members' names are resolved again. DNS does not report when an address changes.
 const LOOK_UP: Duration = Duration::from_secs(5);
@@ -80,17 +81,6 @@ impl PerAddress {
 
     fn taken(&self) -> MutexGuard<'_, HashMap<IpAddr, u32>> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The key to count an address under. A client with one IPv6 address usually has the whole /64.
-pub(crate) fn address_group(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => IpAddr::V4(address),
-        IpAddr::V6(address) => {
-            let [a, b, c, d, ..] = address.segments();
-            IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0))
-        }
     }
 }
 

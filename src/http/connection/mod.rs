@@ -7,7 +7,6 @@ mod deadlines;
 mod framing;
 mod http2;
 mod in_flight;
-mod limit_log;
 mod limits;
 mod origin;
 mod stream;
@@ -21,8 +20,6 @@ pub(crate) use arrival::Arrival;
 pub(crate) use deadlines::{DisconnectSignal, WriteStall};
 pub(crate) use framing::CutHead;
 pub(crate) use in_flight::InFlightPermit;
-pub(crate) use limit_log::limit_reached;
-pub(crate) use limits::address_group;
 pub(crate) use streams::Streams;
 
 /// Pages of other origins may not embed anything from here, whoever made the answer.

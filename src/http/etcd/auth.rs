@@ -6,10 +6,10 @@ use axum::http::{HeaderName, HeaderValue, header};
 
 use super::call::{Call, Reply};
 use super::error::{AUTH_FAILED, AUTH_OFF, Error, Result};
-use crate::auth::Caller;
+use crate::auth::{Caller, Need, Verb};
 use crate::http::request::authenticate::is_login;
-use crate::http::request::{ApiError, Need, Verb};
 use crate::node::wall_ms;
+use crate::service::{ApiError, audit};
 use etcd::messages::{
     AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
 };
@@ -27,7 +27,7 @@ pub(super) async fn authenticate(
     }
     let caller = access.identify(Some(&format!("Bearer {token}")), None, wall_ms());
     if !matches!(caller, Ok(Caller::Token { .. })) {
-        call.audit_unknown_credentials();
+        audit::unknown_credentials(&call);
         return Err(Error::from(ApiError::Unauthenticated).shown_as(AUTH_FAILED));
     }
     Ok(call.reply(&AuthenticateResponse { header: call.newest_header(), token }))

@@ -5,16 +5,17 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::HeaderName;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::error::{COMPACTED, Code, Error, FUTURE, Result};
-use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams, limit_reached};
-use crate::http::request::{ApiError, ByteShare, Edge};
-use crate::http::routes::write::WriteResult;
+use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams};
 use crate::node::{Consistency, ReadError};
+use crate::service::admission::{ByteShare, limit_reached};
+use crate::service::reads::{ReadOptions, long_read};
+use crate::service::{ApiError, Edge, WriteOptions, admission, reads};
 use etcd::messages::ResponseHeader;
 use etcd::{Codec, Message};
 use state::{Command, Cost, Meter, Stopped, View};
@@ -22,8 +23,7 @@ use state::{Command, Cost, Meter, Stopped, View};
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const GATEWAY_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
-/// How long a read of this replica waits for the writes that this node has acknowledged.
-const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
+
 /// For how many election timeouts a node without a leader serves calls that require one. So an
 /// ordinary election rejects none.
 const LEADERLESS_MAX: u32 = 3;
@@ -114,31 +114,22 @@ impl Call {
         self.header(self.handle.known_revision())
     }
 
-    pub(super) async fn write(&self, command: Command) -> Result<WriteResult> {
-        Ok(self.edge.write(&HeaderMap::new(), self.timeout, command).await?)
+    pub(super) fn write_options(&self) -> WriteOptions {
+        WriteOptions::new(self.timeout)
     }
 
     pub(super) async fn view(&self, serializable: bool) -> Result<View> {
-        let mut consistency = Consistency::Linearizable;
         if serializable {
-            // A member of etcd has applied each write that it acknowledges. A follower here may not.
-            self.handle.reached(self.handle.known_revision(), OWN_WRITES_WAIT).await;
-            consistency = Consistency::Stale;
+            return Ok(reads::local_view(self).await?);
         }
-        let view = self.handle.view(consistency, self.timeout).await?;
-        // That may have taken as long as the credentials were valid.
-        self.check(&[])?;
-        Ok(view)
+        Ok(reads::view(self, ReadOptions::new(Consistency::Linearizable, self.timeout)).await?)
     }
 
     /// The state of this member, for calls about its own data. It has all acknowledged writes if a
     /// quorum confirms that in time.
     pub(super) async fn own_view(&self) -> Result<View> {
-        if self.handle.status().leader.is_some() {
-            // Leaves time for the call itself.
-            let timeout = self.timeout.min(self.patience / 2);
-            drop(self.handle.view(Consistency::Linearizable, timeout).await);
-        }
+        // Leaves time for the call itself.
+        reads::try_catch_up(self, self.timeout.min(self.patience / 2)).await;
         self.view(true).await
     }
 
@@ -158,12 +149,12 @@ impl Call {
             }));
             Ok(room.and_then(|()| finish(&call, found?, share)))
         };
-        self.long_read(until, run).await?
+        long_read(self, until, run).await?
     }
 
     /// An empty share of `etcd.answer_bytes`.
     pub(super) fn answer_share(&self) -> ByteShare {
-        self.etcd_answers.share(None)
+        admission::etcd_share(self)
     }
 
     pub(super) fn make_room(&self, share: &mut ByteShare, bytes: usize) -> Result<()> {

@@ -3,17 +3,19 @@
 use bytes::Bytes;
 
 use super::call::{Call, Reply};
-use super::error::{Error, NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED, Result};
+use super::error::{NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED, Result};
 use super::kv::{key_value, put_step, span};
 use super::lock::{acquire, first, oldest, queue};
 use super::streams::Replies;
 use super::watcher::Watcher;
-use crate::http::request::{Need, Verb};
+use crate::auth::{Need, Verb};
+use crate::service::keys::TxnResult;
+use crate::service::{audit, keys};
 use etcd::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, PutRequest, ResignRequest, ResignResponse, ResponseHeader,
 };
-use state::{Applied, Command, Compare, KeyRange, Op, Relation, Subject, Txn};
+use state::{Compare, KeyRange, Op, Relation, Subject, Txn};
 
 pub(super) async fn campaign(
     call: Call,
@@ -52,8 +54,8 @@ async fn if_still_there(call: &Call, own: &LeaderKey, step: Op) -> Result<(bool,
     let what = Subject::CreateRevision(Relation::Eq, own.rev.cast_unsigned());
     let compares = vec![Compare { span: KeyRange::key(&own.key), what }];
     let txn = Txn { compares, then: vec![step], ..Txn::default() };
-    let applied = call.write(Command::Txn(txn)).await?.applied;
-    let Applied::Txn { succeeded, revision, .. } = applied else { return Err(Error::of(applied)) };
+    let TxnResult { succeeded, revision, .. } =
+        keys::transact(call, call.write_options(), txn).await?.result;
     Ok((succeeded, call.header(revision)))
 }
 
@@ -73,7 +75,7 @@ pub(super) async fn observe(
 ) -> Result<()> {
     let needs = [Need::new(Verb::Read, queue(&request.name))];
     call.allow(&needs)?;
-    call.audit_step(None);
+    audit::flush(&call, None);
     let (mut revision, mut shown) = (call.view(false).await?.revision(), None);
     loop {
         call.check(&needs)?;

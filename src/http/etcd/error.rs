@@ -1,7 +1,7 @@
 //! Errors with the codes and texts of etcd, because its clients compare both.
 //!
-//! An error is also a [`Problem`] of this service. The request layer counts and audits that, and
-//! then has it written in the form of gRPC or of the gateway.
+//! Each error has an [`ApiError`] as its cause. The request layer counts and audits the cause, and
+//! then has the status written for gRPC or for the gateway.
 
 use std::borrow::Cow;
 
@@ -11,11 +11,10 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::json;
 
-use crate::http::request::ApiError;
 use crate::http::request::layer::NoCredentials;
+use crate::service::ApiError;
 use api::answers::Problem;
 use etcd::Malformed;
-use state::Applied;
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
 
@@ -115,24 +114,59 @@ impl Status {
         Self(code, format!("mmapd: {why}").into())
     }
 
-    fn of(problem: &Problem) -> Self {
-        let own = |code| Self::own(code, &problem.detail);
-        match &*problem.code {
-            "unauthenticated" => BAD_TOKEN,
-            "forbidden" => DENIED,
-            "too-large" => TOO_LARGE,
-            "compacted" => COMPACTED,
-            "overloaded" => TOO_MANY_REQUESTS,
-            "no-leader" => NO_LEADER,
-            "draining" => STOPPED,
-            "outcome-unknown" | "out-of-time" | "not-transferred" => TIMED_OUT,
-            "quota-exceeded" | "no-space" => NO_SPACE,
-            "damaged" => CORRUPT,
-            "not-found" => own(Code::NotFound),
-            "conflict" | "unprocessable" => own(Code::FailedPrecondition),
-            _ if problem.retryable => own(Code::Unavailable),
-            _ => own(Code::InvalidArgument),
+    fn of(error: &ApiError) -> Self {
+        use ApiError as E;
+        let own = |code| Self::own(code, &error.detail());
+        match error {
+            E::Unauthenticated => BAD_TOKEN,
+            E::Forbidden(_) | E::FromPage(_) => DENIED,
+            E::NoKey => KEY_NOT_FOUND,
+            E::NoLease(_) => LEASE_NOT_FOUND,
+            E::LeaseExists(_) => LEASE_EXISTS,
+            E::KeyTooLarge { .. }
+            | E::HeadTooLarge { .. }
+            | E::TooManyHeaders { .. }
+            | E::TooLarge { .. } => TOO_LARGE,
+            E::Compacted { .. } => COMPACTED,
+            E::Overloaded | E::TooManyWatches | E::TooManyBytes { .. } => TOO_MANY_REQUESTS,
+            E::NoLeader(_) | E::NoCluster(_) => NO_LEADER,
+            E::Draining(_) => STOPPED,
+            E::OutcomeUnknown(_) | E::OutOfTime | E::Postponed | E::NotTransferred(_) => TIMED_OUT,
+            E::QuotaExceeded { .. } | E::NoSpace(_) => NO_SPACE,
+            E::Damaged(_) => CORRUPT,
+            E::NotFound(_) => own(Code::NotFound),
+            E::Conflict(_) | E::Unprocessable(_) | E::Beyond { .. } => {
+                own(Code::FailedPrecondition)
+            }
+            E::Rebuilding | E::NotAudited(_) => own(Code::Unavailable),
+            E::BadRequest(_)
+            | E::MethodNotAllowed
+            | E::TooSlow
+            | E::PreconditionFailed { .. }
+            | E::Fenced(_)
+            | E::UnsupportedType { .. }
+            | E::Encoded
+            | E::Misdirected(_)
+            | E::NotSatisfiable { .. } => own(Code::InvalidArgument),
         }
+    }
+
+    /// Takes the status that a handler chose. The request layer's own rejections have none.
+    fn take(error: &ApiError, response: &mut Response) -> Self {
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        response.extensions_mut().remove().unwrap_or_else(|| Self::of(error))
+    }
+
+    fn trailers(&self, detail: &str) -> HeaderMap {
+        let message = (HeaderName::from_static("grpc-message"), escaped(&self.1));
+        [(GRPC_STATUS, (self.0 as u16).into()), message]
+            .into_iter()
+            .chain(self.detail_header(detail))
+            .collect()
+    }
+
+    fn detail_header(&self, detail: &str) -> Option<(HeaderName, HeaderValue)> {
+        (!self.1.ends_with(detail)).then(|| (DETAIL, escaped(detail)))
     }
 }
 
@@ -140,12 +174,13 @@ impl Status {
 #[derive(Debug)]
 pub(super) struct Error {
     pub(super) status: Status,
-    pub(super) problem: Box<Problem>,
+    pub(super) cause: Box<ApiError>,
 }
 
 impl<E: Into<ApiError>> From<E> for Error {
     fn from(error: E) -> Self {
-        Self::of_problem(error.into().problem(""))
+        let cause = Box::new(error.into());
+        Self { status: Status::of(&cause), cause }
     }
 }
 
@@ -156,24 +191,6 @@ impl From<Status> for Error {
 }
 
 impl Error {
-    pub(super) fn of_problem(problem: Problem) -> Self {
-        Self { status: Status::of(&problem), problem: Box::new(problem) }
-    }
-
-    /// A command did not have the expected result.
-    pub(super) fn of(applied: Applied) -> Self {
-        let known = [
-            (matches!(applied, Applied::NoKey), KEY_NOT_FOUND),
-            (matches!(applied, Applied::NoLease { .. }), LEASE_NOT_FOUND),
-            (matches!(applied, Applied::LeaseExists { .. }), LEASE_EXISTS),
-        ];
-        let error = Self::from(ApiError::of(applied));
-        match known.into_iter().find(|(is_it, _)| *is_it) {
-            Some((_, status)) => error.shown_as(status),
-            None => error,
-        }
-    }
-
     pub(super) fn malformed(why: Malformed) -> Self {
         let error = Self::from(ApiError::BadRequest(format!("the request is invalid: {why}")));
         match why {
@@ -189,14 +206,12 @@ impl Error {
     }
 
     pub(super) fn with_code(self, code: Code) -> Self {
-        Self { status: Status::own(code, &self.problem.detail), ..self }
+        Self { status: Status::own(code, &self.cause.detail()), ..self }
     }
 
-    /// The end of a response of gRPC.
+    /// The trailers of a gRPC response.
     pub(super) fn trailers(&self) -> HeaderMap {
-        let Status(code, text) = &self.status;
-        let message = (HeaderName::from_static("grpc-message"), escaped(text));
-        [(GRPC_STATUS, (*code as u16).into()), message].into_iter().chain(self.detail()).collect()
+        self.status.trailers(&self.cause.detail())
     }
 
     /// The end of a stream of the gateway.
@@ -208,53 +223,38 @@ impl Error {
         });
         format!("{}\n", json!({"error": error})).into()
     }
-
-    fn detail(&self) -> Option<(HeaderName, HeaderValue)> {
-        let detail = &self.problem.detail;
-        (!self.status.1.ends_with(detail)).then(|| (DETAIL, escaped(detail)))
-    }
-
-    /// The reverse of `into_response`. The layer's own refusals have no [`Status`].
-    fn of_response(problem: Problem, response: &mut Response) -> Self {
-        let status = response.extensions_mut().remove().unwrap_or_else(|| Status::of(&problem));
-        response.headers_mut().remove(header::CONTENT_LENGTH);
-        Self { status, problem: Box::new(problem) }
-    }
 }
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.problem.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        let mut response = status.into_response();
-        response.extensions_mut().insert(*self.problem);
+        let mut response = self.cause.status().0.into_response();
+        response.extensions_mut().insert(*self.cause);
         response.extensions_mut().insert(self.status);
         response
     }
 }
 
 /// Writes a refusal as a response of gRPC that has only headers.
-pub(super) fn write_grpc(problem: Problem, _: &str, response: &mut Response) {
-    let mut error = Error::of_response(problem, response);
+pub(super) fn write_grpc(error: &ApiError, problem: &Problem, response: &mut Response) {
+    let mut status = Status::take(error, response);
     // After `BAD_TOKEN`, etcd's client would ask for a new token and retry, a hundred times.
-    if error.status.0 == Code::Unauthenticated
-        && response.extensions().get::<NoCredentials>().is_some()
-    {
-        error = error.shown_as(NO_USER);
+    if status.0 == Code::Unauthenticated && response.extensions().get::<NoCredentials>().is_some() {
+        status = NO_USER;
     }
-    let trailers = error.trailers();
+    let trailers = status.trailers(&problem.detail);
     *response.status_mut() = StatusCode::OK;
     response.headers_mut().extend(trailers);
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC);
 }
 
 /// Writes a refusal as the gateway does.
-pub(super) fn write_json(problem: Problem, _: &str, response: &mut Response) {
-    let error = Error::of_response(problem, response);
-    let Status(code, text) = &error.status;
+pub(super) fn write_json(error: &ApiError, problem: &Problem, response: &mut Response) {
+    let status = Status::take(error, response);
+    let Status(code, text) = &status;
     let body = json!({"error": text, "message": text, "code": *code as u16});
     *response.status_mut() = code.http();
     *response.body_mut() = Body::from(body.to_string());
-    response.headers_mut().extend(error.detail());
+    response.headers_mut().extend(status.detail_header(&problem.detail));
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
 }
 

@@ -3,15 +3,18 @@
 use bytes::Bytes;
 
 use super::call::{Call, Reply, SHORT, given, oldest, readable};
-use super::error::{COMPACTED, Error, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
-use crate::http::request::{ApiError, ByteShare, Need, Verb, extract, json_body};
+use super::error::{COMPACTED, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
+use crate::auth::{Need, Verb};
+use crate::http::request::{extract, json_body};
+use crate::service::admission::ByteShare;
+use crate::service::{ApiError, Committed, keys, maintenance};
 use etcd::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
 };
 use state::{
-    Applied, Command, Conditions, Content, Found, Keep, KeyRange, Lifetime, Meter, Op, OpResult,
-    Order, OwnedRecord, Query, Txn, Written,
+    Content, Found, Keep, KeyRange, Lifetime, Meter, Op, OpResult, Order, OwnedRecord, Query,
+    Written,
 };
 
 pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<RangeResponse>> {
@@ -35,8 +38,9 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResp
 }
 
 pub(super) async fn write_key(call: &Call, request: &PutRequest) -> Result<(Written, ByteShare)> {
-    let (_, result, share) = run_step(call, put_step(call, request)?).await?;
-    let OpResult::Put(written) = result else { return Err(Error::of(Applied::Unknown)) };
+    let Committed { result: (_, result), share, .. } =
+        keys::execute(call, call.write_options(), put_step(call, request)?).await?;
+    let OpResult::Put(written) = result else { return Err(ApiError::NOT_UNDERSTOOD.into()) };
     Ok((written, share))
 }
 
@@ -44,35 +48,12 @@ pub(super) async fn delete_range(
     call: Call,
     request: DeleteRangeRequest,
 ) -> Result<Reply<DeleteRangeResponse>> {
-    let (revision, result, share) = run_step(&call, delete_step(&request)?).await?;
+    let Committed { result: (revision, result), share, .. } =
+        keys::execute(&call, call.write_options(), delete_step(&request)?).await?;
     let OpResult::Deleted { deleted, prev } = result else {
-        return Err(Error::of(Applied::Unknown));
+        return Err(ApiError::NOT_UNDERSTOOD.into());
     };
     Ok(call.reply(&delete_response(call.header(revision), deleted, prev)).held(share))
-}
-
-/// Runs one step with the cheapest command that can. Returns the revision too.
-pub(super) async fn run_step(call: &Call, step: Op) -> Result<(u64, OpResult, ByteShare)> {
-    let command = if let Op::Put { key, content, keep: Keep::NOTHING, prev } = step {
-        let Content { value, content_type, lifetime } = content;
-        Command::Put { key, value, content_type, lifetime, conditions: Conditions::default(), prev }
-    } else if let Op::Delete { span, prev: false } = step {
-        Command::DeleteRange { span }
-    } else {
-        Command::Txn(Txn { then: vec![step], whole: true, ..Txn::default() })
-    };
-    let mut done = call.write(command).await?;
-    if let Applied::Put(written) = done.applied {
-        Ok((written.revision, OpResult::Put(written), done.share))
-    } else if let Applied::Deleted { deleted, revision, .. } = done.applied {
-        Ok((revision, OpResult::Deleted { deleted, prev: Vec::new() }, done.share))
-    } else if let Applied::Txn { revision, results, .. } = &mut done.applied
-        && let Some(result) = results.pop()
-    {
-        Ok((*revision, result, done.share))
-    } else {
-        Err(Error::of(done.applied))
-    }
 }
 
 pub(super) async fn compact(
@@ -87,21 +68,19 @@ pub(super) async fn compact(
     if request.revision < 0 || Some(wanted) <= oldest(&view)? {
         return Err(COMPACTED.into());
     }
-    let (revision, exact) = (wanted.saturating_sub(1), Command::CompactBefore { revision: wanted });
-    let command = if view.rules() >= exact.rules() { exact } else { Command::Compact { revision } };
     drop(view);
-    let done = call.write(command).await?;
-    let Applied::Tidied { .. } = done.applied else { return Err(Error::of(done.applied)) };
+    let done = maintenance::compact_history_before(&call, call.write_options(), wanted).await?;
     let is_done = call.handle.until(call.patience, |view| {
         let is_applied = oldest(view).is_ok_and(|it| it.unwrap_or(1) >= wanted);
-        is_applied && (!request.physical || view.is_swept(revision).unwrap_or(false))
+        is_applied
+            && (!request.physical || view.is_swept(wanted.saturating_sub(1)).unwrap_or(false))
     });
     if !is_done.await {
         return Err(
             ApiError::OutcomeUnknown("this node has not finished the compaction yet").into()
         );
     }
-    Ok(call.reply(&CompactionResponse { header: call.header(done.seen.revision) }))
+    Ok(call.reply(&CompactionResponse { header: call.header(done.position.revision) }))
 }
 
 /// The keys that `key` and `range_end` name.

@@ -3,17 +3,18 @@
 use bytes::Bytes;
 
 use super::call::{Call, Reply};
-use super::error::{Error, Result, TTL_TOO_LARGE};
+use super::error::{Result, TTL_TOO_LARGE};
 use super::streams::{Replies, Requests};
-use crate::http::request::{Need, Verb};
+use crate::auth::{Need, Verb};
 use crate::node::{RENEWALS_MAX, chance};
+use crate::service::{ApiError, audit, leases};
 use api::encoding::EXACT_MAX;
 use etcd::messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use state::{Applied, Command, LeaseView, Meter, Stopped, View};
+use state::{LeaseView, Meter, Stopped, View};
 
 /// The times to live of etcd with its default settings, in seconds. It raises a shorter one.
 const TTL_MIN: i64 = 2;
@@ -37,13 +38,13 @@ pub(super) async fn granted(call: &Call, request: LeaseGrantRequest) -> Result<L
         // Some clients take the low bits for a random number, and REST shows the id as a number.
         let id =
             if request.id == 0 { 1 + chance() % EXACT_MAX } else { request.id.cast_unsigned() };
-        let done = call.write(Command::Grant { id, ttl_ms: 1000 * ttl.cast_unsigned() }).await?;
-        if let Applied::Granted(_) = done.applied {
-            let header = call.header(done.seen.revision);
-            return Ok(LeaseGrantResponse { header, id: id.cast_signed(), ttl });
-        }
-        if request.id != 0 || !matches!(done.applied, Applied::LeaseExists { .. }) {
-            return Err(Error::of(done.applied));
+        match leases::grant(call, call.write_options(), id, 1000 * ttl.cast_unsigned()).await {
+            Ok(done) => {
+                let header = call.header(done.position.revision);
+                return Ok(LeaseGrantResponse { header, id: id.cast_signed(), ttl });
+            }
+            Err(ApiError::LeaseExists(_)) if request.id == 0 => {}
+            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -53,10 +54,7 @@ pub(super) async fn revoke(
     request: LeaseRevokeRequest,
 ) -> Result<Reply<LeaseRevokeResponse>> {
     let id = request.id.cast_unsigned();
-    call.precheck(&[Need::all(Verb::Lease)])?;
-    call.check_lease_keys(call.timeout, move |_| Ok(Some(id))).await?;
-    let applied = call.write(Command::Revoke { id }).await?.applied;
-    let Applied::Revoked { revision, .. } = applied else { return Err(Error::of(applied)) };
+    let revision = leases::revoke(&call, call.write_options(), id).await?.result.revision;
     Ok(call.reply(&LeaseRevokeResponse { header: call.header(revision) }))
 }
 
@@ -74,13 +72,10 @@ pub(super) async fn keep_alive(
         {
             ids.push(next.id.cast_unsigned());
         }
-        let done = call.write(Command::KeepAlive { ids: ids.clone() }).await?;
-        let Applied::KeptAlive { ttls_ms } = done.applied else {
-            return Err(Error::of(done.applied));
-        };
-        call.audit_step(None);
-        for (id, ttl_ms) in ids.into_iter().zip(ttls_ms) {
-            let (header, ttl) = (call.header(done.seen.revision), ttl_ms.map_or(0, seconds));
+        let done = leases::renew(&call, call.write_options(), ids.clone()).await?;
+        audit::flush(&call, None);
+        for (id, ttl_ms) in ids.into_iter().zip(done.result) {
+            let (header, ttl) = (call.header(done.position.revision), ttl_ms.map_or(0, seconds));
             replies.send(&LeaseKeepAliveResponse { header, id: id.cast_signed(), ttl }).await;
         }
     }
@@ -95,18 +90,18 @@ pub(super) async fn time_to_live(
     let (view, caller) = (call.view(false).await?, call.clone());
     let (header, id) = (call.header(view.revision()), request.id);
     let read = move |meter: &mut Meter<'_>| {
-        let found = view.lease(id.cast_unsigned())?.map(|it| it.lease);
-        let Some(lease) = found.filter(|lease| lease.belongs_to(caller.owner().as_ref())) else {
+        let Some(LeaseView { lease, .. }) = leases::find(&caller, &view, id.cast_unsigned())?
+        else {
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
         };
         let (mut keys, mut room) = (Vec::new(), Ok(()));
-        view.lease_keys(id.cast_unsigned(), |key| {
-            if request.keys && caller.can_read(key) {
+        if request.keys {
+            leases::readable_keys(&caller, &view, id.cast_unsigned(), |key| {
                 room = meter.hold(size_of::<Bytes>() + key.len());
                 keys.push(Bytes::copy_from_slice(key));
-            }
-            request.keys && room.is_ok()
-        })?;
+                room.is_ok()
+            })?;
+        }
         // The current millisecond has begun.
         let ttl = seconds(lease.expiry_ms.saturating_sub(view.time_ms() + 1));
         room.map(|()| LeaseTimeToLiveResponse {

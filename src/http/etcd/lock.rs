@@ -7,17 +7,18 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::call::{Call, Reply};
-use super::error::{Error, Result, SESSION_EXPIRED};
-use super::kv::{run_step, span, write_key};
+use super::error::{Result, SESSION_EXPIRED};
+use super::kv::{span, write_key};
 use super::lease::granted;
 use super::watcher::Watcher;
-use crate::http::request::{ApiError, Need, Verb};
+use crate::auth::{Need, Verb};
+use crate::service::{ApiError, audit, keys};
 use crate::tasks;
 use etcd::messages::{
     LeaderKey, LeaseGrantRequest, LockRequest, LockResponse, PutRequest, UnlockRequest,
     UnlockResponse,
 };
-use state::{Applied, Command, Conditions, KeyRange, Op, Order, OwnedRecord, Query, Tags, View};
+use state::{Conditions, KeyRange, Op, Order, OwnedRecord, Query, Tags, View};
 
 /// The time to live of the lease for a client that brings none, in seconds.
 const OWN_LEASE_TTL: i64 = 60;
@@ -29,7 +30,7 @@ pub(super) async fn lock(call: Call, request: LockRequest) -> Result<Reply<LockR
 
 pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Reply<UnlockResponse>> {
     let delete = Op::Delete { span: span(&request.key, &Bytes::new())?, prev: false };
-    let (revision, ..) = run_step(&call, delete).await?;
+    let (revision, _) = keys::execute(&call, call.write_options(), delete).await?.result;
     Ok(call.reply(&UnlockResponse { header: call.header(revision) }))
 }
 
@@ -67,13 +68,13 @@ pub(super) async fn acquire(
     call.allow(&[Need::new(Verb::Read, queue(&name))])?;
     if lease == 0 {
         lease = granted(call, LeaseGrantRequest { ttl: OWN_LEASE_TTL, id: 0 }).await?.id;
-        call.audit_step(None);
+        audit::flush(&call, None);
     }
     let suffix = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
     let key = Bytes::from([&name, suffix.as_bytes()].concat());
     let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
     let (written, _) = write_key(call, &put).await?;
-    call.audit_step(None);
+    audit::flush(&call, None);
     let mut place = Place(Some((call.clone(), key.clone(), written.revision)));
     let own = LeaderKey { name, key, rev: written.create_revision.cast_signed(), lease };
     let start = Instant::now();
@@ -118,12 +119,8 @@ impl Drop for Place {
         let conditions = Conditions { if_match, if_none_match: None };
         tasks::spawn(async move {
             // If this fails too, the key ends with its lease.
-            let failed = match call.write(Command::Delete { key, conditions, prev: false }).await {
-                Ok(done) if matches!(done.applied, Applied::Deleted { .. }) => None,
-                Ok(done) => Some(Error::of(done.applied).problem),
-                Err(error) => Some(error.problem),
-            };
-            call.audit_step(failed.as_deref());
+            let deleted = keys::delete(&call, call.write_options(), key, conditions, false).await;
+            audit::flush(&call, deleted.as_ref().err());
         });
     }
 }

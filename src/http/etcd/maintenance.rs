@@ -4,15 +4,16 @@ use crc32c::{crc32c, crc32c_append};
 
 use super::VERSION;
 use super::call::{Call, Reply, oldest, readable};
-use super::error::{Code, Error, NO_LEADER, Result, Status};
-use crate::http::request::{Edge, Need, Verb};
+use super::error::{Code, NO_LEADER, Result, Status};
+use crate::auth::{Need, Verb};
 use crate::node::RoleName;
+use crate::service::{Edge, Operation, cluster, maintenance};
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, StatusRequest,
     StatusResponse,
 };
-use state::{Applied, ChangedKeys, Command, Meter, Range};
+use state::{ChangedKeys, Meter, Range};
 
 pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusResponse>> {
     call.allow(&[Need::all(Verb::Observe)])?;
@@ -26,7 +27,7 @@ pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusR
         raft_index: status.commit_index,
         raft_term: status.term,
         raft_applied_index: status.applied_index,
-        errors: leaderless.into_iter().chain(call.alarms()).collect(),
+        errors: leaderless.into_iter().chain(cluster::alarms(&call)).collect(),
         db_size_in_use: status.db_live_bytes.cast_signed(),
         is_learner: status.role == RoleName::Learner,
     }))
@@ -41,8 +42,8 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
         alarms = all_alarms(&call).await?;
         alarms.retain(|it| alarm == AlarmType::None || it.alarm == alarm);
     } else if alarm == AlarmType::NoSpace {
-        let applied = call.write(Command::Alarm { member: member_id, raised }).await?.applied;
-        let Applied::Alarmed { changed } = applied else { return Err(Error::of(applied)) };
+        let changed =
+            maintenance::set_alarm(&call, call.write_options(), member_id, raised).await?.result;
         // The next write that comes here must find it.
         call.view(false).await?;
         alarms.extend((changed || raised).then_some(AlarmMember { member_id, alarm }));
@@ -58,10 +59,10 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
 /// The alarms of operators, and those of all members that answer.
 async fn all_alarms(call: &Call) -> Result<Vec<AlarmMember>> {
     let by_hand = call.view(false).await?.alarms()?;
-    let (others, _) = call.statuses_of_others().await;
+    let (others, _) = cluster::statuses_of_others(&call).await;
     let members = others.into_iter().map(|it| (it.id, it.alarms));
     let mut all: Vec<_> = by_hand.iter().map(|id| (*id, AlarmType::NoSpace)).collect();
-    for (id, names) in members.chain([(call.handle.id(), call.alarms())]) {
+    for (id, names) in members.chain([(call.handle.id(), cluster::alarms(&call))]) {
         // An operator's alarm makes each member say that its quota is reached.
         let own = names.iter().filter(|name| *name != "quota" || by_hand.is_empty());
         all.extend(own.filter_map(|name| Some((id, kind_of(name)?))));
@@ -82,15 +83,14 @@ fn kind_of(alarm: &str) -> Option<AlarmType> {
 
 /// Does this node have an alarm of this kind?
 pub(super) fn has_alarm(edge: &Edge, kind: AlarmType) -> bool {
-    edge.alarms().iter().any(|name| kind_of(name) == Some(kind))
+    cluster::alarms(&edge).iter().any(|name| kind_of(name) == Some(kind))
 }
 
 pub(super) async fn defragment(
     call: Call,
     _: DefragmentRequest,
 ) -> Result<Reply<DefragmentResponse>> {
-    call.allow(&[Need::all(Verb::Operate)])?;
-    call.handle.compact().await?;
+    maintenance::defragment(&Operation::authorize(&call)?).await?;
     Ok(call.reply(&DefragmentResponse {}))
 }
 

@@ -22,7 +22,8 @@ use std::sync::LazyLock;
 
 use axum::Router;
 
-use crate::http::request::{Edge, Need, Verb};
+use crate::auth::{Need, Verb};
+use crate::service::Edge;
 use call::Call;
 use error::Result;
 use etcd::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};

@@ -12,9 +12,10 @@ use serde_json::json;
 use super::call::{Call, Reply};
 use super::maintenance::has_alarm;
 use super::{CLUSTER_VERSION, VERSION, error};
+use crate::auth::{Need, Verb};
 use crate::http::request::layer::RouteLayer;
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::node::{Consistency, RoleName};
+use crate::service::{ApiError, Edge, cluster};
 use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 
 pub(super) fn router(edge: &Edge) -> Router<Edge> {
@@ -41,7 +42,7 @@ async fn health(edge: Edge, uri: Uri) -> Result<impl IntoResponse, ApiError> {
     let alarms = [(AlarmType::NoSpace, "exclude=NOSPACE"), (AlarmType::Corrupt, "exclude=CORRUPT")];
     let is_raised = |(kind, excluded)| has_alarm(&edge, kind) && !has(excluded);
     let is_healthy = has("serializable=true")
-        || edge.readiness(false).is_ok() && !alarms.into_iter().any(is_raised);
+        || cluster::readiness(&edge, false).is_ok() && !alarms.into_iter().any(is_raised);
     let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok((status, Json(json!({"health": is_healthy.to_string()}))))
 }
@@ -54,7 +55,7 @@ async fn single(edge: Edge, uri: Uri) -> Result<&'static str, ApiError> {
         "/readyz/serializable_read" => {
             edge.handle.view(Consistency::Stale, Duration::ZERO).await.is_ok()
         }
-        "/readyz/linearizable_read" => edge.readiness(false).map(|_| true)?,
+        "/readyz/linearizable_read" => cluster::readiness(&edge, false).map(|_| true)?,
         "/readyz/data_corruption" => !has_alarm(&edge, AlarmType::Corrupt),
         "/readyz/non_learner" => edge.handle.status().role != RoleName::Learner,
         _ => return Err(ApiError::NotFound("there is no such check".into())),
@@ -72,7 +73,7 @@ pub(super) async fn check(
             ApiError::NotFound("only the whole node has a health: name no service".into()).into()
         );
     }
-    let status =
-        call.readiness(false).map_or(ServingStatus::NotServing, |_| ServingStatus::Serving);
+    let status = cluster::readiness(&call, false)
+        .map_or(ServingStatus::NotServing, |_| ServingStatus::Serving);
     Ok(call.reply(&HealthCheckResponse { status }))
 }

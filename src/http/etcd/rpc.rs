@@ -13,10 +13,15 @@ use axum::routing::{MethodRouter, post};
 use super::auth::as_bearer;
 use super::call::{Call, Reply};
 use super::error::{Code, Error, Result, Status, write_grpc, write_json};
-use super::streams::{self, Replies, Requests, SHORT_REQUEST};
+use super::streams;
+use super::streams::{Replies, Requests, SHORT_REQUEST};
+use crate::auth::Verb;
 use crate::config::Limits;
+use crate::http::request::counted_body::{WhenFull, read_body_into};
+use crate::http::request::json_body;
 use crate::http::request::layer::{Dialect, RouteLayer, Waited};
-use crate::http::request::{ApiError, ByteShare, Edge, Patience, Verb, json_body};
+use crate::service::admission::ByteShare;
+use crate::service::{ApiError, Edge, admission};
 use etcd::reflection::Method;
 use etcd::{Codec, Message};
 
@@ -167,7 +172,7 @@ fn is_grpc(request: &Request) -> bool {
 fn layer(edge: &Edge, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
     let dialect = Dialect {
         prepare: as_bearer,
-        refuse: if codec == Codec::Grpc { write_grpc } else { write_json },
+        reject: if codec == Codec::Grpc { write_grpc } else { write_json },
         only_reads: kind == Kind::Read,
     };
     RouteLayer::speaking(edge, name, dialect, kind != Kind::Other)
@@ -221,9 +226,9 @@ async fn read(
         most = request_max(limits) / 3 * if call.codec == Codec::Json { 4 } else { 3 };
     }
     // Clients of etcd do not retry a write that was rejected.
-    let (mut share, patience) =
-        (call.share(), Patience::Waits(call.patience, call.streams.as_deref()));
-    let mut body = call.body_into(&mut share, &headers, body, most, patience).await?;
+    let (mut share, when_full) =
+        (admission::share(&call), WhenFull::Wait(call.patience, call.streams.as_deref()));
+    let mut body = read_body_into(call, &mut share, &headers, body, most, when_full).await?;
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     if let Some(plain) = call.codec.decompress(&body, most).map_err(Error::malformed)? {
         share.grow_to(plain.len() as u64)?;

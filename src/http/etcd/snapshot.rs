@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use super::call::{Call, shown};
 use super::error::{CORRUPT, Code, Error, Result};
 use super::streams::Replies;
-use crate::http::request::ApiError;
-use crate::http::routes::backup::backup_needs;
 use crate::node::Consistency;
 use crate::node::backup::padding;
+use crate::service::reads::{ReadOptions, long_read};
+use crate::service::{ApiError, backups};
 use etcd::messages::{Lease, ResponseHeader, SnapshotRequest, SnapshotResponse};
 use etcd::{Message, bolt};
 use state::{Item, Meter, Range, Record, Stopped, View};
@@ -29,7 +29,8 @@ pub(super) async fn snapshot(
     replies: Replies<SnapshotResponse>,
 ) -> Result<()> {
     let mut file = send_database(&call, replies).await?;
-    let (_, count, mut pieces) = call.begin_backup(Some(Consistency::Stale), None).await?;
+    let (_, count, mut pieces) =
+        backups::begin(&call, ReadOptions::new(Consistency::Stale, call.timeout)).await?;
     for left in (1..=count).rev() {
         let piece =
             pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
@@ -67,8 +68,7 @@ impl File {
 }
 
 async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Result<File> {
-    let needs = backup_needs();
-    call.allow(&needs)?;
+    backups::authorize(call)?;
     drop(call.own_view().await?);
     // A view would keep every page that is written while the client reads.
     let frozen = Arc::new(call.handle.freeze().await?);
@@ -83,7 +83,7 @@ async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Resul
     let total = pages * bolt::PAGE as u64 + call.handle.status().db_live_bytes;
     database.writer.out = bolt::head(pages);
     while database.pages.is_none() {
-        call.check(&needs)?;
+        call.check(&backups::permissions())?;
         let view = view.clone();
         let read = move || {
             let view = view();
@@ -91,7 +91,7 @@ async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Resul
                 database.piece(|key| Ok(stored(&key.name, view.get(&key.name)?.ok_or(CORRUPT)?)));
             Ok((piece, database))
         };
-        let (piece, rest) = call.long_read(Instant::now() + call.patience, read).await?;
+        let (piece, rest) = long_read(&call, Instant::now() + call.patience, read).await?;
         database = rest;
         file.send(piece?.into(), total - file.len).await;
     }

@@ -16,9 +16,10 @@ use tokio::sync::mpsc;
 
 use super::call::Call;
 use super::error::{Error, GRPC, GRPC_STATUS, JSON, Result};
-use crate::http::connection::{InFlightPermit, WriteStall, limit_reached};
-use crate::http::request::{ApiError, ByteShare};
+use crate::http::connection::{InFlightPermit, WriteStall};
 use crate::metrics;
+use crate::service::admission::ByteShare;
+use crate::service::{ApiError, admission, audit};
 use etcd::{Codec, Malformed, Message};
 
 /// The most bytes of a request without values: two of the longest keys in base64, and some more.
@@ -214,17 +215,13 @@ async fn begin(
     handler: Handler,
     sent: mpsc::Receiver<Bytes>,
 ) -> Result<Response> {
-    call.check_cluster()?;
-    let permit = call.etcd_streams.clone().try_acquire_owned().map_err(|_| {
-        limit_reached("etcd.streams");
-        ApiError::Overloaded
-    })?;
+    let permit = admission::stream_permit(call)?;
     call.permit.iter().for_each(InFlightPermit::give_away);
     let (codec, own) = (call.codec, call.clone());
     let handler: Handler = Box::pin(async move {
         let _permit = permit;
         let ending = own.while_served(handler).await;
-        own.audit_step(ending.as_ref().err().map(|error| &*error.problem));
+        audit::flush(&own, ending.as_ref().err().map(|error| &*error.cause));
         ending
     });
     let mut messages =

@@ -7,14 +7,17 @@ use super::kv::{
     delete_response, delete_step, put_response, put_step, query, range_response, span,
 };
 use super::rpc::request_max;
-use crate::http::request::{ApiError, ByteShare, extract, txn_needs};
+use crate::http::request::extract;
+use crate::service::admission::ByteShare;
+use crate::service::auth::txn_needs;
+use crate::service::keys::TxnResult;
+use crate::service::{ApiError, keys};
+use etcd::messages;
 use etcd::messages::{
-    self, CompareResult, CompareTarget, RangeRequest, RequestOp, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
+    CompareResult, CompareTarget, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
+    TxnResponse,
 };
-use state::{
-    Applied, BadTxn, Command, Compare, Found, Op, OpResult, Query, Relation, Subject, Txn,
-};
+use state::{BadTxn, Compare, Found, Op, OpResult, Query, Relation, Subject, Txn};
 
 /// The results of the steps that name a revision.
 type Past = Vec<(RangeRequest, Found)>;
@@ -29,20 +32,22 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
         call.precheck(&txn_needs(&txn))?;
         (past, _share) = read_past(&call, survey.past, serializable).await?;
     }
-    let reply = move |call: &Call, applied, share| {
-        let Applied::Txn { succeeded, revision, results } = applied else {
-            return Err(Error::of(applied));
-        };
+    let reply = move |call: &Call, TxnResult { succeeded, revision, results }, share| {
         let answer = response(call.header(revision), &request, succeeded, results, &past);
         Ok(call.reply(&answer).held(share))
     };
     if txn.is_read_only() {
         call.allow(&txn_needs(&txn))?;
         let view = call.view(serializable).await?;
-        return call.metered(move |meter| state::read(&view, &txn, meter), reply).await;
+        return call
+            .metered(
+                move |meter| state::read(&view, &txn, meter),
+                move |call, read, share| reply(call, read.try_into()?, share),
+            )
+            .await;
     }
-    let done = call.write(Command::Txn(txn)).await?;
-    reply(&call, done.applied, done.share)
+    let done = keys::transact(&call, call.write_options(), txn).await?;
+    reply(&call, done.result, done.share)
 }
 
 async fn read_past(

@@ -17,7 +17,8 @@ use super::error::{COMPACTED, Error, Result, Status};
 use super::kv::{key_value, span};
 use super::streams::{Replies, Requests};
 use super::watcher::{Next, Watcher};
-use crate::http::request::{Need, Verb};
+use crate::auth::{Need, Verb};
+use crate::service::{audit, reads};
 use etcd::Message as _;
 use etcd::messages::{
     Event, EventType, FilterType, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -139,11 +140,11 @@ impl Stream {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
         }
         call.allow(&[Need::new(Verb::Read, span.clone())]).map_err(reason)?;
-        call.audit_step(None);
+        audit::flush(&call, None);
         let first = given(request.start_revision);
-        if first.is_none() && call.handle.status().leader.is_some() {
+        if first.is_none() {
             // It begins after all acknowledged writes. As in etcd, it also begins without a leader.
-            drop(call.view(false).await);
+            reads::try_catch_up(call, call.timeout).await;
         }
         let revision = call.handle.known_revision();
         let start = first.map_or(revision, |first| first - 1);

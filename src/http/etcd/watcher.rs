@@ -7,9 +7,11 @@ use std::task::{Poll, Waker, ready};
 
 use super::call::{Call, SHORT};
 use super::error::{Code, Result};
-use crate::http::request::{ApiError, ByteShare, Need, Verb};
+use crate::auth::Need;
 use crate::node::ReadError;
 use crate::node::watch::{PastError, Piece, Revision, Watch};
+use crate::service::admission::ByteShare;
+use crate::service::{ApiError, watches};
 use etcd::Message as _;
 use etcd::messages::Event;
 use state::{Change, Gone, KeyRange, View};
@@ -38,11 +40,10 @@ pub(super) enum Next {
 impl Watcher {
     /// Begins after `position`. The caller may read these keys.
     pub(super) fn new(call: &Call, spans: Vec<KeyRange>, position: u64) -> Result<Self> {
-        let permit = call.watch_permit()?;
-        let needs = spans.iter().map(|span| Need::new(Verb::Read, span.clone())).collect();
+        let selectors: Vec<_> = spans.into_iter().map(Into::into).collect();
         Ok(Self {
-            watch: permit.watch(spans.into_iter().map(Into::into).collect(), position),
-            needs,
+            needs: watches::permissions(&selectors),
+            watch: watches::open(call, selectors, position)?,
             view: None,
             gone: call.handle.stale_view().kept(position).err(),
         })

@@ -117,21 +117,6 @@ impl RequestLog {
     }
 }
 
-/// Logs something about a request whose response has already begun, so that its span is over.
-macro_rules! log_late {
-    ($level:ident, $trace:expr, $($rest:tt)*) => {{
-        let trace = $trace;
-        let trace = trace.as_deref();
-        ::tracing::$level!(
-            request_id = trace.map($crate::logs::Trace::request_id),
-            trace_id = trace.map(|trace| ::tracing::field::display(trace.trace_id())),
-            span_id = trace.map(|trace| ::tracing::field::display(trace.span_id())),
-            $($rest)*
-        );
-    }};
-}
-pub(crate) use log_late;
-
 /// Writes a route as the metrics do: `/v1/keys/{key}`.
 struct Pattern<'a>(Option<&'a str>);
 

@@ -6,12 +6,11 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
 use super::access_log::RequestLog;
-use super::edge::Edge;
-use super::error::ApiError;
 use super::is_probe;
 use crate::auth::{Caller, Directory, is_same_host};
 use crate::http::connection::Arrival;
 use crate::node::wall_ms;
+use crate::service::{ApiError, Edge};
 
 /// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -165,6 +164,13 @@ fn is_public(path: &str) -> bool {
 pub(crate) fn is_login(path: &str) -> bool {
     matches!(path.strip_suffix("/auth/authenticate"), Some("/v3" | "/v3beta" | "/v3alpha"))
         || path == "/etcdserverpb.Auth/Authenticate"
+}
+
+/// Whether the host is the one in the URL of this node or of another member.
+pub(crate) fn is_own_host(edge: &Edge, host: &str) -> bool {
+    let is_of = |url: &str| is_host_of(url, host);
+    let status = edge.handle.status();
+    is_of(&edge.config.node.advertise) || status.members.iter().any(|it| is_of(&it.url))
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout_at};
 
-use super::error::ApiError;
 use crate::config::Http;
+use crate::service::ApiError;
 use state::{Conditions, KEY_MAX, Tags};
 
 /// Bytes a second that a body must have on average, after the first `http.body_timeout`.

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::error::ApiError;
+use crate::service::ApiError;
 use api::requests::ValueEncoding;
 use api::text::read_text;
 use state::KEY_MAX;

@@ -20,16 +20,16 @@ use tower::{Layer, Service};
 use tracing::Instrument;
 
 use super::access_log::RequestLog;
-use super::audit::Trail;
-use super::authenticate;
-use super::authorize::Verb;
-use super::edge::{Edge, Origin, Viewed};
-use super::error::{ApiError, name_silent};
-use super::{is_probe, short_value};
-use crate::auth::Caller;
-use crate::http::connection::{Arrival, CutHead, limit_reached};
-use crate::metrics::{self, HttpSeries};
-use crate::node::wall_ms;
+use super::problem::{name_unreachable, write_problem};
+use super::{authenticate, is_probe, short_value};
+use crate::auth::{Caller, Need, Verb};
+use crate::http::connection::{Arrival, CutHead};
+use crate::metrics;
+use crate::metrics::HttpSeries;
+use crate::node::{RELAYED, wall_ms};
+use crate::service::admission::limit_reached;
+use crate::service::audit::{AuditedRequest, Ending, Trail};
+use crate::service::{ApiError, Edge, Origin, Replay, admission, auth};
 use api::answers::Problem;
 
 /// The longest request id that is taken over from a client.
@@ -39,6 +39,8 @@ const NODE: HeaderName = HeaderName::from_static("mmapd-node");
 const TERM: HeaderName = HeaderName::from_static("mmapd-term");
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache");
 const REVISION: HeaderName = HeaderName::from_static("mmapd-revision");
+const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
+const WITHOUT_VALUES: HeaderName = HeaderName::from_static("mmapd-without-values");
 
 /// How long a request only waited, for example for a change. The metrics do not count this time.
 #[derive(Clone, Copy, Debug)]
@@ -56,13 +58,17 @@ pub(crate) type NeedsPermit = fn(&Method) -> bool;
 pub(crate) struct Dialect {
     /// Brings the credentials into the usual form.
     pub(crate) prepare: fn(&mut Request),
-    /// Writes a refusal into its response. It gets the id of the request too.
-    pub(crate) refuse: fn(Problem, &str, &mut Response),
+    /// Writes an error into its response.
+    pub(crate) reject: fn(&ApiError, &Problem, &mut Response),
     /// The route only reads, whatever its method says.
     pub(crate) only_reads: bool,
 }
 
-const REST: Dialect = Dialect { prepare: |_| {}, refuse: write_problem, only_reads: false };
+const REST: Dialect = Dialect {
+    prepare: |_| {},
+    reject: |_, problem, response| write_problem(problem, response),
+    only_reads: false,
+};
 
 /// The layer of one route, or of several that are not measured one by one.
 #[derive(Clone)]
@@ -198,11 +204,11 @@ impl Exchange {
         match caller {
             Ok(caller) => {
                 let origin = Arc::new(Origin {
-                    trail: Trail::begin(config, request, &self.log, &caller),
+                    trail: self.audit_record(request, &caller),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),
                     remote: Arrival::address(request.extensions()),
-                    viewed: Viewed::default(),
+                    ..Origin::default()
                 });
                 request.extensions_mut().insert(Arc::clone(&origin));
                 self.origin = Some(origin);
@@ -216,23 +222,54 @@ impl Exchange {
         self.route.take_permit(request).map_err(|error| Box::new(error.into_response()))
     }
 
+    /// `None` if there is no audit log.
+    fn audit_record(&self, request: &Request, caller: &Caller) -> Option<Box<Trail>> {
+        let edge = &self.route.edge;
+        if !edge.config.audit.is_on() {
+            return None;
+        }
+        let is_peer =
+            || auth::check(&edge.config.access.now(), caller, &[Need::all(Verb::Peer)]).is_ok();
+        let request = AuditedRequest {
+            line: self.log.line(caller.name(), Arrival::address(request.extensions())),
+            path: request.uri().path().to_owned(),
+            is_read_only: matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
+            is_relayed: request.headers().contains_key(RELAYED) && is_peer(),
+        };
+        Some(Box::new(Trail::new(edge, request)))
+    }
+
     fn end(self, mut response: Response) -> Response {
         let Self { route, id, log, learns_revision, origin, is_measured, has_credentials } = self;
         let (edge, origin, status) = (&route.edge, origin.as_deref(), response.status());
         if is_measured {
             route.measure(&log, &response);
         }
+        let error = response.extensions_mut().remove::<ApiError>();
+        let replay = origin.and_then(|origin| origin.replay.get());
         if let Some(trail) = origin.and_then(|origin| origin.trail.as_ref()) {
-            trail.end(&response);
+            let ending = if status == StatusCode::TEMPORARY_REDIRECT {
+                Ending::NotDone("redirected")
+            } else {
+                Ending::of(error.as_ref())
+            };
+            trail.end(replay.is_some(), |_| ending);
         }
-        if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
-            name_silent(&mut problem, &edge.handle.status().silent);
+        if let Some(error) = error {
+            let mut problem = error.problem(log.trace().request_id());
+            name_unreachable(&error, &mut problem, &edge.handle.status().silent);
             if status == StatusCode::UNAUTHORIZED && !has_credentials {
                 response.extensions_mut().insert(NoCredentials);
             }
-            (route.dialect.refuse)(problem, log.trace().request_id(), &mut response);
+            (route.dialect.reject)(&error, &problem, &mut response);
         }
         let headers = response.headers_mut();
+        if let Some(replay) = replay {
+            headers.insert(REPLAYED, HeaderValue::from_static("true"));
+            if *replay == Replay::WithoutValues {
+                headers.insert(WITHOUT_VALUES, HeaderValue::from_static("true"));
+            }
+        }
         headers.insert(REQUEST_ID, id);
         // Without a word about it, a cache may keep an answer as long as it likes.
         let mut caching = NO_CACHE;
@@ -274,7 +311,7 @@ impl Route {
             return Err(ApiError::HeadTooLarge { limit, actual: head });
         }
         let valid = authenticate::validate(request, &self.edge.config.access.now(), |host| {
-            self.edge.is_own_host(host)
+            authenticate::is_own_host(&self.edge, host)
         });
         if let Err(refused @ (ApiError::Misdirected(_) | ApiError::FromPage(_))) = valid {
             let why = if matches!(refused, ApiError::FromPage(_)) { "a page" } else { "the host" };
@@ -308,17 +345,9 @@ impl Route {
         if !(self.needs_permit)(request.method()) {
             return Ok(());
         }
-        self.edge.check_cluster()?;
-        match (self.edge.in_flight.clone().try_acquire_owned(), request.extensions().get()) {
-            (Ok(permit), Some(Arrival { permit: place, .. })) => place.hold(permit),
-            (Ok(_), None) => {}
-            (Err(_), _) if self.edge.handle.is_draining() => {
-                return Err(ApiError::Draining("this node is shutting down".into()));
-            }
-            (Err(_), _) => {
-                limit_reached("limits.in_flight");
-                return Err(ApiError::Overloaded);
-            }
+        let permit = admission::request_permit(&self.edge)?;
+        if let Some(arrival) = request.extensions().get::<Arrival>() {
+            arrival.permit.hold(permit);
         }
         Ok(())
     }
@@ -331,16 +360,6 @@ impl Route {
         headers.entry(TERM).or_insert_with(|| handle.term().into());
         headers.entry(REVISION).or_insert_with(|| revision.into());
     }
-}
-
-/// Writes a problem, with the id of its request, as the body of a response.
-pub(crate) fn write_problem(mut problem: Problem, request_id: &str, response: &mut Response) {
-    request_id.clone_into(&mut problem.request_id);
-    let body = serde_json::to_vec(&problem).unwrap_or_default();
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-    headers.insert(header::CONTENT_LENGTH, body.len().into());
-    *response.body_mut() = body.into();
 }
 
 /// Counts a refusal that belongs to no route. All of them share one label, so that clients cannot

@@ -1,37 +1,22 @@
-//! What all requests share: authentication, authorisation, reading of parameters, headers and
-//! bodies, errors, and the access log.
+//! The HTTP side of every request: authentication, parsing of parameters, headers and bodies,
+//! problem documents, and the access log.
 
 pub(crate) mod accept;
 pub(crate) mod access_log;
-mod audit;
 pub(crate) mod authenticate;
-mod authorize;
-mod byte_budget;
-#[cfg(test)]
-mod covered;
-mod edge;
-mod error;
+mod context;
+pub(crate) mod counted_body;
 pub(crate) mod extract;
 pub(crate) mod json_body;
 pub(crate) mod layer;
 pub(crate) mod lazy_body;
-mod long_reads;
 pub(crate) mod parameters;
+pub(crate) mod problem;
 
 use std::io::Write as _;
 
 use axum::http::HeaderValue;
 
-pub(crate) use audit::REPLAYED;
-#[cfg(test)]
-pub(crate) use authorize::DENIED;
-pub(crate) use authorize::{Need, Verb, needs, txn_needs};
-#[cfg(test)]
-pub(crate) use byte_budget::ByteBudget;
-pub(crate) use byte_budget::{ByteShare, Patience};
-pub(crate) use edge::Edge;
-pub(crate) use error::{ApiError, check_readable, etag};
-pub(crate) use long_reads::SLICE;
 pub(crate) use parameters::NUMBER_MAX;
 
 /// A header of numbers and ASCII, with at most 32 bytes. It takes one allocation, and a `String` three.

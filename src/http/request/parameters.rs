@@ -10,9 +10,10 @@ use utoipa::PartialSchema;
 use utoipa::openapi::Required;
 use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
 
-use super::error::ApiError;
 use super::extract::{name_parameter, percent_decode};
 use crate::node::Consistency;
+use crate::service::reads::ReadOptions;
+use crate::service::{ApiError, Edge};
 use api::parse_duration;
 
 /// The largest number in a query: that of OpenAPI's `int64`.
@@ -93,7 +94,7 @@ macro_rules! parameters {
 
             fn of(
                 query: &$crate::http::request::parameters::Query<'_>,
-            ) -> Result<Self, $crate::http::request::ApiError> {
+            ) -> Result<Self, $crate::service::ApiError> {
                 use $crate::http::request::parameters::FromQuery;
                 Ok(Self { $($field: FromQuery::of(query, stringify!($field))?,)+ })
             }
@@ -261,6 +262,16 @@ parameters! {
         timeout: Option<Duration>,
         /// redirect to the leader (307) instead of reading on this node, unless the request has a token
         redirect: Option<bool>,
+    }
+}
+
+impl Reading {
+    pub(crate) fn options(&self, edge: &Edge) -> Result<ReadOptions, ApiError> {
+        Ok(ReadOptions {
+            consistency: self.consistency.unwrap_or_default(),
+            min_revision: self.min_revision,
+            timeout: edge.timeout(self.timeout)?,
+        })
     }
 }
 

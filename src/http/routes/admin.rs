@@ -6,8 +6,7 @@ use utoipa_axum::routes;
 
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
-use crate::http::request::{ApiError, Edge, Need, Verb};
-use crate::node::{CompactError, NotCompacted, ScrubError};
+use crate::service::{ApiError, Edge, Operation, maintenance};
 use api::answers::{Compaction, Finding, ScrubBody};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -30,10 +29,10 @@ pub(crate) fn routes() -> Vec<Declared> {
     ),
 )]
 pub(crate) async fn compact(edge: Edge, request: Request) -> Result<Json<Compaction>, ApiError> {
-    edge.allow(&[Need::all(Verb::Operate)])?;
+    let operation = Operation::authorize(&edge)?;
     query::<()>(request.uri())?;
     let start = std::time::Instant::now();
-    let done = edge.handle.compact().await?;
+    let done = maintenance::defragment(&operation).await?;
     Ok(Json(Compaction {
         before_bytes: done.before_bytes,
         after_bytes: done.after_bytes,
@@ -41,29 +40,6 @@ pub(crate) async fn compact(edge: Edge, request: Request) -> Result<Json<Compact
         duration_ms: u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX),
         revision: done.revision,
     }))
-}
-
-impl From<CompactError> for ApiError {
-    fn from(error: CompactError) -> Self {
-        match error {
-            CompactError::Refused(NotCompacted::Busy) => {
-                Self::Conflict("a compaction is under way already".into())
-            }
-            CompactError::Refused(NotCompacted::Superseded) => {
-                Self::Conflict("a snapshot took the place of the database meanwhile".into())
-            }
-            CompactError::Refused(NotCompacted::NoSpace) => {
-                Self::NoSpace("the disk has no room for a second database file")
-            }
-            CompactError::Refused(NotCompacted::Damaged(why)) => Self::Damaged(why),
-            CompactError::Refused(NotCompacted::Differs) => Self::Damaged(
-                "the new file did not hold what the old one does, and was thrown away".into(),
-            ),
-            CompactError::Refused(NotCompacted::Ended) | CompactError::Stopping => {
-                Self::Draining("this node is shutting down".into())
-            }
-        }
-    }
 }
 
 /// Look for damage on the disk of this node
@@ -81,10 +57,10 @@ impl From<CompactError> for ApiError {
     ),
 )]
 pub(crate) async fn scrub(edge: Edge, request: Request) -> Result<Json<ScrubBody>, ApiError> {
-    edge.allow(&[Need::all(Verb::Operate)])?;
+    let operation = Operation::authorize(&edge)?;
     query::<()>(request.uri())?;
     let start = std::time::Instant::now();
-    let done = edge.handle.scrub().await?;
+    let done = maintenance::scrub(&operation).await?;
     let findings = done.findings.iter().map(|finding| Finding {
         file: finding.file().to_owned(),
         offset: finding.offset(),
@@ -97,14 +73,4 @@ pub(crate) async fn scrub(edge: Edge, request: Request) -> Result<Json<ScrubBody
         findings: findings.collect(),
         duration_ms: u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX),
     }))
-}
-
-impl From<ScrubError> for ApiError {
-    fn from(error: ScrubError) -> Self {
-        match error {
-            ScrubError::Busy => Self::Conflict("the disk is being read already".into()),
-            ScrubError::Failed(why) => Self::Damaged(why),
-            ScrubError::Stopping => Self::Draining("this node is shutting down".into()),
-        }
-    }
 }

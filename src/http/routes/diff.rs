@@ -7,10 +7,13 @@ use utoipa_axum::routes;
 
 use super::keys::envelope::{content_type, shown_entry};
 use super::keys::list::PAGE_BYTES;
-use super::pages::percent_encode;
+use super::pages::{page_limit, percent_encode, read_page};
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, parameters, query};
-use crate::http::request::{ApiError, ByteShare, Edge, Need, Verb, check_readable};
+use crate::service::admission::ByteShare;
+use crate::service::reads::check_readable;
+use crate::service::{ApiError, Edge};
 use api::answers::{DiffPage, Difference};
 use state::{KeyRange, Record, View};
 
@@ -56,11 +59,12 @@ parameters! {
 pub(crate) async fn diff(edge: Edge, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (wanted, reading) = query::<(DiffParameters, Reading)>(uri)?;
-    let limit = edge.page_limit(wanted.limit)?;
+    let limit = page_limit(&edge, wanted.limit)?;
     let range = KeyRange::prefix(wanted.prefix.as_deref().unwrap_or_default());
     let rest = range.after(wanted.after.as_deref().unwrap_or_default());
     edge.allow(&[Need::new(Verb::Read, range)])?;
-    edge.read_page(uri, &reading, move |view, share| page(view, &rest, &wanted, limit, share)).await
+    read_page(&edge, uri, &reading, move |view, share| page(view, &rest, &wanted, limit, share))
+        .await
 }
 
 fn page(

@@ -5,8 +5,8 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 
 use super::watch::RETRY_MS;
-use crate::http::request::ApiError;
 use crate::http::request::accept;
+use crate::service::ApiError;
 
 /// A stream that ends at once, in place of an error that passes, if the client is an `EventSource`
 /// of a browser. It will ask for the changes after `resume`.
@@ -18,13 +18,12 @@ pub(crate) fn try_again(
     resume: u64,
     error: ApiError,
 ) -> Result<Response, ApiError> {
-    let problem = error.problem("");
-    if !problem.retryable || !is_event_source(headers) {
+    if !error.is_retryable() || !is_event_source(headers) {
         return Err(error);
     }
     // An id without a message counts too. Nobody knows yet what a new member will have.
     let id = if resume == 0 { String::new() } else { format!("id: {resume}\n") };
-    let body = format!(": {}\nretry: {RETRY_MS}\n{id}\n", problem.code);
+    let body = format!(": {}\nretry: {RETRY_MS}\n{id}\n", error.code());
     let headers =
         [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-cache")];
     Ok((headers, body).into_response())

@@ -5,11 +5,12 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::http::request::{extract, json_body};
 use crate::node::founding::Founder;
+use crate::service::{ApiError, Edge};
 use api::requests::LeftOut;
 
 pub(crate) fn routes() -> Vec<Declared> {

@@ -9,15 +9,21 @@ use bytes::Bytes;
 use utoipa_axum::routes;
 
 use super::keys::envelope::{content_type, shown_lease, shown_time};
+use super::pages::{page_limit, read_page};
+use super::redirect::leader_redirect;
+use super::write::write_options;
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::http::routes::keys::KeyInPath;
 use crate::http::routes::write::WriteHeaders;
+use crate::node::Consistency;
+use crate::service::reads::ReadOptions;
+use crate::service::{ApiError, Edge, maintenance, reads};
 use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionPage};
 use api::encoding::{encode, encode_key, id_text};
-use state::{Applied, Change, Command, KeyRange, Kind, RevisionSummary, View};
+use state::{Change, KeyRange, Kind, RevisionSummary, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(history)), Declared::data(routes!(revisions, forget))]
@@ -78,7 +84,7 @@ impl HistoryParameters {
         if self.limit == Some(0) || self.before == Some(0) {
             return Err(ApiError::BadRequest("limit and before are at least 1".into()));
         }
-        Ok((edge.page_limit(self.limit.or(Some(LIMIT)))?, self.before))
+        Ok((page_limit(&edge, self.limit.or(Some(LIMIT)))?, self.before))
     }
 }
 
@@ -108,7 +114,7 @@ pub(crate) async fn history(edge: Edge, request: Request) -> Result<Response, Ap
     let (limit, before) = paging.checked(&edge)?;
     edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
     let value_max = edge.config.limits.value;
-    edge.read_page(uri, &reading, move |view, share| {
+    read_page(&edge, uri, &reading, move |view, share| {
         // The first value may be larger than a page.
         share.reserve(value_max.max(PAGE_BYTES as u64))?;
         page(view, &key, before, limit)
@@ -171,7 +177,7 @@ pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, 
     let (limit, before) = paging.checked(&edge)?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
     edge.allow(&[Need::new(Verb::Read, range.clone())])?;
-    edge.read_page(uri, &reading, move |view, share| {
+    read_page(&edge, uri, &reading, move |view, share| {
         after.map_or(Ok(()), |after| view.kept(after))?;
         let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
         let found = view.revisions(&range, between, after.is_none(), limit + 1)?;
@@ -214,10 +220,11 @@ pub(crate) async fn forget(edge: Edge, request: Request) -> Result<Response, Api
     let missing = || ApiError::BadRequest("before which revision? give before=REVISION".into());
     let revision = before.ok_or_else(missing)?;
     edge.precheck(&[Need::all(Verb::Operate)])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let view = edge.view(&Reading { timeout, ..Reading::default() }).await?;
+    let timeout = edge.timeout(timeout)?;
+    let view = reads::view(&edge, ReadOptions::new(Consistency::Linearizable, timeout)).await?;
     let (newest, oldest_revision) = (view.revision(), view.oldest_revision()?.max(revision));
     drop(view);
     if revision > newest {
@@ -225,11 +232,9 @@ pub(crate) async fn forget(edge: Edge, request: Request) -> Result<Response, Api
             "revision {revision} is still to come; {newest} is the newest"
         )));
     }
-    let done = edge.write(&head.headers, edge.timeout(timeout)?, Command::Compact { revision });
-    Ok(done.await?.answer(|applied| {
-        let Applied::Tidied { .. } = applied else { return Err(ApiError::of(applied)) };
-        Ok(Json(HistoryKept { oldest_revision }).into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    maintenance::compact_history(&edge, options, revision).await?;
+    Ok(Json(HistoryKept { oldest_revision }).into_response())
 }
 
 fn shown_revision(summary: RevisionSummary) -> Option<PastRevision> {

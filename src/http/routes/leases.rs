@@ -9,19 +9,25 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
+use super::pages::page_limit;
+use super::redirect::leader_redirect;
+use super::write::write_options;
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
-use crate::http::request::extract;
+use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
-use crate::http::request::{ApiError, Edge, NUMBER_MAX, Need, Verb, json_body};
+use crate::http::request::{NUMBER_MAX, extract, json_body};
 use crate::http::routes::write::{FenceHeader, WriteHeaders, lease_ttl_ms};
-use crate::node::Consistency;
+use crate::service::keys::Deletion;
+use crate::service::reads::long_read;
+use crate::service::{ApiError, Committed, Edge, leases, reads};
 use api::answers::{
     AttachedKey, KeptAlive, LeaseEnded, LeaseInfo, LeaseMade, LeasePage, MaybeAlive,
 };
 use api::encoding::{EXACT_MAX, encode_key, id_text};
 use api::requests::{KeepAliveRequest, LeaseRequest};
 use api::show_duration;
-use state::{Applied, Command, Granted, KeyRange, LeaseView, View};
+use state::{Granted, LeaseView, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
@@ -76,7 +82,7 @@ pub(crate) async fn make(edge: Edge, request: Request) -> Result<Response, ApiEr
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = edge.timeout(timeout)?;
     edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
@@ -86,13 +92,11 @@ pub(crate) async fn make(edge: Edge, request: Request) -> Result<Response, ApiEr
             "the id of a lease lies between 1 and {EXACT_MAX}"
         )));
     }
-    let command = Command::Grant { id: id.unwrap_or(0), ttl_ms: lease_ttl_ms(&ttl)? };
-    let done = edge.write(&head.headers, timeout, command).await?;
-    Ok(done.answer(|applied| {
-        let Applied::Granted(granted) = applied else { return Err(ApiError::of(applied)) };
-        let location = [(header::LOCATION, format!("/v1/leases/{}", granted.id))];
-        Ok((StatusCode::CREATED, location, Json(lease_made(granted))).into_response())
-    }))
+    let ttl_ms = lease_ttl_ms(&ttl)?;
+    let options = write_options(&head.headers, timeout)?;
+    let granted = leases::grant(&edge, options, id.unwrap_or(0), ttl_ms).await?.result;
+    let location = [(header::LOCATION, format!("/v1/leases/{}", granted.id))];
+    Ok((StatusCode::CREATED, location, Json(lease_made(granted))).into_response())
 }
 
 parameters! {
@@ -120,13 +124,13 @@ parameters! {
 pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (LeasesParameters { limit, after }, reading) = query::<(_, Reading)>(uri)?;
-    let (limit, after) = (edge.page_limit(limit)?, after.unwrap_or(0));
+    let (limit, after) = (page_limit(&edge, limit)?, after.unwrap_or(0));
     edge.allow(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = edge.redirect(reading.redirect, uri)? {
+    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
         return Ok(redirect);
     }
     let until = Instant::now() + edge.timeout(reading.timeout)?;
-    let view = edge.view(&reading).await?;
+    let view = reads::view(&edge, reading.options(&edge)?).await?;
     let owner = edge.owner();
     // The number of keys of each lease is found by counting them.
     let read_leases = move || {
@@ -143,7 +147,7 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
             next_text: next.and_then(id_text),
         })
     };
-    Ok(Json(edge.long_read(until, read_leases).await?).into_response())
+    Ok(Json(long_read(&edge, until, read_leases).await?).into_response())
 }
 
 parameters! {
@@ -175,31 +179,28 @@ pub(crate) async fn look(
     let (LeaseParameters { keys }, reading) = query::<(_, Reading)>(uri)?;
     let (id, with_keys) = (path_id(&id)?, keys == Some(true));
     edge.allow(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = edge.redirect(reading.redirect, uri)? {
+    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
         return Ok(redirect);
     }
     let until = Instant::now() + edge.timeout(reading.timeout)?;
-    let view = edge.view(&reading).await?;
-    let (caller, owner) = (edge.clone(), edge.owner());
+    let view = reads::view(&edge, reading.options(&edge)?).await?;
+    let caller = edge.clone();
     let read_leases = move || {
-        let lease = view.lease(id)?.filter(|it| it.lease.belongs_to(owner.as_ref()));
-        let Some(lease) = lease else { return Err(no_lease(id)) };
+        let lease = leases::find(&caller, &view, id)?.ok_or(ApiError::NoLease(id))?;
         let mut info = lease_info(&view, &lease);
         if with_keys {
             let most = usize::try_from(caller.config.limits.list_items).unwrap_or(usize::MAX);
             let mut keys = Vec::new();
-            view.lease_keys(id, |key| {
-                if caller.can_read(key) {
-                    let (key, key_b64) = encode_key(key);
-                    keys.push(AttachedKey { key, key_b64 });
-                }
+            leases::readable_keys(&caller, &view, id, |key| {
+                let (key, key_b64) = encode_key(key);
+                keys.push(AttachedKey { key, key_b64 });
                 keys.len() < most
             })?;
             info.attached = Some(keys);
         }
         Ok(info)
     };
-    Ok(Json(edge.long_read(until, read_leases).await?).into_response())
+    Ok(Json(long_read(&edge, until, read_leases).await?).into_response())
 }
 
 /// Keep a lease alive
@@ -228,15 +229,13 @@ pub(crate) async fn keep_one(
     let timeout = edge.timeout(timeout)?;
     let id = path_id(&id)?;
     edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let done = edge.write(&head.headers, timeout, Command::KeepAlive { ids: vec![id] }).await?;
-    Ok(done.answer(|applied| {
-        let Applied::KeptAlive { ttls_ms } = applied else { return Err(ApiError::of(applied)) };
-        let ttl_ms = ttls_ms.first().copied().flatten().ok_or_else(|| no_lease(id))?;
-        Ok(Json(lease_made(Granted { id, ttl_ms })).into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    let ttls_ms = leases::renew(&edge, options, vec![id]).await?.result;
+    let ttl_ms = ttls_ms.first().copied().flatten().ok_or(ApiError::NoLease(id))?;
+    Ok(Json(lease_made(Granted { id, ttl_ms })).into_response())
 }
 
 /// Keep many leases alive
@@ -261,7 +260,7 @@ pub(crate) async fn keep_many(edge: Edge, request: Request) -> Result<Response, 
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = edge.timeout(timeout)?;
     edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
@@ -274,16 +273,13 @@ pub(crate) async fn keep_many(edge: Edge, request: Request) -> Result<Response, 
     if let Some(id) = ids.iter().find(|id| **id > NUMBER_MAX) {
         return Err(ApiError::BadRequest(format!("ids of leases go up to {NUMBER_MAX}, not {id}")));
     }
-    let command = Command::KeepAlive { ids: ids.clone() };
-    let done = edge.write(&head.headers, timeout, command).await?;
-    Ok(done.answer(|applied| {
-        let Applied::KeptAlive { ttls_ms } = applied else { return Err(ApiError::of(applied)) };
-        let leases = ids.into_iter().zip(ttls_ms);
-        let leases = leases
-            .map(|(id, ttl)| MaybeAlive { id, id_text: id_text(id), ttl: ttl.map(shown) })
-            .collect();
-        Ok(Json(KeptAlive { leases }).into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    let Committed { result, share, .. } = leases::renew(&edge, options, ids.clone()).await?;
+    let leases = ids.into_iter().zip(result);
+    let leases = leases
+        .map(|(id, ttl)| MaybeAlive { id, id_text: id_text(id), ttl: ttl.map(shown) })
+        .collect();
+    Ok(counted_response(share, Json(KeptAlive { leases }).into_response()))
 }
 
 /// End a lease
@@ -314,53 +310,16 @@ pub(crate) async fn end(
     let timeout = edge.timeout(timeout)?;
     let id = path_id(&id)?;
     edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    edge.check_lease_keys(timeout, move |_| Ok(Some(id))).await?;
-    let done = edge.write(&head.headers, timeout, Command::Revoke { id }).await?;
-    Ok(done.answer(|applied| {
-        let Applied::Revoked { deleted, revision } = applied else {
-            return Err(ApiError::of(applied));
-        };
-        Ok(Json(LeaseEnded { deleted, revision }).into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    let Deletion { deleted, revision, .. } = leases::revoke(&edge, options, id).await?.result;
+    Ok(Json(LeaseEnded { deleted, revision }).into_response())
 }
 
 fn path_id(text: &str) -> Result<u64, ApiError> {
     text.parse().map_err(|_| {
         ApiError::BadRequest(format!("{text:?} is not the id of a lease, a whole number"))
     })
-}
-
-fn no_lease(id: u64) -> ApiError {
-    ApiError::of(Applied::NoLease { id })
-}
-
-impl Edge {
-    /// Checks that the caller may delete the keys attached to the lease that `which` finds. Keys
-    /// that are attached later, before the lease ends, are not checked: their writer accepted that
-    /// the lease deletes them.
-    pub(crate) async fn check_lease_keys(
-        &self,
-        timeout: Duration,
-        which: impl FnOnce(&View) -> Result<Option<u64>, ApiError> + Send + 'static,
-    ) -> Result<(), ApiError> {
-        if self.check(&[Need::all(Verb::Write)]).is_ok() {
-            return Ok(());
-        }
-        let until = Instant::now() + timeout;
-        let view = self.handle.view(Consistency::Linearizable, timeout).await?;
-        let caller = self.clone();
-        let check = move || {
-            let Some(id) = which(&view)? else { return Ok(()) };
-            let mut allowed = Ok(());
-            view.lease_keys(id, |key| {
-                allowed = caller.precheck(&[Need::new(Verb::Write, KeyRange::key(key))]);
-                allowed.is_ok()
-            })?;
-            allowed
-        };
-        self.long_read(until, check).await
-    }
 }

@@ -9,12 +9,16 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
+use super::write::write_options;
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
+use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::extract;
 use crate::http::request::parameters::query;
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::node::{Consistency, RoleName};
-use state::{Applied, Command, Conditions, KeyRange, Lifetime};
+use crate::service::keys::Put;
+use crate::service::{ApiError, Committed, Edge, admission, keys};
+use state::{Conditions, Content, KeyRange, Lifetime};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
@@ -75,25 +79,18 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Response, ApiErr
     let limits = &edge.config.limits;
     // Percent-encoding takes up to three bytes for each byte of the value.
     let limit = limits.value * 3 + FORM_EXTRA;
-    let (form, share) = edge.body(&head.headers, body, limit).await?;
+    let (form, share) = read_body(&edge, &head.headers, body, limit).await?;
     let value = Bytes::from(extract::form_field(&form, "value")?);
     extract::check_size(value.len(), limits.value)?;
-    let command = Command::Put {
-        key,
+    let content = Content {
         value: value.clone(),
         content_type: "text/plain; charset=utf-8".into(),
         lifetime: Lifetime::Endless,
-        conditions: Conditions::default(),
-        prev: false,
     };
-    let done = edge.write_body(&head.headers, edge.timeout(None)?, command, share).await?;
-    Ok(done.answer(|applied| {
-        if matches!(applied, Applied::Put(_)) {
-            Ok(text(value))
-        } else {
-            Err(ApiError::of(applied))
-        }
-    }))
+    let put = Put { key, content, conditions: Conditions::default(), prev: false };
+    let options = write_options(&head.headers, limits.request_timeout)?.with_share(share);
+    let Committed { share, .. } = keys::put(&edge, options, put).await?;
+    Ok(counted_response(share, text(value)))
 }
 
 /// Read a key, the old way
@@ -112,11 +109,10 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
     edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
     let timeout = edge.config.limits.request_timeout;
     let view = edge.handle.view(Consistency::Linearizable, timeout).await?;
-    let record =
-        view.get(&key)?.ok_or_else(|| ApiError::NotFound("there is no such key".into()))?;
-    let mut share = edge.share();
+    let record = view.get(&key)?.ok_or(ApiError::NoKey)?;
+    let mut share = admission::share(&edge);
     share.reserve(record.value.len() as u64)?;
-    Ok(share.hold(text(Bytes::copy_from_slice(record.value))))
+    Ok(counted_response(share, text(Bytes::copy_from_slice(record.value))))
 }
 
 /// Status, the old way

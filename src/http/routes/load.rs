@@ -6,11 +6,12 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::metrics::load::{Buckets, KEPT_SECONDS, Sample};
 use crate::node::RELAYED;
+use crate::service::{ApiError, Edge, cluster};
 use api::answers::{Latency, LoadBody, LoadSample};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -62,7 +63,7 @@ pub(crate) async fn load(edge: Edge, request: Request) -> Result<Json<LoadBody>,
     }
     let path = format!("/v1/cluster/load?last={last}s&buckets=true");
     let (others, missing) =
-        edge.ask_others(&path, is_wanted, |it: &LoadBody, id| it.nodes == [id]).await;
+        cluster::ask_others(&edge, &path, is_wanted, |it: &LoadBody, id| it.nodes == [id]).await;
     for other in others {
         sums.resize(sums.len().max(other.samples.len()), Sample::default());
         for (sum, one) in sums.iter_mut().zip(other.samples.into_iter().rev()) {

@@ -6,11 +6,12 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
-use crate::http::request::{ApiError, Edge, Need, Verb, extract, json_body};
+use crate::http::request::{extract, json_body};
 use crate::logs::{Filter, Now};
-use crate::tasks;
+use crate::service::{ApiError, Edge, Operation, maintenance};
 use api::answers::LogBody;
 use api::parse_duration;
 use api::requests::LogRequest;
@@ -61,29 +62,17 @@ pub(crate) async fn look(edge: Edge, request: Request) -> Result<Json<LogBody>, 
     ),
 )]
 pub(crate) async fn set(edge: Edge, request: Request) -> Result<Json<LogBody>, ApiError> {
-    edge.allow(&[Need::all(Verb::Operate)])?;
+    let operation = Operation::authorize(&edge)?;
     query::<()>(request.uri())?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
     let wanted: LogRequest = json_body::json(&body)?;
-    let switch = edge.config.logs.clone();
-    let configured = switch.now().configured;
+    let configured = edge.config.logs.now().configured;
     let filter = Filter::parse(&wanted.filter, &configured)
         .map_err(|error| ApiError::BadRequest(format!("filter: {error}")))?;
     let duration = wanted.duration.as_deref().map(duration).transpose()?;
     let now = Now { filter: filter.clone(), configured, left: duration };
-    // Logged before the change, since the new filter may suppress this line.
-    tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "the log filter is changed");
-    let change = switch.set(filter, duration);
-    if let Some(duration) = duration {
-        tasks::spawn(async move {
-            tokio::time::sleep(duration).await;
-            if switch.expire(change) {
-                let filter = switch.now().filter;
-                tracing::info!(%filter, "the log filter from the settings applies again");
-            }
-        });
-    }
+    maintenance::set_log_filter(&operation, filter, duration);
     Ok(Json(shown(now)))
 }
 

@@ -5,15 +5,15 @@ use axum::body::Bytes;
 use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
-
 use utoipa_axum::routes;
 
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::openapi::{ALL_ROUTES, CLIENT_ROUTES};
+use crate::http::request::accept;
 use crate::http::request::parameters::{parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb, accept};
 use crate::metrics;
-use crate::node::RoleName;
+use crate::service::{ApiError, Edge, admission, cluster};
 use api::answers::Links;
 
 /// What also connections beyond the limit may ask for.
@@ -92,39 +92,12 @@ pub(crate) async fn readyz(edge: Edge, request: Request) -> Result<Response, Api
     };
     let is_local = !wants_leader && exclude.iter().any(|name| name == "linearizable_read");
     let checks = if is_local && !edge.handle.is_draining() {
-        edge.check_cluster().and_then(|()| edge.check_available())?;
+        admission::check_cluster(&edge).and_then(|()| admission::check_available(&edge))?;
         "[+] not draining\n".to_owned()
     } else {
-        edge.readiness(wants_leader)?
+        cluster::readiness(&edge, wants_leader)?
     };
     Ok(if verbose == Some(true) { checks + "ok\n" } else { "ok\n".into() }.into_response())
-}
-
-impl Edge {
-    /// The checks of `/readyz`, each on a line, if all pass.
-    pub(crate) fn readiness(&self, wants_leader: bool) -> Result<String, ApiError> {
-        self.check_cluster()?;
-        self.check_available()?;
-        let status = self.handle.status();
-        let checks = [
-            ("not draining", !self.handle.is_draining()),
-            ("leader known", status.leader.is_some()),
-            ("caught up", status.caught_up),
-            ("is the leader", !wants_leader || status.role == RoleName::Leader),
-        ];
-        let mut text = String::new();
-        for (name, good) in checks.iter().take(if wants_leader { 4 } else { 3 }) {
-            text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
-        }
-        let Some((name, _)) = checks.iter().find(|(_, good)| !good) else { return Ok(text) };
-        let errors = self.handle.peer_errors().into_iter();
-        let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
-        Err(match *name {
-            "leader known" => ApiError::NoCluster(format!("this node knows no leader{errors}")),
-            "caught up" => ApiError::Draining(format!("not ready: {name}: no{errors}")),
-            _ => ApiError::Draining(format!("not ready: {name}: no")),
-        })
-    }
 }
 
 /// Metrics
@@ -139,7 +112,7 @@ impl Edge {
 pub(crate) async fn scrape(edge: Edge, request: Request) -> Result<Response, ApiError> {
     edge.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let alarms = edge.alarms();
+    let alarms = cluster::alarms(&edge);
     let raised: Vec<&str> = alarms.iter().map(String::as_str).collect();
     metrics::install().alarms.set(&raised);
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

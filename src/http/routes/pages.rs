@@ -6,39 +6,42 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::redirect::leader_redirect;
+use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::Reading;
-use crate::http::request::{ApiError, ByteShare, Edge};
+use crate::service::admission::ByteShare;
+use crate::service::reads::long_read;
+use crate::service::{ApiError, Edge, admission, reads};
 use state::View;
 
-impl Edge {
-    /// The size of a page that the client asks for, within `limits.list_items`.
-    pub(crate) fn page_limit(&self, given: Option<u64>) -> Result<usize, ApiError> {
-        let most = u64::from(self.config.limits.list_items);
-        let limit = given.unwrap_or(most);
-        if limit == 0 {
-            return Err(ApiError::BadRequest("query parameter \"limit\" is at least 1".into()));
-        }
-        Ok(usize::try_from(limit.min(most)).unwrap_or(usize::MAX - 1))
+/// The size of a page that the client asks for, within `limits.list_items`.
+pub(crate) fn page_limit(edge: &Edge, given: Option<u64>) -> Result<usize, ApiError> {
+    let most = u64::from(edge.config.limits.list_items);
+    let limit = given.unwrap_or(most);
+    if limit == 0 {
+        return Err(ApiError::BadRequest("query parameter \"limit\" is at least 1".into()));
     }
+    Ok(usize::try_from(limit.min(most)).unwrap_or(usize::MAX - 1))
+}
 
-    /// Answers with the page that `read` makes as a long read, or with a redirect to the leader.
-    pub(crate) async fn read_page<P: Serialize>(
-        &self,
-        uri: &Uri,
-        reading: &Reading,
-        read: impl FnOnce(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
-    ) -> Result<Response, ApiError> {
-        if let Some(redirect) = self.redirect(reading.redirect, uri)? {
-            return Ok(redirect);
-        }
-        let until = Instant::now() + self.timeout(reading.timeout)?;
-        let (view, mut share) = (self.view(reading).await?, self.share());
-        let answer = move || {
-            let page = read(&view, &mut share)?;
-            Ok(share.hold(Json(page).into_response()))
-        };
-        self.long_read(until, answer).await
+/// Answers with the page that `read` makes as a long read, or with a redirect to the leader.
+pub(crate) async fn read_page<P: Serialize>(
+    edge: &Edge,
+    uri: &Uri,
+    reading: &Reading,
+    read: impl FnOnce(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
+) -> Result<Response, ApiError> {
+    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
+        return Ok(redirect);
     }
+    let until = Instant::now() + edge.timeout(reading.timeout)?;
+    let (view, mut share) =
+        (reads::view(&edge, reading.options(&edge)?).await?, admission::share(&edge));
+    let answer = move || {
+        let page = read(&view, &mut share)?;
+        Ok(counted_response(share, Json(page).into_response()))
+    };
+    long_read(&edge, until, answer).await
 }
 
 /// Encodes a key or a name for the query of the next page.

@@ -10,8 +10,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-use crate::http::request::ApiError;
 use crate::node::watch::OmittedValue;
+use crate::service::ApiError;
 use state::View;
 
 /// Values up to this length are written at once.

@@ -10,13 +10,14 @@ use utoipa_axum::routes;
 use super::backup::Pieces;
 use super::founding;
 use super::keys::RawValue;
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::node::{
     CLUSTER, FORWARDED_MAX, PeerError, SENDER_URL, SENDER_VERSION, STRANGER, Sender,
 };
+use crate::service::{ApiError, Edge, admission};
 
 pub(crate) fn routes() -> Vec<Declared> {
     let all = [
@@ -106,7 +107,8 @@ pub(crate) async fn vote(edge: Edge, request: Request) -> Result<Response, ApiEr
 /// What a peer says about itself. Its address is ignored if nodes of this cluster cannot have it.
 fn sender(edge: &Edge, headers: &HeaderMap) -> Sender {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let is_valid = |url: &&str| crate::config::url_problem(url).is_none() && edge.allows_url(url);
+    let is_valid =
+        |url: &&str| crate::config::url_problem(url).is_none() && edge.config.allows_url(url);
     let is_short = |version: &&str| version.len() <= VERSION_MAX;
     Sender {
         url: header(SENDER_URL).filter(is_valid).map(str::to_owned),
@@ -201,10 +203,7 @@ pub(crate) async fn snapshot(edge: Edge, request: Request) -> Result<Response, A
 pub(crate) async fn propose(edge: Edge, request: Request) -> Result<Response, ApiError> {
     edge.allow(&[Need::all(Verb::Peer)])?;
     // Nothing was proposed yet, so the follower can safely ask the next leader.
-    let _permit = edge
-        .forwarded
-        .try_acquire()
-        .map_err(|_| ApiError::Draining("this node is shutting down".into()))?;
+    let _permit = admission::shutdown_permit(&edge)?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, FORWARDED_MAX, &edge.config.http).await?;
     Ok(edge.handle.peer_propose(body).await?.into_response())

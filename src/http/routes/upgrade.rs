@@ -4,9 +4,8 @@ use axum::Json;
 use axum::extract::Request;
 
 use crate::http::request::parameters::{Waiting, query};
-use crate::http::request::{ApiError, Edge, Need, Verb};
+use crate::service::{ApiError, Edge, Operation, cluster, maintenance};
 use api::answers::ClusterBody;
-use state::RULES;
 
 /// Finalize a held upgrade
 ///
@@ -25,24 +24,9 @@ use state::RULES;
     ),
 )]
 pub(crate) async fn finalize(edge: Edge, request: Request) -> Result<Json<ClusterBody>, ApiError> {
-    edge.allow(&[Need::all(Verb::Operate)])?;
+    let operation = Operation::authorize(&edge)?;
     let Waiting { timeout } = query(request.uri())?;
-    let timeout = edge.timeout(timeout)?;
-    if edge.handle.status().rules < RULES.0 {
-        let (others, missing) = edge.statuses_of_others().await;
-        let old = others.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
-        let old = old.map(|it| format!("node {} runs version {}", it.id, it.version));
-        let missing = missing.iter().map(|id| format!("node {id} is unreachable"));
-        let reasons: Vec<String> = old.chain(missing).collect();
-        if !reasons.is_empty() {
-            return Err(ApiError::Unprocessable(format!(
-                "{}: upgrade and start all members, or remove those that are gone",
-                reasons.join(", ")
-            )));
-        }
-        if !edge.handle.finalize_upgrade(timeout).await {
-            return Err(ApiError::OutcomeUnknown("the new rules did not begin in time"));
-        }
-    }
-    Ok(Json(edge.cluster()))
+    maintenance::finalize_upgrade(&operation.with_timeout(timeout)?).await?;
+
+    Ok(Json(cluster::local(&edge)))
 }

@@ -11,14 +11,15 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use http_body_util::BodyExt;
 
-use super::founding::{self, WITHOUT_MAX};
-use crate::auth::{Access, Denied, Need, Verb};
+use super::founding;
+use super::founding::WITHOUT_MAX;
+use crate::auth::{Access, Need, Verb};
 use crate::config::{Config, Http};
-use crate::http::request::layer::{REQUEST_ID, request_id, write_problem};
-use crate::http::request::{ApiError, authenticate, extract};
+use crate::http::request::layer::{REQUEST_ID, request_id};
+use crate::http::request::problem::write_problem;
+use crate::http::request::{authenticate, extract};
 use crate::node::founding::Waiting;
-use crate::node::wall_ms;
-use api::answers::Problem;
+use crate::service::{ApiError, auth};
 use api::requests::LeftOut;
 
 #[derive(Clone)]
@@ -49,8 +50,8 @@ pub(crate) fn router(waiting: Arc<Waiting>, config: &Config) -> Router {
 async fn problems(request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
     let mut response = next.run(request).await;
-    if let Some(problem) = response.extensions_mut().remove::<Problem>() {
-        write_problem(problem, id.to_str().unwrap_or_default(), &mut response);
+    if let Some(error) = response.extensions_mut().remove::<ApiError>() {
+        write_problem(&error.problem(id.to_str().unwrap_or_default()), &mut response);
     }
     response.headers_mut().insert(REQUEST_ID, id);
     response
@@ -63,10 +64,7 @@ impl WaitingState {
         authenticate::validate(request, &access, is_own)?;
         let caller =
             authenticate::identify(&access, request).map_err(|()| ApiError::Unauthenticated)?;
-        access.allow(&caller, &[Need::all(verb)], wall_ms()).map_err(|denied| match denied {
-            Denied::Unauthenticated => ApiError::Unauthenticated,
-            Denied::Forbidden => ApiError::Forbidden(verb.as_str()),
-        })
+        auth::check(&access, &caller, &[Need::all(verb)])
     }
 
     fn refusal(&self) -> ApiError {

@@ -28,16 +28,14 @@ use utoipa_axum::routes;
 use super::event_source::try_again;
 use super::keys::envelope::{content_type, shown_lease};
 use super::pieces::{LONG, LongValue, Pieces};
-use super::pinned_view::PinnedView;
 use crate::http::connection::{InFlightPermit, WriteStall};
 use crate::http::declared::Declared;
-use crate::http::request::access_log::log_late;
 use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::metrics;
-use crate::node::Consistency;
 use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector, Watch};
+use crate::service::watches::CutOff;
+use crate::service::{ApiError, Edge, PinnedView, log_late, watches};
 use api::answers::{
     WatchChange, WatchDenied, WatchDraining, WatchEvent, WatchKind, WatchLagged, WatchPrev,
     WatchProgress, WatchReason,
@@ -226,35 +224,15 @@ async fn start(
     after: Option<u64>,
 ) -> Result<Response, ApiError> {
     let selectors = selectors(&given)?;
-    let needs: Vec<Need> =
-        selectors.iter().map(|selector| Need::new(Verb::Read, selector.span())).collect();
+    let needs = watches::permissions(&selectors);
     edge.allow(&needs)?;
-    let revoked = edge.until_revoked(needs);
-    let mut availability = edge.handle.availability();
-    let cut_off = Box::pin(async move {
-        tokio::select! {
-            _ = revoked => CutOff::Denied,
-            Ok(_) = availability.wait_for(Option::is_some) => CutOff::Unavailable,
-        }
-    });
+    let cut_off = Box::pin(watches::cut_off(&edge, needs));
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
     let timeout = edge.timeout(given.timeout)?;
-    if edge.handle.is_draining() {
-        return Err(ApiError::Draining("this node is shutting down".into()));
-    }
-    edge.check_available()?;
-    let permit = edge.watch_permit()?;
-    let position = match after {
-        Some(revision) => {
-            edge.handle.view(Consistency::Stale, timeout).await?.kept(revision)?;
-            revision
-        }
-        // The watch starts after everything that was acknowledged before this request.
-        None => edge.handle.view(Consistency::Linearizable, timeout).await?.revision(),
-    };
+    let position = watches::start_position(&edge, after, timeout).await?;
     let settings = &edge.config.watch;
-    let mut watch = permit.watch(selectors, position);
+    let mut watch = watches::open(&edge, selectors, position)?;
     watch.omit_values_over(LONG);
     let stream = Stream::new(watch, fields, settings.progress, cut_off, edge.clone());
     InFlightPermit::free(&head.extensions);
@@ -309,15 +287,6 @@ fn after(headers: &HeaderMap, from: Option<u64>) -> Result<Option<u64>, ApiError
 }
 
 type ValueRead = Pin<Box<dyn Future<Output = Result<(Bytes, Pieces), ApiError>> + Send>>;
-
-/// Why this node ends a watch that could go on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CutOff {
-    /// The caller may not watch these keys any more.
-    Denied,
-    /// This node gets no more changes.
-    Unavailable,
-}
 
 /// The messages of one watch.
 struct Stream {
@@ -572,7 +541,7 @@ impl futures_util::Stream for Stream {
         if !self.out.is_empty() {
             let mut out = std::mem::take(&mut self.out);
             let view = self.pin.as_ref().and_then(PinnedView::last_view);
-            let reads = self.edge.long_reads.clone();
+            let reads = self.edge.budgets.long_reads.clone();
             self.value_read = Some(Box::pin(async move {
                 let late = || ApiError::Damaged("the client took too long".into());
                 let read = move || Ok((out.next(&view.ok_or_else(late)?)?.into(), out));

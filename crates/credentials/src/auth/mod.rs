@@ -61,6 +61,12 @@ impl Verb {
     pub const OF_CLIENTS: [Self; 6] =
         [Self::Read, Self::Write, Self::Lease, Self::Lock, Self::Observe, Self::Operate];
 
+    /// Whether a permission with this verb is limited to a range of keys or lock names.
+    #[must_use]
+    pub fn has_keys(self) -> bool {
+        matches!(self, Self::Read | Self::Write | Self::Lock)
+    }
+
     /// The name in the token file.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -112,8 +118,8 @@ pub struct Right {
 
 impl Right {
     fn covers(&self, need: &Need) -> bool {
-        let has_keys = matches!(need.verb, Verb::Read | Verb::Write | Verb::Lock);
-        self.verbs.contains(&need.verb) && (!has_keys || encloses(&self.span, &need.span))
+        self.verbs.contains(&need.verb)
+            && (!need.verb.has_keys() || encloses(&self.span, &need.span))
     }
 }
 

@@ -2,28 +2,35 @@
 
 use std::fmt::Display;
 
-use crate::http::request::{ApiError, extract, json_body};
+use crate::http::request::{extract, json_body};
 use crate::http::routes::write::lifetime;
+use crate::service::ApiError;
+use crate::service::keys::{BatchWrite, Deletion};
 use api::answers::{BatchAnswer, BatchRefused};
 use api::requests::{BatchLine, GivenTags};
 use api::text::{NotText, read_text};
-use state::{Applied, CONTENT_TYPE_MAX, Conditions, Content, Tags, Write, Written};
+use state::{CONTENT_TYPE_MAX, Conditions, Content, Tags, Write, Written};
 
 /// Most revisions in one condition.
 const TAGS_MAX: u64 = 1024;
 /// Upper bound for the bytes of a write in an entry besides its key, value and conditions.
 const WRITE_BYTES: usize = 64;
 
-/// The result of an applied write.
-pub(crate) fn line_result(line: u64, applied: Applied, request_id: &str) -> BatchAnswer {
-    if let Applied::Put(Written { revision, create_revision, version, .. }) = applied {
-        let status = if version == 1 { 201 } else { 200 };
-        return BatchAnswer::Put { line, status, revision, create_revision, version };
+pub(crate) fn line_result(
+    line: u64,
+    result: Result<BatchWrite, ApiError>,
+    request_id: &str,
+) -> BatchAnswer {
+    match result {
+        Ok(BatchWrite::Put(Written { revision, create_revision, version, .. })) => {
+            let status = if version == 1 { 201 } else { 200 };
+            BatchAnswer::Put { line, status, revision, create_revision, version }
+        }
+        Ok(BatchWrite::Delete(Deletion { deleted, revision, .. })) => {
+            BatchAnswer::Deleted { line, status: 200, deleted, revision }
+        }
+        Err(error) => line_refused(line, &error, request_id),
     }
-    if let Applied::Deleted { deleted, revision, .. } = applied {
-        return BatchAnswer::Deleted { line, status: 200, deleted, revision };
-    }
-    line_refused(line, &ApiError::of(applied), request_id)
 }
 
 pub(crate) fn line_refused(line: u64, error: &ApiError, request_id: &str) -> BatchAnswer {

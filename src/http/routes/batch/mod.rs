@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
@@ -25,17 +25,21 @@ use utoipa_axum::routes;
 
 use super::keys::RawValue;
 use super::keys::lines::{NDJSON, write_line};
+use crate::auth::Verb;
 use crate::http::connection::InFlightPermit;
 use crate::http::declared::Declared;
-use crate::http::request::extract::{self, BODY_RATE};
-use crate::http::request::lazy_body::{self, Step};
+use crate::http::request::extract::BODY_RATE;
+use crate::http::request::lazy_body::Step;
 use crate::http::request::parameters::{parameters, query};
-use crate::http::request::{ApiError, ByteShare, Edge, Verb};
+use crate::http::request::{extract, lazy_body};
+use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{FenceHeader, IDEMPOTENCY_KEY, fence};
+use crate::service::admission::ByteShare;
+use crate::service::{ApiError, Edge, WriteOptions, admission, keys};
 use api::answers::BatchAnswer;
 use api::requests::BatchLine;
 use line::{line_refused, line_result, read, weight};
-use state::{Applied, Command, Write};
+use state::{Fence, Write};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(batch))]
@@ -98,7 +102,7 @@ pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiE
     extract::refuse_conditions(&head.headers)?;
     let BatchParameters { timeout, redirect } = query(&head.uri)?;
     let timeout = edge.timeout(timeout)?;
-    fence(&head.headers)?;
+    let fence = fence(&head.headers)?;
     // The keys are in the body. A caller that may write no key need not send it.
     edge.precheck_any(&[Verb::Write])?;
     if head.headers.contains_key(IDEMPOTENCY_KEY) {
@@ -106,7 +110,7 @@ pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiE
             "Idempotency-Key is not supported for batches; put conditions on the writes".into(),
         ));
     }
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let limits = &edge.config.limits;
@@ -120,7 +124,7 @@ pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiE
         since: Instant::now(),
         body_timeout: edge.config.http.body_timeout,
         line_max: usize::try_from(line_max).unwrap_or(usize::MAX),
-        share: edge.share(),
+        share: admission::share(&edge),
         entry_bytes: 0,
         pending: None,
     };
@@ -130,10 +134,9 @@ pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiE
     // From here on each entry takes its own permit. A batch may last as long as its client likes,
     // and the body budget counts the bytes it holds.
     InFlightPermit::free(&head.extensions);
-    let headers = head.headers;
     let carried_over = None;
     let batch =
-        Batch { edge, headers, timeout, input, carried_over, lines: 0, applied: 0, done: None };
+        Batch { edge, fence, timeout, input, carried_over, lines: 0, applied: 0, done: None };
     Ok(([(header::CONTENT_TYPE, NDJSON)], lazy_body::body(batch, step)).into_response())
 }
 
@@ -251,7 +254,7 @@ impl Input {
 /// The state of a batch between two pieces of the response.
 struct Batch {
     edge: Edge,
-    headers: HeaderMap,
+    fence: Option<Fence>,
     timeout: Duration,
     input: Input,
     /// A write that did not fit into the previous entry.
@@ -382,7 +385,7 @@ impl Batch {
         let handle = self.edge.handle.clone();
         tokio::select! {
             filled = self.input.fill() => filled.map(|()| true),
-            () = handle.stopped() => Err(stopping()),
+            () = handle.stopped() => Err(ApiError::shutting_down()),
             error = self.edge.until_revoked(Vec::new()) => Err(error),
         }
     }
@@ -391,8 +394,12 @@ impl Batch {
     /// stop.
     async fn execute(&mut self, pack: Pack, out: &mut Vec<u8>) -> bool {
         let Pack { writes, numbers, refused, .. } = pack;
-        let outcomes = if writes.is_empty() { Ok(Vec::new()) } else { self.propose(writes).await };
-        self.edge.audit_batch(&outcomes);
+        let options = WriteOptions { fence: self.fence.clone(), ..WriteOptions::new(self.timeout) };
+        let outcomes = if writes.is_empty() {
+            Ok(Vec::new())
+        } else {
+            keys::batch(&self.edge, options, writes).await
+        };
         let id = self.edge.request_id().to_owned();
         let refusal = |(line, error)| line_refused(line, &error, &id);
         let mut refused = refused.into_iter().peekable();
@@ -404,7 +411,7 @@ impl Batch {
             }
             let answer = match &mut outcomes {
                 Ok(outcomes) => {
-                    let outcome = outcomes.next().unwrap_or(Applied::Unknown);
+                    let outcome = outcomes.next().unwrap_or(Err(ApiError::NOT_UNDERSTOOD));
                     line_result(line, outcome, &id)
                 }
                 Err(error) => line_refused(line, error, &id),
@@ -415,20 +422,6 @@ impl Batch {
             self.answer(out, &refusal(later));
         }
         may_continue
-    }
-
-    async fn propose(&mut self, writes: Vec<Write>) -> Result<Vec<Applied>, ApiError> {
-        // On shutdown the node waits for this entry, not for the whole batch.
-        let _permit = self.edge.in_flight.try_acquire().map_err(|_| {
-            if self.edge.handle.is_draining() { stopping() } else { ApiError::Overloaded }
-        })?;
-        let expected = writes.len();
-        let done = self.edge.write(&self.headers, self.timeout, Command::Batch(writes)).await?;
-        let Applied::Batch { outcomes } = done.applied else {
-            return Err(ApiError::of(done.applied));
-        };
-        debug_assert_eq!(outcomes.len(), expected, "one outcome for each write");
-        Ok(outcomes)
     }
 
     fn answer(&mut self, out: &mut Vec<u8>, answer: &BatchAnswer) {
@@ -454,8 +447,4 @@ impl Batch {
             && let Ok(Some(Ok(_))) = timeout_at(until, self.input.body.frame()).await
         {}
     }
-}
-
-fn stopping() -> ApiError {
-    ApiError::Draining("this node is shutting down".into())
 }

@@ -8,12 +8,15 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
+use crate::auth::{Need, Verb};
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb};
-use crate::http::routes::write::WriteHeaders;
+use crate::http::routes::redirect::leader_redirect;
+use crate::http::routes::write::{WriteHeaders, write_options};
+use crate::service::keys::Deletion;
+use crate::service::{ApiError, Edge, keys};
 use api::answers::Erased;
-use state::{Applied, Command, KeyRange};
+use state::KeyRange;
 
 parameters! {
     DeleteRangeParameters {
@@ -54,16 +57,12 @@ pub(crate) async fn delete_range(edge: Edge, request: Request) -> Result<Respons
     let (own, Forwarding { timeout, redirect }) = query(&head.uri)?;
     let (span, timeout) = (selected(own)?, edge.timeout(timeout)?);
     edge.precheck(&[Need::new(Verb::Write, span.clone())])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let done = edge.write(&head.headers, timeout, Command::DeleteRange { span }).await?;
-    Ok(done.answer(|applied| {
-        let Applied::Deleted { deleted, revision, .. } = applied else {
-            return Err(ApiError::of(applied));
-        };
-        Ok(Json(Erased { deleted, revision }).into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    let Deletion { deleted, revision, .. } = keys::delete_range(&edge, options, span).await?.result;
+    Ok(Json(Erased { deleted, revision }).into_response())
 }
 
 /// The range that the parameters select. An empty parameter counts as absent.

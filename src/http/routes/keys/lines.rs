@@ -17,13 +17,13 @@ use tokio::time::Instant;
 use super::envelope::shown_around;
 use super::list::{envelope, weight};
 use super::listing::{CHANGED_BYTES, ListEntry, Listing};
-use crate::http::request::accept;
-use crate::http::request::access_log::log_late;
-use crate::http::request::lazy_body::{self, Step};
-use crate::http::request::{ApiError, Edge, Need, SLICE, Verb};
+use crate::auth::{Need, Verb};
+use crate::http::request::lazy_body::Step;
+use crate::http::request::{accept, lazy_body};
 use crate::http::routes::pieces::{LONG, LongValue, Pieces};
-use crate::http::routes::pinned_view::PinnedView;
 use crate::node::Consistency;
+use crate::service::admission::SLICE;
+use crate::service::{ApiError, Edge, PinnedView, log_late};
 use api::answers::ListLine;
 use api::encoding::encode_key;
 use state::{ChangedKeys, Item, View};
@@ -82,7 +82,7 @@ fn step(mut lines: Lines) -> Step<Lines> {
             return Ok(None);
         }
         let view = lines.view().await;
-        let reads = lines.edge.long_reads.clone();
+        let reads = lines.edge.budgets.long_reads.clone();
         let made = reads.run(move || {
             let piece = match view.and_then(|view| lines.piece(&view)) {
                 Ok(piece) => piece,
@@ -108,7 +108,7 @@ impl Lines {
         // A search may go on for long without a line.
         let is_long = self.count > 0 || self.wanted.search.is_some();
         if is_long && self.edge.handle.is_draining() {
-            return Err(ApiError::Draining("this node is shutting down".into()));
+            return Err(ApiError::shutting_down());
         }
         if let Some(view) = self.pinned.view() {
             return Ok(view);

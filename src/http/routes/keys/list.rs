@@ -8,10 +8,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::envelope::shown_entry;
 use super::lines;
-use super::listing::{CHANGED_BYTES, ListEntry, ListParameters, Listing};
+use super::listing::{CHANGED_BYTES, ListEntry, ListParameters, Listing, list_view};
+use crate::auth::{Need, Verb};
 use crate::http::connection::InFlightPermit;
+use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::{Reading, query};
-use crate::http::request::{ApiError, ByteShare, Edge, Need, Verb};
+use crate::http::routes::redirect::leader_redirect;
+use crate::service::admission::ByteShare;
+use crate::service::reads::long_read;
+use crate::service::{ApiError, Edge, admission};
 use api::answers::{Envelope, Group, ListLine, Page};
 use api::encoding::encode_key;
 use state::{ChangedKeys, Item, KeyRange, View};
@@ -49,11 +54,11 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
         return Err(ApiError::Unprocessable("counts goes with pages, not with lines".into()));
     }
     edge.allow(&[Need::new(Verb::Read, wanted.span.clone())])?;
-    if let Some(redirect) = edge.redirect(reading.redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
     let until = start + edge.timeout(reading.timeout)?;
-    let (view, revision) = edge.list_view(&reading, &wanted).await?;
+    let (view, revision) = list_view(&edge, &reading, &wanted).await?;
     let vary = [(header::VARY, "Accept")];
     let count = if wanted.count_only {
         let counting = count(&edge, view.clone(), wanted.clone(), revision);
@@ -72,14 +77,14 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
     }
     let most = u64::from(edge.config.limits.list_items);
     let limit = wanted.limit.unwrap_or(most).min(most);
-    let mut share = edge.share();
+    let mut share = admission::share(&edge);
     let read_page = move || {
         // The other half of the time is for the way to the client.
         let now = Instant::now();
         let until = now + until.saturating_duration_since(now) / 2;
         Ok((page(&view, &wanted, revision, until, limit, &mut share)?, share))
     };
-    let (page, share) = edge.long_read(until, read_page).await?;
+    let (page, share) = long_read(&edge, until, read_page).await?;
     let link = page.next.as_ref().map(|next| {
         let kept = head.uri.query().unwrap_or_default().split('&');
         let mut kept: Vec<&str> =
@@ -88,10 +93,13 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
         kept.push(&cursor);
         [(header::LINK, format!("</v1/keys?{}>; rel=\"next\"", kept.join("&")))]
     });
-    Ok(share.hold(match link {
-        Some(link) => (vary, link, Json(page)).into_response(),
-        None => (vary, Json(page)).into_response(),
-    }))
+    Ok(counted_response(
+        share,
+        match link {
+            Some(link) => (vary, link, Json(page)).into_response(),
+            None => (vary, Json(page)).into_response(),
+        },
+    ))
 }
 
 /// The number of keys as of `revision`. Other reads get their turn in between.
@@ -108,7 +116,7 @@ async fn count(
             let (count, is_complete) = wanted.count(&view, revision, &mut changed)?;
             Ok(((wanted, changed), count, is_complete))
         };
-        let (rest, count, is_complete) = edge.long_reads.run(slice).await?;
+        let (rest, count, is_complete) = edge.budgets.long_reads.run(slice).await?;
         total += count;
         if is_complete {
             return Ok(total);

@@ -13,8 +13,10 @@ use tokio::time::Instant;
 
 use super::search::Search;
 use crate::http::request::parameters::{Reading, parameters};
-use crate::http::request::{ApiError, Edge, SLICE, check_readable};
 use crate::node::Consistency;
+use crate::service::admission::SLICE;
+use crate::service::reads::check_kept;
+use crate::service::{ApiError, Edge, reads};
 use state::{ChangedKeys, Item, KEY_MAX, KeyRange, Range, View};
 use store::StoreError;
 
@@ -349,36 +351,30 @@ impl Cursor {
     }
 }
 
-impl Edge {
-    /// The view to list from, and the revision to show.
-    pub(crate) async fn list_view(
-        &self,
-        reading: &Reading,
-        listing: &Listing,
-    ) -> Result<(View, u64), ApiError> {
-        let mut view = self.view(reading).await?;
-        let newest = view.revision();
-        let Some(revision) = listing.pinned.or(listing.revision) else { return Ok((view, newest)) };
-        if listing.pinned.is_some() && revision > newest {
-            // The previous page may come from a replica that is ahead of this one. But a
-            // linearizable read sees every revision there is, so a newer one belongs to another
-            // store.
-            if reading.consistency != Some(Consistency::Stale) {
-                return Err(ApiError::BadRequest("this cursor belongs to another store".into()));
-            }
-            if !self.handle.reached(revision, self.timeout(reading.timeout)?).await {
-                return Err(ApiError::NoLeader("this replica has not applied that page in time"));
-            }
-            view = self.view(reading).await?;
+/// The view to list from, and the revision to show.
+pub(crate) async fn list_view(
+    edge: &Edge,
+    reading: &Reading,
+    listing: &Listing,
+) -> Result<(View, u64), ApiError> {
+    let mut view = reads::view(&edge, reading.options(&edge)?).await?;
+    let newest = view.revision();
+    let Some(revision) = listing.pinned.or(listing.revision) else { return Ok((view, newest)) };
+    if listing.pinned.is_some() && revision > newest {
+        // The previous page may come from a replica that is ahead of this one. But a
+        // linearizable read sees every revision there is, so a newer one belongs to another
+        // store.
+        if reading.consistency != Some(Consistency::Stale) {
+            return Err(ApiError::BadRequest("this cursor belongs to another store".into()));
         }
-        let newest = view.revision();
-        if revision > newest {
-            return Err(ApiError::Beyond { what: "revision", limit: newest, actual: revision });
+        if !edge.handle.reached(revision, edge.timeout(reading.timeout)?).await {
+            return Err(ApiError::NoLeader("this replica has not applied that page in time"));
         }
-        check_readable(&view, revision)?;
-        self.answers_from(revision);
-        Ok((view, revision))
+        view = reads::view(&edge, reading.options(&edge)?).await?;
     }
+    check_kept(&view, revision)?;
+    edge.origin.viewed.set(revision);
+    Ok((view, revision))
 }
 
 #[cfg(test)]

@@ -19,17 +19,23 @@ use bytes::Bytes;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa_axum::routes;
 
+use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
+use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::parameters::{Forwarding, name_in_path, parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb, etag};
+use crate::http::request::problem::etag;
 use crate::http::request::{extract, json_body};
-use crate::http::routes::write::{WriteHeaders, lifetime, ttl_ms};
-use api::answers::{Deleted, Envelope, Touched, Written};
+use crate::http::routes::redirect::leader_redirect;
+use crate::http::routes::write::{WriteHeaders, lifetime, ttl_ms, write_options};
+use crate::service::keys::{Deletion, Expiry, Put};
+use crate::service::{ApiError, Committed, Edge, keys};
+use api::answers::{Deleted, Touched, Written};
 use api::encoding::{encode_key, id_text};
 use api::requests::Patch;
-pub(crate) use envelope::RawValue;
 use envelope::{shown_entry, shown_lease, shown_ttl, shown_write};
-use state::{Applied, CONTENT_TYPE_MAX, Command, KeyRange, OwnedRecord};
+use state::{CONTENT_TYPE_MAX, Content, KeyRange};
+
+pub(crate) use envelope::RawValue;
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
@@ -107,30 +113,22 @@ pub(crate) async fn put(edge: Edge, request: Request) -> Result<Response, ApiErr
     let conditions = extract::conditions(&head.headers)?;
     let content_type = given_type(&head.headers)?;
     edge.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let limits = &edge.config.limits;
-    let (value, share) = edge.body(&head.headers, body, limits.value).await?;
-    let command =
-        Command::Put { key: key.clone(), value, content_type, lifetime, conditions, prev };
-    let done = edge.write_body(&head.headers, timeout, command, share).await?;
-    let now_ms = done.seen.time_ms;
-    Ok(done.answer(|applied| {
-        let Applied::Put(written) = applied else { return Err(ApiError::of(applied)) };
-        Ok(answer_put(now_ms, &key, written))
-    }))
+    let (value, share) = read_body(&edge, &head.headers, body, limits.value).await?;
+    let content = Content { value, content_type, lifetime };
+    let put = Put { key: key.clone(), content, conditions, prev };
+    let options = write_options(&head.headers, timeout)?.with_share(share);
+    let Committed { result, position, share } = keys::put(&edge, options, put).await?;
+    Ok(counted_response(share, answer_put(position.time_ms, &key, result)))
 }
 
 fn answer_put(now_ms: u64, key: &Bytes, written: state::Written) -> Response {
     let status = if written.version == 1 { StatusCode::CREATED } else { StatusCode::OK };
     let tag = [(header::ETAG, etag(written.revision))];
     (status, tag, Json(shown_write(key, &written, now_ms))).into_response()
-}
-
-/// The previous value, with the time it has left.
-fn before(now_ms: u64, key: &[u8], prev: Option<OwnedRecord>) -> Option<Envelope> {
-    prev.map(|prev| shown_entry(key, &prev.as_record(), now_ms, true))
 }
 
 fn given_type(headers: &HeaderMap) -> Result<String, ApiError> {
@@ -175,19 +173,14 @@ pub(crate) async fn delete(edge: Edge, request: Request) -> Result<Response, Api
     let (timeout, prev) = (edge.timeout(timeout)?, own.prev == Some(true));
     let conditions = extract::conditions(&head.headers)?;
     edge.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let command = Command::Delete { key: key.clone(), conditions, prev };
-    let done = edge.write(&head.headers, timeout, command).await?;
-    let now_ms = done.seen.time_ms;
-    Ok(done.answer(|applied| {
-        let Applied::Deleted { deleted, revision, prev } = applied else {
-            return Err(ApiError::of(applied));
-        };
-        let prev = before(now_ms, &key, prev);
-        Ok(Json(Deleted { deleted, revision, prev }).into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    let committed = keys::delete(&edge, options, key.clone(), conditions, prev).await?;
+    let Committed { result: Deletion { deleted, revision, prev }, position, share } = committed;
+    let prev = prev.map(|prev| shown_entry(&key, &prev.as_record(), position.time_ms, true));
+    Ok(counted_response(share, Json(Deleted { deleted, revision, prev }).into_response()))
 }
 
 /// Change when a key ends
@@ -225,24 +218,21 @@ pub(crate) async fn patch(edge: Edge, request: Request) -> Result<Response, ApiE
         return Err(ApiError::UnsupportedType { wanted: MERGE_PATCH, header: "accept-patch" });
     }
     edge.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let body = extract::body(&head.headers, body, PATCH_MAX, &edge.config.http).await?;
     let ttl_ms = read_patch(&body)?;
-    let command = Command::Touch { key: key.clone(), ttl_ms, conditions };
-    let done = edge.write(&head.headers, timeout, command).await?;
-    Ok(done.answer(|applied| {
-        let Applied::Touched { mod_revision, lease, ttl_ms } = applied else {
-            return Err(ApiError::of(applied));
-        };
-        let tag = [(header::ETAG, etag(mod_revision))];
-        let (key, key_b64) = encode_key(&key);
-        let lease_text = id_text(lease);
-        let (lease, ttl) = (shown_lease(lease), ttl_ms.and_then(shown_ttl));
-        Ok((tag, Json(Touched { key, key_b64, mod_revision, lease, lease_text, ttl }))
-            .into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    let Committed { result, share, .. } =
+        keys::set_ttl(&edge, options, key.clone(), ttl_ms, conditions).await?;
+    let Expiry { mod_revision, lease, ttl_ms } = result;
+    let tag = [(header::ETAG, etag(mod_revision))];
+    let (key, key_b64) = encode_key(&key);
+    let lease_text = id_text(lease);
+    let (lease, ttl) = (shown_lease(lease), ttl_ms.and_then(shown_ttl));
+    let touched = Touched { key, key_b64, mod_revision, lease, lease_text, ttl };
+    Ok(counted_response(share, (tag, Json(touched)).into_response()))
 }
 
 fn is_merge_patch(headers: &HeaderMap) -> bool {

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use axum::http::{HeaderMap, header};
 
-use crate::http::request::{ApiError, etag};
+use crate::http::request::problem::etag;
+use crate::service::ApiError;
 
 /// The requested range of a value with `size` bytes at `revision`. `None`: the whole value.
 ///

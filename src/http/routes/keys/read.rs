@@ -12,12 +12,15 @@ use tokio::time::Instant;
 use super::envelope::{BYTES, RawValue, content_type, shown_entry};
 use super::wait::Wait;
 use super::{KeyInPath, PREFIX, range, value};
-use crate::http::request::accept;
-use crate::http::request::extract;
+use crate::auth::{Need, Verb};
+use crate::http::request::counted_body::counted_response;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Reading, parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb, check_readable, etag};
-use crate::node::Consistency;
+use crate::http::request::problem::etag;
+use crate::http::request::{accept, extract};
+use crate::http::routes::redirect::leader_redirect;
+use crate::service::reads::{check_kept, long_read};
+use crate::service::{ApiError, Edge, admission, reads};
 use api::answers::Envelope;
 use state::{Conditions, KeyRange, Record, Tags, View};
 
@@ -76,11 +79,11 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
         Some(_) | None => None,
     };
     edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
-    if let Some(redirect) = edge.redirect(reading.redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
     let timeout = edge.timeout(reading.timeout)?;
-    let view = edge.view(&reading).await?;
+    let view = reads::view(&edge, reading.options(&edge)?).await?;
     let lookup = KeyLookup { edge, head, key, conditions };
     let Some(wait) = wait else {
         return lookup.answer_in_turn(view, revision, start + timeout).await;
@@ -131,13 +134,13 @@ impl KeyLookup {
             self.answer(&view, view.get_at(&self.key, revision)?)
         };
         // Boxed, so that all other reads do not pay for its size.
-        Box::pin(edge.long_read(until, read)).await
+        Box::pin(long_read(&edge, until, read)).await
     }
 
     /// The response for a record that was found in `view`.
     fn answer(&self, view: &View, record: Option<Record<'_>>) -> Result<Response, ApiError> {
         self.check_if_match(record.as_ref())?;
-        let record = record.ok_or_else(|| ApiError::NotFound("there is no such key".into()))?;
+        let record = record.ok_or(ApiError::NoKey)?;
         let headers = &self.head.headers;
         let vary = HeaderValue::from_static("Accept");
         let tag = [(header::ETAG, etag(record.mod_revision)), (header::VARY, vary)];
@@ -150,10 +153,10 @@ impl KeyLookup {
             return Ok((StatusCode::NOT_MODIFIED, tag).into_response());
         }
         if self.wants_envelope(&record) {
-            let mut share = self.edge.share();
+            let mut share = admission::share(&self.edge);
             share.reserve(record.value.len() as u64)?;
             let envelope = shown_entry(&self.key, &record, view.time_ms(), true);
-            return Ok(share.hold((tag, Json(envelope)).into_response()));
+            return Ok(counted_response(share, (tag, Json(envelope)).into_response()));
         }
         // Only GET has ranges (RFC 9110, 14.2).
         let size = record.value.len();
@@ -180,7 +183,7 @@ impl KeyLookup {
             let handle = self.edge.handle.clone();
             Box::new(move || handle.stale_view())
         };
-        let share = self.edge.share();
+        let share = admission::share(&self.edge);
         let mut response = value::response(view, &self.key, record, bytes, share, newest)?;
         describe(&mut response, record, part);
         Ok(response)
@@ -197,15 +200,6 @@ impl KeyLookup {
         let only = Conditions { if_match: self.conditions.if_match.clone(), if_none_match: None };
         if only.hold(current) { Ok(()) } else { Err(ApiError::PreconditionFailed { current }) }
     }
-}
-
-/// Checks that the state as of `revision` is still known, and that the revision exists.
-fn check_kept(view: &View, revision: u64) -> Result<(), ApiError> {
-    let limit = view.revision();
-    if revision > limit {
-        return Err(ApiError::Beyond { what: "revision", limit, actual: revision });
-    }
-    check_readable(view, revision)
 }
 
 /// Adds the headers of a value, which keep browsers from running it.
@@ -271,37 +265,4 @@ fn is_run_by_browsers(kind: &str) -> bool {
 )]
 pub(crate) async fn head(edge: Edge, request: Request) -> Result<Response, ApiError> {
     get(edge, request).await
-}
-
-impl Edge {
-    /// The state to read from, with the consistency and the revision that the client asks for.
-    pub(crate) async fn view(&self, reading: &Reading) -> Result<View, ApiError> {
-        let timeout = self.timeout(reading.timeout)?;
-        let consistency = reading.consistency.unwrap_or(Consistency::Linearizable);
-        if consistency == Consistency::Lease && !self.config.raft.lease {
-            return Err(ApiError::Unprocessable(
-                "lease reads are not enabled; use linearizable or stale".into(),
-            ));
-        }
-        let min_revision = reading.min_revision;
-        if consistency == Consistency::Stale
-            && let Some(revision) = min_revision
-            && !self.handle.reached(revision, timeout).await
-        {
-            return Err(ApiError::NoLeader("this replica has not applied that revision in time"));
-        }
-        let view = self.view_to_answer(consistency, timeout).await?;
-        // That may have taken as long as the credentials were valid.
-        self.check(&[])?;
-        // A linearizable view holds everything that was acknowledged before the request came.
-        if let Some(revision) = min_revision
-            && view.applied().0 < revision
-        {
-            return Err(ApiError::Unprocessable(format!(
-                "min_revision {revision} is still to come; {} is the newest",
-                view.revision()
-            )));
-        }
-        Ok(view)
-    }
 }

@@ -16,7 +16,9 @@ use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use tokio::time::Instant;
 
-use crate::http::request::{ApiError, ByteShare};
+use crate::http::request::counted_body::counted_response;
+use crate::service::ApiError;
+use crate::service::admission::ByteShare;
 use state::{Record, View};
 
 /// Values up to this length are copied.
@@ -60,7 +62,7 @@ pub(crate) fn response(
     }
     share.reserve(part.len() as u64)?;
     let copy = record.value.get(part).unwrap_or_default().to_vec();
-    Ok(share.hold(Response::new(Body::from(copy))))
+    Ok(counted_response(share, Response::new(Body::from(copy))))
 }
 
 /// Bytes of the memory map, which pin a snapshot.
@@ -142,7 +144,7 @@ mod tests {
     use http_body_util::BodyExt;
 
     use super::*;
-    use crate::http::request::ByteBudget;
+    use crate::service::admission::ByteBudget;
     use store::testing::empty_db;
     use store::{Db, Snapshot, Tree};
 

@@ -11,10 +11,12 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, request};
 use axum::response::Response;
 use tokio::time::{Instant, sleep_until};
 
+use crate::auth::{Need, Verb};
 use crate::http::connection::InFlightPermit;
 use crate::http::request::layer::Waited;
-use crate::http::request::{ApiError, Edge, Need, Verb};
 use crate::node::Consistency;
+use crate::service::reads::ReadOptions;
+use crate::service::{ApiError, Edge, reads};
 use state::{KeyRange, Tags, View};
 
 /// A request to wait for a change.
@@ -61,7 +63,6 @@ impl Wait {
         key: &[u8],
         first: View,
     ) -> Result<View, ApiError> {
-        let stopping = || ApiError::Draining("this node is shutting down".into());
         // Subscribe first, so that no change after `first` is missed.
         let mut applied = edge.handle.applied();
         let mut view = first;
@@ -80,10 +81,10 @@ impl Wait {
                 biased;
                 error = &mut revoked => return Err(error),
                 why = edge.handle.leaving() => return Err(why.into()),
-                change = applied.changed() => change.map_err(|_| stopping())?,
+                change = applied.changed() => change.map_err(|_| ApiError::shutting_down())?,
                 () = sleep_until(self.deadline) => timed_out = true,
             }
-            view = edge.view_to_answer(Consistency::Stale, Duration::ZERO).await?;
+            view = reads::view(edge, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
         }
     }
 

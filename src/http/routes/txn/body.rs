@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use crate::config::Limits;
 use crate::http::request::json_body::bound;
-use crate::http::request::{ApiError, extract, json_body};
+use crate::http::request::{extract, json_body};
 use crate::http::routes::write::{lease_ttl_ms, ttl_ms};
+use crate::service::ApiError;
 use api::requests::{
     BytesTest, DeleteStep, GetStep, LeaseName, NumberTest, PutStep, TxnCompare, TxnRequest,
     TxnStep, ValueTest,
@@ -123,7 +124,7 @@ fn read_put(put: PutStep, limit: u64) -> Result<Op, ApiError> {
         (None, None) => Lifetime::Endless,
         (Some(ttl), None) => Lifetime::Ttl(ttl_ms(&ttl)?),
         (None, Some(LeaseName::Id(0))) => {
-            return Err(ApiError::NotFound("there is no lease 0".into()));
+            return Err(ApiError::NoLease(0));
         }
         (None, Some(LeaseName::Id(id))) => Lifetime::Lease(id),
         (None, Some(LeaseName::Made(name))) if name == "new" => Lifetime::NewLease,

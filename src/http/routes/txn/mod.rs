@@ -11,15 +11,21 @@ use utoipa_axum::routes;
 
 use super::keys::envelope::{shown_entry, shown_write};
 use super::leases::lease_made;
+use crate::auth::Verb;
 use crate::http::declared::Declared;
+use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
-use crate::http::request::{ApiError, ByteShare, Edge, Verb, needs};
-use crate::http::routes::write::{WriteHeaders, fence};
+use crate::http::routes::redirect::leader_redirect;
+use crate::http::routes::write::{WriteHeaders, fence, write_options};
 use crate::node::Consistency;
+use crate::service::admission::ByteShare;
+use crate::service::keys::TxnResult;
+use crate::service::reads::long_read;
+use crate::service::{ApiError, Committed, Edge, keys, reads};
 use api::answers::{Envelope, StepDeleted, StepItems, StepResult, TxnAnswer};
 use api::requests::TxnRequest;
-use state::{ANSWER_MAX, Applied, Command, Meter, Op, OpResult, OwnedRecord, Txn};
+use state::{ANSWER_MAX, Meter, Op, OpResult, OwnedRecord, Txn};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(transact))]
@@ -74,15 +80,15 @@ pub(crate) async fn transact(edge: Edge, request: Request) -> Result<Response, A
     let (limits, wait) = (&edge.config.limits, edge.timeout(timeout)?);
     // The keys are in the body. A caller without any permission need not send it.
     edge.precheck_any(&[Verb::Read, Verb::Write, Verb::Lease])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let (body, share) = edge.body(&head.headers, body, limits.txn_bytes).await?;
+    let (body, share) = read_body(&edge, &head.headers, body, limits.txn_bytes).await?;
     let txn = body::read(&body, limits)?;
     drop(body);
     if txn.is_read_only() {
         let reading = Reading { consistency, min_revision, timeout, redirect };
-        return edge.read(&head.headers, &reading, txn, share).await;
+        return read(&edge, &head.headers, &reading, txn, share).await;
     }
     let given = [("consistency", consistency.is_some()), ("min_revision", min_revision.is_some())];
     if let Some((read, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
@@ -90,50 +96,36 @@ pub(crate) async fn transact(edge: Edge, request: Request) -> Result<Response, A
             "{read} is for transactions that only read, and this one writes"
         )));
     }
-    let done = edge.write_body(&head.headers, wait, Command::Txn(txn.clone()), share).await?;
-    let now_ms = done.seen.time_ms;
-    Ok(done.answer(|applied| Ok(Json(answer(&txn, applied, now_ms)?).into_response())))
+    let options = write_options(&head.headers, wait)?.with_share(share);
+    let Committed { result, position, share } = keys::transact(&edge, options, txn.clone()).await?;
+    Ok(counted_response(share, Json(answer(&txn, result, position.time_ms)).into_response()))
 }
 
-impl Edge {
-    /// Executes a transaction that only reads, on a view.
-    async fn read(
-        &self,
-        headers: &HeaderMap,
-        reading: &Reading,
-        txn: Txn,
-        mut share: ByteShare,
-    ) -> Result<Response, ApiError> {
-        let until = Instant::now() + self.timeout(reading.timeout)?;
-        let fence = fence(headers)?;
-        let command = Command::Txn(txn.clone());
-        let request = state::Request { wall_ms: 0, owner: None, once: None, fence, command };
-        self.allow(&needs(&request))?;
-        let view = self.view(reading).await?;
-        if let Some(fence) = &request.fence {
-            let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);
-            if current != Some(fence.token) {
-                return Err(ApiError::of(Applied::Fenced { current }));
-            }
-        }
-        let read = move || {
-            share.reserve(ANSWER_MAX as u64)?;
-            let read = state::read(&view, &txn, &mut Meter::new(&mut |_| Instant::now() < until))?;
-            let answer = answer(&txn, read, view.time_ms())?;
-            Ok(share.hold(Json(answer).into_response()))
-        };
-        self.long_read(until, read).await
-    }
+/// Executes a transaction that only reads, on a view.
+async fn read(
+    edge: &Edge,
+    headers: &HeaderMap,
+    reading: &Reading,
+    txn: Txn,
+    mut share: ByteShare,
+) -> Result<Response, ApiError> {
+    let until = Instant::now() + edge.timeout(reading.timeout)?;
+    let view = reads::txn_view(edge, reading.options(edge)?, &txn, fence(headers)?).await?;
+    let read = move || {
+        share.reserve(ANSWER_MAX as u64)?;
+        let read = state::read(&view, &txn, &mut Meter::new(&mut |_| Instant::now() < until))?;
+        let answer = answer(&txn, read.try_into()?, view.time_ms());
+        Ok(counted_response(share, Json(answer).into_response()))
+    };
+    long_read(&edge, until, read).await
 }
 
 /// `now_ms` is the clock of the log, which decides the remaining times to live.
-fn answer(txn: &Txn, applied: Applied, now_ms: u64) -> Result<TxnAnswer, ApiError> {
-    let Applied::Txn { succeeded, revision, results } = applied else {
-        return Err(ApiError::of(applied));
-    };
+fn answer(txn: &Txn, result: TxnResult, now_ms: u64) -> TxnAnswer {
+    let TxnResult { succeeded, revision, results } = result;
     let results =
         txn.branch(succeeded).iter().zip(results).map(|(step, result)| shown(step, result, now_ms));
-    Ok(TxnAnswer { succeeded, revision, results: results.collect() })
+    TxnAnswer { succeeded, revision, results: results.collect() }
 }
 
 fn shown(step: &Op, result: OpResult, now_ms: u64) -> StepResult {

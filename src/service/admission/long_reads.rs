@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout_at};
 
-use super::edge::Edge;
-use super::error::ApiError;
+use crate::service::error::ApiError;
 use crate::tasks;
 
 /// How long one turn of a read that can be interrupted should last.
@@ -37,28 +35,12 @@ impl LongReads {
         &self,
         read: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let stopping = || ApiError::Draining("this node is shutting down".into());
-        let turn = self.0.clone().acquire_owned().await.map_err(|_| stopping())?;
+        let turn = self.0.clone().acquire_owned().await.map_err(|_| ApiError::shutting_down())?;
         let run = move || {
             let _turn = turn;
             read()
         };
-        tasks::spawn_blocking(run).await.map_err(|_| stopping())?
-    }
-}
-
-impl Edge {
-    /// Runs `read` in its turn, as part of a request that has to be answered by `until`.
-    ///
-    /// # Errors
-    /// `OutOfTime`, or the error of `read`.
-    pub(crate) async fn long_read<T: Send + 'static>(
-        &self,
-        until: Instant,
-        read: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        let done = timeout_at(until, self.long_reads.run(read)).await;
-        done.map_err(|_| ApiError::OutOfTime)?
+        tasks::spawn_blocking(run).await.map_err(|_| ApiError::shutting_down())?
     }
 }
 

@@ -1,43 +1,42 @@
 //! `/v1/locks`: locks with a fair queue. A lock is held as long as a lease, and has a fencing token
 //! that increases with each holder and that every write can name.
 
-mod queue;
-
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::Request;
-use axum::http::{HeaderMap, Uri};
+use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa_axum::routes;
 
-use crate::http::connection::{Arrival, DisconnectSignal};
+use super::pages::{page_limit, read_page};
+use super::redirect::leader_redirect;
+use super::write::write_options;
+use crate::auth::{Need, Verb};
+use crate::http::connection::Arrival;
 use crate::http::declared::Declared;
-use crate::http::request::extract;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Forwarding, Reading, name_in_path, parameters, query};
-use crate::http::request::{ApiError, Edge, Need, Verb, json_body};
+use crate::http::request::{extract, json_body};
 use crate::http::routes::pages::percent_encode;
-use crate::http::routes::write::lease_ttl_ms;
-use crate::http::routes::write::{WriteHeaders, WriteResult};
+use crate::http::routes::write::{WriteHeaders, lease_ttl_ms};
+use crate::service::locks::LockOptions;
+use crate::service::{ApiError, Edge, admission, locks, reads};
 use api::answers::{LockHeld, LockInfo, LockPage, LockReleased, Waiter};
 use api::encoding::{encode_key, id_text};
 use api::requests::LockRequest;
 use api::{parse_duration, show_duration};
-use queue::{QueuedLock, WaitError};
-use state::{Applied, Claim, Command, KeyRange, LOCK_NAME_MAX, OWNER_MAX, View};
+use state::{Claim, KeyRange, LOCK_NAME_MAX, OWNER_MAX, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data_but_post(routes!(look, release, take)), Declared::data(routes!(list))]
 }
 
 const PREFIX: &str = "/v1/locks/";
-/// How long a refusal waits until this replica knows the holder that it names.
-const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Largest body.
 const BODY_MAX: u64 = 64 << 10;
 /// The most waiting clients that are listed and counted.
@@ -92,40 +91,28 @@ impl utoipa::IntoParams for NameInPath {
     }
 }
 
-/// A validated request for a lock.
-struct LockOptions {
-    /// 0: create a lease.
-    lease: u64,
-    /// The time to live of the created lease.
-    ttl_ms: u64,
-    owner: String,
-    wait: Option<Duration>,
-}
-
-impl LockOptions {
-    fn read(request: LockRequest, most: Duration) -> Result<Self, ApiError> {
-        let refused = |why: String| Err(ApiError::BadRequest(why));
-        let (lease, ttl_ms) = match (request.lease, request.ttl) {
-            (Some(0), None) => return Err(ApiError::NotFound("there is no lease 0".into())),
-            (Some(id), None) => (id, 0),
-            (None, Some(ttl)) => (0, lease_ttl_ms(&ttl)?),
-            (None, None) | (Some(_), Some(_)) => {
-                return refused("give ttl, or lease: a lock is held as long as one lease".into());
-            }
-        };
-        let owner = request.owner.unwrap_or_default();
-        if owner.len() > OWNER_MAX {
-            let (limit, actual) = (OWNER_MAX as u64, owner.len() as u64);
-            return Err(ApiError::Beyond { what: "bytes of the owner", limit, actual });
+fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, ApiError> {
+    let refused = |why: String| Err(ApiError::BadRequest(why));
+    let (lease, ttl_ms) = match (request.lease, request.ttl) {
+        (Some(0), None) => return Err(ApiError::NoLease(0)),
+        (Some(id), None) => (id, 0),
+        (None, Some(ttl)) => (0, lease_ttl_ms(&ttl)?),
+        (None, None) | (Some(_), Some(_)) => {
+            return refused("give ttl, or lease: a lock is held as long as one lease".into());
         }
-        let Some(text) = request.wait else {
-            return Ok(Self { lease, ttl_ms, owner, wait: None });
-        };
-        match parse_duration(&text) {
-            Some(wait) if wait <= most => Ok(Self { lease, ttl_ms, owner, wait: Some(wait) }),
-            Some(_) => refused(format!("wait is at most {}", show_duration(most))),
-            None => refused(format!("wait is a duration such as 500ms or 10s, not {:?}", &*text)),
-        }
+    };
+    let owner = request.owner.unwrap_or_default();
+    if owner.len() > OWNER_MAX {
+        let (limit, actual) = (OWNER_MAX as u64, owner.len() as u64);
+        return Err(ApiError::Beyond { what: "bytes of the owner", limit, actual });
+    }
+    let Some(text) = request.wait else {
+        return Ok(LockOptions { lease, ttl_ms, owner, wait: None });
+    };
+    match parse_duration(&text) {
+        Some(wait) if wait <= most => Ok(LockOptions { lease, ttl_ms, owner, wait: Some(wait) }),
+        Some(_) => refused(format!("wait is at most {}", show_duration(most))),
+        None => refused(format!("wait is a duration such as 500ms or 10s, not {:?}", &*text)),
     }
 }
 
@@ -179,153 +166,30 @@ pub(crate) async fn take(edge: Edge, request: Request) -> Result<Response, ApiEr
     let TakeParameters { timeout, redirect } = query(&head.uri)?;
     let timeout = edge.timeout(timeout)?;
     edge.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
     // A waiting request holds no in-flight permit. Otherwise, with many waiting clients, the holder
     // could not release the lock.
-    let (permit, _counted) = edge.admit_wait()?;
+    let permit = admission::request_permit(&edge)?;
+    let _shutdown = admission::shutdown_permit(&edge)?;
     let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
-    let options = LockOptions::read(json_body::json(&body)?, edge.config.limits.max_timeout)?;
-    let done = edge.request_lock(&head.headers, timeout, &name, &options).await?;
+    let options = lock_options(json_body::json(&body)?, edge.config.limits.max_timeout)?;
+    let write = write_options(&head.headers, timeout)?;
+    let attempt = locks::request(&edge, write, &name, &options).await?.result;
     drop(permit);
     let disconnect = head.extensions.remove::<Arrival>().map(|arrival| arrival.disconnect);
+    let disconnected = async {
+        match disconnect {
+            Some(signal) => signal.disconnected().await,
+            None => std::future::pending().await,
+        }
+    };
     let waiting = Instant::now();
-    let claim = edge.claim_for(&name, options, &done.applied, disconnect).await;
-    let mut response = done.answer(|_| Ok(Json(lock_held(&name, claim?)).into_response()));
+    let claim = locks::claim(&edge, &name, options, attempt, disconnected).await;
+    let mut response = claim.map(|claim| Json(lock_held(&name, claim))).into_response();
     response.extensions_mut().insert(Waited(waiting.elapsed()));
     Ok(response)
-}
-
-impl Edge {
-    /// An in-flight permit until the wait begins, and a `forwarded` permit for the whole request,
-    /// so that the node waits for it on shutdown.
-    fn admit_wait(&self) -> Result<(SemaphorePermit<'_>, SemaphorePermit<'_>), ApiError> {
-        self.check_cluster()?;
-        let permits = self.in_flight.try_acquire().and_then(|permit| {
-            let counted = self.forwarded.try_acquire()?;
-            Ok((permit, counted))
-        });
-        permits.map_err(|_| {
-            if self.handle.is_draining() {
-                ApiError::Draining("this node is shutting down".into())
-            } else {
-                crate::http::connection::limit_reached("limits.in_flight");
-                ApiError::Overloaded
-            }
-        })
-    }
-
-    async fn request_lock(
-        &self,
-        headers: &HeaderMap,
-        timeout: Duration,
-        name: &Bytes,
-        options: &LockOptions,
-    ) -> Result<WriteResult, ApiError> {
-        let command = Command::Lock {
-            name: name.clone(),
-            lease: options.lease,
-            ttl_ms: options.ttl_ms,
-            owner: options.owner.clone(),
-            queue: options.wait.is_some(),
-        };
-        self.write(headers, timeout, command).await
-    }
-
-    /// Turns the leader's answer into the claim, after a wait if the client is in the queue.
-    async fn claim_for(
-        &self,
-        name: &Bytes,
-        options: LockOptions,
-        applied: &Applied,
-        disconnect: Option<DisconnectSignal>,
-    ) -> Result<Claim, ApiError> {
-        if let Applied::Held { token } = applied {
-            self.handle.reached(*token, HOLDER_TIMEOUT).await;
-            return Err(self.conflict(name, Some(*token)));
-        }
-        let Applied::Locked { ticket, token, lease } = *applied else {
-            return Err(ApiError::of(applied.clone()));
-        };
-        match (token, options.wait) {
-            (Some(token), _) => {
-                Ok(Claim { ticket, token, lease, owner: options.owner, since_ms: None })
-            }
-            // Another request with the same lease is waiting.
-            (None, None) => Err(self.conflict(name, None)),
-            (None, Some(wait)) => {
-                let release_timeout = self.config.limits.request_timeout;
-                let queued = QueuedLock::new(
-                    self.handle.clone(),
-                    name.clone(),
-                    ticket,
-                    lease,
-                    Instant::now() + wait,
-                    release_timeout,
-                );
-                let new_lease_ttl =
-                    (options.lease == 0).then(|| Duration::from_millis(options.ttl_ms));
-                self.wait(queued, name, new_lease_ttl, disconnect).await
-            }
-        }
-    }
-
-    async fn wait(
-        &self,
-        queued: QueuedLock,
-        name: &[u8],
-        new_lease_ttl: Option<Duration>,
-        disconnect: Option<DisconnectSignal>,
-    ) -> Result<Claim, ApiError> {
-        let needs = vec![Need::new(Verb::Lock, KeyRange::key(name))];
-        let waited = tokio::select! {
-            biased;
-            error = self.until_revoked(needs) => Err(WaitError::Revoked(error)),
-            waited = queued.wait(new_lease_ttl, disconnect.as_ref()) => waited,
-        };
-        let wait_error = match waited {
-            Ok(claim) => {
-                queued.claim();
-                return Ok(claim);
-            }
-            Err(WaitError::Removed) => {
-                queued.claim();
-                return Err(ApiError::Conflict(
-                    "the place in the queue is gone: its lease ended, or it was given back".into(),
-                ));
-            }
-            Err(wait_error) => wait_error,
-        };
-        let why = match wait_error {
-            WaitError::Unreadable(error) | WaitError::Revoked(error) => error,
-            WaitError::Draining => ApiError::Draining("this node is shutting down".into()),
-            WaitError::Removed | WaitError::TimedOut | WaitError::Disconnected => {
-                self.conflict(name, None)
-            }
-        };
-        queued.leave().await.map_err(|_| {
-            ApiError::OutcomeUnknown("the place in the queue stays there until its lease ends")
-        })?;
-        Err(why)
-    }
-
-    /// A conflict that names the holder, if this replica knows it. `token` is the one that the
-    /// leader gave.
-    fn conflict(&self, name: &[u8], token: Option<u64>) -> ApiError {
-        let known = self.handle.stale_view().lock(name, 0).ok().flatten();
-        let holder = known.map(|lock| lock.holder);
-        let holder = holder.filter(|holder| token.is_none_or(|token| token == holder.token));
-        let token = token.or(holder.as_ref().map(|holder| holder.token));
-        let owner = holder.map(|holder| holder.owner).filter(|owner| !owner.is_empty());
-        ApiError::Conflict(match (token, owner) {
-            (Some(token), Some(owner)) => {
-                format!("{owner:?} holds this lock, with token {token}")
-            }
-            (Some(token), None) => format!("somebody holds this lock, with token {token}"),
-            (None, _) => "somebody else had this lock".into(),
-        })
-    }
 }
 
 /// Look at a lock
@@ -348,10 +212,10 @@ pub(crate) async fn look(edge: Edge, request: Request) -> Result<Response, ApiEr
     let name = lock_name(uri)?;
     let reading: Reading = query(uri)?;
     edge.allow(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
-    if let Some(redirect) = edge.redirect(reading.redirect, uri)? {
+    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
         return Ok(redirect);
     }
-    let view = edge.view(&reading).await?;
+    let view = reads::view(&edge, reading.options(&edge)?).await?;
     let Some(lock) = view.lock(&name, WAITERS_MAX)? else {
         return Err(ApiError::NotFound("nobody holds this lock".into()));
     };
@@ -392,11 +256,11 @@ parameters! {
 pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (LocksParameters { limit, after, prefix, waiting }, reading) = query::<(_, Reading)>(uri)?;
-    let limit = edge.page_limit(limit)?;
+    let limit = page_limit(&edge, limit)?;
     let names = KeyRange::prefix(&prefix.unwrap_or_default());
     let rest = names.after(&after.unwrap_or_default());
     edge.allow(&[Need::new(Verb::Lock, names)])?;
-    edge.read_page(uri, &reading, move |view, share| {
+    read_page(&edge, uri, &reading, move |view, share| {
         let mut found = view.locks(&rest, limit + 1)?;
         let more = found.len() > limit;
         found.truncate(limit);
@@ -460,23 +324,12 @@ pub(crate) async fn release(edge: Edge, request: Request) -> Result<Response, Ap
         }
     };
     edge.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
-    if let Some(redirect) = edge.redirect(redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let lock_name = name.clone();
-    let new_lease_ttl = move |view: &View| {
-        let Some(lock) = view.lock(&lock_name, usize::MAX)? else { return Ok(None) };
-        let is_it = |claim: &Claim| claim.ticket == ticket || claim.token == ticket;
-        let claim = [lock.holder].into_iter().chain(lock.waiting).find(is_it);
-        // A lease that was created for the lock ends with it.
-        Ok(claim.filter(|claim| claim.lease == claim.ticket).map(|claim| claim.lease))
-    };
-    edge.check_lease_keys(timeout, new_lease_ttl).await?;
-    let done = edge.write(&head.headers, timeout, Command::Unlock { name, ticket }).await?;
-    Ok(done.answer(|applied| {
-        let Applied::Unlocked { revision } = applied else { return Err(ApiError::of(applied)) };
-        Ok(Json(LockReleased { revision }).into_response())
-    }))
+    let options = write_options(&head.headers, timeout)?;
+    let revision = locks::release(&edge, options, name, ticket).await?.result;
+    Ok(Json(LockReleased { revision }).into_response())
 }
 
 /// The name of the lock that a request is about.
@@ -508,8 +361,7 @@ mod tests {
     fn a_lock_is_asked_for_with_one_lease() {
         let read = |json: &str| {
             let request = json_body::json(json.as_bytes())?;
-            LockOptions::read(request, Duration::from_mins(1))
-                .map(|it| (it.lease, it.ttl_ms, it.wait))
+            lock_options(request, Duration::from_mins(1)).map(|it| (it.lease, it.ttl_ms, it.wait))
         };
         let second = Some(Duration::from_secs(1));
         assert_eq!(read(r#"{"ttl":"30s"}"#), Ok((0, 30_000, None)));

@@ -1,13 +1,9 @@
-//! The one table that maps errors to responses (RFC 9457).
-//!
-//! An error becomes a response without a body, with its [`Problem`] as an extension. The outermost
-//! layer writes the body, because only that layer knows the request id.
-
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+//! Why a request failed. `http/request/problem.rs` maps each error to a REST response, and
+//! `http/etcd/error.rs` to etcd's status. Neither has a wildcard arm, so a new error does not
+//! compile until both APIs handle it.
 
 use crate::node::{PeerError, ReadError, Unavailable, WriteError};
-use api::answers::{Outcome, Problem};
+use api::answers::Outcome;
 use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
 use store::StoreError;
 
@@ -22,8 +18,11 @@ pub(crate) enum ApiError {
     Forbidden(&'static str),
     /// A browser sent the request for a page that may not do this, for the given reason.
     FromPage(&'static str),
-    /// There is no such key or route.
+    /// There is no such route, member or lock.
     NotFound(String),
+    NoKey,
+    NoLease(u64),
+    LeaseExists(u64),
     /// The route exists, the method does not.
     MethodNotAllowed,
     /// The body took too long to arrive.
@@ -137,87 +136,59 @@ pub(crate) enum ApiError {
     NotAudited(String),
 }
 
-/// Says which members do not answer, if that may be why there is no leader.
-pub(super) fn name_silent(problem: &mut Problem, silent: &[u64]) {
-    if problem.code == "no-leader" && !silent.is_empty() {
-        let ids: Vec<String> = silent.iter().map(u64::to_string).collect();
-        problem.detail += &format!("; no answer from the members with id {}", ids.join(", "));
-    }
-}
-
-/// The match arms list status, code and title side by side. There is no wildcard arm, so a new
-/// error does not compile until its response is decided.
 impl ApiError {
-    fn parts(&self) -> (StatusCode, &'static str, &'static str) {
+    /// The result of a write does not fit its command.
+    pub(crate) const NOT_UNDERSTOOD: Self =
+        Self::OutcomeUnknown("the leader runs another version and did not understand the command");
+
+    pub(crate) fn shutting_down() -> Self {
+        Self::Draining("this node is shutting down".into())
+    }
+
+    /// The stable name of the error, in problem documents and in the audit log.
+    pub(crate) fn code(&self) -> &'static str {
         match self {
-            Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad-request", "Bad request"),
-            Self::Unauthenticated => {
-                (StatusCode::UNAUTHORIZED, "unauthenticated", "Not authenticated")
-            }
-            Self::Forbidden(_) | Self::FromPage(_) => {
-                (StatusCode::FORBIDDEN, "forbidden", "Forbidden")
-            }
-            Self::NotFound(_) => (StatusCode::NOT_FOUND, "not-found", "Not found"),
-            Self::MethodNotAllowed => {
-                (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed")
-            }
-            Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "request-timeout", "Request timeout"),
-            Self::PreconditionFailed { .. } => {
-                (StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed")
-            }
-            Self::Fenced(_) => {
-                (StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed")
-            }
-            Self::KeyTooLarge { .. } => (StatusCode::URI_TOO_LONG, "too-large", "Key too large"),
-            Self::HeadTooLarge { .. } | Self::TooManyHeaders { .. } => {
-                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "too-large", "Headers too large")
-            }
-            Self::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
-            Self::UnsupportedType { .. } | Self::Encoded => {
-                (StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type", "Unsupported type")
-            }
-            Self::Misdirected(_) => {
-                (StatusCode::MISDIRECTED_REQUEST, "misdirected", "Misdirected request")
-            }
-            Self::Unprocessable(_) => {
-                (StatusCode::UNPROCESSABLE_ENTITY, "unprocessable", "Unprocessable")
-            }
-            Self::Beyond { .. } => {
-                (StatusCode::UNPROCESSABLE_ENTITY, "unprocessable", "Unprocessable")
-            }
-            Self::Compacted { .. } => (StatusCode::GONE, "compacted", "No longer known"),
-            Self::NotSatisfiable { .. } => {
-                (StatusCode::RANGE_NOT_SATISFIABLE, "range-not-satisfiable", "No such range")
-            }
-            Self::Overloaded | Self::TooManyWatches | Self::TooManyBytes { .. } => {
-                (StatusCode::TOO_MANY_REQUESTS, "overloaded", "Overloaded")
-            }
-            Self::OutOfTime | Self::Postponed => {
-                (StatusCode::SERVICE_UNAVAILABLE, "out-of-time", "Out of time")
-            }
-            Self::NoLeader(_) | Self::NoCluster(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "no-leader", "No leader")
-            }
-            Self::NotTransferred(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "not-transferred", "Leadership did not move")
-            }
-            Self::Draining(_) => (StatusCode::SERVICE_UNAVAILABLE, "draining", "Not available"),
-            Self::OutcomeUnknown(_) => {
-                (StatusCode::GATEWAY_TIMEOUT, "outcome-unknown", "Outcome unknown")
-            }
-            Self::QuotaExceeded { .. } => {
-                (StatusCode::INSUFFICIENT_STORAGE, "quota-exceeded", "Quota exceeded")
-            }
-            Self::NoSpace(_) => (StatusCode::INSUFFICIENT_STORAGE, "no-space", "No space"),
-            Self::Conflict(_) => (StatusCode::CONFLICT, "conflict", "Conflict"),
-            Self::Damaged(_) => (StatusCode::INTERNAL_SERVER_ERROR, "damaged", "Damaged data"),
-            Self::Rebuilding => (StatusCode::SERVICE_UNAVAILABLE, "rebuilding", "Rebuilding"),
-            Self::NotAudited(_) => (StatusCode::SERVICE_UNAVAILABLE, "not-audited", "No audit log"),
+            Self::BadRequest(_) => "bad-request",
+            Self::Unauthenticated => "unauthenticated",
+            Self::Forbidden(_) | Self::FromPage(_) => "forbidden",
+            Self::NotFound(_) | Self::NoKey | Self::NoLease(_) => "not-found",
+            Self::MethodNotAllowed => "method-not-allowed",
+            Self::TooSlow => "request-timeout",
+            Self::PreconditionFailed { .. } | Self::Fenced(_) => "precondition-failed",
+            Self::KeyTooLarge { .. }
+            | Self::HeadTooLarge { .. }
+            | Self::TooManyHeaders { .. }
+            | Self::TooLarge { .. } => "too-large",
+            Self::UnsupportedType { .. } | Self::Encoded => "unsupported-media-type",
+            Self::Misdirected(_) => "misdirected",
+            Self::Unprocessable(_) | Self::Beyond { .. } => "unprocessable",
+            Self::Compacted { .. } => "compacted",
+            Self::NotSatisfiable { .. } => "range-not-satisfiable",
+            Self::Overloaded | Self::TooManyWatches | Self::TooManyBytes { .. } => "overloaded",
+            Self::OutOfTime | Self::Postponed => "out-of-time",
+            Self::NoLeader(_) | Self::NoCluster(_) => "no-leader",
+            Self::NotTransferred(_) => "not-transferred",
+            Self::Draining(_) => "draining",
+            Self::OutcomeUnknown(_) => "outcome-unknown",
+            Self::QuotaExceeded { .. } => "quota-exceeded",
+            Self::NoSpace(_) => "no-space",
+            Self::Conflict(_) | Self::LeaseExists(_) => "conflict",
+            Self::Damaged(_) => "damaged",
+            Self::Rebuilding => "rebuilding",
+            Self::NotAudited(_) => "not-audited",
         }
     }
 
-    fn detail(&self) -> String {
+    /// Whether a write that failed with this error may have been applied.
+    pub(crate) fn outcome(&self) -> Outcome {
+        if matches!(self, Self::OutcomeUnknown(_)) { Outcome::Unknown } else { Outcome::NotApplied }
+    }
+
+    pub(crate) fn detail(&self) -> String {
         match self {
+            Self::NoKey => "there is no such key".into(),
+            Self::NoLease(id) => format!("there is no lease {id}"),
+            Self::LeaseExists(id) => format!("there is a lease {id} already"),
             Self::BadRequest(detail)
             | Self::NotFound(detail)
             | Self::Misdirected(detail)
@@ -288,81 +259,8 @@ impl ApiError {
         }
     }
 
-    fn numbers(&self) -> (Option<u64>, Option<u64>) {
-        match self {
-            Self::KeyTooLarge { limit, actual }
-            | Self::HeadTooLarge { limit, actual }
-            | Self::Beyond { limit, actual, .. }
-            | Self::TooManyBytes { limit, actual }
-            | Self::QuotaExceeded { limit, actual } => (Some(*limit), Some(*actual)),
-            Self::TooLarge { limit, actual } => (Some(*limit), *actual),
-            Self::TooManyHeaders { limit } => (Some(*limit), None),
-            Self::BadRequest(_)
-            | Self::Unauthenticated
-            | Self::Forbidden(_)
-            | Self::FromPage(_)
-            | Self::NotFound(_)
-            | Self::MethodNotAllowed
-            | Self::TooSlow
-            | Self::PreconditionFailed { .. }
-            | Self::Fenced(_)
-            | Self::UnsupportedType { .. }
-            | Self::Encoded
-            | Self::Misdirected(_)
-            | Self::Unprocessable(_)
-            | Self::Compacted { .. }
-            | Self::NotSatisfiable { .. }
-            | Self::Overloaded
-            | Self::TooManyWatches
-            | Self::OutOfTime
-            | Self::Postponed
-            | Self::NoLeader(_)
-            | Self::NoCluster(_)
-            | Self::NotTransferred(_)
-            | Self::Draining(_)
-            | Self::OutcomeUnknown(_)
-            | Self::NoSpace(_)
-            | Self::Conflict(_)
-            | Self::Damaged(_)
-            | Self::Rebuilding
-            | Self::NotAudited(_) => (None, None),
-        }
-    }
-}
-
-impl ApiError {
-    /// The header that RFC 9110 (11.6.1, 15.5.17) and RFC 5789 (3.1) require for this refusal.
-    fn own_header(&self) -> Option<(HeaderName, HeaderValue)> {
-        if matches!(self, Self::Unauthenticated) {
-            let scheme = HeaderValue::from_static("Bearer realm=\"mmapd\"");
-            return Some((header::WWW_AUTHENTICATE, scheme));
-        }
-        if let Self::NotSatisfiable { size } = self {
-            let size = HeaderValue::try_from(format!("bytes */{size}")).ok()?;
-            return Some((header::CONTENT_RANGE, size));
-        }
-        if matches!(self, Self::Encoded) {
-            return Some((header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
-        }
-        if let Self::UnsupportedType { wanted, header } = self {
-            return Some((HeaderName::from_static(header), HeaderValue::from_static(wanted)));
-        }
-        None
-    }
-
-    /// Whether the rest of the request is not read, so that the connection cannot be reused.
-    fn ends_connection(&self) -> bool {
-        matches!(
-            self,
-            Self::TooSlow
-                | Self::TooLarge { .. }
-                | Self::HeadTooLarge { .. }
-                | Self::TooManyHeaders { .. }
-        )
-    }
-
     /// Whether the same request may succeed later without a change.
-    fn is_retryable(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         match self {
             Self::Overloaded
             | Self::TooManyWatches
@@ -379,6 +277,9 @@ impl ApiError {
             | Self::Forbidden(_)
             | Self::FromPage(_)
             | Self::NotFound(_)
+            | Self::NoKey
+            | Self::NoLease(_)
+            | Self::LeaseExists(_)
             | Self::MethodNotAllowed
             | Self::TooSlow
             | Self::PreconditionFailed { .. }
@@ -403,64 +304,16 @@ impl ApiError {
         }
     }
 
-    /// The problem document. It can also be written into a response that has begun.
-    pub(crate) fn problem(&self, request_id: &str) -> Problem {
-        let (status, code, title) = self.parts();
-        let (limit, actual) = self.numbers();
-        let current = if let Self::PreconditionFailed { current } = self { *current } else { None };
-        let current_etag = current.and_then(|it| etag(it).to_str().ok().map(str::to_owned));
-        let oldest_revision =
-            if let Self::Compacted { oldest } = self { Some(*oldest) } else { None };
-        let unknown = matches!(self, Self::OutcomeUnknown(_));
-        Problem {
-            kind: format!("urn:mmapd:error:{code}"),
-            title: title.into(),
-            status: status.as_u16(),
-            code: code.into(),
-            detail: self.detail(),
-            outcome: if unknown { Outcome::Unknown } else { Outcome::NotApplied },
-            retryable: self.is_retryable(),
-            request_id: request_id.to_owned(),
-            limit,
-            actual,
-            current_etag,
-            oldest_revision,
-        }
-    }
-}
-
-impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
-        let problem = self.problem("");
-        let mut response = self.parts().0.into_response();
-        if problem.retryable {
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-        }
-        let tag = problem.current_etag.as_ref().and_then(|tag| HeaderValue::try_from(tag).ok());
-        if let Some(tag) = tag {
-            response.headers_mut().insert(header::ETAG, tag);
-        }
-        response.headers_mut().extend(self.own_header());
-        if self.ends_connection() {
-            let close = HeaderValue::from_static("close");
-            response.headers_mut().insert(HeaderName::from_static("connection"), close);
-        }
-        response.extensions_mut().insert(problem);
-        response
-    }
-}
-
-impl ApiError {
     /// The reason why a command was applied, but did not have the expected result.
     pub(crate) fn of(applied: Applied) -> Self {
         match applied {
             Applied::ConditionFailed { current } => Self::PreconditionFailed { current },
-            Applied::NoKey => Self::NotFound("there is no such key".into()),
-            Applied::NoLease { id } => Self::NotFound(format!("there is no lease {id}")),
+            Applied::NoKey => Self::NoKey,
+            Applied::NoLease { id } => Self::NoLease(id),
             Applied::NoLock => Self::NotFound(
                 "no client holds or awaits this lock with that token or ticket".into(),
             ),
-            Applied::LeaseExists { id } => Self::Conflict(format!("there is a lease {id} already")),
+            Applied::LeaseExists { id } => Self::LeaseExists(id),
             Applied::Held { token } => {
                 Self::Conflict(format!("somebody holds this lock, with token {token}"))
             }
@@ -492,9 +345,7 @@ impl ApiError {
             | Applied::Txn { .. }
             | Applied::Batch { .. }
             | Applied::Alarmed { .. }
-            | Applied::Tidied { .. } => Self::OutcomeUnknown(
-                "the leader runs another version and did not understand the command",
-            ),
+            | Applied::Tidied { .. } => Self::NOT_UNDERSTOOD,
         }
     }
 }
@@ -515,16 +366,11 @@ impl From<Stopped> for ApiError {
     }
 }
 
-/// The `ETag` of a revision.
-pub(crate) fn etag(revision: u64) -> HeaderValue {
-    super::short_value(format_args!("\"{revision}\""))
-}
-
 impl From<WriteError> for ApiError {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::NoLeader => Self::NoLeader("no leader could be reached in time"),
-            WriteError::Draining => Self::Draining("this node is shutting down".into()),
+            WriteError::Draining => Self::shutting_down(),
             WriteError::Unavailable(why) => why.into(),
             WriteError::Overloaded => Self::Overloaded,
             WriteError::Full { limit, actual } => Self::QuotaExceeded { limit, actual },
@@ -538,19 +384,13 @@ impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::NoLeader => Self::NoLeader("no leader could be reached in time"),
-            ReadError::Draining => Self::Draining("this node is shutting down".into()),
+            ReadError::Draining => Self::shutting_down(),
             ReadError::Unavailable(why) => why.into(),
             ReadError::Overloaded => Self::Overloaded,
             ReadError::Rebuilding => Self::Rebuilding,
             ReadError::TimedOut => Self::NoLeader("the leader could not confirm the read in time"),
         }
     }
-}
-
-/// Checks that the state after `revision` may still be read.
-pub(crate) fn check_readable(view: &state::View, revision: u64) -> Result<(), ApiError> {
-    let oldest = view.oldest_revision()?;
-    if revision < oldest { Err(ApiError::Compacted { oldest }) } else { Ok(()) }
 }
 
 impl From<Unavailable> for ApiError {

@@ -10,15 +10,15 @@
 //! when this node comes back and the client is gone, the place is not its own any more.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::http::connection::DisconnectSignal;
-use crate::http::request::ApiError;
-use crate::http::request::access_log::log_late;
 use crate::node::{Consistency, Handle, ReadError, WriteError};
+use crate::service::context::log_late;
+use crate::service::error::ApiError;
 use crate::tasks;
 use state::{Applied, Claim, Command};
 
@@ -79,24 +79,20 @@ impl QueuedLock {
     pub(crate) async fn wait(
         &self,
         new_lease_ttl: Option<Duration>,
-        disconnect: Option<&DisconnectSignal>,
+        disconnected: impl Future<Output = ()>,
     ) -> Result<Claim, WaitError> {
-        let disconnected = || async {
-            match disconnect {
-                Some(disconnect) => disconnect.disconnected().await,
-                None => std::future::pending().await,
-            }
-        };
+        let mut disconnected = pin!(disconnected);
         let ended = tokio::select! {
             biased;
             result = self.watch() => result,
             why = self.handle.leaving() => Err(WaitError::Unreadable(why.into())),
-            () = disconnected() => Err(WaitError::Disconnected),
+            () = &mut disconnected => Err(WaitError::Disconnected),
             () = sleep_until(self.deadline) => Err(WaitError::TimedOut),
             never = self.keep_alive(new_lease_ttl) => match never {},
         };
-        let is_over = matches!(ended, Err(WaitError::Disconnected | WaitError::TimedOut));
-        if is_over && self.is_late() && timeout(NOTICE, disconnected()).await.is_ok() {
+        let is_gone = matches!(ended, Err(WaitError::Disconnected));
+        let timed_out = matches!(ended, Err(WaitError::TimedOut));
+        if self.is_late() && (is_gone || timed_out && timeout(NOTICE, disconnected).await.is_ok()) {
             return Err(WaitError::Removed);
         }
         ended

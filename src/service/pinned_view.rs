@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use crate::http::request::Edge;
+use super::context::Edge;
 use crate::node::Handle;
 use crate::tasks;
 use state::View;

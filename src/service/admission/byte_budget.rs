@@ -8,24 +8,16 @@
 //! for each other, so one of them at a time may exceed the limit.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
-use std::pin::{Pin, pin};
+use std::net::{IpAddr, Ipv6Addr};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use axum::body::{Body, HttpBody};
-use axum::http::HeaderMap;
-use axum::response::Response;
 use bytes::Bytes;
-use futures_util::future::OptionFuture;
-use hyper::body::{Frame, SizeHint};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::edge::Edge;
-use super::error::ApiError;
-use super::extract;
-use crate::http::connection::{Streams, address_group, limit_reached};
+use super::limit_reached;
+use crate::service::error::ApiError;
 
 /// A waiting body has about this many unread bytes in its connection.
 const UNREAD: u64 = 128 << 10;
@@ -93,6 +85,11 @@ impl ByteBudget {
         ByteShare { of: self.clone(), client: client.map(address_group), bytes: 0, excess: None }
     }
 
+    #[cfg(test)]
+    pub(crate) fn total(&self) -> u64 {
+        self.used().total
+    }
+
     fn used(&self) -> MutexGuard<'_, Used> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -120,17 +117,17 @@ impl ByteShare {
         self.try_grow_to(bytes).inspect_err(|_| limit_reached(self.of.name))
     }
 
-    /// Like [`Self::grow_to`], but waits for room for at most `timeout`. `streams` are those of the
-    /// connection that the bytes come from.
-    async fn wait_to_grow(
+    /// Like [`Self::grow_to`], but waits for room for at most `timeout`. The output of `on_wait`
+    /// is held while it waits.
+    pub(crate) async fn wait_to_grow(
         &mut self,
         bytes: u64,
-        streams: Option<&Streams>,
+        on_wait: impl Future,
         timeout: Duration,
     ) -> Result<(), ApiError> {
         if self.excess.is_none() && self.try_grow_to(bytes).is_err() {
             // Boxed, so that other requests do not pay for its size.
-            drop(Box::pin(tokio::time::timeout(timeout, self.wait_for_room(bytes, streams))).await);
+            drop(Box::pin(tokio::time::timeout(timeout, self.wait_for_room(bytes, on_wait))).await);
         }
         if self.excess.is_some() {
             self.set(bytes);
@@ -138,10 +135,10 @@ impl ByteShare {
         self.grow_to(bytes)
     }
 
-    async fn wait_for_room(&mut self, bytes: u64, streams: Option<&Streams>) {
+    async fn wait_for_room(&mut self, bytes: u64, on_wait: impl Future) {
         let budget = Arc::clone(&self.of);
         let Ok(_waiting) = budget.waiting.try_acquire() else { return };
-        let _paused = OptionFuture::from(streams.map(Streams::pause)).await;
+        let _paused = on_wait.await;
         let mut excess = pin!(Arc::clone(&budget.excess).acquire_owned());
         loop {
             let freed = budget.freed.notified();
@@ -155,7 +152,7 @@ impl ByteShare {
         }
     }
 
-    fn try_grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
+    pub(crate) fn try_grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
         if counted(bytes) <= counted(self.bytes) {
             self.bytes = self.bytes.max(bytes);
             return Ok(());
@@ -190,17 +187,8 @@ impl ByteShare {
         }
     }
 
-    /// Counts the body of a response until the connection has sent it. From now on the share has
-    /// the size of that body, but leaves room for other clients. A response that exists is not
-    /// refused any more.
-    pub(crate) fn hold(self, response: Response) -> Response {
-        if response.body().size_hint().lower() <= Self::SMALL as u64 {
-            return response;
-        }
-        response.map(|body| Body::new(CountedBody { body, share: Some(self) }))
-    }
-
-    /// Like [`Self::hold`], until the last reference to these bytes is dropped.
+    /// Counts `bytes` until the last reference to them is dropped. This never fails, because a
+    /// response that is already built is not rejected, but it leaves capacity for other clients.
     pub(crate) fn count(mut self, bytes: Bytes) -> Bytes {
         if bytes.len() <= Self::SMALL {
             return bytes;
@@ -232,13 +220,6 @@ impl Drop for ByteShare {
     }
 }
 
-/// A body whose first frame, which is all of it, takes the share along. The connection drops the
-/// body when it has the last frame, and the frame when it is sent.
-struct CountedBody {
-    body: Body,
-    share: Option<ByteShare>,
-}
-
 /// Bytes that are counted until the last reference to them is dropped.
 struct CountedBytes {
     bytes: Bytes,
@@ -251,95 +232,19 @@ impl AsRef<[u8]> for CountedBytes {
     }
 }
 
-impl HttpBody for CountedBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        let Some(share) = self.share.take() else { return Poll::Ready(frame) };
-        Poll::Ready(
-            frame.map(|frame| frame.map(|frame| frame.map_data(|bytes| share.count(bytes)))),
-        )
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// What a body does when the budget has no room for its next bytes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Patience<'a> {
-    /// It is rejected.
-    None,
-    /// It waits for so long in total, among these streams of HTTP/2.
-    Waits(Duration, Option<&'a Streams>),
-}
-
-impl Edge {
-    /// An empty share, which grows as the request stores bytes.
-    pub(crate) fn share(&self) -> ByteShare {
-        self.byte_budget.share(self.origin.remote.map(|remote| remote.ip()))
-    }
-
-    /// Reads a body that may be large. Keep the share until the request is answered.
-    pub(crate) async fn body(
-        &self,
-        headers: &HeaderMap,
-        body: Body,
-        limit: u64,
-    ) -> Result<(Bytes, ByteShare), ApiError> {
-        let mut share = self.share();
-        let bytes = self.body_into(&mut share, headers, body, limit, Patience::None).await?;
-        Ok((bytes, share))
-    }
-
-    /// Reads such a body, and counts it in `share`.
-    pub(crate) async fn body_into(
-        &self,
-        share: &mut ByteShare,
-        headers: &HeaderMap,
-        body: Body,
-        limit: u64,
-        patience: Patience<'_>,
-    ) -> Result<Bytes, ApiError> {
-        let mut reader = extract::BodyReader::new(headers, body, limit, &self.config.http);
-        let mut waited = Duration::ZERO;
-        let read = async {
-            while let Some(bytes) = reader.next_length(waited).await? {
-                match (share.try_grow_to(bytes), patience) {
-                    (Ok(()), _) => {}
-                    (Err(_), Patience::None) => share.grow_to(bytes)?,
-                    (Err(_), Patience::Waits(timeout, streams)) => {
-                        let start = Instant::now();
-                        share.wait_to_grow(bytes, streams, timeout.saturating_sub(waited)).await?;
-                        waited += start.elapsed();
-                    }
-                }
-            }
-            Ok(())
-        };
-        read.await.inspect_err(|error| {
-            if let ApiError::TooLarge { .. } = error {
-                let is_value = limit == self.config.limits.value;
-                limit_reached(if is_value { "limits.value" } else { "limits.txn_bytes" });
-            }
-        })?;
-        Ok(reader.finish())
+/// The key to count an address under. A client with one IPv6 address usually has the whole /64.
+pub(crate) fn address_group(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V4(address) => IpAddr::V4(address),
+        IpAddr::V6(address) => {
+            let [a, b, c, d, ..] = address.segments();
+            IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0))
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::BodyExt as _;
 
     use super::*;
 
@@ -390,25 +295,5 @@ mod tests {
         assert_eq!(two.grow_to(20_000), refused, "both are the same client");
         assert_eq!(two.grow_to(ByteShare::SMALL as u64), Ok(()), "a small request is served");
         assert_eq!(of.share(client("10.0.0.1")).grow_to(30_000), Ok(()), "others have room");
-    }
-
-    #[tokio::test]
-    async fn an_answer_counts_until_it_is_sent() {
-        let of = Arc::new(ByteBudget::new(100_000, 25_000));
-        let mut share = of.share(None);
-        share.reserve(7).expect("room");
-        let response = share.hold(Response::new(Body::from(vec![b'x'; 50_000])));
-        let mut body = response.into_body();
-        assert_eq!(body.size_hint().exact(), Some(50_000));
-        let frame = body.frame().await.expect("a frame").expect("no error");
-        drop(body);
-        assert_eq!(of.used().total, 50_000, "the connection has yet to send it");
-        drop(frame);
-        assert_eq!(of.used().total, 0);
-        let mut share = of.share(None);
-        share.reserve(50_000).expect("room");
-        let short = share.hold(Response::new(Body::from("short")));
-        assert_eq!(of.used().total, 0, "a short answer is not counted");
-        drop(short);
     }
 }

@@ -1,6 +1,9 @@
 //! Which permissions a request needs. This is the only place that decides it: every route checks
 //! them here before it does anything.
 
+#[cfg(test)]
+mod coverage;
+
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,19 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::edge::Edge;
-use super::error::ApiError;
-use crate::auth::{Caller, Denied, Directory};
-pub(crate) use crate::auth::{Need, Verb};
-use crate::logs::Trace;
+use crate::auth::{Caller, Denied, Directory, Need, Verb};
 use crate::node::wall_ms;
+use crate::service::context::Edge;
+use crate::service::error::ApiError;
 use state::{Command, Conditions, KeyRange, Op, Request, Txn, Write};
 
 /// How often the expiry of a token is compared with the clock.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// All that a command needs. A revoked lease also deletes keys that the command does not name.
-/// Those are checked where the lease is revoked, see `check_lease_keys`.
+/// Those are checked where the lease is revoked, see `leases::check_keys`.
 pub(crate) fn needs(request: &Request) -> Vec<Need> {
     let key = |verb, key: &[u8]| Need::new(verb, KeyRange::key(key));
     let mut needs = match &request.command {
@@ -151,12 +152,6 @@ impl Edge {
         self.precheck(&needs)
     }
 
-    /// Whether the caller may read this key. This filters responses, so it is not written to the
-    /// audit log.
-    pub(crate) fn can_read(&self, key: &[u8]) -> bool {
-        self.check(&[Need::new(Verb::Read, KeyRange::key(key))]).is_ok()
-    }
-
     /// Returns why, once the caller may not do this any more, because its credentials expired, were
     /// removed or grant less. For requests that wait, and for answers that take long. Without
     /// `needs` only the credentials count.
@@ -203,7 +198,11 @@ impl Edge {
 }
 
 /// Checks what the caller may do now. It may be less than when the request came.
-fn check(directory: &Directory, caller: &Caller, needs: &[Need]) -> Result<(), ApiError> {
+pub(crate) fn check(
+    directory: &Directory,
+    caller: &Caller,
+    needs: &[Need],
+) -> Result<(), ApiError> {
     let now_ms = wall_ms();
     directory.allow(caller, needs, now_ms).map_err(|denied| match denied {
         Denied::Unauthenticated => ApiError::Unauthenticated,
@@ -213,13 +212,6 @@ fn check(directory: &Directory, caller: &Caller, needs: &[Need]) -> Result<(), A
             ApiError::Forbidden(needs.iter().find(is_denied).map_or("", |need| need.verb.as_str()))
         }
     })
-}
-
-impl Edge {
-    /// The request id, for problems that are written into a response that has begun.
-    pub(crate) fn request_id(&self) -> &str {
-        self.origin.trace.as_deref().map_or("", Trace::request_id)
-    }
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::authorize::{Verb, needs};
+use super::needs;
+use crate::auth::Verb;
 use raft::types::{EntryKind, Index, LogId, Term};
 use state::{
     Applied, Command, Compare, Conditions, Content, Fence, Found, Keep, KeyRange, Lifetime, Op,
     OpResult, Query, RULES, Reason, Request, Subject, Tags, Txn, View, Write,
 };
-use store::testing::Rng;
-use store::testing::empty_db;
+use store::testing::{Rng, empty_db};
 use store::{Db, Entry};
 
 /// A state machine and the newest view of it.

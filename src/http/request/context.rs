@@ -1,0 +1,21 @@
+//! Gives each handler the context of its request.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+
+use crate::http::connection::Arrival;
+use crate::service::{Edge, Origin};
+
+impl FromRequestParts<Self> for Edge {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, server: &Self) -> Result<Self, Infallible> {
+        let origin = parts.extensions.get::<Arc<Origin>>().cloned().unwrap_or_else(|| {
+            Arc::new(Origin { remote: Arrival::address(&parts.extensions), ..Origin::default() })
+        });
+        Ok(server.for_request(origin))
+    }
+}

@@ -1,0 +1,27 @@
+//! `redirect=true`: sends the client to the leader instead of forwarding its request.
+
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::http::request::extract::redirect_target;
+use crate::service::{ApiError, Edge};
+
+/// The redirect for a client that asked to be sent to the leader. `None`: answer the request
+/// here. So is a request with a token, because clients drop it on the way to another host.
+pub(crate) fn leader_redirect(
+    edge: &Edge,
+    wanted: Option<bool>,
+    uri: &Uri,
+) -> Result<Option<Response>, ApiError> {
+    if wanted != Some(true)
+        || edge.handle.status().leader == Some(edge.handle.id())
+        || edge.origin.caller.has_token()
+    {
+        return Ok(None);
+    }
+    let leader =
+        edge.handle.leader_url().ok_or(ApiError::NoLeader("there is no leader to redirect to"))?;
+    let target = redirect_target(uri);
+    let location = format!("{}{target}", leader.trim_end_matches('/'));
+    Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()))
+}

@@ -1,0 +1,244 @@
+//! The audit log's record of a request: what the caller was allowed to do, and the outcome.
+//!
+//! The node that received the request from the client writes the lines, because only that node
+//! knows the caller. The leader writes nothing for a relayed request.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::auth::txn_needs;
+use super::context::Edge;
+use super::error::ApiError;
+use crate::auth::{Need, Verb};
+use crate::logs::{Audit, Line};
+use api::answers::Outcome;
+use state::{Applied, Command, KeyRange, Op, OpResult, Txn};
+
+/// The outcome of an allowed action, with the reason if it was not done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Done,
+    NotDone(&'static str),
+    Unknown(&'static str),
+}
+
+impl Ending {
+    pub(crate) fn of(error: Option<&ApiError>) -> Self {
+        error.map_or(Self::Done, |error| match error.outcome() {
+            Outcome::NotApplied => Self::NotDone(error.code()),
+            Outcome::Unknown => Self::Unknown(error.code()),
+        })
+    }
+}
+
+/// What an API knows about a request before it is parsed.
+#[derive(Debug)]
+pub(crate) struct AuditedRequest {
+    /// The fields that all lines of the request share.
+    pub(crate) line: Line,
+    pub(crate) path: String,
+    pub(crate) is_read_only: bool,
+    /// Another node relayed the request, and writes the lines.
+    pub(crate) is_relayed: bool,
+}
+
+/// Collects the allowed actions of one request, and writes each once its outcome is known.
+#[derive(Debug)]
+pub(crate) struct Trail {
+    audit: Audit,
+    request: AuditedRequest,
+    /// `log.audit_reads`
+    reads: bool,
+    /// `log.audit_required`
+    is_required: bool,
+    pending: Mutex<Vec<Pending>>,
+}
+
+#[derive(Debug)]
+struct Pending {
+    need: Need,
+    /// The action and its object, where the permission names no keys.
+    change: Option<(&'static str, String)>,
+}
+
+impl Trail {
+    pub(crate) fn new(edge: &Edge, request: AuditedRequest) -> Self {
+        Self {
+            audit: edge.config.audit.clone(),
+            request,
+            reads: edge.config.log.audit_reads,
+            is_required: edge.config.log.audit_required,
+            pending: Mutex::default(),
+        }
+    }
+
+    fn is_written(&self, need: &Need) -> bool {
+        match need.verb {
+            Verb::Write | Verb::Lease | Verb::Lock | Verb::Operate => !self.request.is_relayed,
+            Verb::Read => self.reads && !self.request.is_relayed,
+            Verb::Observe | Verb::Peer | Verb::Probe => false,
+        }
+    }
+
+    /// Refuses changes that could not be written down.
+    ///
+    /// # Errors
+    /// `NotAudited`.
+    pub(super) fn check(&self, needs: &[Need]) -> Result<(), ApiError> {
+        let is_change = |need: &Need| need.verb != Verb::Read && self.is_written(need);
+        if !self.is_required || self.request.is_read_only || !needs.iter().any(is_change) {
+            return Ok(());
+        }
+        self.audit.problem().map_or(Ok(()), |why| Err(ApiError::NotAudited(why)))
+    }
+
+    /// Remembers allowed actions until their outcome is known.
+    pub(super) fn allowed(&self, needs: &[Need]) {
+        let written = needs.iter().filter(|need| self.is_written(need)).cloned();
+        self.pending().extend(written.map(|need| Pending { need, change: None }));
+    }
+
+    pub(super) fn refused(&self, need: &Need) {
+        self.audit.refuse(self.line_of(need));
+    }
+
+    /// Writes a line for each pending action.
+    pub(crate) fn end(&self, replayed: bool, mut ending: impl FnMut(&Need) -> Ending) {
+        let ended = std::mem::take(&mut *self.pending());
+        for Pending { need, change } in ended {
+            let (outcome, why) = match ending(&need) {
+                Ending::Done => ("done", None),
+                Ending::NotDone(why) => ("not_done", Some(why.into())),
+                Ending::Unknown(why) => ("unknown", Some(why.into())),
+            };
+            let (action, object) = change.unzip();
+            self.audit.write(&Line {
+                allowed: true,
+                outcome: Some(outcome),
+                why,
+                replayed,
+                action,
+                object,
+                ..self.line_of(&need)
+            });
+        }
+    }
+
+    fn line_of(&self, need: &Need) -> Line {
+        let KeyRange { start, end } = &need.span;
+        Line {
+            path: (!need.verb.has_keys()).then(|| self.request.path.clone()),
+            verb: Some(need.verb.as_str()),
+            start: Some(start.escape_ascii().to_string()),
+            end: end.as_ref().map(|end| end.escape_ascii().to_string()),
+            ..self.request.line.clone()
+        }
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Vec<Pending>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A request is dropped when its client disconnects. A write that it proposed may still be applied.
+impl Drop for Trail {
+    fn drop(&mut self) {
+        self.end(false, |_| Ending::Unknown("the client went away"));
+    }
+}
+
+/// Names the action and the object of the change that was just allowed.
+pub(super) fn describe(edge: &Edge, action: &'static str, object: impl Fn() -> String) {
+    let Some(trail) = &edge.origin.trail else { return };
+    for pending in trail.pending().iter_mut().filter(|it| !it.need.verb.has_keys()) {
+        pending.change = Some((action, object()));
+    }
+}
+
+/// Names the object of a command whose permissions name no keys. Returns the command's
+/// transaction if [`applied`] will need it.
+pub(super) fn proposing(edge: &Edge, command: &Command) -> Option<Txn> {
+    edge.origin.trail.as_ref()?;
+    match command {
+        Command::Grant { id: 0, .. } => describe(edge, "grant", || "lease".into()),
+        Command::Grant { id, .. } => describe(edge, "grant", || lease_names(&[*id])),
+        Command::KeepAlive { ids } => describe(edge, "renew", || lease_names(ids)),
+        Command::Revoke { id } => describe(edge, "revoke", || lease_names(&[*id])),
+        Command::Compact { revision } | Command::CompactBefore { revision } => {
+            describe(edge, "compact", || format!("history before revision {revision}"));
+        }
+        Command::Alarm { member, raised } => {
+            let action = if *raised { "raise" } else { "clear" };
+            describe(edge, action, || format!("alarm NOSPACE of member {member}"));
+        }
+        Command::Txn(txn) => return Some(txn.clone()),
+        Command::Put { .. }
+        | Command::Delete { .. }
+        | Command::DeleteRange { .. }
+        | Command::Touch { .. }
+        | Command::Lock { .. }
+        | Command::Unlock { .. }
+        | Command::Batch(_)
+        | Command::Sweep(_) => {}
+    }
+    None
+}
+
+/// Adds what only the result reveals: the executed branches of `txn`, and the ids of new leases.
+pub(super) fn applied(edge: &Edge, txn: Option<Txn>, applied: &Applied) {
+    let Some(trail) = &edge.origin.trail else { return };
+    let mut granted = Vec::new();
+    if let Applied::Granted(lease) = applied {
+        granted.push(lease.id);
+    } else if let (Some(mut txn), Applied::Txn { succeeded, results, .. }) = (txn, applied) {
+        keep_executed(&mut txn, *succeeded, results, &mut granted);
+        trail.pending().clear();
+        trail.allowed(&txn_needs(&txn));
+    }
+    if !granted.is_empty() {
+        describe(edge, "grant", || lease_names(&granted));
+    }
+}
+
+fn keep_executed(txn: &mut Txn, succeeded: bool, results: &[OpResult], granted: &mut Vec<u64>) {
+    if succeeded { &mut txn.otherwise } else { &mut txn.then }.clear();
+    for step in txn.then.iter_mut().chain(&mut txn.otherwise).zip(results) {
+        if let (Op::Txn(inner), OpResult::Txn { succeeded, results }) = step {
+            keep_executed(inner, *succeeded, results, granted);
+        } else if let OpResult::Granted(lease) = step.1 {
+            granted.push(lease.id);
+        }
+    }
+}
+
+fn lease_names(ids: &[u64]) -> String {
+    let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
+    format!("lease {}", ids.join(", "))
+}
+
+/// Writes the pending lines of a request that continues, such as a stream.
+pub(crate) fn flush(edge: &Edge, error: Option<&ApiError>) {
+    if let Some(trail) = &edge.origin.trail {
+        trail.end(false, |_| Ending::of(error));
+    }
+}
+
+/// Writes the pending lines of a batch, each with the outcome of its own write.
+pub(super) fn flush_batch<T>(edge: &Edge, results: &[Result<T, ApiError>]) {
+    let Some(trail) = &edge.origin.trail else { return };
+    // The write permissions are pending in the order of the writes.
+    let mut endings = results.iter().map(|result| Ending::of(result.as_ref().err()));
+    trail.end(false, |need| {
+        if need.verb != Verb::Write {
+            return Ending::Done;
+        }
+        endings.next().unwrap_or(Ending::Unknown("outcome-unknown"))
+    });
+}
+
+/// Records the rejection of credentials that were in the request body.
+pub(crate) fn unknown_credentials(edge: &Edge) {
+    if let Some(trail) = &edge.origin.trail {
+        let why = Some("unknown credentials".into());
+        trail.audit.refuse(Line { why, ..trail.request.line.clone() });
+    }
+}

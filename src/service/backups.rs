@@ -1,0 +1,111 @@
+//! Streams a backup of this node.
+//!
+//! A backup pins the pages of a checkpoint, so that the database cannot reuse them. Therefore a
+//! client that stops reading is cut off. After any failure the connection is closed before the end
+//! of the body, so the file lacks its end too, and `mmapd restore` refuses it.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::context::{Edge, log_late};
+use super::error::ApiError;
+use super::reads::ReadOptions;
+use super::{audit, reads};
+use crate::auth::{Need, Verb};
+use crate::node::backup::{Backup, Description};
+use crate::node::{BackupRefused, Handle};
+use crate::tasks;
+
+/// Pieces that are read ahead of the connection. Each has up to 256 KiB.
+const READ_AHEAD: usize = 2;
+
+/// How long a client may read nothing.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+pub(crate) type Piece = io::Result<Bytes>;
+
+/// A backup holds all keys.
+pub(crate) fn permissions() -> [Need; 2] {
+    [Need::all(Verb::Read), Need::all(Verb::Operate)]
+}
+
+/// Checks the permissions for a backup, and records it in the audit log.
+pub(crate) fn authorize(edge: &Edge) -> Result<(), ApiError> {
+    edge.allow(&permissions())?;
+    audit::describe(edge, "backup", || format!("member {}", edge.handle.id()));
+    Ok(())
+}
+
+/// Starts a backup after [`authorize`]. Returns its description, the number of pieces, and the pieces.
+pub(crate) async fn begin(
+    edge: &Edge,
+    options: ReadOptions,
+) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
+    let needs = permissions();
+    edge.check(&needs)?;
+    drop(reads::view(edge, options).await?);
+    let mut backup = edge.handle.backup().await?;
+    // Once the body has begun, an error can only break it off.
+    let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
+    let backup = verified.await.map_err(|_| BackupRefused::Stopping)??;
+    let (description, count) = (backup.description().clone(), backup.pieces());
+    let (sender, pieces) = mpsc::channel(READ_AHEAD);
+    tasks::spawn(send(backup, sender, edge.handle.clone(), edge.until_revoked(needs.into())));
+    Ok((description, count, pieces))
+}
+
+/// Reads the backup piece by piece and sends it, until it is complete, the client is too slow, or
+/// the node stops, or the client loses the right to it.
+async fn send(
+    mut backup: Backup,
+    sender: mpsc::Sender<Piece>,
+    handle: Handle,
+    revoked: impl Future<Output = ApiError>,
+) {
+    let sending = async {
+        loop {
+            // Pages may have to be read from the disk, which would block the async runtime.
+            let read = tasks::spawn_blocking(move || {
+                let piece = backup.piece();
+                (backup, piece)
+            });
+            let piece = match read.await {
+                Ok((rest, Ok(Some(piece)))) => {
+                    backup = rest;
+                    piece
+                }
+                Ok((_, Ok(None))) => return None,
+                Ok((_, Err(error))) => return Some(error.to_string()),
+                Err(error) => return Some(error.to_string()),
+            };
+            match tokio::time::timeout(STALL_LIMIT, sender.send(Ok(piece))).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => return Some("the client went away".to_owned()),
+                Err(_) => return Some("the client took nothing for too long".to_owned()),
+            }
+        }
+    };
+    let failed = tokio::select! {
+        failed = sending => failed,
+        () = handle.stopped() => Some("this node is shutting down".to_owned()),
+        _ = revoked => Some("its client may not read it any more".to_owned()),
+    };
+    if let Some(why) = failed {
+        log_late!(warn, handle.trace(), %why, "a backup was not sent completely");
+        // The backup is dropped by now and pins nothing, so this may wait for the client.
+        drop(sender.send(Err(io::Error::other(why))).await);
+    }
+}
+
+impl From<BackupRefused> for ApiError {
+    fn from(error: BackupRefused) -> Self {
+        match error {
+            BackupRefused::Rebuilding => Self::Rebuilding,
+            BackupRefused::Stopping => Self::shutting_down(),
+            BackupRefused::TooSlow => Self::Draining("no checkpoint was durable in time".into()),
+        }
+    }
+}

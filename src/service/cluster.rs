@@ -1,0 +1,171 @@
+//! The status of this node and of the other members.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+
+use super::admission;
+use super::context::Edge;
+use super::error::ApiError;
+use crate::node::{MemberStatus, NodeId, RoleName, WaitsFor};
+use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
+use state::{PREVIOUS_RULES, RULES};
+
+pub(crate) fn own_status(edge: &Edge) -> StatusBody {
+    let status = edge.handle.status();
+    StatusBody {
+        id: edge.handle.id(),
+        cluster_id: status.cluster_id.clone(),
+        role: status.role.into(),
+        term: status.term,
+        leader: status.leader,
+        commit_index: status.commit_index,
+        applied_index: status.applied_index,
+        revision: status.revision,
+        last_log_index: status.last_log_index,
+        first_log_index: status.first_log_index,
+        log_size_bytes: status.log_size_bytes,
+        db_size_bytes: status.db_size_bytes,
+        db_live_bytes: status.db_live_bytes,
+        keys: status.keys,
+        alarms: alarms(&edge),
+        replaced: status.replaced.iter().map(Replaced::from).collect(),
+        version: api::VERSION.to_owned(),
+        rules: status.rules,
+        knows_rules: if status.upgrade_held { PREVIOUS_RULES.0 } else { RULES.0 },
+        upgrade_held: status.upgrade_held,
+        uptime_seconds: status.uptime_ms / 1000,
+    }
+}
+
+/// Gets `path` from the other members that are wanted, from all at once. Returns their answers,
+/// and the ids of those without one. `is_from` notices another node at a member's address.
+pub(crate) async fn ask_others<T: DeserializeOwned>(
+    edge: &Edge,
+    path: &str,
+    is_wanted: impl Fn(u64) -> bool,
+    is_from: impl Fn(&T, u64) -> bool,
+) -> (Vec<T>, Vec<u64>) {
+    let (status, timeout) = (edge.handle.status(), edge.config.raft.election_timeout);
+    let mut asked = JoinSet::new();
+    for member in status.members.iter().filter(|it| !it.is_self && is_wanted(it.id)) {
+        let (id, handle, path) = (member.id, edge.handle.clone(), path.to_owned());
+        asked.spawn(async move {
+            (id, handle.relay(NodeId(id), "GET", &path, Bytes::new(), timeout).await)
+        });
+    }
+    let (mut answers, mut missing) = (Vec::new(), Vec::new());
+    while let Some(Ok((id, answer))) = asked.join_next().await {
+        let answer = answer.ok().and_then(|it| serde_json::from_slice(&it.body).ok());
+        match answer.filter(|answer| is_from(answer, id)) {
+            Some(answer) => answers.push(answer),
+            None => missing.push(id),
+        }
+    }
+    missing.sort_unstable();
+    (answers, missing)
+}
+
+/// What the other members say of themselves, and the ids of those without an answer.
+pub(crate) async fn statuses_of_others(edge: &Edge) -> (Vec<StatusBody>, Vec<u64>) {
+    let own = edge.handle.status();
+    let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
+    ask_others(&edge, "/v1/status", |_| true, is_from).await
+}
+
+/// The alarms of the node, and those about its service.
+pub(crate) fn alarms(edge: &Edge) -> Vec<String> {
+    let status = edge.handle.status();
+    let own = [
+        ("quota", edge.handle.within_quota().is_err()),
+        ("audit", edge.config.audit.problem().is_some()),
+    ];
+    let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(name, _)| name.to_owned());
+    raised.chain(status.alarms.iter().cloned()).collect()
+}
+
+/// The cluster as this node knows it.
+pub(crate) fn local(edge: &Edge) -> ClusterBody {
+    let status = edge.handle.status();
+    let election_ms = edge.config.raft.election_timeout.as_millis();
+    let answers = |member: &MemberStatus| match (member.is_self, status.leader) {
+        (true, _) => Some(true),
+        (false, Some(leader)) if leader == edge.handle.id() => {
+            member.last_contact_ms.map(|ms| u128::from(ms) < election_ms)
+        }
+        (false, Some(leader)) => (member.id == leader).then_some(true),
+        (false, None) => member.voter.then(|| !status.silent.contains(&member.id)),
+    };
+    let members = status.members.iter().map(|member| Member {
+        id: member.id,
+        url: member.url.clone(),
+        role: match (member.is_self, member.leader, member.voter) {
+            (true, ..) => status.role.into(),
+            (false, true, _) => Role::Leader,
+            (false, false, true) => Role::Follower,
+            (false, false, false) => Role::Learner,
+        },
+        voter: member.voter,
+        incarnation: member.incarnation.clone(),
+        match_index: member.match_index,
+        next_index: member.next_index,
+        lag: member.lag,
+        last_contact_ms: member.last_contact_ms,
+        answers: answers(member),
+        version: member.version.clone(),
+        knows_rules: member.knows_rules,
+        waits_for: member.waits_for.map(|it| match it {
+            WaitsFor::Log => "log".to_owned(),
+            WaitsFor::ThirdMember => "third-member".to_owned(),
+        }),
+    });
+    ClusterBody {
+        changing: status.joint,
+        cluster_id: status.cluster_id.clone(),
+        node: edge.handle.id(),
+        term: status.term,
+        leader: status.leader,
+        rules: status.rules,
+        told_by: edge.handle.id(),
+        members: members.collect(),
+    }
+}
+
+/// The cluster with the members' progress, which only the leader knows. Falls back to [`local`].
+pub(crate) async fn from_leader(edge: &Edge) -> ClusterBody {
+    let own = local(edge);
+    let Some(leader) = own.leader.filter(|id| *id != own.node) else { return own };
+    let timeout = edge.config.raft.election_timeout;
+    let response = edge.handle.relay(NodeId(leader), "GET", "/v1/cluster", Bytes::new(), timeout);
+    match response.await.ok().and_then(|response| serde_json::from_slice(&response.body).ok()) {
+        Some(ClusterBody { node, leader, term, members, .. }) if leader == Some(node) => {
+            ClusterBody { leader, told_by: node, term, members, ..own }
+        }
+        Some(_) | None => own,
+    }
+}
+
+/// The checks of `/readyz`, each on a line, if all pass.
+pub(crate) fn readiness(edge: &Edge, wants_leader: bool) -> Result<String, ApiError> {
+    admission::check_cluster(&edge)?;
+    admission::check_available(&edge)?;
+    let status = edge.handle.status();
+    let checks = [
+        ("not draining", !edge.handle.is_draining()),
+        ("leader known", status.leader.is_some()),
+        ("caught up", status.caught_up),
+        ("is the leader", !wants_leader || status.role == RoleName::Leader),
+    ];
+    let mut text = String::new();
+    for (name, good) in checks.iter().take(if wants_leader { 4 } else { 3 }) {
+        text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
+    }
+    let Some((name, _)) = checks.iter().find(|(_, good)| !good) else { return Ok(text) };
+    let errors = edge.handle.peer_errors().into_iter();
+    let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
+    Err(match *name {
+        "leader known" => ApiError::NoCluster(format!("this node knows no leader{errors}")),
+        "caught up" => ApiError::Draining(format!("not ready: {name}: no{errors}")),
+        _ => ApiError::Draining(format!("not ready: {name}: no")),
+    })
+}

@@ -1,0 +1,147 @@
+//! The context of a request: the node, the settings, and the caller.
+
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::admission::Budgets;
+use super::audit::Trail;
+use super::error::ApiError;
+use crate::auth::Caller;
+use crate::config::Config;
+use crate::logs::Trace;
+use crate::metrics::load::Load;
+use crate::node::Handle;
+
+/// The state of every handler. Each layer and each handler gets a copy, so it is cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Edge {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) handle: Handle,
+    /// Who sent the request.
+    pub(crate) origin: Arc<Origin>,
+    /// Refuses everything, so that a test can find routes that do not check permissions.
+    #[cfg(test)]
+    pub(crate) denies: bool,
+}
+
+/// The part that is the same for all requests.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    pub(crate) budgets: Budgets,
+    pub(crate) load: Load,
+}
+
+impl Deref for Edge {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+impl Edge {
+    pub(crate) fn new(handle: Handle, config: Config) -> Self {
+        let shared =
+            Shared { budgets: Budgets::new(&config), config, load: Load::new(Instant::now()) };
+        Self {
+            shared: Arc::new(shared),
+            handle,
+            origin: Arc::default(),
+            #[cfg(test)]
+            denies: false,
+        }
+    }
+
+    /// The context of one request, derived from the server's.
+    pub(crate) fn for_request(&self, origin: Arc<Origin>) -> Self {
+        let handle = origin.trace.clone().map(|trace| self.handle.on_behalf_of(trace));
+        Self {
+            shared: Arc::clone(&self.shared),
+            handle: handle.unwrap_or_else(|| self.handle.clone()),
+            origin,
+            #[cfg(test)]
+            denies: self.denies,
+        }
+    }
+
+    /// The request id, for problems that are written into a response that has begun.
+    pub(crate) fn request_id(&self) -> &str {
+        self.origin.trace.as_deref().map_or("", Trace::request_id)
+    }
+
+    /// How long a request may take: as long as its client says, or by default.
+    pub(crate) fn timeout(&self, given: Option<Duration>) -> Result<Duration, ApiError> {
+        let limits = &self.config.limits;
+        let (timeout, most) = (given.unwrap_or(limits.request_timeout), limits.max_timeout);
+        if given.is_some() && (timeout.is_zero() || timeout > most) {
+            return Err(ApiError::BadRequest(format!(
+                "query parameter \"timeout\" lies between 1ms and {most:?}"
+            )));
+        }
+        Ok(timeout)
+    }
+}
+
+/// Where a request comes from and who sent it. The layer of its route adds this to the request.
+#[derive(Debug, Default)]
+pub(crate) struct Origin {
+    pub(crate) caller: Caller,
+    /// `None` for work that no request caused.
+    pub(crate) trace: Option<Arc<Trace>>,
+    pub(crate) remote: Option<SocketAddr>,
+    /// `None`: nothing about the request goes to an audit log.
+    pub(crate) trail: Option<Box<Trail>>,
+    pub(crate) viewed: Viewed,
+    /// Set if an earlier request with the same idempotency key has executed the write.
+    pub(crate) replay: OnceLock<Replay>,
+}
+
+/// How much of a write's first result a retry gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replay {
+    Complete,
+    /// The values were too long to store.
+    WithoutValues,
+}
+
+/// The revision of the state that an answer was read from.
+#[derive(Debug)]
+pub(crate) struct Viewed(AtomicU64);
+
+/// The answer was read from no state. An empty store has revision 0.
+const NOT_VIEWED: u64 = u64::MAX;
+
+impl Default for Viewed {
+    fn default() -> Self {
+        Self(AtomicU64::new(NOT_VIEWED))
+    }
+}
+
+impl Viewed {
+    pub(crate) fn set(&self, revision: u64) {
+        self.0.store(revision, Ordering::Relaxed);
+    }
+
+    pub(crate) fn revision(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|revision| *revision != NOT_VIEWED)
+    }
+}
+
+/// Logs something about a request whose response has already begun, so that its span is over.
+macro_rules! log_late {
+    ($level:ident, $trace:expr, $($rest:tt)*) => {{
+        let trace = $trace;
+        let trace = trace.as_deref();
+        ::tracing::$level!(
+            request_id = trace.map($crate::logs::Trace::request_id),
+            trace_id = trace.map(|trace| ::tracing::field::display(trace.trace_id())),
+            span_id = trace.map(|trace| ::tracing::field::display(trace.span_id())),
+            $($rest)*
+        );
+    }};
+}
+pub(crate) use log_late;

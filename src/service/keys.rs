@@ -1,0 +1,171 @@
+//! Writes to keys: single keys, ranges, batches and transactions.
+
+use bytes::Bytes;
+
+use super::context::Edge;
+use super::error::ApiError;
+use super::writes::{Committed, WriteOptions, propose, typed};
+use super::{admission, audit};
+use state::{
+    Applied, Command, Conditions, Content, Keep, KeyRange, Op, OpResult, OwnedRecord, Txn, Write,
+    Written,
+};
+
+#[derive(Debug)]
+pub(crate) struct Put {
+    pub(crate) key: Bytes,
+    pub(crate) content: Content,
+    pub(crate) conditions: Conditions,
+    /// Return the previous record.
+    pub(crate) prev: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Deletion {
+    pub(crate) deleted: u64,
+    pub(crate) revision: u64,
+    pub(crate) prev: Option<OwnedRecord>,
+}
+
+/// A key after its TTL was changed.
+#[derive(Debug)]
+pub(crate) struct Expiry {
+    pub(crate) mod_revision: u64,
+    pub(crate) lease: u64,
+    pub(crate) ttl_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct TxnResult {
+    pub(crate) succeeded: bool,
+    pub(crate) revision: u64,
+    pub(crate) results: Vec<OpResult>,
+}
+
+impl TryFrom<Applied> for TxnResult {
+    type Error = ApiError;
+
+    fn try_from(applied: Applied) -> Result<Self, ApiError> {
+        let Applied::Txn { succeeded, revision, results } = applied else {
+            return Err(ApiError::of(applied));
+        };
+        Ok(Self { succeeded, revision, results })
+    }
+}
+
+/// The result of one write of a batch.
+#[derive(Debug)]
+pub(crate) enum BatchWrite {
+    Put(Written),
+    Delete(Deletion),
+}
+
+impl From<Put> for Command {
+    fn from(Put { key, content, conditions, prev }: Put) -> Self {
+        let Content { value, content_type, lifetime } = content;
+        Self::Put { key, value, content_type, lifetime, conditions, prev }
+    }
+}
+
+pub(crate) async fn put(
+    edge: &Edge,
+    options: WriteOptions,
+    put: Put,
+) -> Result<Committed<Written>, ApiError> {
+    let committed = propose(edge, options, put.into()).await?;
+    typed!(committed, Applied::Put(written) => written)
+}
+
+pub(crate) async fn delete(
+    edge: &Edge,
+    options: WriteOptions,
+    key: Bytes,
+    conditions: Conditions,
+    prev: bool,
+) -> Result<Committed<Deletion>, ApiError> {
+    let committed = propose(edge, options, Command::Delete { key, conditions, prev }).await?;
+    typed!(committed, Applied::Deleted { deleted, revision, prev } =>
+        Deletion { deleted, revision, prev })
+}
+
+pub(crate) async fn delete_range(
+    edge: &Edge,
+    options: WriteOptions,
+    span: KeyRange,
+) -> Result<Committed<Deletion>, ApiError> {
+    let committed = propose(edge, options, Command::DeleteRange { span }).await?;
+    typed!(committed, Applied::Deleted { deleted, revision, prev } =>
+        Deletion { deleted, revision, prev })
+}
+
+/// Sets or removes a key's TTL.
+pub(crate) async fn set_ttl(
+    edge: &Edge,
+    options: WriteOptions,
+    key: Bytes,
+    ttl_ms: Option<u64>,
+    conditions: Conditions,
+) -> Result<Committed<Expiry>, ApiError> {
+    let committed = propose(edge, options, Command::Touch { key, ttl_ms, conditions }).await?;
+    typed!(committed, Applied::Touched { mod_revision, lease, ttl_ms } =>
+        Expiry { mod_revision, lease, ttl_ms })
+}
+
+/// Executes a transaction that writes.
+pub(crate) async fn transact(
+    edge: &Edge,
+    options: WriteOptions,
+    txn: Txn,
+) -> Result<Committed<TxnResult>, ApiError> {
+    let Committed { result, position, share } = propose(edge, options, Command::Txn(txn)).await?;
+    Ok(Committed { result: result.try_into()?, position, share })
+}
+
+/// Executes one operation of a transaction with the cheapest command that can. Returns its revision
+/// and result.
+pub(crate) async fn execute(
+    edge: &Edge,
+    options: WriteOptions,
+    op: Op,
+) -> Result<Committed<(u64, OpResult)>, ApiError> {
+    let command = if let Op::Put { key, content, keep: Keep::NOTHING, prev } = op {
+        Put { key, content, conditions: Conditions::default(), prev }.into()
+    } else if let Op::Delete { span, prev: false } = op {
+        Command::DeleteRange { span }
+    } else {
+        Command::Txn(Txn { then: vec![op], whole: true, ..Txn::default() })
+    };
+    typed!(propose(edge, options, command).await?,
+        Applied::Put(written) => (written.revision, OpResult::Put(written)),
+        Applied::Deleted { deleted, revision, .. } =>
+            (revision, OpResult::Deleted { deleted, prev: Vec::new() }),
+        Applied::Txn { revision, mut results, .. } =>
+            (revision, results.pop().ok_or(ApiError::NOT_UNDERSTOOD)?))
+}
+
+/// Executes independent writes in one log entry, and returns the result of each.
+pub(crate) async fn batch(
+    edge: &Edge,
+    options: WriteOptions,
+    writes: Vec<Write>,
+) -> Result<Vec<Result<BatchWrite, ApiError>>, ApiError> {
+    // A shutdown waits for this entry, not for the whole request.
+    let _permit = admission::request_permit(edge)?;
+    let committed = propose(edge, options, Command::Batch(writes))
+        .await
+        .and_then(|committed| typed!(committed, Applied::Batch { outcomes } => outcomes))
+        .inspect_err(|error| audit::flush(edge, Some(error)))?;
+    let results: Vec<_> = committed.result.into_iter().map(batch_write).collect();
+    audit::flush_batch(edge, &results);
+    Ok(results)
+}
+
+fn batch_write(applied: Applied) -> Result<BatchWrite, ApiError> {
+    if let Applied::Put(written) = applied {
+        Ok(BatchWrite::Put(written))
+    } else if let Applied::Deleted { deleted, revision, prev } = applied {
+        Ok(BatchWrite::Delete(Deletion { deleted, revision, prev }))
+    } else {
+        Err(ApiError::of(applied))
+    }
+}

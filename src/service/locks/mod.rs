@@ -1,0 +1,171 @@
+//! Acquiring and releasing locks with a fair queue and fencing tokens.
+
+mod queue;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::auth::{Need, Verb};
+use crate::service::context::Edge;
+use crate::service::error::ApiError;
+use crate::service::leases;
+use crate::service::writes::{Committed, WriteOptions, propose, typed};
+use queue::{QueuedLock, WaitError};
+use state::{Applied, Claim, Command, KeyRange, View};
+
+/// How long a refusal waits until this replica knows the holder that it names.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A validated request for a lock.
+pub(crate) struct LockOptions {
+    /// 0: create a lease.
+    pub(crate) lease: u64,
+    /// The time to live of the created lease.
+    pub(crate) ttl_ms: u64,
+    pub(crate) owner: String,
+    pub(crate) wait: Option<Duration>,
+}
+
+/// The leader's result for a lock request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Attempt {
+    /// Another client holds the lock, and the caller does not wait.
+    Held { token: u64 },
+    /// The caller is in the queue. With a `token` it holds the lock.
+    Queued { ticket: u64, token: Option<u64>, lease: u64 },
+}
+
+/// Requests a lock. [`claim`] then waits for it.
+pub(crate) async fn request(
+    edge: &Edge,
+    options: WriteOptions,
+    name: &Bytes,
+    lock: &LockOptions,
+) -> Result<Committed<Attempt>, ApiError> {
+    let command = Command::Lock {
+        name: name.clone(),
+        lease: lock.lease,
+        ttl_ms: lock.ttl_ms,
+        owner: lock.owner.clone(),
+        queue: lock.wait.is_some(),
+    };
+    let committed = propose(edge, options, command).await?;
+    typed!(committed,
+        Applied::Held { token } => Attempt::Held { token },
+        Applied::Locked { ticket, token, lease } => Attempt::Queued { ticket, token, lease })
+}
+
+/// Releases a lock or leaves its queue, and returns the revision. `ticket` may also be the token.
+pub(crate) async fn release(
+    edge: &Edge,
+    options: WriteOptions,
+    name: Bytes,
+    ticket: u64,
+) -> Result<Committed<u64>, ApiError> {
+    let lock_name = name.clone();
+    let own_lease = move |view: &View| {
+        let Some(lock) = view.lock(&lock_name, usize::MAX)? else { return Ok(None) };
+        let is_it = |claim: &Claim| claim.ticket == ticket || claim.token == ticket;
+        let claim = [lock.holder].into_iter().chain(lock.waiting).find(is_it);
+        // A lease that was created for the lock ends with it.
+        Ok(claim.filter(|claim| claim.lease == claim.ticket).map(|claim| claim.lease))
+    };
+    leases::check_keys(edge, options.timeout, own_lease).await?;
+    let committed = propose(edge, options, Command::Unlock { name, ticket }).await?;
+    typed!(committed, Applied::Unlocked { revision } => revision)
+}
+
+/// Turns the leader's answer into the claim, after a wait if the client is in the queue.
+pub(crate) async fn claim(
+    edge: &Edge,
+    name: &Bytes,
+    options: LockOptions,
+    attempt: Attempt,
+    disconnected: impl Future<Output = ()>,
+) -> Result<Claim, ApiError> {
+    let (ticket, token, lease) = match attempt {
+        Attempt::Queued { ticket, token, lease } => (ticket, token, lease),
+        Attempt::Held { token } => {
+            edge.handle.reached(token, HOLDER_TIMEOUT).await;
+            return Err(conflict(edge, name, Some(token)));
+        }
+    };
+    match (token, options.wait) {
+        (Some(token), _) => {
+            Ok(Claim { ticket, token, lease, owner: options.owner, since_ms: None })
+        }
+        // Another request with the same lease is waiting.
+        (None, None) => Err(conflict(edge, name, None)),
+        (None, Some(wait)) => {
+            let release_timeout = edge.config.limits.request_timeout;
+            let queued = QueuedLock::new(
+                edge.handle.clone(),
+                name.clone(),
+                ticket,
+                lease,
+                Instant::now() + wait,
+                release_timeout,
+            );
+            let new_lease_ttl = (options.lease == 0).then(|| Duration::from_millis(options.ttl_ms));
+            wait_in_queue(edge, queued, name, new_lease_ttl, disconnected).await
+        }
+    }
+}
+
+async fn wait_in_queue(
+    edge: &Edge,
+    queued: QueuedLock,
+    name: &[u8],
+    new_lease_ttl: Option<Duration>,
+    disconnected: impl Future<Output = ()>,
+) -> Result<Claim, ApiError> {
+    let needs = vec![Need::new(Verb::Lock, KeyRange::key(name))];
+    let waited = tokio::select! {
+        biased;
+        error = edge.until_revoked(needs) => Err(WaitError::Revoked(error)),
+        waited = queued.wait(new_lease_ttl, disconnected) => waited,
+    };
+    let wait_error = match waited {
+        Ok(claim) => {
+            queued.claim();
+            return Ok(claim);
+        }
+        Err(WaitError::Removed) => {
+            queued.claim();
+            return Err(ApiError::Conflict(
+                "the place in the queue is gone: its lease ended, or it was given back".into(),
+            ));
+        }
+        Err(wait_error) => wait_error,
+    };
+    let why = match wait_error {
+        WaitError::Unreadable(error) | WaitError::Revoked(error) => error,
+        WaitError::Draining => ApiError::shutting_down(),
+        WaitError::Removed | WaitError::TimedOut | WaitError::Disconnected => {
+            conflict(edge, name, None)
+        }
+    };
+    queued.leave().await.map_err(|_| {
+        ApiError::OutcomeUnknown("the place in the queue stays there until its lease ends")
+    })?;
+    Err(why)
+}
+
+/// A conflict that names the holder, if this replica knows it. `token` is the one that the
+/// leader gave.
+fn conflict(edge: &Edge, name: &[u8], token: Option<u64>) -> ApiError {
+    let known = edge.handle.stale_view().lock(name, 0).ok().flatten();
+    let holder = known.map(|lock| lock.holder);
+    let holder = holder.filter(|holder| token.is_none_or(|token| token == holder.token));
+    let token = token.or(holder.as_ref().map(|holder| holder.token));
+    let owner = holder.map(|holder| holder.owner).filter(|owner| !owner.is_empty());
+    ApiError::Conflict(match (token, owner) {
+        (Some(token), Some(owner)) => {
+            format!("{owner:?} holds this lock, with token {token}")
+        }
+        (Some(token), None) => format!("somebody holds this lock, with token {token}"),
+        (None, _) => "somebody else had this lock".into(),
+    })
+}

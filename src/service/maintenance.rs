@@ -1,0 +1,140 @@
+//! Maintenance of the history, of one node, and of upgrades.
+
+use std::time::Duration;
+
+use super::context::Edge;
+use super::error::ApiError;
+use super::operation::Operation;
+use super::writes::{Committed, WriteOptions, propose, typed};
+use super::{audit, cluster};
+use crate::logs::Filter;
+use crate::node::{CompactError, Compacted, NotCompacted, ScrubError, Scrubbed};
+use crate::tasks;
+use state::{Applied, Command, RULES};
+
+/// Drops the changes up to and including `revision`. The state at that revision stays readable.
+pub(crate) async fn compact_history(
+    edge: &Edge,
+    options: WriteOptions,
+    revision: u64,
+) -> Result<Committed<()>, ApiError> {
+    let committed = propose(edge, options, Command::Compact { revision }).await?;
+    typed!(committed, Applied::Tidied { .. } => ())
+}
+
+/// Like [`compact_history`], but a watch can still start with the changes of `revision`, as in etcd.
+pub(crate) async fn compact_history_before(
+    edge: &Edge,
+    options: WriteOptions,
+    revision: u64,
+) -> Result<Committed<()>, ApiError> {
+    let mut command = Command::CompactBefore { revision };
+    if edge.handle.stale_view().rules() < command.rules() {
+        command = Command::Compact { revision: revision.saturating_sub(1) };
+    }
+    let committed = propose(edge, options, command).await?;
+    typed!(committed, Applied::Tidied { .. } => ())
+}
+
+/// Raises or clears an operator's alarm, which stops writes. Returns whether that changed anything.
+pub(crate) async fn set_alarm(
+    edge: &Edge,
+    options: WriteOptions,
+    member: u64,
+    raised: bool,
+) -> Result<Committed<bool>, ApiError> {
+    let committed = propose(edge, options, Command::Alarm { member, raised }).await?;
+    typed!(committed, Applied::Alarmed { changed } => changed)
+}
+
+/// Rewrites this node's database file without gaps.
+pub(crate) async fn defragment(
+    Operation { edge, .. }: &Operation<'_>,
+) -> Result<Compacted, ApiError> {
+    audit::describe(edge, "defragment", || format!("member {}", edge.handle.id()));
+    Ok(edge.handle.compact().await?)
+}
+
+/// Verifies all checksums on this node's disk.
+pub(crate) async fn scrub(Operation { edge, .. }: &Operation<'_>) -> Result<Scrubbed, ApiError> {
+    audit::describe(edge, "scrub", || format!("member {}", edge.handle.id()));
+    Ok(edge.handle.scrub().await?)
+}
+
+/// Activates the newest rules although `cluster.hold_upgrade` is set.
+pub(crate) async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), ApiError> {
+    let (edge, timeout) = (operation.edge, operation.time_left());
+    audit::describe(edge, "finalize", || format!("upgrade to feature version {}", RULES.0));
+    if edge.handle.status().rules < RULES.0 {
+        let (others, missing) = cluster::statuses_of_others(&edge).await;
+        let old = others.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
+        let old = old.map(|it| format!("node {} runs version {}", it.id, it.version));
+        let missing = missing.iter().map(|id| format!("node {id} is unreachable"));
+        let reasons: Vec<String> = old.chain(missing).collect();
+        if !reasons.is_empty() {
+            return Err(ApiError::Unprocessable(format!(
+                "{}: upgrade and start all members, or remove those that are gone",
+                reasons.join(", ")
+            )));
+        }
+        if !edge.handle.finalize_upgrade(timeout).await {
+            return Err(ApiError::OutcomeUnknown("the new rules did not begin in time"));
+        }
+    }
+    Ok(())
+}
+
+/// Changes this node's log filter, for `duration` or until the configuration is reloaded.
+pub(crate) fn set_log_filter(
+    Operation { edge, .. }: &Operation<'_>,
+    filter: Filter,
+    duration: Option<Duration>,
+) {
+    audit::describe(edge, "set", || format!("log filter {filter}"));
+    let switch = edge.config.logs.clone();
+    // Logged before the change, since the new filter may suppress this line.
+    tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "the log filter is changed");
+    let change = switch.set(filter, duration);
+    if let Some(duration) = duration {
+        tasks::spawn(async move {
+            tokio::time::sleep(duration).await;
+            if switch.expire(change) {
+                let filter = switch.now().filter;
+                tracing::info!(%filter, "the log filter from the settings applies again");
+            }
+        });
+    }
+}
+
+impl From<CompactError> for ApiError {
+    fn from(error: CompactError) -> Self {
+        match error {
+            CompactError::Refused(NotCompacted::Busy) => {
+                Self::Conflict("a compaction is under way already".into())
+            }
+            CompactError::Refused(NotCompacted::Superseded) => {
+                Self::Conflict("a snapshot took the place of the database meanwhile".into())
+            }
+            CompactError::Refused(NotCompacted::NoSpace) => {
+                Self::NoSpace("the disk has no room for a second database file")
+            }
+            CompactError::Refused(NotCompacted::Damaged(why)) => Self::Damaged(why),
+            CompactError::Refused(NotCompacted::Differs) => Self::Damaged(
+                "the new file did not hold what the old one does, and was thrown away".into(),
+            ),
+            CompactError::Refused(NotCompacted::Ended) | CompactError::Stopping => {
+                Self::shutting_down()
+            }
+        }
+    }
+}
+
+impl From<ScrubError> for ApiError {
+    fn from(error: ScrubError) -> Self {
+        match error {
+            ScrubError::Busy => Self::Conflict("the disk is being read already".into()),
+            ScrubError::Failed(why) => Self::Damaged(why),
+            ScrubError::Stopping => Self::shutting_down(),
+        }
+    }
+}

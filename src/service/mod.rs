@@ -1,0 +1,31 @@
+//! The operations beneath both APIs: authorization, audit, admission, proposing, and relaying to
+//! the leader.
+//!
+//! Functions take an [`Edge`] and domain types, and fail with an [`ApiError`]. They know nothing
+//! about headers, URIs or response bodies. Every change is authorized and audited here, so an API
+//! cannot forget either.
+
+pub(crate) mod admission;
+pub(crate) mod audit;
+pub(crate) mod auth;
+pub(crate) mod backups;
+pub(crate) mod cluster;
+mod context;
+mod error;
+pub(crate) mod keys;
+pub(crate) mod leases;
+pub(crate) mod locks;
+pub(crate) mod maintenance;
+pub(crate) mod members;
+mod operation;
+mod pinned_view;
+pub(crate) mod reads;
+mod response_size;
+pub(crate) mod watches;
+mod writes;
+
+pub(crate) use context::{Edge, Origin, Replay, log_late};
+pub(crate) use error::ApiError;
+pub(crate) use operation::Operation;
+pub(crate) use pinned_view::PinnedView;
+pub(crate) use writes::{Committed, WriteOptions};

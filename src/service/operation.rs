@@ -1,0 +1,157 @@
+//! An operator's request, and how a follower relays it to the leader.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::context::Edge;
+use super::error::ApiError;
+use crate::auth::{Need, Verb};
+use crate::node::{NodeId, RelayError};
+use api::answers::{Outcome, Problem};
+
+/// Proof that the caller has the `operate` permission, and that the audit log will record the
+/// request. Every function that changes the cluster or a node takes one.
+#[derive(Debug)]
+pub(crate) struct Operation<'a> {
+    pub(super) edge: &'a Edge,
+    start: Instant,
+    /// The client's timeout. It is passed on to the leader.
+    timeout: Option<Duration>,
+    /// Another node relayed the request. It is never relayed twice.
+    is_relayed: bool,
+}
+
+/// A request as it travels to the leader. Nodes of all releases understand these REST routes.
+#[derive(Debug)]
+pub(super) struct Relay {
+    method: &'static str,
+    path: String,
+    body: Bytes,
+}
+
+impl Relay {
+    pub(super) fn new(
+        method: &'static str,
+        path: impl Into<String>,
+        body: &impl Serialize,
+    ) -> Self {
+        Self {
+            method,
+            path: path.into(),
+            body: serde_json::to_vec(body).expect("plain data").into(),
+        }
+    }
+}
+
+impl<'a> Operation<'a> {
+    pub(crate) fn authorize(edge: &'a Edge) -> Result<Self, ApiError> {
+        edge.allow(&[Need::all(Verb::Operate)])?;
+        Ok(Self { edge, start: Instant::now(), timeout: None, is_relayed: false })
+    }
+
+    pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Result<Self, ApiError> {
+        self.edge.timeout(timeout)?;
+        Ok(Self { timeout, ..self })
+    }
+
+    pub(crate) fn relayed(self, is_relayed: bool) -> Self {
+        Self { is_relayed, ..self }
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        self.timeout
+            .unwrap_or(self.edge.config.limits.request_timeout)
+            .saturating_sub(self.start.elapsed())
+    }
+
+    /// Relays the request to `leader`. Returns `None` if nothing was done and the caller should retry,
+    /// because another node may lead by now, perhaps this one.
+    pub(super) async fn relay<T: DeserializeOwned>(
+        &self,
+        leader: Option<NodeId>,
+        request: &Relay,
+    ) -> Result<Option<T>, ApiError> {
+        let handle = &self.edge.handle;
+        if let Some(leader) = leader.filter(|_| !self.is_relayed) {
+            let query = self.timeout.map(|timeout| format!("?timeout={}ms", timeout.as_millis()));
+            let target = format!("{}{}", request.path, query.unwrap_or_default());
+            match handle
+                .relay(leader, request.method, &target, request.body.clone(), self.time_left())
+                .await
+            {
+                Ok(response) if !response.is_from_follower() => {
+                    return serde_json::from_slice(&response.body)
+                        .map(Some)
+                        .map_err(|_| leader_error(&response.body));
+                }
+                Ok(_) | Err(RelayError::NotSent) => {}
+                Err(RelayError::Lost) => {
+                    return Err(ApiError::OutcomeUnknown("the leader did not answer"));
+                }
+            }
+        }
+        if self.is_relayed || self.time_left().is_zero() {
+            return Err(ApiError::NoLeader("no leader could be reached in time"));
+        }
+        handle.news(Instant::now() + self.time_left()).await;
+        Ok(None)
+    }
+}
+
+/// Decodes the leader's problem document: the inverse of [`ApiError::code`] for the errors that a
+/// relayed request can have.
+fn leader_error(body: &[u8]) -> ApiError {
+    let Ok(Problem { code, detail, outcome: Outcome::NotApplied, retryable, .. }) =
+        serde_json::from_slice(body)
+    else {
+        return ApiError::OutcomeUnknown("the leader could not confirm the change");
+    };
+    match &*code {
+        "bad-request" => ApiError::BadRequest(detail),
+        "unauthenticated" => ApiError::Unauthenticated,
+        "forbidden" => ApiError::Forbidden(Verb::Operate.as_str()),
+        "not-found" => ApiError::NotFound(detail),
+        "request-timeout" => ApiError::TooSlow,
+        "conflict" => ApiError::Conflict(detail),
+        "misdirected" => ApiError::Misdirected(detail),
+        "overloaded" => ApiError::Overloaded,
+        "not-transferred" => ApiError::NotTransferred(detail),
+        _ if retryable => ApiError::Draining(detail),
+        _ => ApiError::Unprocessable(detail),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_the_leader_survive_relaying() {
+        let with_detail = [
+            ApiError::BadRequest,
+            ApiError::NotFound,
+            ApiError::Conflict,
+            ApiError::Misdirected,
+            ApiError::NotTransferred,
+            ApiError::Unprocessable,
+        ]
+        .map(|error| error("why".into()));
+        let others = [
+            ApiError::Unauthenticated,
+            ApiError::Forbidden("operate"),
+            ApiError::TooSlow,
+            ApiError::Overloaded,
+        ];
+        let relayed =
+            |error: &ApiError| leader_error(&serde_json::to_vec(&error.problem("")).expect("JSON"));
+        for error in with_detail.iter().chain(&others) {
+            assert_eq!(&relayed(error), error);
+        }
+        assert_eq!(relayed(&ApiError::OutcomeUnknown("why")).outcome(), Outcome::Unknown);
+        assert_eq!(leader_error(b"<html>").outcome(), Outcome::Unknown);
+    }
+}

@@ -1,0 +1,119 @@
+//! Views of the state with the consistency that a client asks for.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::auth::needs;
+use super::context::Edge;
+use super::error::ApiError;
+use crate::node::Consistency;
+use state::{Applied, Command, Fence, Request, Txn, View};
+
+/// How long a read of this replica waits for the writes that this node has acknowledged.
+const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadOptions {
+    pub(crate) consistency: Consistency,
+    pub(crate) min_revision: Option<u64>,
+    pub(crate) timeout: Duration,
+}
+
+impl ReadOptions {
+    pub(crate) fn new(consistency: Consistency, timeout: Duration) -> Self {
+        Self { consistency, min_revision: None, timeout }
+    }
+}
+
+/// The state to read from, with the consistency and the revision that the client asks for.
+pub(crate) async fn view(edge: &Edge, options: ReadOptions) -> Result<View, ApiError> {
+    let ReadOptions { consistency, min_revision, timeout } = options;
+    if consistency == Consistency::Lease && !edge.config.raft.lease {
+        return Err(ApiError::Unprocessable(
+            "lease reads are not enabled; use linearizable or stale".into(),
+        ));
+    }
+    if consistency == Consistency::Stale
+        && let Some(revision) = min_revision
+        && !edge.handle.reached(revision, timeout).await
+    {
+        return Err(ApiError::NoLeader("this replica has not applied that revision in time"));
+    }
+    let view = edge.handle.view(consistency, timeout).await?;
+    // The response names this revision: a client that watched from a newer one would miss changes.
+    edge.origin.viewed.set(view.revision());
+    // That may have taken as long as the credentials were valid.
+    edge.check(&[])?;
+    // A linearizable view holds everything that was acknowledged before the request came.
+    if let Some(revision) = min_revision
+        && view.applied().0 < revision
+    {
+        return Err(ApiError::Unprocessable(format!(
+            "min_revision {revision} is still to come; {} is the newest",
+            view.revision()
+        )));
+    }
+    Ok(view)
+}
+
+/// A view that needs no quorum. It waits briefly for the writes that this node has acknowledged,
+/// because a follower acknowledges a forwarded write before it applies it.
+pub(crate) async fn local_view(edge: &Edge) -> Result<View, ApiError> {
+    edge.handle.reached(edge.handle.known_revision(), OWN_WRITES_WAIT).await;
+    view(edge, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await
+}
+
+/// Waits for all acknowledged writes, if a quorum confirms them within `timeout`.
+pub(crate) async fn try_catch_up(edge: &Edge, timeout: Duration) {
+    if edge.handle.status().leader.is_some() {
+        drop(edge.handle.view(Consistency::Linearizable, timeout).await);
+    }
+}
+
+/// Authorizes a read-only transaction, and returns a view in which its fence holds.
+pub(crate) async fn txn_view(
+    edge: &Edge,
+    options: ReadOptions,
+    txn: &Txn,
+    fence: Option<Fence>,
+) -> Result<View, ApiError> {
+    let request = Request { fence, ..Command::Txn(txn.clone()).into() };
+    edge.allow(&needs(&request))?;
+    let view = view(edge, options).await?;
+    if let Some(fence) = &request.fence {
+        let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);
+        if current != Some(fence.token) {
+            return Err(ApiError::of(Applied::Fenced { current }));
+        }
+    }
+    Ok(view)
+}
+
+/// Runs `read` in its turn, as part of a request that has to be answered by `until`.
+///
+/// # Errors
+/// `OutOfTime`, or the error of `read`.
+pub(crate) async fn long_read<T: Send + 'static>(
+    edge: &Edge,
+    until: Instant,
+    read: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let done = timeout_at(until, edge.budgets.long_reads.run(read)).await;
+    done.map_err(|_| ApiError::OutOfTime)?
+}
+
+/// Checks that the state as of `revision` is still known, and that the revision exists.
+pub(crate) fn check_kept(view: &View, revision: u64) -> Result<(), ApiError> {
+    let limit = view.revision();
+    if revision > limit {
+        return Err(ApiError::Beyond { what: "revision", limit, actual: revision });
+    }
+    check_readable(view, revision)
+}
+
+/// Checks that the state after `revision` may still be read.
+pub(crate) fn check_readable(view: &View, revision: u64) -> Result<(), ApiError> {
+    let oldest = view.oldest_revision()?;
+    if revision < oldest { Err(ApiError::Compacted { oldest }) } else { Ok(()) }
+}

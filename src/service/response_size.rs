@@ -1,0 +1,93 @@
+//! Estimates the memory for the response to a write, before the write is proposed.
+
+use super::error::ApiError;
+use state::{ANSWER_MAX, Command, Item, KeyRange, Op, View};
+use store::{Steps, StoreError};
+
+/// What a key needs in an answer beside its own bytes and those of its value.
+const ITEM_BYTES: u64 = 512;
+
+/// The estimate runs on the thread of a connection. If it takes more steps, the answer is assumed to
+/// be as large as it can be.
+const ESTIMATE_STEPS: u64 = 50_000;
+
+/// Adds up what the answer to a command will need, as far as this node can tell.
+pub(super) struct ResponseSize {
+    view: View,
+    stored: u64,
+    items: u64,
+    steps: Steps,
+}
+
+impl ResponseSize {
+    pub(super) fn of(command: &Command, view: View) -> Result<u64, ApiError> {
+        let mut size = Self { view, stored: 0, items: 0, steps: Steps::at_most(ESTIMATE_STEPS) };
+        match command {
+            Command::Put { key, prev: true, .. } | Command::Delete { key, prev: true, .. } => {
+                size.add(&KeyRange::key(key), 1)?;
+            }
+            Command::Txn(txn) => {
+                // Only one of the branches is executed.
+                let mut otherwise = Self { view: size.view.clone(), ..size };
+                size.add_steps(&txn.then)?;
+                otherwise.add_steps(&txn.otherwise)?;
+                return Ok(size.bytes().max(otherwise.bytes()));
+            }
+            Command::Put { .. }
+            | Command::Delete { .. }
+            | Command::DeleteRange { .. }
+            | Command::Touch { .. }
+            | Command::Grant { .. }
+            | Command::KeepAlive { .. }
+            | Command::Revoke { .. }
+            | Command::Lock { .. }
+            | Command::Unlock { .. }
+            | Command::Batch(_)
+            | Command::Sweep(_)
+            | Command::Compact { .. }
+            | Command::CompactBefore { .. }
+            | Command::Alarm { .. } => {}
+        }
+        Ok(size.bytes())
+    }
+
+    fn bytes(&self) -> u64 {
+        self.stored + self.items * ITEM_BYTES
+    }
+
+    fn add_steps(&mut self, steps: &[Op]) -> Result<(), ApiError> {
+        for step in steps {
+            match step {
+                Op::Put { key, prev: true, .. } => self.add(&KeyRange::key(key), 1)?,
+                Op::Delete { span, prev: true } => self.add(span, u64::MAX)?,
+                Op::Get { span, limit } => self.add(span, *limit)?,
+                Op::Query(query) => self.add(&query.span, query.limit)?,
+                Op::Txn(inner) => {
+                    self.add_steps(&inner.then)?;
+                    self.add_steps(&inner.otherwise)?;
+                }
+                Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. } => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the first keys of a range, up to the limit of an answer.
+    fn add(&mut self, range: &KeyRange, mut limit: u64) -> Result<(), ApiError> {
+        let most = ANSWER_MAX as u64;
+        if limit == 0 || self.stored >= most {
+            return Ok(());
+        }
+        let scanned = self.view.scan_within(&mut self.steps, range, |Item { key, record }| {
+            self.stored += (key.len() + record.encoded_len()) as u64;
+            self.items += 1;
+            limit -= 1;
+            limit > 0 && self.stored < most
+        });
+        if let Err(StoreError::OverBudget) = scanned {
+            self.stored = most;
+            return Ok(());
+        }
+        Ok(scanned?)
+    }
+}

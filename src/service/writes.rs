@@ -1,0 +1,107 @@
+//! The path of every write: authorize, reserve memory, propose, audit.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::admission::ByteShare;
+use super::auth::needs;
+use super::context::{Edge, Replay};
+use super::error::ApiError;
+use super::response_size::ResponseSize;
+use super::{admission, audit};
+use crate::node::{Seen, WriteError};
+use raft::types::Rules;
+use state::{Applied, Command, Fence, Idempotency, PREVIOUS_RULES, Request};
+
+/// What a write has beside its command.
+#[derive(Debug)]
+pub(crate) struct WriteOptions {
+    pub(crate) timeout: Duration,
+    pub(crate) fence: Option<Fence>,
+    pub(crate) idempotency_key: Option<Bytes>,
+    /// Counts the request body. The response is added to it.
+    pub(crate) share: Option<ByteShare>,
+}
+
+impl WriteOptions {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self { timeout, fence: None, idempotency_key: None, share: None }
+    }
+
+    pub(crate) fn with_share(self, share: ByteShare) -> Self {
+        Self { share: Some(share), ..self }
+    }
+}
+
+/// The result of a write that succeeded.
+#[derive(Debug)]
+pub(crate) struct Committed<T> {
+    pub(crate) result: T,
+    /// The leader's revision and clock when it applied the write. This node may be behind.
+    pub(crate) position: Seen,
+    /// Memory reserved for the response.
+    pub(crate) share: ByteShare,
+}
+
+/// Converts a `Committed<Applied>` to the result that its command has on success. Every other
+/// result becomes an error.
+macro_rules! typed {
+    ($committed:expr, $($success:pat => $result:expr),+) => {{
+        let $crate::service::writes::Committed { result, position, share } = $committed;
+        match result {
+            $($success => Ok($crate::service::writes::Committed { result: $result, position, share }),)+
+            failure => Err($crate::service::error::ApiError::of(failure)),
+        }
+    }};
+}
+pub(super) use typed;
+
+/// Replicates `command` on behalf of the caller. Memory for the response is reserved first, because
+/// an applied write can no longer be rejected.
+pub(super) async fn propose(
+    edge: &Edge,
+    options: WriteOptions,
+    command: Command,
+) -> Result<Committed<Applied>, ApiError> {
+    let WriteOptions { timeout, fence, idempotency_key, share } = options;
+    let mut request = Request { fence, ..command.into() };
+    // The fingerprint detects the reuse of a key for a different request.
+    request.once = idempotency_key.map(|key| Idempotency {
+        key,
+        fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
+    });
+    edge.allow(&needs(&request))?;
+    let txn = audit::proposing(edge, &request.command);
+    let mut share = share.unwrap_or_else(|| admission::share(edge));
+    share.reserve(ResponseSize::of(&request.command, edge.handle.stale_view())?)?;
+    request.owner = edge.owner();
+    wait_for_rules(edge, request.command.rules(), timeout).await?;
+    let (mut result, position) = edge.handle.propose_seen(request, timeout).await?;
+    if let Applied::Replayed(first) = result {
+        let replay;
+        (result, replay) = if let Applied::WithoutValues(rest) = *first {
+            (*rest, Replay::WithoutValues)
+        } else {
+            (*first, Replay::Complete)
+        };
+        edge.origin.replay.get_or_init(|| replay);
+    }
+    audit::applied(edge, txn, &result);
+    Ok(Committed { result, position, share })
+}
+
+/// A cluster begins the newest rules a moment after its last member has them.
+async fn wait_for_rules(edge: &Edge, rules: Rules, timeout: Duration) -> Result<(), ApiError> {
+    if rules == Rules::FIRST || edge.handle.until(timeout, |view| view.rules() >= rules).await {
+        return Ok(());
+    }
+    let status = edge.handle.status();
+    status.leader.ok_or(WriteError::NoLeader)?;
+    let remedy = if status.upgrade_held && rules > PREVIOUS_RULES {
+        "the upgrade is held until `mmapctl cluster upgrade --finalize`"
+    } else {
+        "upgrade and start all members first"
+    };
+    Err(ApiError::Unprocessable(format!("this request needs rules {}: {remedy}", rules.0)))
+}
