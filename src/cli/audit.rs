@@ -13,7 +13,7 @@ use super::exit::{Exit, Fatal};
 use crate::config::Config;
 use store::disk::parent;
 
-/// Opens the audit log, if there is to be one, and starts to write it.
+/// Opens the audit log, if one is configured, and starts its writer.
 pub(super) fn start(config: &Config) -> Result<(), Fatal> {
     let path = &config.log.audit;
     if path.as_os_str().is_empty() {

@@ -14,13 +14,13 @@ use crate::node::backup::Backup;
 use crate::node::node_ids;
 use crate::node::offline::{Files, OfflineError, Saved};
 
-/// Writes a backup for `mmapd restore`, as GET /v1/backup does, from the files of a node that is
-/// not running, which are only read. It has all entries of the node's log. This is for the last
-/// node of a cluster whose majority is lost for good: while a majority can still be started,
-/// start it and use GET /v1/backup.
+/// Writes a backup for `mmapd restore` from the files of a stopped node, without changing them. The
+/// backup includes all entries of the node's log. Use this for the last node of a cluster that has
+/// permanently lost its quorum. If a quorum can still be started, start it and use GET /v1/backup.
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupArgs {
-    /// The file to write, which must not exist. The folder needs room for a copy of the database
+    /// The file to write, which must not exist. Its directory needs space for a copy of the
+    /// database
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]

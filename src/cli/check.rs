@@ -31,8 +31,8 @@ pub(super) fn check(args: &CheckArgs) -> Result<Exit, Fatal> {
     Ok(if checked.findings.is_empty() { Exit::Normal } else { Exit::Corrupt })
 }
 
-/// The message for files that a node could not start with. A node alone cannot get its data from
-/// others, so it must not be told to remove them. What helps it depends on what is whole.
+/// Explains why the node cannot start with its files. A single node cannot recover from peers, so
+/// it must not be told to remove them. The advice depends on which files are intact.
 pub(super) fn explain(error: StoreError, config: &Config) -> Fatal {
     let StoreError::Corrupt { .. } = &error else { return error.into() };
     let checked = Files::open(&config.storage.db, &config.storage.log)

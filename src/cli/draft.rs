@@ -1,5 +1,4 @@
-//! A file that gets its name only when it is complete. Until then it has a temporary name beside
-//! it.
+//! Writes a file under a temporary name, and renames it once it is complete.
 
 use std::fs::{self, File};
 use std::hash::BuildHasher;
@@ -36,12 +35,11 @@ impl Draft {
         }
     }
 
-    /// The temporary path.
     pub(crate) fn path(&self) -> &Path {
         &self.part
     }
 
-    /// Gives the file its name, durably. An existing file is never replaced.
+    /// Renames the file durably. An existing file is never replaced.
     ///
     /// # Errors
     /// `AlreadyExists`, or those of the file system.

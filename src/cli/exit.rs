@@ -20,7 +20,7 @@ pub enum Exit {
     Failure = 1,
     /// The command line is invalid.
     Usage = 2,
-    /// Data is damaged and cannot be repaired here. Restarting does not help.
+    /// Data is corrupt and cannot be repaired here. Restarting does not help.
     Corrupt = 65,
     /// The disk failed; a failed sync is fatal. A restart recovers everything that was
     /// acknowledged.
@@ -68,10 +68,10 @@ impl From<ConfigError> for Fatal {
     }
 }
 
-/// Where the store names a file, this stands for entries that the leader sent.
+/// The pseudo path in store errors about entries that the leader sent.
 const FROM_LEADER: &str = "entries from the leader";
 
-/// What helps after an error of the operating system. Whoever runs the node has to be able to do it.
+/// Advice for an I/O error that the user running the node can follow.
 fn remedy_of_io(action: &str, file: &str, source: &io::Error) -> String {
     let kind = source.kind();
     if kind == io::ErrorKind::NotFound {
@@ -137,7 +137,7 @@ impl From<StoreError> for Fatal {
                 Exit::Corrupt,
                 "keep the files; `mmapd check` says what is lost, and what can be done",
             ),
-            // Whoever changes cluster.id instead gets a second cluster that serves clients.
+            // Changing cluster.id instead would create a second cluster that serves clients.
             StoreError::Foreign { wanted, .. } if wanted.contains("cluster.id") => (
                 Exit::Config,
                 "mount its volume, or correct storage.db and storage.log; change cluster.id only if \

@@ -14,10 +14,9 @@ use crate::config::show_duration;
 use crate::node::node_ids;
 use crate::node::offline::Newest;
 
-/// {"key":"value",...} in order, of the newest state that is certain: the last checkpoint and
-/// what the log holds beyond it; all of that for a node alone, else what is known to be
-/// committed - so give the --config of a node that has peers. A key that ends by itself is written
-/// as {"key":{"value":"...","ttl":"30s"}}.
+/// Prints {"key":"value",...} in key order, from the last checkpoint and the log after it. A single
+/// node uses its whole log, and a cluster member only the entries known to be committed, so pass
+/// the node's --config. A key with a TTL is written as {"key":{"value":"...","ttl":"30s"}}.
 #[derive(Debug, clap::Args)]
 pub(super) struct ExportArgs {
     #[command(flatten)]

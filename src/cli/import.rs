@@ -13,11 +13,10 @@ use api::text::not_text;
 
 const NOTHING: &str = "there are no keys in it, and an empty store needs no import";
 
-/// Makes a store that does not exist yet, with the node and the paths of the settings, from the keys
-/// that `mmapd export`, `mmapd dump`, `mmapctl ls --values -o json`,
-/// `etcdctl get --prefix '' -w json` or `consul kv export` wrote, or from {"key":"value",...}. Of a
-/// key that comes twice the last value wins, and the last line says how many there were. `mmapd load`
-/// writes the same files into a running cluster.
+/// Creates a new store at the configured paths from the output of `mmapd export`, `mmapd dump`,
+/// `mmapctl ls --values -o json`, `etcdctl get --prefix '' -w json` or `consul kv export`, or from
+/// {"key":"value",...}. For a duplicate key the last value wins, and the summary counts the
+/// duplicates. `mmapd load` writes the same files into a running cluster.
 #[derive(Debug, clap::Args)]
 pub(super) struct ImportArgs {
     /// The file with the keys; - for standard input
@@ -26,11 +25,10 @@ pub(super) struct ImportArgs {
     /// Lines are recognised without it, since version 0.2.0
     #[arg(long = "lines", hide = true)]
     _lines: bool,
-    /// Take what there is of an export that was cut off or has damaged parts
+    /// Import the readable part of a truncated or corrupt export
     #[arg(long)]
     incomplete: bool,
-    /// Also take keys that a lease of etcd or a session of Consul held; they stay until somebody
-    /// deletes them
+    /// Also import keys held by an etcd lease or a Consul session; they become permanent
     #[arg(long)]
     leased: bool,
     #[command(flatten)]
@@ -116,7 +114,7 @@ impl From<ImportError> for Fatal {
 
 /// Why not all keys were imported.
 enum Problem {
-    /// There are no keys in it, some are missing, or something is wrong at a place that it names.
+    /// The input is empty, incomplete or malformed.
     Content(String),
     Read(io::Error),
     Import(ImportError),
@@ -138,7 +136,7 @@ impl From<ReadError<ImportError>> for Problem {
     }
 }
 
-/// How many keys are not in the store as they were exported.
+/// Counts the keys that were skipped or changed during the import.
 #[derive(Default)]
 struct Others {
     leased: u64,
@@ -160,7 +158,7 @@ fn build(
         }
     };
     let (dir, file) = leftovers(config);
-    // What is left of the folder is not part of a store. The next import would remove it too.
+    // What is left of the directory is not part of a store. The next import would remove it too.
     let _ = fs::remove_dir_all(dir);
     let _ = fs::remove_file(&file);
     let _ = fs::remove_file({

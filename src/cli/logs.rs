@@ -13,7 +13,6 @@ use tracing_subscriber::{Layer, reload};
 use crate::config::{Config, Format};
 use crate::logs::Filter;
 
-/// Starts the logs.
 pub(super) fn init(config: &Config) {
     let (filter, switch) = reload::Layer::new(lines(&config.logs.now().filter));
     let lines = tracing_subscriber::fmt::layer().with_writer(crate::logs::stderr);
@@ -35,9 +34,9 @@ fn lines(filter: &Filter) -> UncachedFilter {
 
 /// A filter that `tracing` asks again for each line, except for targets that are never written.
 ///
-/// Each layer stores the last answer of its filter for the current thread, and reads it when a line
-/// is written. `enabled!` and the bridge from the crate `log` ask a filter without writing a line.
-/// The next line that is always enabled would then find that answer and be lost.
+/// Each layer caches its filter's last decision per thread, and reads it when an event is written.
+/// `enabled!` and the bridge from the `log` crate query a filter without writing an event. The next
+/// always-enabled event would then find that stale decision and be lost.
 struct UncachedFilter(Targets);
 
 impl<S: Subscriber> LayerFilter<S> for UncachedFilter {

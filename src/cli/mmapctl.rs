@@ -17,7 +17,7 @@ use super::{Draft, Fatal, RestoreArgs, Verified, restore, verify, verify_transfe
 use crate::auth::is_secret;
 use crate::node::backup::{BackupReader, Description};
 
-/// Reads, writes and looks after a mmapd cluster.
+/// Read, write and administer an mmapd cluster.
 #[derive(Parser, Debug)]
 #[command(name = "mmapctl", version, max_term_width = 100, after_help = ctl::HELP)]
 struct Cli {
@@ -31,21 +31,20 @@ struct Cli {
 enum Command {
     #[command(flatten)]
     Client(ctl::Command),
-    /// Saves all keys to a file.
+    /// Save all keys to a backup file.
     #[command(visible_alias = "save")]
     Backup(Backup),
-    /// Makes the files of a new cluster from a backup, on this machine.
+    /// Create the files of a new cluster from a backup, on this machine.
     Restore(RestoreArgs),
-    /// Is a backup whole?
+    /// Verify a backup's integrity.
     Verify(Verify),
-    /// Prints what lets a shell complete commands.
+    /// Print a shell completion script.
     Completions(Completions),
-    /// Prints the manual page.
+    /// Print the manual page.
     Man(Man),
 }
 
-/// Does this command line of `mmapd` ask for a client command? Options of the client may stand before
-/// it.
+/// Whether this `mmapd` command line names a client command, possibly after client options.
 pub(super) fn is_client_command(args: &[OsString]) -> bool {
     let command = Cli::command();
     let takes_value = |option: &str| {
@@ -132,7 +131,7 @@ fn without_empty_variable(arg: Arg) -> Arg {
     if is_empty { arg.env(None::<&'static str>) } else { arg }
 }
 
-/// Prints what the parser says: help, or a mistake.
+/// Prints the parser's help or usage error.
 fn report(error: &clap::Error) -> ExitCode {
     // The parser quotes what it does not understand.
     if error.to_string().lines().any(is_secret) {
@@ -145,8 +144,7 @@ fn report(error: &clap::Error) -> ExitCode {
     if error.use_stderr() { ctl::USAGE.into() } else { ExitCode::SUCCESS }
 }
 
-/// The argument that names a file or a node, and has a secret in place of the name. Later messages
-/// would show it.
+/// Finds an argument with a secret instead of a path or URL, which a later error would print.
 fn misplaced_secret(command: &clap::Command, matches: &ArgMatches) -> Option<String> {
     let is_name = |arg: &&Arg| matches!(arg.get_value_hint(), ValueHint::AnyPath | ValueHint::Url);
     let holds_secret = |arg: &&Arg| {
@@ -181,7 +179,7 @@ fn failure(fatal: Fatal) -> Failure {
     Failure::other(fatal.message)
 }
 
-/// Where to.
+/// Arguments of `backup`.
 #[derive(Args, Debug)]
 pub(super) struct Backup {
     /// The file; - for standard output. An older backup is replaced once the new one is verified,
@@ -190,7 +188,7 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    /// Writes it. The file has its name only when it is whole, verified and on the disk.
+    /// Downloads the backup to a temporary file, then verifies, syncs and renames it.
     async fn run(&self, common: &Common) -> Result<(), Failure> {
         ctl::check_same_cluster(common).await?;
         if self.file == Path::new("-") {
@@ -220,7 +218,7 @@ impl Backup {
         })
     }
 
-    /// The backup that has this name; `None`: there is no such file.
+    /// The existing backup at this path, if any.
     fn older(&self) -> Result<Option<Description>, Failure> {
         let file = match File::open(&self.file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -301,7 +299,7 @@ async fn fetch<W: Write>(
             Ok(None) => break,
             Err(broken) => {
                 transfers += 1;
-                // A node cannot say why it breaks off a body. It says so in its next response.
+                // A node cannot report why it aborts a body. Its next response has the cause.
                 backup = match client.backup().await {
                     Err(why @ client::Error::Refused(_)) => return Err(Failure::of_read(why)),
                     Ok(again) if transfers < TRANSFERS && empty(out) => again,
@@ -324,7 +322,7 @@ fn summary(file: &Path, done: &Verified) -> serde_json::Value {
     })
 }
 
-/// Which file.
+/// Arguments of `verify`.
 #[derive(Args, Debug)]
 pub(super) struct Verify {
     /// The backup.
@@ -332,7 +330,7 @@ pub(super) struct Verify {
 }
 
 impl Verify {
-    /// Reads all of it, and prints what it is of.
+    /// Verifies the backup and prints its description.
     fn run(&self, common: &Common) -> Result<(), Failure> {
         let done = verify(&self.file).map_err(failure)?;
         show::either(common.output, &summary(&self.file, &done), || {
@@ -347,15 +345,14 @@ fn all_commands() -> clap::Command {
     if ctl::program() == "mmapd" { super::all_commands() } else { Cli::command() }
 }
 
-/// For which shell.
+/// Arguments of `completions`.
 #[derive(Args, Debug)]
 pub(super) struct Completions {
-    /// What reads them.
+    /// The shell to generate completions for.
     shell: Shell,
 }
 
 impl Completions {
-    /// Prints them.
     fn run(&self) -> Result<(), Failure> {
         let mut text = Vec::new();
         clap_complete::generate(self.shell, &mut all_commands(), ctl::program(), &mut text);
@@ -363,16 +360,15 @@ impl Completions {
     }
 }
 
-/// Where to.
+/// Arguments of `man`.
 #[derive(Args, Debug)]
 pub(super) struct Man {
-    /// Writes a page for each command into this folder, instead of one on standard output.
+    /// Writes a page for each command into this directory, instead of one on standard output.
     #[arg(long, value_name = "FOLDER")]
     dir: Option<PathBuf>,
 }
 
 impl Man {
-    /// Prints or writes them.
     fn run(&self) -> Result<(), Failure> {
         if let Some(dir) = &self.dir {
             return clap_mangen::generate_to(all_commands(), dir)

@@ -67,7 +67,7 @@ struct Args {
     /// The directory of the log
     #[arg(long, value_name = "PATH")]
     log: Option<String>,
-    /// A member that founds the cluster; repeat it for each member, including this node
+    /// An initial member of the cluster; repeat it for each member, including this node
     #[arg(long, value_name = "ID=URL")]
     peer: Vec<String>,
     /// A member of the cluster to join; repeat it for more members
@@ -102,13 +102,13 @@ enum Command {
     Dump(dump::DumpArgs),
     /// Print all keys of a node that is not running, as a JSON map
     Export(export::ExportArgs),
-    /// Make the files of a new node from exported keys
+    /// Create the files of a new node from exported keys
     Import(import::ImportArgs),
-    /// Make a backup from the files of a node that is not running
+    /// Create a backup from the files of a stopped node
     Backup(backup::BackupArgs),
-    /// Make the files of a node of a new cluster from a backup
+    /// Create the files of a new cluster's node from a backup
     Restore(RestoreArgs),
-    /// Make a token, or a secret for nodes, and print what goes into the files of `auth`
+    /// Generate a token or a peer secret, and print the entry for the files of `auth`
     Token(token::TokenArgs),
 }
 
@@ -183,7 +183,8 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         }
     };
     let exit = dispatch(&args).unwrap_or_else(|fatal| {
-        // It comes after the log lines that still wait. This writer never fails.
+        // Goes through the log queue, so that it follows the pending lines. This writer never
+        // fails.
         let _ = stderr().write_all(format!("mmapd: {}\n", fatal.message).as_bytes());
         fatal.exit
     });
@@ -191,15 +192,15 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     exit.into()
 }
 
-/// Why an argument is refused before the parser or a later message shows it. `None`: it is harmless.
+/// Why an argument must be rejected without printing it, or `None` if it is safe to print.
 fn why_hidden(arg: &str) -> Option<&'static str> {
     if is_secret(&arg.replace(['\n', '\r'], " ")) {
         return Some(
             "an argument is a key or a token itself; write it into a file, and name that file",
         );
     }
-    // A secret may have several lines, but not one that is the name of a file. Version 0.1.0 made
-    // stores with such names.
+    // Multi-line text may be a secret, unless a file has that name. Version 0.1.0 created such
+    // files.
     let value = arg.strip_prefix("--").and_then(|flag| flag.split_once('='));
     let value = value.map_or(arg, |(_, value)| value);
     (is_secret(arg) && !Path::new(value).exists())
@@ -253,8 +254,8 @@ fn warn(loaded: &Loaded) {
     }
 }
 
-/// The variables of this process. What is not UTF-8 gets replacement characters, which `config`
-/// refuses in settings.
+/// The environment. Invalid UTF-8 becomes replacement characters, which `config` rejects in
+/// settings.
 fn environment() -> Vec<(String, String)> {
     let text = |text: OsString| text.to_string_lossy().into_owned();
     std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()

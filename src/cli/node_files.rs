@@ -10,7 +10,7 @@ use super::{environment, warn};
 use crate::config::{Config, Flag, Sources, load};
 use crate::node::offline::Files;
 
-/// The files of a node that is not running; as for the daemon when they are not named.
+/// The files of a stopped node. The defaults are those of the daemon.
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeFiles {
     /// A file with settings, as in config.toml; repeat it for more files, and the last one wins
@@ -27,7 +27,7 @@ pub(super) struct NodeFiles {
     log: Option<String>,
 }
 
-/// The same by position, for those who have the files at hand.
+/// The same paths as positional arguments.
 #[derive(Debug, clap::Args)]
 pub(super) struct Paths {
     /// The database file

@@ -1,5 +1,5 @@
-//! The budget of open files. Connections of clients get what the log, the database, other nodes
-//! and probes leave of the limit that the system sets.
+//! The file descriptor budget. Client connections get what remains of the system's limit after the
+//! log, the database, peers and probes.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -10,7 +10,7 @@ use crate::http::BEYOND_LIMIT;
 /// Files besides those that are counted below: standard streams, listeners, event queues, locks,
 /// the database and its copies, and connections to the other nodes and of probes.
 const OTHER: u64 = 96;
-/// Segments that are made in advance, or not removed yet.
+/// Log segments that are preallocated or not yet removed.
 const SPARE_SEGMENTS: u64 = 4;
 /// A node that cannot have this many connections does not start.
 const CONNECTIONS_MIN: u64 = 32;
@@ -57,7 +57,7 @@ fn raise_limit() -> u64 {
     (if raised.is_ok() { maximum } else { current }).unwrap_or(u64::MAX)
 }
 
-/// Files that connections of clients may not use up.
+/// File descriptors that client connections may not use.
 fn reserved(storage: &Storage) -> u64 {
     let log = storage.checkpoint_log.saturating_add(storage.log_retain);
     let segments = log.div_ceil(storage.segment) + SPARE_SEGMENTS;

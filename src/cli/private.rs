@@ -1,7 +1,7 @@
-//! Protects data from other users of this machine. Data folders are made private, and the operator
-//! is warned about what cannot be.
+//! Protects data from other users of this machine. Data directories are made private, and the
+//! operator is warned about what cannot be.
 //!
-//! The files of the store are created private. But a data folder may exist already, with other
+//! The files of the store are created private. But a data directory may exist already, with other
 //! permissions. If it holds other things too, its permissions are left alone.
 
 use std::ffi::OsString;
@@ -17,11 +17,11 @@ const OTHERS: u32 = 0o077;
 /// The permissions of other users to read.
 const READABLE_BY_ALL: u32 = 0o004;
 const READABLE_BY_GROUP: u32 = 0o040;
-/// The sticky bit of folders that all users share, such as `/tmp`.
+/// The sticky bit of directories that all users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Warns about files with tokens, secrets and keys that other users can read. Whoever follows the
-/// warning has a node that can still read them.
+/// Warns about world-readable token, secret and key files. The suggested fix keeps them readable
+/// for the node.
 pub(super) fn warn_of_readable(config: &Config) {
     for (path, remedy) in readable(config) {
         let path = path.display();
@@ -29,7 +29,7 @@ pub(super) fn warn_of_readable(config: &Config) {
     }
 }
 
-/// The files that other users can read, each with what makes them private.
+/// The world-readable files, each with the command that fixes it.
 fn readable(config: &Config) -> Vec<(&Path, String)> {
     let secret = [&config.auth.tokens, &config.auth.peer_secret, &config.tls.key];
     let named = secret.into_iter().filter(|path| !path.as_os_str().is_empty());
@@ -56,10 +56,12 @@ impl Reader {
         }
     }
 
-    /// What makes a file private without taking it from this process; `None`: it is private.
+    /// The command that makes a file private but keeps it readable for this process, if one is
+    /// needed.
     fn remedy(&self, path: &Path, file: &Metadata) -> Option<String> {
         let path = shell_word(path);
-        // Whoever starts a node as root may have given the file to the group of the service.
+        // An operator who starts the node as root may have assigned the file to the service's
+        // group.
         let is_shared = self.user == 0 || self.groups.contains(&file.gid());
         let others = if is_shared { READABLE_BY_ALL } else { READABLE_BY_ALL | READABLE_BY_GROUP };
         if file.mode() & others == 0 {
@@ -90,7 +92,7 @@ pub(super) fn shell_word(path: &Path) -> String {
     }
 }
 
-/// Makes the data folders private, or warns if that is not possible.
+/// Makes the data directories private, or warns if that is not possible.
 pub(super) fn close_folders(config: &Config) {
     let storage = &config.storage;
     let db = storage.db.file_name().unwrap_or_default().to_owned();
@@ -111,7 +113,7 @@ fn is_ours(name: &OsString, db: &OsString, log: &OsString) -> bool {
 fn close(folder: &Path, is_ours: impl Fn(&OsString) -> bool) {
     let closed = match fs::metadata(folder) {
         Ok(meta) if meta.mode() & OTHERS != 0 => close_open(folder, &meta, is_ours),
-        // The folder is private, or does not exist yet and will be created private.
+        // The directory is private, or does not exist yet and will be created private.
         Ok(_) | Err(_) => return,
     };
     let path = folder.display();
@@ -170,7 +172,7 @@ mod tests {
         let mut config = Config::default();
         config.storage.db = data.join("db.mmapd");
         config.storage.log = data.join("log");
-        // The folders do not exist yet.
+        // The directories do not exist yet.
         close_folders(&config);
         open(&data, 0o755);
         open(&config.storage.log, 0o750);
@@ -178,7 +180,7 @@ mod tests {
         fs::write(data.join("db.mmapd.compacting"), "").expect("a file");
         close_folders(&config);
         assert_eq!((mode(&data), mode(&config.storage.log)), (0o700, 0o700));
-        // The folder holds other things, or is shared by all users.
+        // The directory holds other things, or is shared by all users.
         open(&data, 0o755);
         fs::write(data.join("node.toml"), "").expect("a file");
         close_folders(&config);

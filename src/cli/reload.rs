@@ -1,8 +1,8 @@
 //! Reads the settings again while the node runs: on SIGHUP, and when somebody has replaced a
 //! certificate, a key, the tokens or the secrets.
 //!
-//! Tools that renew such files often tell nobody. So the node looks at them once a minute. What it
-//! finds must pass the same checks as on SIGHUP, as a whole: otherwise nothing changes.
+//! Renewal tools often send no signal, so the node polls these files once a minute. A change must
+//! pass the same checks as on SIGHUP, or nothing is reloaded.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -19,8 +19,8 @@ use crate::metrics;
 
 const LOOK: Duration = Duration::from_mins(1);
 
-/// What tells a replaced file from the one before: device, inode, length, and the time of the last
-/// change in seconds and nanoseconds. `None`: there is no file.
+/// Identifies a version of a file: device, inode, length, and mtime in seconds and nanoseconds.
+/// `None` if the file is missing.
 type Stamp = Option<(u64, u64, u64, i64, i64)>;
 
 /// The stamp of the file that a path leads to in the end, through all symbolic links.
@@ -56,12 +56,12 @@ impl Credentials {
     }
 }
 
-/// Takes over settings that can change while the process runs.
+/// Reloads the settings that can change at run time.
 #[derive(Debug)]
 pub(super) struct Reloader {
     look: Interval,
     credentials: Credentials,
-    /// Files that did not fit together at the last look. Maybe somebody was replacing them.
+    /// The files that were inconsistent at the last poll, perhaps because they were being replaced.
     unfit: Option<Vec<Stamp>>,
 }
 
@@ -79,7 +79,7 @@ impl Reloader {
         self.look.tick().await;
     }
 
-    /// Takes over the files with credentials if they were replaced.
+    /// Reloads the credential files if they were replaced.
     pub(super) fn look(&mut self, sources: &Sources, config: &Config) {
         let stamps = self.credentials.stamps();
         if self.credentials.are(&stamps) {
@@ -147,7 +147,7 @@ fn load_again(sources: &Sources, config: &Config) -> Result<Config, ConfigError>
     Ok(loaded.config)
 }
 
-/// Shows in the metrics when the certificate of this node ends.
+/// Exports the expiry of this node's certificate as a metric.
 fn show_end(config: &Config) {
     if let Some(material) = config.certificates.now() {
         let end = Certificate::read(material.certificate()).end();
@@ -159,7 +159,7 @@ fn show_end(config: &Config) {
 mod tests {
     use super::*;
 
-    /// As Kubernetes does it: the name leads to a file in a folder that is exchanged as a whole.
+    /// As Kubernetes does it: the name leads to a file in a directory that is exchanged as a whole.
     #[test]
     fn a_file_behind_exchanged_links_is_another_one() {
         let dir = tempfile::tempdir().expect("a folder");

@@ -12,10 +12,9 @@ use crate::node::import::ImportError;
 use crate::node::restore::{RestoreError, leftovers, restore as restore_node};
 use store::StoreError;
 
-/// Reads a backup, as from GET /v1/backup, into a store that does not exist yet. The node is
-/// one of a new cluster: restore the same file on each of its machines. They found it together when
-/// they first start. Its members are those named here, or else those of the settings that they start
-/// with.
+/// Restores a backup, as from GET /v1/backup, into a new store. The node belongs to a new cluster:
+/// restore the same file on each of its machines, and they bootstrap together when they first
+/// start. The members are those given here, or else those in the configuration at that start.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     /// The backup; - for standard input
@@ -29,9 +28,9 @@ pub(crate) struct RestoreArgs {
     /// URL at which other nodes and clients reach this node
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
-    /// How many revisions to skip at least after the last one in the backup; must be more than the
-    /// old cluster has written since the backup. If the number of microseconds since 1970 is more,
-    /// as it usually is, new revisions begin there
+    /// The minimum number of revisions to skip after the backup's last one; must exceed what the
+    /// old cluster wrote after the backup. New revisions start at the current time in microseconds
+    /// since 1970 if that is higher, as it usually is
     #[arg(long, value_name = "N", default_value_t = 1_000_000_000,
         value_parser = clap::value_parser!(u64).range(1..))]
     bump: u64,
@@ -70,7 +69,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
     );
     if !theirs {
         let (dir, file) = leftovers(&config);
-        // What is left of the folder is not part of a store. The next restore would remove it too.
+        // What is left of the directory is not part of a store. The next restore would remove it
+        // too.
         let _ = fs::remove_dir_all(dir);
         let _ = fs::remove_file(file);
     }

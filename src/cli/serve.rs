@@ -37,19 +37,19 @@ use crate::node::{Node, offline};
 use crate::tasks;
 use store::StoreError;
 
-/// How long the requests may take that are still open when the node joins its cluster.
+/// The grace period for requests that are still open when the node joins its cluster.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
 
 /// How long a node waits until a tool has read its files, such as `mmapd check`.
 const READER_MAX: Duration = Duration::from_secs(30);
-/// How often it looks whether the tool is done.
+/// How often the node retries meanwhile.
 const READER_POLL: Duration = Duration::from_millis(100);
 
 /// Connections that the kernel keeps until they are accepted; `net.core.somaxconn` may allow fewer. If
 /// there are more, some clients wait for seconds for their connection.
 const BACKLOG: u32 = 4096;
 
-/// Threads for the traffic between nodes. It needs little time, but never late.
+/// Threads for traffic between nodes, which needs little CPU but low latency.
 const NODE_WORKERS: usize = 2;
 
 /// Runs a node until a signal stops it.
@@ -234,7 +234,7 @@ async fn wait_for_cluster(
     notify("READY=1\nSTATUS=waits for its cluster");
     settle(needed, config, &waiting).await?;
     let _ = stop.send(true);
-    // Current requests are answered, but streams without an end are not waited for.
+    // Finish the current requests, but do not wait for streams.
     let _ = tokio::time::timeout(LAST_ANSWERS, answers).await;
     TcpListener::from_std(listener).map_err(port_failure)
 }
@@ -251,7 +251,7 @@ fn bind(config: &mut Config) -> Result<TcpListener, Fatal> {
     Ok(listener)
 }
 
-/// Listens with room for many clients that connect at once.
+/// Listens with a large backlog.
 fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;

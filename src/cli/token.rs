@@ -13,7 +13,7 @@ pub(super) struct TokenArgs {
     /// A role that the token gets; repeat it for more roles
     #[arg(long = "role", value_name = "ROLE")]
     roles: Vec<String>,
-    /// Whose the leases are that are made with the token; several tokens may have one owner
+    /// The owner of leases created with this token; several tokens may share an owner
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
     /// Make a secret for nodes instead, for the file auth.peer_secret

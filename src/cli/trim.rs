@@ -13,12 +13,12 @@ use tokio::runtime::Handle;
 
 use crate::{node, tasks};
 
-/// The process is idle if it takes less than 1/`IDLE_PART` of a core.
+/// The process is idle if it uses less than 1/`IDLE_PART` of a core.
 const IDLE_PART: u32 = 20;
 /// How long a worker waits for the others. One that takes longer is not idle.
 const GATHERING: Duration = Duration::from_millis(10);
 
-/// Trims once after each busy time. It looks every `interval`, until the runtime ends.
+/// Trims the heaps once after each busy period. Polls every `interval`.
 pub(super) async fn when_idle(interval: Duration, node: node::Handle, runtimes: [Handle; 2]) {
     let (mut before, mut was_busy) = (Duration::ZERO, false);
     loop {

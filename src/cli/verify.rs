@@ -15,11 +15,8 @@ use store::disk::parent;
 /// The description of a complete backup.
 #[derive(Debug)]
 pub(crate) struct Verified {
-    /// The size of the file.
     pub(crate) bytes: u64,
-    /// The revision that the backup holds.
     pub(crate) revision: u64,
-    /// The id of its cluster.
     pub(crate) cluster: u128,
     /// The digest of the state. A restore compares it with the restored state.
     pub(crate) digest: u128,

@@ -65,7 +65,7 @@ impl Declared {
         };
         let name = path[parent.len()..].trim_matches(['{', '}']);
         let router = router.route(&format!("{parent}{{*{name}}}"), methods.clone());
-        // Here the query has the name. The old routes do not know that.
+        // On the parent path, the name is a query parameter. Legacy routes do not support that.
         if parent.starts_with("/v1/") { router.route(parent, methods) } else { router }
     }
 }

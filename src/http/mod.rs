@@ -1,11 +1,10 @@
-//! The service: REST, and etcd's API in `etcd/`. It parses requests, calls the node and writes
-//! responses. It keeps no state between requests.
+//! The two APIs: REST in `routes/`, and etcd's in `etcd/`. Each parses requests, calls `service`
+//! and renders responses. Neither imports the other.
 //!
-//! Every response carries the request id. Responses of the data API also name the node that
-//! answered, its term and its revision. Every refusal is a problem document (RFC 9457):
-//! `request/error.rs` maps the error, and the outermost layer writes the body.
+//! Every response carries the request id. Responses of the data API also name the node, its term
+//! and its revision.
 //!
-//! Every route asks `request/authorize.rs` whether the caller may do what the request wants.
+//! `connection/` and `request/` serve both APIs.
 
 mod connection;
 mod declared;

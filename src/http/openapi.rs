@@ -95,7 +95,7 @@ fn describe(wanted: impl Fn(&str) -> bool) -> OpenApi {
     complete(document)
 }
 
-/// Completes the parameters of all operations, and adds the credentials and refusals they share.
+/// Completes the parameters of all operations, and adds the credentials and rejections they share.
 fn complete(mut document: OpenApi) -> OpenApi {
     let bearer = HttpBuilder::new()
         .scheme(HttpAuthScheme::Bearer)
@@ -138,7 +138,7 @@ fn complete(mut document: OpenApi) -> OpenApi {
 
 fn parameter(parameter: &mut Parameter) {
     if let Some(description) = &mut parameter.description {
-        // The lines of a comment.
+        // Joins the lines of a doc comment.
         *description = description.replace('\n', " ");
     }
     let is_text = matches!(parameter.parameter_in, ParameterIn::Query | ParameterIn::Header);
@@ -163,7 +163,7 @@ fn parameter(parameter: &mut Parameter) {
     }
 }
 
-/// Says where a name goes that a path cannot have.
+/// Documents the query parameter for names that a path cannot express.
 fn name_in_path(path: &str, parameter: &mut Parameter) {
     let Some((route, _)) = path.split_once('{') else { return };
     if matches!(route, "/v1/keys/" | "/v1/history/" | "/v1/locks/") {

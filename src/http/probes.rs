@@ -26,7 +26,7 @@ use crate::node::founding::Waiting;
 use crate::service::{ApiError, Edge};
 use crate::tls::Tls;
 
-/// Connections at once. When they are used up, the one that has waited longest is closed.
+/// The connection limit. At the limit, the longest idle connection is evicted.
 const CONNECTIONS: u32 = 32;
 
 /// The thread that answers probes. It ends when this is dropped.
@@ -85,7 +85,7 @@ impl Probes {
     }
 }
 
-/// Refuses all other routes.
+/// Rejects all other routes.
 async fn only_probes(request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
     let mut response = match request.uri().path() {

@@ -11,7 +11,6 @@ use super::routes::{ops, raft};
 use super::{docs, etcd, routes, ui};
 use crate::service::{ApiError, Edge};
 
-/// All routes.
 pub(super) fn router(edge: Edge) -> Router {
     routes::all()
         .fold(Router::new(), |router, declared| declared.route(router, &edge))
@@ -24,7 +23,7 @@ pub(super) fn router(edge: Edge) -> Router {
 }
 
 /// The routes for connections beyond the limit: probes, metrics and the routes between nodes. Every
-/// other request is refused as `overloaded`. Each of these connections serves one request.
+/// other request is rejected as `overloaded`. Each of these connections serves one request.
 pub(super) fn overload_router(edge: Edge) -> Router {
     let too_many = async |method: Method| unmatched(&method, ApiError::Overloaded);
     let served = ops::probes().into_iter().chain(raft::routes());

@@ -1,5 +1,5 @@
-//! The answers that many routes share, for the description. A route states only what is special
-//! about it. What it states about a status counts, and nothing is added there.
+//! The responses that many routes share, for the OpenAPI document. A route declares only its
+//! special ones, and those take precedence.
 
 use utoipa::PartialSchema;
 use utoipa::openapi::path::{Operation, PathItem};
@@ -7,7 +7,7 @@ use utoipa::openapi::{ContentBuilder, HeaderBuilder, Ref, RefOr, ResponseBuilder
 
 use crate::http::request::is_probe;
 
-/// Refusals because of a parameter, which brings its own.
+/// The errors that a parameter implies.
 const OF_PARAMETERS: [(&str, &str, &str); 5] = [
     ("key", "414", "`too-large`: the key"),
     ("name", "414", "`too-large`: the name"),
@@ -51,7 +51,7 @@ fn is_read(method: &str) -> bool {
     matches!(method, "get" | "head")
 }
 
-/// Adds the refusals of the data API.
+/// Adds the rejections of the data API.
 pub(super) fn add_those_of_data(item: &mut PathItem) {
     for (method, operation) in operations(item) {
         add(operation, "429", "`overloaded`");
@@ -64,7 +64,7 @@ pub(super) fn add_those_of_data(item: &mut PathItem) {
     }
 }
 
-/// Adds the answers that follow from the path, the method, the parameters and the body.
+/// Adds the responses that follow from the path, the method, the parameters and the body.
 pub(super) fn add_the_others(path: &str, item: &mut PathItem) {
     for (method, operation) in operations(item) {
         add(operation, "400", "`bad-request`");
@@ -119,7 +119,7 @@ fn has_parameter(operation: &Operation, name: &str) -> bool {
     parameters.any(|it| matches!(it, RefOr::T(it) if it.name == name))
 }
 
-/// Adds a header to the answers whose status begins like this.
+/// Adds a header to the responses whose status begins like this.
 fn add_header(operation: &mut Operation, status: &str, name: &str, about: Option<&str>) {
     for (of, response) in &mut operation.responses.responses {
         if let RefOr::T(response) = response
@@ -131,7 +131,7 @@ fn add_header(operation: &mut Operation, status: &str, name: &str, about: Option
     }
 }
 
-/// Every change may get this one, beside what else has its status.
+/// Every change can fail with `not-audited`, in addition to other errors with that status.
 fn add_not_audited(operation: &mut Operation) {
     let code = "`not-audited`";
     match operation.responses.responses.get_mut("503") {
@@ -140,7 +140,7 @@ fn add_not_audited(operation: &mut Operation) {
     }
 }
 
-/// Every refusal has the same body.
+/// Every rejection has the same body.
 fn add_problems(operation: &mut Operation) {
     for (status, response) in &mut operation.responses.responses {
         if let RefOr::T(response) = response

@@ -34,8 +34,7 @@ fn content_type(name: &str) -> &'static str {
     }
 }
 
-/// Answers with a file. Clients have to revalidate it, since the next version of the program may
-/// have another file with this name.
+/// Serves a file. Clients must revalidate it, because the next version may reuse its name.
 fn answer(name: &str, asked: &HeaderMap) -> Result<Response, ApiError> {
     let file = dashboard::FILES.iter().find(|file| file.name == name);
     let file = file.ok_or_else(|| ApiError::NotFound("the dashboard has no such file".into()))?;

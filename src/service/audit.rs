@@ -79,10 +79,7 @@ impl Trail {
         }
     }
 
-    /// Refuses changes that could not be written down.
-    ///
-    /// # Errors
-    /// `NotAudited`.
+    /// Rejects changes while a required audit log cannot be written.
     pub(super) fn check(&self, needs: &[Need]) -> Result<(), ApiError> {
         let is_change = |need: &Need| need.verb != Verb::Read && self.is_written(need);
         if !self.is_required || self.request.is_read_only || !needs.iter().any(is_change) {

@@ -2,7 +2,7 @@
 //!
 //! A backup pins the pages of a checkpoint, so that the database cannot reuse them. Therefore a
 //! client that stops reading is cut off. After any failure the connection is closed before the end
-//! of the body, so the file lacks its end too, and `mmapd restore` refuses it.
+//! of the body, so the file lacks its end too, and `mmapd restore` rejects it.
 
 use std::io;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(crate) async fn begin(
     edge.check(&needs)?;
     drop(reads::view(edge, options).await?);
     let mut backup = edge.handle.backup().await?;
-    // Once the body has begun, an error can only break it off.
+    // Verify first: once the body has begun, an error can only abort it.
     let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
     let backup = verified.await.map_err(|_| BackupRefused::Stopping)??;
     let (description, count) = (backup.description().clone(), backup.pieces());
@@ -57,8 +57,8 @@ pub(crate) async fn begin(
     Ok((description, count, pieces))
 }
 
-/// Reads the backup piece by piece and sends it, until it is complete, the client is too slow, or
-/// the node stops, or the client loses the right to it.
+/// Sends the backup until it is complete, the client stalls or loses its permission, or the node
+/// stops.
 async fn send(
     mut backup: Backup,
     sender: mpsc::Sender<Piece>,

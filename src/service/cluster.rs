@@ -38,8 +38,8 @@ pub(crate) fn own_status(edge: &Edge) -> StatusBody {
     }
 }
 
-/// Gets `path` from the other members that are wanted, from all at once. Returns their answers,
-/// and the ids of those without one. `is_from` notices another node at a member's address.
+/// Requests `path` from the wanted members in parallel. Returns their responses, and the ids of
+/// unreachable members. `is_from` detects a different node at a member's address.
 pub(crate) async fn ask_others<T: DeserializeOwned>(
     edge: &Edge,
     path: &str,
@@ -66,14 +66,14 @@ pub(crate) async fn ask_others<T: DeserializeOwned>(
     (answers, missing)
 }
 
-/// What the other members say of themselves, and the ids of those without an answer.
+/// The statuses of the other members, and the ids of those that are unreachable.
 pub(crate) async fn statuses_of_others(edge: &Edge) -> (Vec<StatusBody>, Vec<u64>) {
     let own = edge.handle.status();
     let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
     ask_others(&edge, "/v1/status", |_| true, is_from).await
 }
 
-/// The alarms of the node, and those about its service.
+/// The node's alarms, plus those for the quota and the audit log.
 pub(crate) fn alarms(edge: &Edge) -> Vec<String> {
     let status = edge.handle.status();
     let own = [

@@ -22,7 +22,7 @@ pub(crate) struct Edge {
     pub(crate) handle: Handle,
     /// Who sent the request.
     pub(crate) origin: Arc<Origin>,
-    /// Refuses everything, so that a test can find routes that do not check permissions.
+    /// Rejects everything, so that a test can find routes that do not check permissions.
     #[cfg(test)]
     pub(crate) denies: bool,
 }
@@ -73,7 +73,7 @@ impl Edge {
         self.origin.trace.as_deref().map_or("", Trace::request_id)
     }
 
-    /// How long a request may take: as long as its client says, or by default.
+    /// The client's timeout after validation, or the default.
     pub(crate) fn timeout(&self, given: Option<Duration>) -> Result<Duration, ApiError> {
         let limits = &self.config.limits;
         let (timeout, most) = (given.unwrap_or(limits.request_timeout), limits.max_timeout);
@@ -108,11 +108,11 @@ pub(crate) enum Replay {
     WithoutValues,
 }
 
-/// The revision of the state that an answer was read from.
+/// The revision of the state that a response was read from.
 #[derive(Debug)]
 pub(crate) struct Viewed(AtomicU64);
 
-/// The answer was read from no state. An empty store has revision 0.
+/// Marks a response that read no state. 0 cannot be used, because it is an empty store's revision.
 const NOT_VIEWED: u64 = u64::MAX;
 
 impl Default for Viewed {

@@ -7,7 +7,7 @@ use api::answers::Outcome;
 use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
 use store::StoreError;
 
-/// Every reason to refuse a request.
+/// Every reason to reject a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ApiError {
     /// The request is malformed or has an unknown parameter.
@@ -36,26 +36,19 @@ pub(crate) enum ApiError {
     Fenced(String),
     /// A key over the limit.
     KeyTooLarge {
-        /// Bytes allowed.
         limit: u64,
-        /// Bytes given.
         actual: u64,
     },
     /// A first line and headers over the limit.
     HeadTooLarge {
-        /// Bytes allowed.
         limit: u64,
-        /// Bytes given.
         actual: u64,
     },
-    /// More headers than allowed.
     TooManyHeaders {
-        /// How many are allowed.
         limit: u64,
     },
     /// A value or body over the limit.
     TooLarge {
-        /// Bytes allowed.
         limit: u64,
         /// Bytes given, as far as is known.
         actual: Option<u64>,
@@ -75,9 +68,7 @@ pub(crate) enum ApiError {
     Unprocessable(String),
     /// The request is well-formed, but exceeds a limit.
     Beyond {
-        /// What is limited.
         what: &'static str,
-        /// How much is allowed.
         limit: u64,
         /// How much the request has, at least.
         actual: u64,
@@ -89,16 +80,13 @@ pub(crate) enum ApiError {
     },
     /// The value is too short for the requested range.
     NotSatisfiable {
-        /// Bytes of the value.
         size: u64,
     },
     /// Too many requests in flight.
     Overloaded,
-    /// Too many watches are open.
     TooManyWatches,
-    /// Too many bytes of bodies and answers in flight.
+    /// Too many bytes of bodies and responses in flight.
     TooManyBytes {
-        /// Bytes allowed.
         limit: u64,
         /// Bytes there would be with this request.
         actual: u64,
@@ -107,7 +95,6 @@ pub(crate) enum ApiError {
     OutOfTime,
     /// A write waited for unfinished deletions until its timeout.
     Postponed,
-    /// There is no leader.
     NoLeader(&'static str),
     /// This node has no cluster yet.
     NoCluster(String),
@@ -119,16 +106,13 @@ pub(crate) enum ApiError {
     OutcomeUnknown(&'static str),
     /// The database is full.
     QuotaExceeded {
-        /// Bytes allowed.
         limit: u64,
-        /// Bytes used.
         actual: u64,
     },
-    /// The disk is full.
     NoSpace(&'static str),
     /// Another operation is running or an object exists that excludes this.
     Conflict(String),
-    /// A page of the database is damaged.
+    /// A page of the database is corrupt.
     Damaged(String),
     /// This node is rebuilding its database.
     Rebuilding,
@@ -304,7 +288,7 @@ impl ApiError {
         }
     }
 
-    /// The reason why a command was applied, but did not have the expected result.
+    /// The error for a command that was applied without succeeding.
     pub(crate) fn of(applied: Applied) -> Self {
         match applied {
             Applied::ConditionFailed { current } => Self::PreconditionFailed { current },
@@ -356,7 +340,7 @@ impl From<Gone> for ApiError {
     }
 }
 
-/// For reads that only their time limits.
+/// For reads whose only limit is their timeout.
 impl From<Stopped> for ApiError {
     fn from(stopped: Stopped) -> Self {
         match stopped {

@@ -1,4 +1,4 @@
-//! The state that a long answer is read from, for as long as its client needs.
+//! Keeps a view for a long response, within a memory limit.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::node::Handle;
 use crate::tasks;
 use state::View;
 
-/// The pause between two looks at how much was written.
+/// How often the limit is checked.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a client may still read the rest of a value after its view was given up.
 const GRACE: Duration = Duration::from_secs(20);
@@ -31,19 +31,19 @@ pub(crate) struct PinnedView {
 #[derive(Debug)]
 struct Pinned {
     view: Option<View>,
-    /// The revision whose state is read. `None`: no other view will do.
+    /// The revision that is read, or `None` if this view cannot be replaced by a newer one.
     revision: Option<u64>,
     handle: Handle,
     /// The value of `written_bytes` from which on the view is too old.
     end: u64,
     limit: u64,
     is_given_up: bool,
-    /// Has the client only a part of a value, which no later view may have?
+    /// The client has received part of a value that a newer view may no longer have.
     is_within_value: bool,
 }
 
 impl Pinned {
-    /// Keeps the limit. Returns whether the view can still be used.
+    /// Enforces the limit, and returns whether the view is still usable.
     fn renew(&mut self) -> bool {
         let written = self.handle.written_bytes();
         if written > self.end && !self.is_given_up {
@@ -61,7 +61,7 @@ impl Pinned {
 }
 
 impl PinnedView {
-    /// Pins `view`, from which the state after `revision` is read. `None`: no other view will do.
+    /// Pins `view` for reading the state at `revision`. With `None`, no newer view can replace it.
     pub(crate) fn new(view: View, revision: Option<u64>, edge: &Edge) -> Self {
         let (handle, limit) = (edge.handle.clone(), edge.config.limits.pinned_bytes);
         let (view, end) = (Some(view), handle.written_bytes().saturating_add(limit));
@@ -83,7 +83,7 @@ impl PinnedView {
         Self { pinned, timer }
     }
 
-    /// Notes whether the client has only a part of a value. At first, that is taken for granted.
+    /// Records whether the client has received only part of a value. Initially true.
     pub(crate) fn set_within_value(&self, is_within_value: bool) {
         lock(&self.pinned).is_within_value = is_within_value;
     }

@@ -43,7 +43,7 @@ pub(crate) async fn view(edge: &Edge, options: ReadOptions) -> Result<View, ApiE
     let view = edge.handle.view(consistency, timeout).await?;
     // The response names this revision: a client that watched from a newer one would miss changes.
     edge.origin.viewed.set(view.revision());
-    // That may have taken as long as the credentials were valid.
+    // The token may have expired while we waited, so check it again.
     edge.check(&[])?;
     // A linearizable view holds everything that was acknowledged before the request came.
     if let Some(revision) = min_revision
@@ -90,7 +90,7 @@ pub(crate) async fn txn_view(
     Ok(view)
 }
 
-/// Runs `read` in its turn, as part of a request that has to be answered by `until`.
+/// Runs `read` on the threads for long reads, and fails at `until`.
 ///
 /// # Errors
 /// `OutOfTime`, or the error of `read`.

@@ -4,14 +4,14 @@ use super::error::ApiError;
 use state::{ANSWER_MAX, Command, Item, KeyRange, Op, View};
 use store::{Steps, StoreError};
 
-/// What a key needs in an answer beside its own bytes and those of its value.
+/// The overhead of one key in a response.
 const ITEM_BYTES: u64 = 512;
 
-/// The estimate runs on the thread of a connection. If it takes more steps, the answer is assumed to
-/// be as large as it can be.
+/// The estimate runs on the thread of a connection. If it takes more steps, the response is assumed
+/// to be as large as it can be.
 const ESTIMATE_STEPS: u64 = 50_000;
 
-/// Adds up what the answer to a command will need, as far as this node can tell.
+/// Adds up what the response to a command will need, as far as this node can tell.
 pub(super) struct ResponseSize {
     view: View,
     stored: u64,
@@ -72,7 +72,7 @@ impl ResponseSize {
         Ok(())
     }
 
-    /// Adds the first keys of a range, up to the limit of an answer.
+    /// Adds the first keys of a range, up to the limit of a response.
     fn add(&mut self, range: &KeyRange, mut limit: u64) -> Result<(), ApiError> {
         let most = ANSWER_MAX as u64;
         if limit == 0 || self.stored >= most {

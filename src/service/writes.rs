@@ -91,7 +91,7 @@ pub(super) async fn propose(
     Ok(Committed { result, position, share })
 }
 
-/// A cluster begins the newest rules a moment after its last member has them.
+/// Waits for `rules`, which a cluster activates shortly after its last member supports them.
 async fn wait_for_rules(edge: &Edge, rules: Rules, timeout: Duration) -> Result<(), ApiError> {
     if rules == Rules::FIRST || edge.handle.until(timeout, |view| view.rules() >= rules).await {
         return Ok(());

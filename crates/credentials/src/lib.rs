@@ -1,5 +1,4 @@
-//! What proves who somebody is: tokens and secrets, with their rights ([`auth`]), and certificates
-//! ([`tls`]).
+//! Credentials: tokens, peer secrets and their permissions ([`auth`]), and certificates ([`tls`]).
 //!
 //! Log lines name their target, since operators filter by paths that begin with `mmapd::`.
 

@@ -1,9 +1,9 @@
 //! TLS certificates of a node, for its server and for its connections to other nodes.
 //!
-//! All use the same port. Clients get the certificate of the node, and need none themselves. Other
-//! nodes present a certificate signed by the cluster's own authority. The names in it tell
-//! [`crate::auth`] whose it is. Keys and certificates are loaded and replaced together. Open
-//! connections keep the old ones.
+//! Clients and nodes use the same port. Clients verify the node's certificate and need none
+//! themselves. Other nodes present a certificate signed by the cluster's CA, whose names identify
+//! them in [`crate::auth`]. Keys and certificates are reloaded together. Open connections keep the
+//! old ones.
 //!
 //! The cryptography is that of rustls with ring. The caller reads the files.
 
@@ -22,7 +22,7 @@ use api::text::read_pem;
 /// The protocol between nodes. Clients may be offered HTTP/2 too.
 const ALPN: &[u8] = b"http/1.1";
 
-/// Why certificates cannot be used, as a message for the operator. It has nothing of a key.
+/// Why the certificates are unusable. The message never contains key material.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{setting}: {why}")]
 pub struct TlsError {
@@ -72,13 +72,13 @@ pub struct Files {
     pub cert: Vec<u8>,
     /// The private key of the certificate.
     pub key: Vec<u8>,
-    /// The authority that signs the certificates of nodes.
+    /// The CA that signs node certificates.
     pub ca: Option<Vec<u8>>,
     /// Whether plain HTTP is used as well, on the same port and to other nodes.
     pub also_plain: bool,
 }
 
-/// Shows nothing of the key.
+/// Hides the private key.
 impl fmt::Debug for Files {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Files").finish_non_exhaustive()
@@ -110,8 +110,7 @@ impl Material {
         let mut roots = RootCertStore::empty();
         let trusted = match &files.ca {
             Some(ca) => certificates(CA, ca)?,
-            // Without an authority, a node trusts its own chain, since the other nodes have the
-            // same one.
+            // Without a CA, a node trusts its own chain, because all nodes share it.
             None => chain.last().cloned().into_iter().collect(),
         };
         let from = if files.ca.is_some() { CA } else { CERT };
@@ -175,8 +174,7 @@ impl Material {
         &self.certificate
     }
 
-    /// Whether the others accept the certificate when they connect to `https://host:port`. They do
-    /// not look at it where they use plain HTTP.
+    /// Whether the certificate is valid for the host of this URL. Always true for plain HTTP.
     #[must_use]
     pub fn is_for(&self, url: &str) -> bool {
         let Some(authority) = url.strip_prefix("https://") else { return true };
@@ -281,7 +279,6 @@ impl PartialEq for Tls {
 }
 
 impl Tls {
-    /// Starts with these certificates.
     #[must_use]
     pub fn new(material: Material) -> Self {
         Self { material: Arc::new(RwLock::new(Some(Arc::new(material)))) }

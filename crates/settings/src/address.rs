@@ -1,11 +1,11 @@
-//! Addresses to listen on. One that may be missing is then written as empty text.
+//! Parses listen addresses. An absent optional address is written as an empty string.
 
 use std::net::SocketAddr;
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
 
-/// The port in messages about text that has none.
+/// The example port in error messages.
 const PORT: u16 = 3001;
 
 pub(super) fn serialize<S: Serializer>(
@@ -25,7 +25,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(
     if text.trim().is_empty() { Ok(None) } else { parse(&text).map(Some).map_err(D::Error::custom) }
 }
 
-/// Reads an address that has to be there.
+/// Parses a required address.
 pub(super) fn required<'de, D: Deserializer<'de>>(input: D) -> Result<SocketAddr, D::Error> {
     parse(&String::deserialize(input)?).map_err(D::Error::custom)
 }

@@ -24,7 +24,7 @@ const SEGMENT_MIN: u64 = 64 << 10;
 /// Files grow in multiples of this.
 const PAGE: u64 = 4096;
 
-/// Fills in derived settings: the URL of this node, and whole URLs where people wrote a part.
+/// Fills in derived settings: this node's URL, and the missing parts of abbreviated URLs.
 pub(super) fn complete(config: &mut Config) {
     let scheme = config.tls.scheme();
     let Config { cluster, node, .. } = config;
@@ -81,10 +81,10 @@ fn rule(
     Err(ConfigError(format!("{}: {key}: {}", describe(loaded.origin(key)), problem())))
 }
 
-/// Refuses secrets in the place of paths, before any other message could show them.
+/// Rejects a secret that was given instead of a path, before another error message could print it.
 pub(super) fn check_paths(loaded: &Loaded) -> Result<(), ConfigError> {
     for (key, path) in loaded.config.paths() {
-        // Several lines alone are no secret. That they cannot be a path is said later.
+        // Multi-line text is not necessarily a secret. A later check rejects it as a path.
         let line = path.to_string_lossy().replace(['\n', '\r'], " ");
         rule(loaded, !is_secret(&line), &[key], || {
             "this is a key or a secret itself; write it into a file, and name that file here".into()
@@ -241,7 +241,7 @@ fn check_tls(loaded: &Loaded) -> Result<(), ConfigError> {
 
 fn check_members(loaded: &Loaded) -> Result<(), ConfigError> {
     let Config { node, cluster, storage, .. } = &loaded.config;
-    // The name counts only while a cluster is founded, so one that has data may keep it.
+    // The name matters only during bootstrap, so a node with data may keep it.
     let is_name = !cluster.name.contains(char::is_control) || storage.db.exists();
     rule(loaded, is_name, &["cluster.name"], || {
         format!("{:?} has a control character; remove it", cluster.name)

@@ -65,7 +65,6 @@ impl Flag {
 /// The settings, and the origin of each.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The settings.
     pub config: Config,
     /// What the operator should correct, although the settings can be used.
     pub warnings: Vec<String>,
@@ -74,8 +73,8 @@ pub struct Loaded {
 
 /// Parses, merges and checks the settings.
 ///
-/// An empty variable clears the value of a file. Where that is a mistake, the variable counts as not
-/// set, since many tools cannot leave one out.
+/// An empty variable clears the value from a file. If that makes the configuration invalid, the
+/// variable is treated as unset, because many tools cannot omit one.
 ///
 /// # Errors
 /// The first mistake, as a message for the operator.
@@ -123,7 +122,7 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
             check_own_name(&loaded, &access, &Certificate::read(material.certificate()))?;
         }
         if let Some(problem) = host_problem(&loaded.config, &material) {
-            // A node that was founded alone may have got company since.
+            // A node that was bootstrapped alone may have been joined by others since.
             if loaded.config.names_others() {
                 return Err(blame(&loaded, "tls.cert", &loaded.config.tls.cert, &problem));
             }
@@ -137,7 +136,7 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
     Ok(loaded)
 }
 
-/// Checks that the other nodes would take this one for a node, if they have the same settings.
+/// Checks that other nodes with the same settings would accept this certificate as a node's.
 fn check_own_name(
     loaded: &Loaded,
     access: &Directory,
@@ -167,9 +166,10 @@ pub(super) fn host_problem(config: &Config, material: &Material) -> Option<Strin
     })
 }
 
-/// Blames a setting and the file that it names.
+/// An error that names a setting and its file.
 fn blame(loaded: &Loaded, key: &str, path: &Path, why: &str) -> ConfigError {
-    // Some people put a secret in the place of its path. What is shorter than one is shown.
+    // The value may be a secret given instead of a path. Show it only if it exists or is too short
+    // for one.
     let is_path = path.exists() || path.as_os_str().len() < SECRET_MIN;
     let name = if is_path { format!("{}: ", path.display()) } else { String::new() };
     ConfigError(format!("{}: {key}: {name}{why}", describe(loaded.origin(key))))
@@ -335,7 +335,7 @@ impl Layers {
         toml::from_str::<Config>(&text).map_err(|error| {
             let start = error.span().map(|span| span.start);
             let at = start.and_then(|start| key_at(&text, start));
-            // The parser shows the line. Where that may hold a secret, only its number is said.
+            // The parser quotes the line. If the line may contain a secret, report only its number.
             let is_harmless = at.as_deref().is_some_and(|key| self.is_harmless(key));
             let word = start.filter(|_| is_harmless).and_then(|start| bare_word(&text, start));
             let remedy = if error.message().starts_with("unknown field") {
@@ -445,7 +445,7 @@ impl Layers {
                  (config.toml in the repository lists every key)"
             )));
         };
-        // Paths are cleaned later, when it is known what is there.
+        // Paths are normalized later, depending on which files exist.
         let is_path = Config::default().paths().iter().any(|(path, _)| *path == key);
         let text = if is_path { text } else { bare(text) };
         let value = match (default, text.parse::<i64>()) {
@@ -471,7 +471,7 @@ impl Layers {
         Ok(())
     }
 
-    /// Whether nobody would put a secret into this setting.
+    /// Whether this setting's value is safe to print.
     fn is_harmless(&self, key: &str) -> bool {
         let Some((section, name)) = key.split_once('.') else { return false };
         let is_path = Config::default().paths().iter().any(|(path, _)| *path == key);
@@ -481,7 +481,7 @@ impl Layers {
     /// How a setting is written in a file.
     fn example(&self, key: &str) -> Option<String> {
         let (section, name) = key.split_once('.')?;
-        // What is wrong with a list shows its own example.
+        // Errors about lists already include an example.
         let default = self.default_of(section, name).filter(|default| !default.is_array())?;
         let is_blank = default.as_str() == Some("");
         let value = if is_blank { "\"...\"".to_owned() } else { default.to_string() };

@@ -1,10 +1,10 @@
 //! Paths as people write them.
 //!
-//! Blanks, quotes and line ends around a path are dropped: they come from files with Windows line
-//! ends, and from tools that keep the quotes of a variable. A path that only a shell understands is
-//! refused. Version 0.1.0 took such paths as they were, and made folders named `~`. What it made is
-//! used there as before. Once the settings are corrected, they no longer name it. Then the node
-//! refuses to start, because it must not start empty beside its data.
+//! Whitespace, quotes and line endings around a path are removed: they come from CRLF files and
+//! from tools that keep a variable's quotes. A path that needs shell expansion is rejected. Version
+//! 0.1.0 used such paths literally and created directories named `~`, which still open. If the
+//! setting is corrected without moving the data, the node refuses to start, because it must not
+//! start empty beside its data.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -13,13 +13,13 @@ use super::spelling::{bare, is_around};
 
 /// The paths in effect.
 pub(super) struct Settled {
-    /// How to move what has a strange name.
+    /// Instructions for moving data out of a malformed path.
     pub(super) warnings: Vec<String>,
     /// The setting whose path cannot be used, and why.
     pub(super) wrong: Option<(&'static str, String)>,
 }
 
-/// Replaces the paths in the settings by those that are meant.
+/// Normalizes the paths in the settings.
 pub(super) fn settle(config: &mut Config) -> Settled {
     let mut settled = Settled { warnings: Vec::new(), wrong: None };
     for (key, path) in config.paths_mut() {
@@ -47,7 +47,7 @@ pub(super) fn settle(config: &mut Config) -> Settled {
     settled
 }
 
-/// Why nobody can mean this path. It is not quoted, since some people put a secret in its place.
+/// Why this path is invalid. The path is not quoted, because it may be a misplaced secret.
 fn problem(path: &str) -> Option<&'static str> {
     if path.contains(char::is_control) {
         return Some("the path has a control character, such as a line end; remove it");
@@ -57,7 +57,7 @@ fn problem(path: &str) -> Option<&'static str> {
     )
 }
 
-/// The path up to the first part that has a strange name.
+/// The path up to its first malformed component.
 fn strange_part(path: &Path) -> Option<PathBuf> {
     let mut above = PathBuf::new();
     for (place, part) in path.components().enumerate() {
@@ -73,7 +73,7 @@ fn strange_part(path: &Path) -> Option<PathBuf> {
     None
 }
 
-/// The warning for a store that is used under its strange name.
+/// The warning for a store that is used under a malformed path.
 fn how_to_rename(key: &str, path: &Path, strange: &Path, meant: &str) -> String {
     let (strange, remedy) = if problem(meant).is_some() {
         (strange, "move it, and write its whole new path into the settings".to_owned())
@@ -106,17 +106,17 @@ fn holds_data(path: &Path) -> bool {
     path.is_file() || names_in(path).iter().any(|name| name != "LOCK")
 }
 
-/// The names in a folder; none if it cannot be read.
+/// The names in a directory; none if it cannot be read.
 fn names_in(folder: &Path) -> Vec<String> {
     let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
 }
 
-/// Where version 0.1.0 put the data if the settings meant this path, but did not say exactly that.
+/// The locations where version 0.1.0 would have stored data for a malformed spelling of this path.
 fn lookalikes(path: &Path) -> Vec<PathBuf> {
     let mut found = follow(PathBuf::new(), path);
-    // What stood before the first slash became a folder in the working directory.
+    // Characters before the first slash became a subdirectory of the working directory.
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     for name in names_in(Path::new("")) {
         let place = place_of(name.trim_matches(is_around));
@@ -128,8 +128,7 @@ fn lookalikes(path: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The paths below `start` whose parts are those of `rest`, or differ by what is dropped around
-/// paths.
+/// The paths below `start` that match `rest`, ignoring surrounding whitespace and quotes.
 fn follow(start: PathBuf, rest: &Path) -> Vec<PathBuf> {
     rest.components().fold(vec![start], |above, part| {
         let name = part.as_os_str().to_string_lossy();
@@ -144,7 +143,7 @@ fn follow(start: PathBuf, rest: &Path) -> Vec<PathBuf> {
     })
 }
 
-/// What a shell makes of the first part of a path. `None`: the same part.
+/// The shell expansion of a path's first component, or `None` if it has none.
 fn place_of(name: &str) -> Option<PathBuf> {
     if name.is_empty() {
         return Some("/".into());

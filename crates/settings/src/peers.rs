@@ -1,4 +1,4 @@
-//! The members that found a cluster, as people write them: in tables, or as `ID=URL`.
+//! Parses the initial members of a cluster, as TOML tables or as `ID=URL`.
 
 use std::fmt;
 

@@ -15,7 +15,7 @@ pub(super) fn name<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     T::deserialize(text.trim().to_lowercase().into_deserializer())
 }
 
-/// Reads `true` and `false`, also in quotes and as people say them.
+/// Parses a boolean, also quoted or as a common synonym.
 pub(super) fn yes_or_no<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Error> {
     struct Flag;
     impl Visitor<'_> for Flag {
@@ -68,7 +68,7 @@ pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Re
     input.deserialize_any(Number(PhantomData))
 }
 
-/// Reads text with commas, also where it is written as a list.
+/// Parses a comma-separated string or a list.
 pub(super) fn list<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     struct List;
     impl<'de> Visitor<'de> for List {
@@ -90,13 +90,13 @@ pub(super) fn list<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Err
     input.deserialize_any(List)
 }
 
-/// Whether this character means nothing before and after a value. Files with Windows line ends leave
-/// some, `docker --env-file` keeps quotes, and editors write byte-order marks.
+/// Whether this character is ignored around a value: CRLF files leave carriage returns, `docker
+/// --env-file` keeps quotes, and editors write byte-order marks.
 pub(super) fn is_around(letter: char) -> bool {
     letter.is_whitespace() || letter.is_control() || ['"', '\'', '\u{feff}'].contains(&letter)
 }
 
-/// The text without what means nothing around it. Quotes are dropped in pairs.
+/// Trims the ignored characters. Quotes are removed in pairs.
 pub(super) fn bare(text: &str) -> &str {
     let text = text.trim_matches(is_blank);
     let inner = ['"', '\''].into_iter().find_map(|quote| {
@@ -130,7 +130,7 @@ pub(super) fn with_small_flags(text: &str) -> String {
     lines.map(|line| small(line).unwrap_or_else(|| line.to_owned())).collect()
 }
 
-/// The word without quotes that begins at a byte of a file, where a value belongs.
+/// The unquoted word at this byte offset, where a value was expected.
 pub(super) fn bare_word(text: &str, start: usize) -> Option<&str> {
     let is_value = text.get(..start)?.trim_end_matches([' ', '\t']).ends_with('=');
     let word = text.get(start..)?.lines().next()?.split('#').next()?.trim();

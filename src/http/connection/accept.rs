@@ -43,8 +43,8 @@ const SPARE: u32 = 16;
 /// Further connections of that kind, only for addresses of members, so that clients cannot use them
 /// up.
 const RESERVED: u32 = 64;
-/// About how many connections may still be open although others have taken their places. The runtime
-/// interrupts the accept loop after so many operations.
+/// Roughly how many evicted connections may still be open. The runtime preempts the accept loop
+/// after this many operations.
 const CLOSING: u32 = 128;
 /// The most connections beyond `limits.connections`.
 pub(crate) const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
@@ -118,7 +118,7 @@ pub(crate) async fn accept(
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a connection ended early");
                 }
-                // The shutdown waits for it.
+                // A graceful shutdown waits for this connection.
                 return drop(watcher);
             }
             let progress = Arc::new(Progress::new(is_node));
@@ -192,8 +192,8 @@ pub(crate) struct Admission {
     reserved: Arc<Semaphore>,
     addresses: PerAddress,
     pub(crate) members: MemberAddresses,
-    /// An unavailable node speaks no HTTP/2. Clients of gRPC use every node that does, whatever its
-    /// calls return.
+    /// An unavailable node rejects HTTP/2, because gRPC clients keep using every node that accepts
+    /// their connection, even if all calls fail.
     pub(crate) availability: watch::Receiver<Option<Unavailable>>,
     router: Router,
     overload_router: Router,
@@ -285,7 +285,7 @@ async fn answer(
     Ok(response.map(|body| ResponseBody::new(body, progress, permit)))
 }
 
-/// Room for the longest head, and for the last bytes of one that was cut off.
+/// Enough for the largest request head, plus the closing bytes of a truncated one.
 fn buffer_size(config: &Config) -> usize {
     usize::try_from(config.limits.header_bytes + (8 << 10)).unwrap_or(usize::MAX)
 }

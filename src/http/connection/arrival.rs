@@ -29,7 +29,8 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// Adds it to a request. The connection keeps the result until the client has the response.
+    /// Attaches the arrival to a request. The connection holds the returned permit until the
+    /// response is sent.
     pub(super) fn mark(
         request: &mut Extensions,
         client: &Client,

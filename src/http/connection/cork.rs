@@ -1,5 +1,5 @@
-//! Sends what a task writes in one turn with one system call. `h2` itself flushes after each body of
-//! 256 bytes or more.
+//! Coalesces what a task writes in one poll into one system call. `h2` itself flushes after each
+//! body of 256 bytes or more.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufWriter, ReadBuf};
 use tokio::task::coop::unconstrained;
 
-/// Bytes that wait at most. Longer writes are not copied.
+/// The buffer size. Larger writes bypass the buffer.
 const BUFFER: usize = 16 << 10;
 
 /// A stream that leaves flushing to its [`Flusher`]. Dropping it closes the stream.
@@ -48,8 +48,8 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
 
     fn flush(&self, context: &mut Context<'_>) {
         if let Some(stream) = self.0.upgrade().map(Corked) {
-            // Also if the future has used up tokio's budget. After an error its next read or write
-            // finds the connection closed.
+            // Flushes even if the future has exhausted tokio's cooperative budget. After an error,
+            // its next read or write finds the connection closed.
             drop(pin!(unconstrained(stream.lock().flush())).poll(context));
         }
     }

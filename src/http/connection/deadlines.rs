@@ -5,15 +5,14 @@
 //! hyper has one deadline for both the head and the idle time before it. So [`TimedStream`] times
 //! the reads itself, and [`InProgress`] marks when a request is being handled.
 //!
-//! A client that does not read its response loses the connection too, even if most of the response
-//! is not produced yet. What counts is the number of bytes that the kernel accepted, TLS records
-//! included. The kernel accepts little more than what the client's machine has room for (see
-//! `stream.rs`).
+//! A client that does not read its response is disconnected too, even if most of the response is
+//! not produced yet. Progress is the number of bytes that the kernel accepted, including TLS
+//! records. The kernel accepts little more than the client's receive window (see `stream.rs`).
 //!
-//! A response without an end, such as a watch, ends with its client. Such a response may send so
-//! little that the kernel always has room for it. So the kernel itself ends the connection when the
-//! client's machine is gone. It does not do that for other responses: the kernel counts the time in
-//! which a slow client has no room, and some versions count too much of it.
+//! A streaming response, such as a watch, may send so little that the socket buffer never fills.
+//! For these, the kernel's timeout on unacknowledged data detects a dead client. Other responses do
+//! not use that timeout: it includes the time in which a slow client's window is closed, and some
+//! kernel versions overcount it.
 //!
 //! If a head begins in the same packet as the end of the request before it, the connection counts
 //! as idle until the next byte of that head arrives.
@@ -39,23 +38,23 @@ use crate::config::Config;
 
 /// Bytes of a head that `limits.header_bytes` does not count: the method, the version, line ends.
 const HEAD_EXTRA: u64 = 1 << 10;
-/// How long a refused client may keep sending a body that is discarded.
+/// How long a rejected client may keep sending a body that is discarded.
 pub(super) const LINGER: Duration = Duration::from_secs(2);
 
-/// Bytes a second that suffice, however much the client's machine takes at once. A client that reads
-/// them in turns of some MiB may pause for longer than any time limit.
+/// The minimum average read rate in bytes per second. A client that reads bursts of several MiB may
+/// pause for longer than any timeout.
 const STEADY_RATE: u64 = 128 << 10;
-/// The most time that a client gets for what its machine has taken ahead. By default, Linux takes
-/// some MiB for a client that reads in large turns.
+/// The most time that a client is credited for data that its kernel has buffered. By default Linux
+/// buffers several MiB for a client that reads in bursts.
 pub(super) const AHEAD_MAX: Duration = Duration::from_mins(2);
 
-/// When a client will have read so many more `bytes` at [`STEADY_RATE`].
+/// When a client that reads at [`STEADY_RATE`] will have consumed `bytes` more.
 pub(super) fn read_by(before: Instant, now: Instant, bytes: usize) -> Instant {
     let time = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / STEADY_RATE);
     (before.max(now) + time).min(now + AHEAD_MAX)
 }
 
-/// How long a client may read nothing of a response without an end while there is data for it.
+/// How long a streaming response may stall because the client is not reading.
 #[derive(Clone)]
 pub(crate) struct WriteStall {
     pub(crate) limit: Duration,
@@ -74,9 +73,9 @@ impl std::fmt::Debug for WriteStall {
 pub(crate) struct Progress {
     started: AtomicU64,
     finished: AtomicU64,
-    /// The client is a node. Its connection is never closed for another one.
+    /// The client is a node, so its connection is never evicted.
     is_node: AtomicBool,
-    /// A request was refused while its body may still be arriving.
+    /// A request was rejected while its body may still be arriving.
     unread: AtomicBool,
     /// A handler dropped the body of its request before the end.
     dropped_body: AtomicBool,
@@ -86,7 +85,7 @@ pub(crate) struct Progress {
     cut: Mutex<Option<(u64, CutHead)>>,
     /// The limit of the response being written, if it has one of its own.
     write_stall: Mutex<Option<WriteStall>>,
-    /// The response being written has no end.
+    /// The current response is a stream.
     is_endless: AtomicBool,
     /// A waiting request wants to know when its client disconnects.
     awaits_disconnect: AtomicBool,
@@ -193,7 +192,7 @@ impl InProgress {
         cut.filter(|(request, _)| *request == own).map(|(_, cut)| cut)
     }
 
-    /// Notes that the response has no end, and how long the client may stall while it reads.
+    /// Marks the response as a stream, and sets how long the client may stall.
     pub(crate) fn limit_write_stall(&self, write_stall: WriteStall) {
         *self.0.write_stall() = Some(write_stall);
         self.0.is_endless.store(true, Ordering::Relaxed);
@@ -203,12 +202,12 @@ impl InProgress {
         DisconnectSignal(self.0.clone())
     }
 
-    /// Notes that the client has shown to be a node.
+    /// Marks the client as an authenticated node.
     pub(crate) fn note_node(&self) {
         self.0.is_node.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the request was refused while its body may still be arriving.
+    /// Notes that the request was rejected while its body may still be arriving.
     pub(crate) fn leave_body_unread(&self) {
         self.0.unread.store(true, Ordering::Relaxed);
     }
@@ -279,7 +278,7 @@ pub(crate) struct TimedStream {
     is_lingering: bool,
     /// Bytes that the kernel had accepted at the last check.
     written_before: u64,
-    /// Set while data waits and the client reads nothing: since when, and the timer that ends it.
+    /// While the client is not reading pending data: the start of the stall, and its timeout.
     stall: Option<(Instant, Pin<Box<Sleep>>)>,
     /// When the client will have read what was written so far, at [`STEADY_RATE`].
     read_by: Instant,
@@ -414,7 +413,7 @@ impl AsyncWrite for TimedStream {
     }
 
     /// If the connection were closed while the client still sends, the kernel would reset it, and
-    /// the client might never see why it was refused. So the rest of what it sends is read and
+    /// the client might never see why it was rejected. So the rest of what it sends is read and
     /// discarded first.
     fn poll_shutdown(
         mut self: Pin<&mut Self>,
@@ -423,7 +422,7 @@ impl AsyncWrite for TimedStream {
         if !self.is_lingering {
             let shut = Pin::new(&mut self.stream).poll_shutdown(context);
             ready!(self.check_stall(shut, context))?;
-            // A head that hyper refused never became a request, so no handler could set `unread`.
+            // A head that hyper rejected never became a request, so no handler could set `unread`.
             let refused = self.framing.has_more_than(self.progress.started.load(Ordering::Relaxed));
             if !refused && !self.progress.unread.load(Ordering::Relaxed) {
                 return Poll::Ready(Ok(()));
@@ -462,9 +461,9 @@ impl AsyncWrite for TimedStream {
 }
 
 impl TimedStream {
-    /// Ends a response without an end, and notifies a waiting request, when the client has
-    /// disconnected. It is called on flush, because hyper flushes after each poll of the request,
-    /// and a change of the connection wakes this task.
+    /// Ends a streaming response and notifies a waiting request when the client has disconnected.
+    /// Called on flush, because hyper flushes after each poll of the request, and socket events
+    /// wake this task.
     fn check_disconnect(&mut self, context: &mut Context<'_>) -> std::io::Result<()> {
         let is_endless = self.progress.is_endless.load(Ordering::Relaxed);
         self.limit_silence(is_endless && self.stall.is_none());
@@ -484,8 +483,9 @@ impl TimedStream {
         }
     }
 
-    /// Lets the kernel end the connection if the client's machine is gone. While data waits for the
-    /// client, `check_stall` does that, which counts the clients and knows how much they took.
+    /// Lets the kernel close the connection if the client's machine is gone. While data is pending,
+    /// `check_stall` does that instead, because it knows the client's progress and updates the
+    /// metric.
     fn limit_silence(&mut self, is_limited: bool) {
         if std::mem::replace(&mut self.limits_silence, is_limited) != is_limited {
             let own = self.progress.write_stall().clone().filter(|_| is_limited);
@@ -493,8 +493,7 @@ impl TimedStream {
         }
     }
 
-    /// From now on the connection may be closed for another one, if all requests on it were answered
-    /// and the answers have left this process.
+    /// Makes the connection evictable, if all its responses have left this process.
     fn begin_wait(&mut self) {
         let finished = self.progress.finished.load(Ordering::Relaxed);
         let is_done = finished == self.heads_before && finished != self.sent_before;

@@ -12,13 +12,13 @@
 //! unchecked. So this parser is at least as strict as hyper, and input that it does not understand
 //! ends the connection.
 
-/// Bytes kept of each line. A longer line is refused if its name affects the framing.
+/// Bytes kept of each line. A longer line is rejected if its name affects the framing.
 const LINE: usize = 48;
-/// The longest request line. hyper refuses longer targets itself.
+/// The longest request line. hyper rejects longer targets itself.
 const TARGET: usize = 65_000;
 /// Allowed neither in a head nor in the size of a chunk.
 const POISON: u8 = 0;
-/// Most digits of a `Content-Length`: so many always fit in 64 bits.
+/// The most digits of a `Content-Length` that always fit in 64 bits.
 const DIGITS: usize = 19;
 
 /// What the next byte is part of.
@@ -75,10 +75,10 @@ pub(crate) struct Framing {
     cut: Option<CutHead>,
 }
 
-/// A head that exceeds a limit. hyper gets only its beginning, as a request that is refused.
+/// A head that exceeds a limit. hyper gets only its beginning, as a request that is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CutHead {
-    /// It has more bytes than allowed; so many have arrived.
+    /// The head is too long. Contains the bytes received so far.
     Bytes(u64),
     /// It has more headers than allowed.
     Lines,
@@ -91,7 +91,7 @@ enum Body {
 }
 
 impl Framing {
-    /// A parser that allows so many bytes and headers in a head.
+    /// A parser with these limits on the bytes and headers of a request head.
     pub(crate) fn new(bytes: u64, headers: u32) -> Self {
         Self {
             state: State::Head,
@@ -116,7 +116,7 @@ impl Framing {
         self.state == State::Head && self.size.0 == 0
     }
 
-    /// Whether a head or chunk was refused. Then the connection is over.
+    /// Whether a head or chunk was rejected. Then the connection is over.
     pub(crate) fn is_lost(&self) -> bool {
         self.state == State::Lost
     }
@@ -199,8 +199,8 @@ impl Framing {
         at
     }
 
-    /// Takes at once what [`Self::head`] would take byte by byte: the rest of a line, as far as no
-    /// limit is reached. Returns the number of bytes.
+    /// Fast path for [`Self::head`]: consumes the rest of a line up to any limit, and returns the
+    /// number of bytes.
     fn continue_line(&mut self, bytes: &[u8]) -> usize {
         let room = usize::try_from(self.limits.0.saturating_sub(self.size.0)).unwrap_or(usize::MAX);
         let room = room.min(TARGET.saturating_sub(self.length)).min(bytes.len());
@@ -262,7 +262,7 @@ enum LineMeaning {
 }
 
 fn framing_of(line: &[u8], is_cut: bool) -> LineMeaning {
-    // hyper refuses names that end in blanks and lines that begin with them. Here they count as the
+    // hyper rejects names that end in blanks and lines that begin with them. Here they count as the
     // header that another server might take them for.
     let name = line.split(|byte| *byte == b':').next().unwrap_or_default().trim_ascii();
     let value = line.get(line.len().min(name.len() + 1)..).unwrap_or_default();

@@ -4,15 +4,15 @@
 //! it drops the handler of a stream that is reset. Here the handler runs to its end and counts until
 //! then, so a client cannot start more work by resetting streams.
 //!
-//! The handlers run in the task of the connection. So calls that arrive together share one batch of
-//! the log, and their answers few writes. In return, a connection uses one core at a time.
+//! Handlers run in the connection's task, so calls that arrive together share one log batch, and
+//! their responses share few writes. The cost is that a connection uses one core at a time.
 //!
-//! A client of gRPC holds back all calls beyond the announced number of streams, without an error.
-//! So that number is higher than any limit on watches and streams. `limits.streams` counts only
-//! requests that end by themselves, and further ones wait here.
+//! A gRPC client silently queues calls beyond the advertised stream limit, so that limit is higher
+//! than any limit on watches and streams. `limits.streams` counts only non-streaming requests, and
+//! further ones wait here.
 //!
 //! `h2` limits header lists, and frames that carry nothing. It reads no further frame while it
-//! cannot send the answer to a `PING` or to `SETTINGS`.
+//! cannot send the response to a `PING` or to `SETTINGS`.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -47,15 +47,15 @@ use crate::repoll::repolled;
 
 /// How the preface of a client begins (RFC 9113, 3.4). No method of HTTP/1.1 does.
 pub(super) const PREFACE: &[u8] = b"PRI";
-/// Until a caller with some permission has used a connection, it may have this many requests in
-/// progress, and this many in total. It is asked to close after a quarter of those.
+/// The limits of an unauthenticated connection: concurrent requests, and requests in total. It gets
+/// a GOAWAY after a quarter of those.
 const UNAUTHENTICATED: (usize, usize) = (32, 512);
-/// What `h2` may spend on keeping small frames. Renewals of leases can fill the window of a stream.
+/// Memory that `h2` may use to buffer small frames. Lease renewals can fill a stream's window.
 const SMALL_FRAMES: usize = 4 << 20;
 /// Bytes of one response that may wait for the socket.
 const SEND_BUFFER: usize = 256 << 10;
-/// So many answers leave at once, although more are ready. The client then works on them while the
-/// node makes the next ones.
+/// Responses are flushed in groups of this size, so the client processes one group while the node
+/// produces the next.
 const ANSWERS: usize = 16;
 
 /// Serves requests until the client goes, the connection has been idle for too long, or `stopped`
@@ -68,7 +68,7 @@ pub(super) async fn serve(
     permit: ConnectionPermit,
     stopped: impl Future<Output = ()> + Send,
 ) -> Result<(), h2::Error> {
-    // For what is left of responses when the socket itself takes nothing.
+    // Limits the wait for unsent responses when the socket accepts nothing.
     stream.limit_silence(Some(config.http.write_timeout + AHEAD_MAX));
     stream.repair_authority();
     let (stream, flusher) = cork(stream);
@@ -94,7 +94,8 @@ async fn take_requests(
     let handshake = Builder::new()
         .max_concurrent_streams(announced)
         .max_pending_accept_reset_streams(limits.streams as usize)
-        // With room for a head that the request layer refuses, and says why.
+        // Above the configured limit, so that the request layer can reject the headers with a
+        // reason.
         .max_header_list_size(u32::try_from(2 * limits.header_bytes).unwrap_or(u32::MAX))
         .initial_window_size(WINDOWS.0)
         .initial_connection_window_size(WINDOWS.1)
@@ -144,7 +145,7 @@ async fn take_requests(
                 Some(Ok(_)) | None => break Ok(()),
                 Some(Err(error)) => break Err(error),
             },
-            // `accept` has written the answers.
+            // `accept` has written the responses.
             () = flusher.flush_now(), if has_answers => {
                 has_answers = false;
                 false
@@ -163,7 +164,7 @@ async fn take_requests(
             idle.as_mut().reset(Instant::now() + LINGER);
         }
     };
-    // The handlers learn of it, and the connection counts until they have ended.
+    // Notify the handlers. The connection keeps its permit until they finish.
     drop(connection);
     handlers.count().await;
     ending
@@ -203,12 +204,13 @@ async fn answer(
         cut_off: metrics::Counter::noop(),
     });
     head.headers.remove(header::CONNECTION);
-    // No other answer has this id. So it is kept out of the table of HPACK, where it would push out
-    // the headers that do repeat.
+    // The request id is unique, so keep it out of the HPACK table, where it would evict headers
+    // that repeat.
     if let Some(id) = head.headers.get_mut(const { HeaderName::from_static(REQUEST_ID) }) {
         id.set_sensitive(true);
     }
-    // No browser and no cache sees an answer of gRPC. A stored value may have its type, too.
+    // gRPC responses never reach a browser or a cache. The content type alone is not enough to
+    // recognize them, because a stored value may have it too.
     if !is_post
         || head.headers.get(header::CONTENT_TYPE).is_none_or(|kind| kind != "application/grpc")
     {

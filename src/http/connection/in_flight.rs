@@ -7,10 +7,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::Arrival;
 
-/// The place for one of the `limits.in_flight` permits. The request holds it until the client has
-/// the response. Routes whose response has no end, or is produced while it is sent, release it
-/// earlier, so that they do not block others.
-/// The slot of an HTTP/2 stream among `limits.streams` is released together with it.
+/// Holds a `limits.in_flight` permit, and an HTTP/2 stream's `limits.streams` slot, until the
+/// response is sent. Routes with streaming responses release both earlier, so that they do not
+/// block others.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InFlightPermit(Arc<Mutex<Permits>>);
 

@@ -26,7 +26,7 @@ impl MemberAddresses {
         known.contains(&address.to_canonical())
     }
 
-    /// Resolves the members' names again and again. It never returns.
+    /// Resolves the members' host names periodically. Never returns.
     pub(crate) async fn refresh_forever(self, handle: Handle) {
         let mut ticks = tokio::time::interval(LOOK_UP);
         loop {
@@ -113,7 +113,7 @@ pub(crate) struct ConnectionPermit {
 /// The permit from one of the totals.
 #[derive(Debug)]
 pub(crate) enum TotalPermit {
-    /// One of `limits.connections`. While the connection waits, a new one may take its place.
+    /// One of `limits.connections`. An idle connection can be evicted for a new one.
     Usual(Wait),
     /// One of the few beyond that limit.
     Beyond(
@@ -126,7 +126,7 @@ impl ConnectionPermit {
         Self { total, _address_permit: address_permit }
     }
 
-    /// By which the connection can be closed for another one, if it ever may be.
+    /// The handle for evicting the connection, if it is evictable.
     pub(crate) fn connection(&self) -> Option<Arc<Connection>> {
         match &self.total {
             TotalPermit::Usual(wait) => Some(wait.connection()),
@@ -134,7 +134,7 @@ impl ConnectionPermit {
         }
     }
 
-    /// Is it one of the few beyond the limit? These serve one request.
+    /// Whether this is a spare connection beyond the limit, which serves one request.
     pub(crate) fn is_beyond(&self) -> bool {
         matches!(self.total, TotalPermit::Beyond(_))
     }
@@ -146,7 +146,7 @@ impl ConnectionPermit {
         }
     }
 
-    /// A complete head has arrived. `false`: the connection is being closed for another one.
+    /// A complete request head has arrived. Returns `false` if the connection is being evicted.
     pub(crate) fn end_wait(&self) -> bool {
         match &self.total {
             TotalPermit::Usual(wait) => wait.end(),

@@ -22,7 +22,7 @@ pub(crate) use framing::CutHead;
 pub(crate) use in_flight::InFlightPermit;
 pub(crate) use streams::Streams;
 
-/// Pages of other origins may not embed anything from here, whoever made the answer.
+/// Forbids cross-origin embedding of any response.
 fn forbid_embedding(response: &mut HeaderMap) {
     const POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
     response.insert(POLICY, HeaderValue::from_static("same-origin"));

@@ -11,8 +11,8 @@ use super::stream::HANDSHAKE_RECORD;
 /// How the messages between nodes begin. A node sends the head of a request at once.
 const NODE_REQUEST: &[u8] = b"POST /v1/raft/";
 
-/// Waits for the first bytes, leaves them in the stream, and returns whether a node sent them. Over
-/// TLS they do not show it, so there a member's address decides.
+/// Peeks at the first bytes and returns whether a node sent them. TLS hides the request, so there
+/// the source address decides.
 ///
 /// # Errors
 /// `TimedOut`: nothing arrived within `limit`.

@@ -25,10 +25,9 @@ pub(super) const HANDSHAKE_RECORD: u8 = 0x16;
 /// Bytes that the kernel may hold before it sends them. It would take some MiB otherwise, and so a
 /// client that reads slowly could seem to read nothing for minutes.
 const UNSENT: u32 = 128 << 10;
-/// How long nothing may arrive before the kernel asks whether the client's machine is still there,
-/// how often it asks again, and how many times.
+/// TCP keepalive: idle time, probe interval and probe count.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
-/// Most bytes read ahead to find out what the client speaks, or whether it has gone.
+/// The most bytes that are peeked to detect the protocol or a disconnect.
 const PEEKED: usize = 8;
 
 /// A TCP stream that counts the bytes the kernel accepted. Over TLS, a write can succeed while none
@@ -118,7 +117,7 @@ impl Stream {
         let _ = SockRef::from(&self.tcp().stream).set_tcp_user_timeout(limit);
     }
 
-    /// Are these the first bytes of the client? They stay in the stream.
+    /// Whether the client's first bytes are these. They are not consumed.
     pub(crate) async fn begins_with(&mut self, bytes: &[u8]) -> io::Result<bool> {
         while self.rest.end < bytes.len() && bytes.starts_with(&self.peeked[..self.rest.end]) {
             if poll_fn(|context| self.poll_ahead(context, bytes.len())).await? == 0 {
@@ -133,8 +132,8 @@ impl Stream {
         self.repair.get_or_insert_default().push(&self.peeked[std::mem::take(&mut self.rest)]);
     }
 
-    /// Checks for bytes that arrived and were not read yet. `Ok(0)`: the client closed the
-    /// connection. TLS records may hold anything, also that, so they must be decrypted to know.
+    /// Checks for unread bytes. `Ok(0)` means that the client closed the connection. A TLS record
+    /// may be a close notification, so it must be decrypted first.
     pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if !self.rest.is_empty() {
             return Poll::Ready(Ok(self.rest.len()));

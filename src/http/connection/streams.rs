@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Bytes that a client may send before a handler has read them: in one stream, and in all.
+/// The flow control windows: per stream, and per connection.
 pub(super) const WINDOWS: (u32, u32) = (128 << 10, 1 << 20);
 /// The window of the connection grows for at most this many streams that wait for a slot.
 const QUEUED_MAX: u32 = 56;
 
-/// See the module.
 #[derive(Debug)]
 pub(crate) struct Streams {
     /// One for each of `limits.streams`.

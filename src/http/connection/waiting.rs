@@ -1,8 +1,8 @@
-//! The connections that wait for a request. When no further connection is allowed, the one that has
-//! waited longest is closed for a new one.
+//! Idle connections. At the connection limit, the one that has been idle longest is evicted for a
+//! new one.
 //!
-//! A request costs two atomic writes here. All connections are looked through only when a new one
-//! needs room, and one look finds many that can be closed.
+//! A request costs two atomic writes here. All connections are scanned only when one must be
+//! evicted, and each scan finds many candidates.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 /// A request is in progress.
 const BUSY: u64 = u64::MAX;
-/// The connection is being closed for another one.
+/// The connection is being evicted.
 const CLOSED: u64 = u64::MAX - 1;
-/// Connections to close that one look remembers.
+/// The number of eviction candidates that one scan keeps.
 const REMEMBERED: usize = 256;
 
 /// All connections that count against `limits.connections`.
@@ -34,11 +34,11 @@ struct Shared {
 struct Open {
     next_id: u64,
     connections: HashMap<u64, Arc<Connection>>,
-    /// Those that had waited longest at the last look, and since when. The longest wait is last.
+    /// The candidates from the last scan, with the start of their wait. The oldest is last.
     longest: Vec<(u64, Arc<Connection>)>,
 }
 
-/// What a new connection has to know to close this one.
+/// The handle for evicting a connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     /// When it began to wait for a request head, in microseconds, or [`BUSY`] or [`CLOSED`].
@@ -69,7 +69,7 @@ impl WaitingConnections {
     /// Closes the connection that has waited longest, and returns its permit. `None`: none waits.
     pub(crate) fn close_longest(&self) -> Option<OwnedSemaphorePermit> {
         let mut open = self.0.open();
-        // Those that the last look found may all have got a request since.
+        // All candidates from the last scan may have received a request since.
         for _ in 0..2 {
             while let Some((since, connection)) = open.longest.pop() {
                 if let Some(permit) = connection.close(since) {
@@ -107,8 +107,8 @@ impl Open {
 }
 
 impl Connection {
-    /// Names the task that the connection began in, unless another one serves it already. Only then
-    /// it can be closed.
+    /// Registers the connection's first task, unless another already serves it. Only then is the
+    /// connection evictable.
     pub(crate) fn begun_by(&self, task: AbortHandle) {
         self.task().get_or_insert(task);
     }
@@ -165,7 +165,7 @@ impl Wait {
 impl Drop for Wait {
     fn drop(&mut self) {
         self.of.open().connections.remove(&self.id);
-        // The last look may remember the connection for longer.
+        // The list of candidates may keep a reference to the connection.
         drop(self.connection.take_permit());
     }
 }

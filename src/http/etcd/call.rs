@@ -1,4 +1,4 @@
-//! What each handler gets beside its request, and what it returns.
+//! The context of an etcd call, and its encoded reply.
 
 use std::marker::PhantomData;
 use std::ops::Deref;
@@ -27,10 +27,10 @@ const GATEWAY_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-ha
 /// For how many election timeouts a node without a leader serves calls that require one. So an
 /// ordinary election rejects none.
 const LEADERLESS_MAX: u32 = 3;
-/// Shorter answers are not refused for `etcd.answer_bytes`. Longer ones take it in such steps.
+/// Responses below this size do not count in `etcd.answer_bytes`. Larger ones reserve it in steps
+/// of this size.
 pub(super) const SHORT: usize = 64 << 10;
 
-/// One call of one client.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     edge: Edge,
@@ -43,7 +43,7 @@ pub(super) struct Call {
     requires_leader: bool,
     pub(super) permit: Option<InFlightPermit>,
     disconnect: Option<DisconnectSignal>,
-    /// Those of its connection.
+    /// The streams of the call's HTTP/2 connection.
     pub(super) streams: Option<Arc<Streams>>,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Reply<A> {
 }
 
 impl<A> Reply<A> {
-    /// It counts in this share until it is sent.
+    /// Counts the reply in `share` until it is sent.
     pub(super) fn held(self, share: ByteShare) -> Self {
         Self { bytes: share.count(self.bytes), ..self }
     }
@@ -109,7 +109,7 @@ impl Call {
         }
     }
 
-    /// The header of an answer that shows no keys.
+    /// The header of a response that shows no keys.
     pub(super) fn newest_header(&self) -> ResponseHeader {
         self.header(self.handle.known_revision())
     }
@@ -175,7 +175,7 @@ impl Call {
         never_fits
     }
 
-    /// Runs work that may have no end, as long as this node can serve this client.
+    /// Runs open-ended work until the caller's credentials expire or this node becomes unavailable.
     pub(super) async fn while_served<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
@@ -186,7 +186,7 @@ impl Call {
         }
     }
 
-    /// It looks from time to time, because the status changes with each write.
+    /// Polls instead of subscribing, because the status changes with each write.
     async fn leaderless(&self) {
         loop {
             match patience_for_leader(self) {
@@ -205,25 +205,26 @@ impl Call {
     }
 }
 
-/// For how long this node will at least serve calls that require a leader.
+/// The minimum time for which this node still serves calls that require a leader.
 fn patience_for_leader(edge: &Edge) -> Duration {
     let since = edge.handle.status().leaderless_since;
     let leaderless = since.map_or(Duration::ZERO, |since| since.elapsed());
     (LEADERLESS_MAX * edge.config.raft.election_timeout).saturating_sub(leaderless)
 }
 
-/// An empty etcd has revision 1. No write here has it, because a log begins with another entry.
+/// The revision as etcd reports it: an empty etcd has revision 1. No write here has revision 1,
+/// because the first log entry is never a write.
 pub(super) fn shown(revision: u64) -> u64 {
     revision.max(1)
 }
 
-/// A number for which 0 and less mean "not given".
+/// An optional number. In etcd's messages, zero or less means absent.
 pub(super) fn given(number: i64) -> Option<u64> {
     u64::try_from(number).ok().filter(|number| *number > 0)
 }
 
-/// The revision that etcd would call compacted, if the changes up to `gone` are gone. There a watch
-/// can still begin with the changes of that revision.
+/// etcd's compact revision if the changes up to `gone` were dropped. In etcd, a watch can still
+/// start at the compact revision.
 pub(super) fn compacted(gone: u64) -> Option<u64> {
     (gone > 0).then_some(gone + 1)
 }

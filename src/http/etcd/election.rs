@@ -49,7 +49,7 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Reply<R
     Ok(call.reply(&ResignResponse { header }))
 }
 
-/// Runs a step if the key is still the one of that campaign. Returns whether it is.
+/// Executes `step` if the campaign still owns its key, and returns whether it does.
 async fn if_still_there(call: &Call, own: &LeaderKey, step: Op) -> Result<(bool, ResponseHeader)> {
     let what = Subject::CreateRevision(Relation::Eq, own.rev.cast_unsigned());
     let compares = vec![Compare { span: KeyRange::key(&own.key), what }];

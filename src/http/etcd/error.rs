@@ -21,12 +21,12 @@ pub(super) type Result<T> = std::result::Result<T, Error>;
 pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 pub(super) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-/// The cause in this service's words, where etcd's text says less.
+/// mmapd's own error detail, where etcd's fixed message says less.
 const DETAIL: HeaderName = HeaderName::from_static("mmapd-detail");
 /// Clients limit the size of headers, and a text may quote a long key.
 const TEXT_MAX: usize = 512;
 
-/// The codes of gRPC.
+/// gRPC status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code {
     Unknown = 2,
@@ -43,7 +43,7 @@ pub(super) enum Code {
 }
 
 impl Code {
-    /// The status of the gateway.
+    /// The HTTP status in the JSON gateway.
     fn http(self) -> StatusCode {
         match self {
             Self::Unknown | Self::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
@@ -170,7 +170,6 @@ impl Status {
     }
 }
 
-/// Why a call failed.
 #[derive(Debug)]
 pub(super) struct Error {
     pub(super) status: Status,
@@ -214,7 +213,7 @@ impl Error {
         self.status.trailers(&self.cause.detail())
     }
 
-    /// The end of a stream of the gateway.
+    /// The final line of a failed gateway stream.
     pub(super) fn last_line(&self) -> Bytes {
         let (Status(code, text), http) = (&self.status, self.status.0.http());
         let error = json!({
@@ -234,7 +233,7 @@ impl IntoResponse for Error {
     }
 }
 
-/// Writes a refusal as a response of gRPC that has only headers.
+/// Writes an error as a trailers-only gRPC response.
 pub(super) fn write_grpc(error: &ApiError, problem: &Problem, response: &mut Response) {
     let mut status = Status::take(error, response);
     // After `BAD_TOKEN`, etcd's client would ask for a new token and retry, a hundred times.
@@ -247,7 +246,7 @@ pub(super) fn write_grpc(error: &ApiError, problem: &Problem, response: &mut Res
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC);
 }
 
-/// Writes a refusal as the gateway does.
+/// Writes a rejection as the gateway does.
 pub(super) fn write_json(error: &ApiError, problem: &Problem, response: &mut Response) {
     let status = Status::take(error, response);
     let Status(code, text) = &status;

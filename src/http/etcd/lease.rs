@@ -16,7 +16,8 @@ use etcd::messages::{
 };
 use state::{LeaseView, Meter, Stopped, View};
 
-/// The times to live of etcd with its default settings, in seconds. It raises a shorter one.
+/// The TTL limits of etcd with default settings, in seconds. A shorter TTL is raised to the
+/// minimum.
 const TTL_MIN: i64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
 /// How many leases are read at once for their list.
@@ -35,7 +36,8 @@ pub(super) async fn granted(call: &Call, request: LeaseGrantRequest) -> Result<L
         return Err(TTL_TOO_LARGE.into());
     }
     loop {
-        // Some clients take the low bits for a random number, and REST shows the id as a number.
+        // Some clients use the low bits as a random number, and the id must be exact as a JSON
+        // number.
         let id =
             if request.id == 0 { 1 + chance() % EXACT_MAX } else { request.id.cast_unsigned() };
         match leases::grant(call, call.write_options(), id, 1000 * ttl.cast_unsigned()).await {
@@ -102,7 +104,7 @@ pub(super) async fn time_to_live(
                 room.is_ok()
             })?;
         }
-        // The current millisecond has begun.
+        // Round down: part of the current millisecond has passed.
         let ttl = seconds(lease.expiry_ms.saturating_sub(view.time_ms() + 1));
         room.map(|()| LeaseTimeToLiveResponse {
             header,

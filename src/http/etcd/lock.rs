@@ -1,5 +1,6 @@
-//! The service `Lock`, by the recipe of etcd's clients, so that both exclude each other. Each client
-//! writes the key `NAME/LEASE` under its lease. The one whose key is the oldest has the lock.
+//! etcd's `Lock` service. It follows the recipe of etcd's client libraries, so that both kinds of
+//! lock exclude each other: each client writes the key `NAME/LEASE` under its lease, and the oldest
+//! key holds the lock.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use etcd::messages::{
 };
 use state::{Conditions, KeyRange, Op, Order, OwnedRecord, Query, Tags, View};
 
-/// The time to live of the lease for a client that brings none, in seconds.
+/// The TTL of the lease for a client that brings none, in seconds.
 const OWN_LEASE_TTL: i64 = 60;
 
 pub(super) async fn lock(call: Call, request: LockRequest) -> Result<Reply<LockResponse>> {
@@ -39,7 +40,7 @@ pub(super) fn queue(name: &[u8]) -> KeyRange {
     KeyRange::prefix(&[name, b"/"].concat())
 }
 
-/// Finds the client that has the name.
+/// The query for the lock's holder.
 pub(super) fn oldest(name: &[u8]) -> Query {
     Query { limit: 1, order: Order::CreateRevision, ..Query::all(queue(name)) }
 }
@@ -58,7 +59,7 @@ pub(super) async fn first(
     .await
 }
 
-/// Joins the queue, and waits until nobody is before it. Returns how long that took too.
+/// Joins the queue and waits for the lock. Also returns the time spent waiting.
 pub(super) async fn acquire(
     call: &Call,
     name: Bytes,
@@ -101,7 +102,7 @@ async fn wait_for_turn(call: &Call, own: &LeaderKey) -> Result<()> {
         };
         let watcher =
             Watcher::new(call, vec![KeyRange::key(&other), KeyRange::key(&own.key)], revision)?;
-        // From now on it counts as a watch.
+        // The call now counts as a watch instead of a request in flight.
         call.permit.iter().for_each(|permit| permit.give_away());
         watcher.changed().await?;
     }

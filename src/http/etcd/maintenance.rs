@@ -44,7 +44,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
     } else if alarm == AlarmType::NoSpace {
         let changed =
             maintenance::set_alarm(&call, call.write_options(), member_id, raised).await?.result;
-        // The next write that comes here must find it.
+        // Wait until this node has applied the alarm, so that it rejects the next write.
         call.view(false).await?;
         alarms.extend((changed || raised).then_some(AlarmMember { member_id, alarm }));
     } else {

@@ -1,5 +1,5 @@
-//! etcd's v3 API: gRPC, and the JSON gateway below `/v3`. One handler answers both forms of a call.
-//! It makes a command or takes a view as the REST routes do, within the same request layer.
+//! etcd's v3 API: gRPC, and the JSON gateway below `/v3`. One handler serves both forms of a call:
+//! it decodes the request, calls `service`, and encodes the response.
 
 mod auth;
 mod call;

@@ -35,7 +35,7 @@ async fn version(edge: Edge) -> Result<impl IntoResponse, ApiError> {
     Ok(Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
 }
 
-/// Probes for liveness ask with `serializable=true`, and get an answer that needs no other node.
+/// Probes for liveness ask with `serializable=true`, and get a response that needs no other node.
 async fn health(edge: Edge, uri: Uri) -> Result<impl IntoResponse, ApiError> {
     edge.allow(&[Need::all(Verb::Probe)])?;
     let has = |pair: &str| uri.query().is_some_and(|it| it.split('&').any(|it| it == pair));

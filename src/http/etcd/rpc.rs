@@ -1,4 +1,4 @@
-//! Makes routes of a handler: it decodes the request for it, and turns its replies into a response.
+//! Adapts a handler to a route: decodes its request and encodes its replies.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,17 +25,17 @@ use crate::service::{ApiError, Edge, admission};
 use etcd::reflection::Method;
 use etcd::{Codec, Message};
 
-/// Where the gateway is. Older clients use the older names.
+/// The gateway's path prefixes. Older clients use the older ones.
 const PREFIXES: [&str; 3] = ["/v3", "/v3beta", "/v3alpha"];
 /// No step of a transaction has more fields.
 const FIELDS_OF_A_STEP: usize = 24;
 
-/// What a call counts as.
+/// How a call is admitted and counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// A request for data that only reads.
     Read,
-    /// One that may write. Only these can be long.
+    /// A data request that may write. Only these may have large bodies.
     Write,
     /// It needs no in-flight permit.
     Other,
@@ -123,7 +123,7 @@ impl Rpc {
         let answer = Arc::new(move |call: Call, _, body| -> Answer {
             Box::pin(async move {
                 let requests = Requests::new(call.codec, body);
-                // Clients of the gateway look for an error in the status alone.
+                // Gateway clients detect errors only by the HTTP status.
                 let waits = call.codec == Codec::Json;
                 streams::many(&call, waits, |replies| handler(call.clone(), requests, replies))
                     .await

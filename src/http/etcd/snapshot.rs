@@ -1,7 +1,7 @@
 //! The call `Snapshot`: one file from which both etcd and mmapd can be restored.
 //!
-//! It has a database of etcd, then a backup, then the end that etcd's client looks for. etcd takes
-//! the backup for unused room in its database, and `mmapd restore` skips the database.
+//! The file has an etcd database, an mmapd backup, and the checksum that etcd's client expects.
+//! etcd treats the backup as unused space in its database, and `mmapd restore` skips the database.
 
 #![expect(clippy::big_endian_bytes, reason = "etcd has the numbers in its keys in that order")]
 
@@ -46,7 +46,7 @@ pub(super) async fn snapshot(
     Ok(())
 }
 
-/// What the client has got so far.
+/// The snapshot file as far as it has been sent.
 struct File {
     replies: Replies<SnapshotResponse>,
     header: ResponseHeader,
@@ -55,7 +55,7 @@ struct File {
 }
 
 impl File {
-    /// `left` is an estimate of the bytes behind these.
+    /// `left` estimates the bytes that follow.
     async fn send(&mut self, mut bytes: Bytes, left: u64) {
         self.len += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -105,7 +105,7 @@ struct Key {
     stored_len: usize,
 }
 
-/// A database of etcd that is compacted at its revision, and how far it is written.
+/// An etcd database, compacted at its revision, and the progress of writing it.
 #[derive(Default)]
 struct Database {
     revision: u64,
@@ -114,7 +114,7 @@ struct Database {
     leases: Vec<Lease>,
     writer: bolt::Writer,
     written: usize,
-    /// Known at the end.
+    /// The page count, once the database is complete.
     pages: Option<u64>,
 }
 
@@ -136,7 +136,7 @@ impl Database {
         Ok(Self { revision: view.revision(), keys, leases: leases.collect(), ..Self::default() })
     }
 
-    /// Writes everything without the values, and then goes back to the start.
+    /// Counts the pages in a dry run without the values.
     fn count_pages(&mut self) -> Result<u64> {
         loop {
             self.piece(|key| Ok(vec![0; key.stored_len]))?;
@@ -171,7 +171,7 @@ impl Database {
     }
 }
 
-/// How etcd names a change: by its revision, and a number that differs within it.
+/// etcd's key for a change: its main revision and sub-revision.
 fn place(revision: u64, nth: u64) -> Vec<u8> {
     [&revision.to_be_bytes()[..], b"_", &nth.to_be_bytes()].concat()
 }

@@ -31,7 +31,7 @@ pub(super) struct Requests<Q> {
     /// `None`: it has ended.
     body: Option<Body>,
     unread: Bytes,
-    /// Bytes have come since the last look found no message.
+    /// Bytes have arrived since the last attempt to decode a message.
     is_fresh: bool,
     message: PhantomData<Q>,
 }
@@ -114,14 +114,14 @@ pub(super) struct Replies<A> {
 }
 
 impl<A: Message> Replies<A> {
-    /// Waits until the connection has taken the message before.
+    /// Waits until the connection has taken the previous message.
     pub(super) async fn send(&self, message: &A) {
         self.send_held(message, None).await;
     }
 
     /// The message counts in this share until it is sent.
     pub(super) async fn send_held(&self, message: &A, share: Option<ByteShare>) {
-        // The receiver owns the handler, so it is there.
+        // The receiver owns the handler, so the channel is still open.
         let Ok(place) = self.sender.reserve().await else { return };
         let bytes = self.codec.encode_part(message);
         place.send(match share {
@@ -197,8 +197,8 @@ pub(super) fn single(codec: Codec, message: Bytes) -> Response {
     response(codec, Body::new(Messages { codec, first, handler: None, sent: None, ending }))
 }
 
-/// The response with the messages of a handler. `waits`: it begins with the first message, and an
-/// error before that is its status.
+/// A streaming response with the handler's messages. With `waits`, the headers are delayed until
+/// the first message, so that an earlier error becomes the HTTP status.
 pub(super) async fn many<A, F: Future<Output = Result<()>> + Send + 'static>(
     call: &Call,
     waits: bool,

@@ -65,13 +65,13 @@ async fn read_past(
     .await
 }
 
-/// Translates a request, and notes what all its levels have.
+/// Translates a request, and collects totals over its nested transactions.
 #[derive(Default)]
 struct Survey {
     operations: usize,
-    /// Of keys and values in the command.
+    /// The size of the command's keys and values.
     bytes: usize,
-    /// Are all ranges serializable? `None`: there is none.
+    /// Whether all ranges are serializable, or `None` if there is no range.
     serializable: Option<bool>,
     past: Vec<RangeRequest>,
 }

@@ -55,7 +55,7 @@ pub(super) async fn watch(
     Ok(())
 }
 
-/// Puts a watch into the queue of its stream, once.
+/// A waker that enqueues a watch on its stream at most once.
 struct Bell {
     id: i64,
     is_queued: AtomicBool,
@@ -143,7 +143,8 @@ impl Stream {
         audit::flush(&call, None);
         let first = given(request.start_revision);
         if first.is_none() {
-            // It begins after all acknowledged writes. As in etcd, it also begins without a leader.
+            // The watch starts after all acknowledged writes. As in etcd, it also starts without a
+            // leader.
             reads::try_catch_up(call, call.timeout).await;
         }
         let revision = call.handle.known_revision();

@@ -19,9 +19,10 @@ use state::{Change, Gone, KeyRange, View};
 pub(super) struct Watcher {
     watch: Watch,
     needs: Vec<Need>,
-    /// Its start was compacted, even if the node still has those changes in memory.
+    /// The start revision was compacted, even if this node still has those changes in memory.
     gone: Option<Gone>,
-    /// Has the rest of a revision that was read in part. It is never kept while a client reads.
+    /// The view with the rest of a partly read revision. It is never held while waiting for the
+    /// client.
     view: Option<View>,
 }
 
@@ -29,16 +30,16 @@ pub(super) struct Watcher {
 pub(super) enum Next {
     /// The events up to the new position, perhaps none. There may be more.
     Events(Vec<Event>, ByteShare),
-    /// The waker is called when there is something.
+    /// No changes yet. The waker is notified when there are some.
     Nothing,
-    /// The client cannot have the changes up to this revision.
+    /// The changes up to this revision cannot be delivered.
     Gone(u64),
     /// The caller may not read the keys any more.
     Denied(ApiError),
 }
 
 impl Watcher {
-    /// Begins after `position`. The caller may read these keys.
+    /// Starts after `position`. The caller must already be authorized to read these keys.
     pub(super) fn new(call: &Call, spans: Vec<KeyRange>, position: u64) -> Result<Self> {
         let selectors: Vec<_> = spans.into_iter().map(Into::into).collect();
         Ok(Self {
@@ -54,8 +55,8 @@ impl Watcher {
         self.watch.position()
     }
 
-    /// The next changes, as `show` makes them. With an `end`, which this node has applied and the
-    /// watcher has not reached, it gets nearer to that revision, and returns nothing after it.
+    /// The next changes, converted by `show`. If `end` is an applied revision ahead of the watcher,
+    /// each call makes progress towards it and returns nothing after it.
     pub(super) async fn next(
         &mut self,
         call: &Call,
@@ -94,7 +95,7 @@ impl Watcher {
             if call.never_fits(bytes) {
                 return Ok(Next::Gone(last));
             }
-            // With this code a client connects again, and resumes.
+            // This code makes the client reconnect and resume.
             call.make_room(&mut share, bytes)
                 .map_err(|error| error.with_code(Code::Unavailable))?;
             if self.view.is_none() {

@@ -29,7 +29,7 @@ fn weighted(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = (&str
     })
 }
 
-/// `0.5` is 500. What is no weight counts as if it were not there.
+/// Parses a quality value: `0.5` is 500. An invalid one is ignored.
 fn thousandths(weight: &str) -> u16 {
     let (whole, part) = weight.split_once('.').unwrap_or((weight, ""));
     if whole != "0" || part.len() > 3 {
@@ -45,7 +45,7 @@ fn named(headers: &HeaderMap, kind: &str) -> Option<(usize, u16)> {
     Some((place, weight))
 }
 
-/// The weight of a type. The range that describes it most exactly counts; 0: it is not accepted.
+/// The weight of a type, from the most specific matching range. 0 means not acceptable.
 fn weight(headers: &HeaderMap, kind: &str) -> u16 {
     let kind = kind.split(';').next().unwrap_or_default().trim();
     let group = kind.split('/').next().unwrap_or_default();
@@ -68,8 +68,8 @@ pub(crate) fn is_only(headers: &HeaderMap, kind: &str) -> bool {
         && ranges.next().is_none()
 }
 
-/// Whether the client wants `special`, which only clients get that name it, and not `usual`. If it
-/// likes both as much, `special` wins, unless `usual` is named before it.
+/// Whether the client explicitly names `special` and prefers it to `usual`. On a tie `special`
+/// wins, unless `usual` is listed first.
 pub(crate) fn prefers(headers: &HeaderMap, special: &str, usual: &str) -> bool {
     let Some((place, liked)) = named(headers, special).filter(|(_, weight)| *weight > 0) else {
         return false;

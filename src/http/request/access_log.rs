@@ -89,7 +89,7 @@ impl RequestLog {
         }
     }
 
-    /// Writes to the audit log that the request was refused before its needs were checked.
+    /// Records in the audit log that the request was rejected before authorization.
     pub(crate) fn refused(&self, request: &Request, why: &'static str) {
         if self.audit.is_on() {
             let line = self.line("-", Arrival::address(request.extensions()));

@@ -15,9 +15,9 @@ use crate::service::{ApiError, Edge};
 /// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Tells what a browser wants to use the answer for (Fetch Metadata).
+/// Tells what a browser wants to use the response for (Fetch Metadata).
 const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
-/// The uses of [`FETCH_DEST`] that run the answer, or let it change a page.
+/// The values of [`FETCH_DEST`] that execute the response or let it change a page.
 const CODE: [&str; 8] = [
     "audioworklet",
     "paintworklet",
@@ -29,13 +29,9 @@ const CODE: [&str; 8] = [
     "xslt",
 ];
 
-/// Refuses requests without exactly one `Host`, or with one that is not a name of this node, and
-/// what pages may not make a browser do: write from another site, and run stored data as code. Also
-/// refuses bodies that are only a part, or compressed.
-/// `is_own` says whether a host is that of this node or of a member.
-///
-/// # Errors
-/// `BadRequest`, `Misdirected`, `FromPage`, `Encoded`.
+/// Rejects a missing, repeated or foreign `Host`, cross-site writes, attempts to load stored data
+/// as code, and partial or compressed bodies. `is_own` recognizes the hosts of this node and of the
+/// other members.
 pub(crate) fn validate(
     request: &Request,
     access: &Directory,
@@ -68,7 +64,7 @@ pub(crate) fn validate(
     check_body(request.method(), headers)
 }
 
-/// Refuses bodies that are not what they seem. They would be stored as if they were.
+/// Rejects partial and compressed bodies, which would be stored as if they were the value.
 fn check_body(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
     if !matches!(*method, Method::PUT | Method::POST | Method::PATCH) {
         return Ok(());
@@ -115,8 +111,8 @@ fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
     of.strip_suffix(port).unwrap_or(of) == host.strip_suffix(port).unwrap_or(&host)
 }
 
-/// Finds out who sends the request, once. Unknown callers are written to the audit log, and so are
-/// anonymous ones on a node that grants them nothing.
+/// Authenticates the request. Unknown credentials are recorded in the audit log, and so are
+/// anonymous requests if they have no permissions.
 ///
 /// # Errors
 /// `Unauthenticated`: the credentials are unknown, expired or missing.

@@ -36,7 +36,7 @@ pub(crate) async fn read_body(
     Ok((bytes, share))
 }
 
-/// Reads such a body, and counts it in `share`.
+/// Like [`read_body`], counting the body in an existing `share`.
 pub(crate) async fn read_body_into(
     edge: &Edge,
     share: &mut ByteShare,
@@ -79,8 +79,8 @@ pub(crate) fn counted_response(share: ByteShare, response: Response) -> Response
     response.map(|body| Body::new(CountedBody { body, share: Some(share) }))
 }
 
-/// A body whose first frame, which is all of it, takes the share along. The connection drops the
-/// body when it has the last frame, and the frame when it is sent.
+/// A single-frame body that moves its share into the frame. The connection drops the body once it
+/// has the frame, but drops the frame only after sending it.
 struct CountedBody {
     body: Body,
     share: Option<ByteShare>,

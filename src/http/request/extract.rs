@@ -14,7 +14,7 @@ use crate::config::Http;
 use crate::service::ApiError;
 use state::{Conditions, KEY_MAX, Tags};
 
-/// Bytes a second that a body must have on average, after the first `http.body_timeout`.
+/// The minimum average upload rate in bytes per second, after the first `http.body_timeout`.
 pub(crate) const BODY_RATE: u64 = 64 << 10;
 
 /// Decodes `%XX`, once. With `plus`, `+` means a space, as in queries.
@@ -123,8 +123,8 @@ pub(crate) fn check_operations(count: usize, limit: u32) -> Result<(), ApiError>
     Ok(())
 }
 
-/// Refuses conditions in the headers of a change that is not about one key. Its client would take the
-/// change for conditional.
+/// Rejects conditional headers on a write that has no single key. Ignoring them would let the
+/// client believe that the write was conditional.
 pub(crate) fn refuse_conditions(headers: &HeaderMap) -> Result<(), ApiError> {
     for condition in [header::IF_MATCH, header::IF_NONE_MATCH] {
         if headers.contains_key(&condition) {
@@ -187,7 +187,7 @@ fn tags(
     }
 }
 
-/// Reads a body of at most `limit` bytes. A larger one is refused before it is buffered.
+/// Reads a body of at most `limit` bytes. A larger one is rejected before it is buffered.
 pub(crate) async fn body(
     headers: &HeaderMap,
     body: Body,
@@ -247,14 +247,14 @@ impl BodyReader {
 
     fn keep_last(&mut self) {
         if !self.last.is_empty() {
-            // Memory that no bytes have reached costs nothing, and a buffer that grows is copied.
+            // Reserve the full length: untouched memory costs nothing, and growing would copy the
+            // buffer.
             let left = self.length.unwrap_or(0).saturating_sub(self.earlier.len() as u64);
             self.earlier.reserve(usize::try_from(left).unwrap_or(0));
             self.earlier.extend_from_slice(&std::mem::take(&mut self.last));
         }
     }
 
-    /// The complete body.
     pub(crate) fn finish(mut self) -> Bytes {
         if self.earlier.is_empty() {
             return self.last;

@@ -1,5 +1,5 @@
-//! Helpers for JSON bodies. Their types refuse unknown fields. Bytes that are not UTF-8 are sent
-//! in base64.
+//! Helpers for JSON bodies. Their types reject unknown fields. Bytes that are not UTF-8 are sent in
+//! base64.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,7 @@ use api::requests::ValueEncoding;
 use api::text::read_text;
 use state::KEY_MAX;
 
-/// The text of a body, in the forms in which programs save it.
+/// Decodes a body as text, accepting byte-order marks.
 pub(crate) fn text(body: &[u8]) -> Result<Cow<'_, str>, ApiError> {
     read_text(body).map_err(|why| ApiError::BadRequest(format!("the body is invalid: {why}")))
 }
@@ -29,7 +29,6 @@ pub(crate) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
         .map_err(|error| ApiError::BadRequest(format!("the body is invalid: {error}")))
 }
 
-/// Decodes a value.
 pub(crate) fn value(text: String, encoding: ValueEncoding) -> Result<Bytes, ApiError> {
     match encoding {
         ValueEncoding::Utf8 => Ok(text.into()),

@@ -1,6 +1,6 @@
 //! The one layer around each route. It does what all routes share: request ids and traces,
 //! authentication, in-flight permits, metrics, the headers that name this node, and the bodies of
-//! refusals.
+//! rejections.
 //!
 //! It is a single layer because each layer costs a request more time than the work it does. It
 //! implements `tower::Layer` by hand because axum's helper would box the inner future once more.
@@ -32,7 +32,7 @@ use crate::service::audit::{AuditedRequest, Ending, Trail};
 use crate::service::{ApiError, Edge, Origin, Replay, admission, auth};
 use api::answers::Problem;
 
-/// The longest request id that is taken over from a client.
+/// The longest request id that is accepted from a client.
 const REQUEST_ID_MAX: usize = 128;
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static(crate::logs::REQUEST_ID);
 const NODE: HeaderName = HeaderName::from_static("mmapd-node");
@@ -56,7 +56,7 @@ pub(crate) type NeedsPermit = fn(&Method) -> bool;
 /// What differs between the protocols that the routes speak.
 #[derive(Clone, Copy)]
 pub(crate) struct Dialect {
-    /// Brings the credentials into the usual form.
+    /// Normalizes the credentials to a bearer token.
     pub(crate) prepare: fn(&mut Request),
     /// Writes an error into its response.
     pub(crate) reject: fn(&ApiError, &Problem, &mut Response),
@@ -186,7 +186,7 @@ impl Exchange {
         }
     }
 
-    /// Prepares the request for its handler, or refuses it.
+    /// Prepares the request for its handler, or rejects it.
     fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
         let config = &self.route.edge.config;
         let caller = self.route.authenticate(request, &self.log);
@@ -217,7 +217,7 @@ impl Exchange {
             Err(ApiError::Unauthenticated) if is_probe(request.uri().path()) => {}
             Err(error) => return Err(Box::new(unmatched(request.method(), error))),
         }
-        // This declares the series, so even the first answer of `/metrics` has those of requests.
+        // This registers the series, so that even the first scrape includes the request metrics.
         self.is_measured = self.route.series(request.method()).is_some();
         self.route.take_permit(request).map_err(|error| Box::new(error.into_response()))
     }
@@ -271,12 +271,12 @@ impl Exchange {
             }
         }
         headers.insert(REQUEST_ID, id);
-        // Without a word about it, a cache may keep an answer as long as it likes.
+        // Without `Cache-Control`, caches may choose their own expiry.
         let mut caching = NO_CACHE;
         if learns_revision && status != StatusCode::UNAUTHORIZED {
             route.add_node_headers(origin.and_then(|origin| origin.viewed.revision()), headers);
-            // The forms of a value share their `ETag`, which conditions name. So a cache that asks
-            // whether its copy is current could show one form for the other, and an old time to live.
+            // The raw value and its JSON envelope share an `ETag`. A cache that revalidates could
+            // serve one for the other, or a stale TTL.
             if matches!(*log.method(), Method::GET | Method::HEAD)
                 && (status.is_success() || status == StatusCode::NOT_MODIFIED)
             {
@@ -362,7 +362,7 @@ impl Route {
     }
 }
 
-/// Counts a refusal that belongs to no route. All of them share one label, so that clients cannot
+/// Counts a rejection that belongs to no route. All of them share one label, so that clients cannot
 /// create new ones.
 pub(crate) fn unmatched(method: &Method, error: ApiError) -> Response {
     static SERIES: RouteSeries = RouteSeries([const { OnceLock::new() }; 7]);

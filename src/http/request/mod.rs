@@ -19,7 +19,8 @@ use axum::http::HeaderValue;
 
 pub(crate) use parameters::NUMBER_MAX;
 
-/// A header of numbers and ASCII, with at most 32 bytes. It takes one allocation, and a `String` three.
+/// Formats an ASCII header value of at most 32 bytes with one allocation. A `String` would take
+/// three.
 fn short_value(text: std::fmt::Arguments<'_>) -> HeaderValue {
     let mut bytes = [0; 32];
     let mut rest = &mut bytes[..];

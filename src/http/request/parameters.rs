@@ -167,7 +167,7 @@ impl FromQuery for Option<Bytes> {
     }
 }
 
-/// Any bytes, as often as the client likes.
+/// Any bytes. The parameter may be repeated.
 impl FromQuery for Vec<Bytes> {
     const MAY_REPEAT: bool = true;
 

@@ -101,7 +101,7 @@ impl ApiError {
         }
     }
 
-    /// The header that RFC 9110 (11.6.1, 15.5.17) and RFC 5789 (3.1) require for this refusal.
+    /// The header that RFC 9110 (11.6.1, 15.5.17) and RFC 5789 (3.1) require for this rejection.
     fn own_header(&self) -> Option<(HeaderName, HeaderValue)> {
         if matches!(self, Self::Unauthenticated) {
             let scheme = HeaderValue::from_static("Bearer realm=\"mmapd\"");

@@ -42,9 +42,9 @@ pub(crate) async fn compact(edge: Edge, request: Request) -> Result<Json<Compact
     }))
 }
 
-/// Look for damage on the disk of this node
+/// Check this node's disk for corruption
 ///
-/// Reads all durable data from the disk at full speed and compares it with its checksums. Damaged
+/// Reads all durable data from the disk at full speed and compares it with its checksums. Corrupt
 /// data is repaired afterwards, from memory or from other nodes. The response comes when everything
 /// was read.
 #[utoipa::path(

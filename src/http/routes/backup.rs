@@ -39,7 +39,7 @@ parameters! {
 /// Streams all keys of this node at one revision as one file for `mmapd restore`. Requests are
 /// served meanwhile. The backup has every write that was acknowledged before it began, unless
 /// `consistency=stale` asks for the current state of this replica. The file ends with a count and a
-/// checksum, so that a truncated one is refused.
+/// checksum, so that a truncated one is rejected.
 #[utoipa::path(
     get, path = "/v1/backup", operation_id = "backup", tag = "operations",
     params(

@@ -37,7 +37,7 @@ pub(crate) async fn status(edge: Edge, request: Request) -> Result<Json<StatusBo
 
 /// Status of all members
 ///
-/// The node asks each member for its `/v1/status`, and waits for one election time-out at most.
+/// The node asks each member for its `/v1/status`, and waits for one election timeout at most.
 #[utoipa::path(
     get, path = "/v1/cluster/status", operation_id = "getClusterStatus", tag = "cluster",
     responses(
@@ -56,7 +56,7 @@ pub(crate) async fn statuses(
     Ok(Json(ClusterStatus { members, missing }))
 }
 
-/// All members
+/// List the members
 #[utoipa::path(
     get, path = "/v1/cluster", operation_id = "getCluster", tag = "cluster",
     responses(
@@ -70,7 +70,7 @@ pub(crate) async fn cluster(edge: Edge, request: Request) -> Result<Json<Cluster
     Ok(Json(if is_relayed { cluster::local(&edge) } else { cluster::from_leader(&edge).await }))
 }
 
-/// Who leads
+/// Get the leader
 #[utoipa::path(
     get, path = "/v1/cluster/leader", operation_id = "getLeader", tag = "cluster",
     responses(

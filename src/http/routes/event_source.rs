@@ -1,5 +1,5 @@
-//! The event streams of browsers. An `EventSource` gives up for good at any answer but 200
-//! (HTML standard, 9.2.2). It connects again after a stream that ends.
+//! Support for browsers' `EventSource`, which fails permanently on any status but 200 (HTML
+//! standard, 9.2.2), but reconnects after a stream ends.
 
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
@@ -8,8 +8,8 @@ use super::watch::RETRY_MS;
 use crate::http::request::accept;
 use crate::service::ApiError;
 
-/// A stream that ends at once, in place of an error that passes, if the client is an `EventSource`
-/// of a browser. It will ask for the changes after `resume`.
+/// Replaces a transient error with an empty stream if the client is a browser's `EventSource`. The
+/// browser then reconnects and asks for the changes after `resume`.
 ///
 /// # Errors
 /// The same error if the client is another one, or if trying again does not help.
@@ -21,7 +21,8 @@ pub(crate) fn try_again(
     if !error.is_retryable() || !is_event_source(headers) {
         return Err(error);
     }
-    // An id without a message counts too. Nobody knows yet what a new member will have.
+    // An id takes effect without a message. It is omitted for revision 0, which a new member may
+    // not keep.
     let id = if resume == 0 { String::new() } else { format!("id: {resume}\n") };
     let body = format!(": {}\nretry: {RETRY_MS}\n{id}\n", error.code());
     let headers =
@@ -29,8 +30,8 @@ pub(crate) fn try_again(
     Ok((headers, body).into_response())
 }
 
-/// Programs that can read an error may send the same `Accept`, but not the name that all browsers
-/// have in common.
+/// Other clients may send the same `Accept` and can handle errors, so the user agent is checked
+/// too.
 fn is_event_source(headers: &HeaderMap) -> bool {
     let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
     agent.is_some_and(|agent| agent.starts_with("Mozilla/"))

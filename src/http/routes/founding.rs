@@ -1,5 +1,5 @@
-//! The routes for founding a cluster, on a node that belongs to one already. `waiting.rs` has the
-//! routes of a node that is still founding one.
+//! The bootstrap routes on a node that already has a cluster. `waiting.rs` has those of a node that
+//! is still bootstrapping.
 
 use axum::Json;
 use axum::extract::Request;
@@ -20,10 +20,11 @@ pub(crate) fn routes() -> Vec<Declared> {
 /// Largest body: enough for the ids of a hundred nodes.
 pub(crate) const WITHOUT_MAX: u64 = 4 << 10;
 
-/// Found without some
+/// Bootstrap without absent nodes
 ///
-/// The founders of a cluster wait until all of them have started. This request founds the cluster
-/// without the ones that are late, if the others are a majority. Any waiting founder accepts it.
+/// The initial members of a cluster wait until all of them have started. This request bootstraps
+/// the cluster without the absent ones, if the others are a majority. Any waiting member accepts
+/// it.
 #[utoipa::path(
     post, path = "/v1/cluster/found", operation_id = "foundCluster", tag = "cluster",
     request_body = LeftOut,
@@ -46,10 +47,10 @@ pub(crate) fn read(body: &[u8]) -> Result<LeftOut, ApiError> {
     json_body::json(body)
 }
 
-/// What a founder says
+/// Get the bootstrap state
 ///
-/// The incarnations of the founders, and what they agreed on. A node that finds its own incarnation
-/// in the list has founded the same cluster.
+/// The incarnations of the initial members, and what they agreed on. A node that finds its own
+/// incarnation in the list has bootstrapped the same cluster.
 #[utoipa::path(
     get, path = "/v1/raft/founder", operation_id = "raftFounder", tag = "raft (internal)",
     responses(

@@ -29,7 +29,6 @@ pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(history)), Declared::data(routes!(revisions, forget))]
 }
 
-/// The path of a key's history begins with this.
 const PREFIX: &str = "/v1/history/";
 /// The default size of a page.
 const LIMIT: u64 = 100;
@@ -88,11 +87,11 @@ impl HistoryParameters {
     }
 }
 
-/// Read the past of a key
+/// Read a key's history
 ///
-/// Returns the writes and deletes of a key, newest first, including deletes by a time to live or a
-/// lease. Every node returns the same. `storage.history` and `storage.history_bytes` decide how
-/// much is kept. A new time to live (PATCH) is not a change.
+/// Returns the writes and deletes of a key, newest first, including deletes by a TTL or a lease.
+/// Every node returns the same. `storage.history` and `storage.history_bytes` decide how much is
+/// kept. A new TTL (PATCH) is not a change.
 #[utoipa::path(
     get, path = "/v1/history/{key}", operation_id = "getHistory", tag = "keys",
     params(
@@ -201,7 +200,7 @@ parameters! {
     }
 }
 
-/// Drop old revisions
+/// Compact the history
 ///
 /// All nodes forget the states before a revision, and the values that only these had. No key
 /// changes. A watch that has not reached the revision ends with `lagged`.

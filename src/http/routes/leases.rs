@@ -57,7 +57,7 @@ fn shown(ms: u64) -> String {
     show_duration(Duration::from_millis(ms))
 }
 
-/// Make a lease
+/// Grant a lease
 ///
 /// A lease lasts for `ttl`, and for another `ttl` each time it is kept alive. When it ends, the
 /// keys written with `lease=ID` are deleted and its locks are released. For up to two seconds after
@@ -157,7 +157,7 @@ parameters! {
     }
 }
 
-/// Look at a lease
+/// Read a lease
 #[utoipa::path(
     get, path = "/v1/leases/{id}", operation_id = "getLease", tag = "leases",
     params(
@@ -282,7 +282,7 @@ pub(crate) async fn keep_many(edge: Edge, request: Request) -> Result<Response, 
     Ok(counted_response(share, Json(KeptAlive { leases }).into_response()))
 }
 
-/// End a lease
+/// Revoke a lease
 ///
 /// Deletes its keys and releases its locks, all at one revision. If `auth.tokens` is set, the
 /// caller needs write access to each of the keys.

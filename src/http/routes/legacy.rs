@@ -52,7 +52,7 @@ fn text(bytes: Bytes) -> Response {
     (headers, bytes).into_response()
 }
 
-/// Write a key, the old way
+/// Write a key (legacy)
 #[utoipa::path(
     post, path = "/set/{key}", operation_id = "legacySet", tag = "legacy",
     params(("key" = String, Path, description = "1 to 4096 bytes, percent-encoded", example = "color")),
@@ -93,7 +93,7 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Response, ApiErr
     Ok(counted_response(share, text(value)))
 }
 
-/// Read a key, the old way
+/// Read a key (legacy)
 #[utoipa::path(
     get, path = "/get/{key}", operation_id = "legacyGet", tag = "legacy",
     params(("key" = String, Path, description = "1 to 4096 bytes, percent-encoded", example = "color")),
@@ -115,7 +115,7 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
     Ok(counted_response(share, text(Bytes::copy_from_slice(record.value))))
 }
 
-/// Status, the old way
+/// Get the status (legacy)
 #[utoipa::path(
     get, path = "/status", operation_id = "legacyStatus", tag = "legacy",
     responses((status = 200, body = Object, content_type = "application/json", description = "the fields `id`, `state`, `term`, `voted for`, `commit index`, `last applied`, `next index` and `match index`")),

@@ -18,7 +18,7 @@ pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::other(routes!(load))]
 }
 
-/// The most samples of one answer.
+/// The most samples of one response.
 const SAMPLES_MAX: u64 = 180;
 
 parameters! {
@@ -55,7 +55,7 @@ pub(crate) async fn load(edge: Edge, request: Request) -> Result<Json<LoadBody>,
     let (own, step) = (edge.handle.id(), last.div_ceil(SAMPLES_MAX));
     let node = if request.headers().contains_key(RELAYED) { Some(own) } else { node };
     let is_wanted = |id| node.is_none_or(|node| node == id);
-    // The newest comes first. Nodes line up by the age of their samples, whatever their clocks say.
+    // Newest first. Samples of different nodes are aligned by age, so clock skew does not matter.
     let (mut sums, mut nodes) = (Vec::new(), Vec::new());
     if is_wanted(own) {
         sums.extend(edge.load.samples(Instant::now(), step, last / step).into_iter().rev());

@@ -37,7 +37,6 @@ pub(crate) fn routes() -> Vec<Declared> {
 
 const PREFIX: &str = "/v1/locks/";
 
-/// Largest body.
 const BODY_MAX: u64 = 64 << 10;
 /// The most waiting clients that are listed and counted.
 const WAITERS_MAX: usize = 1000;
@@ -126,7 +125,7 @@ parameters! {
     }
 }
 
-/// Take a lock
+/// Acquire a lock
 ///
 /// Clients get the lock in the order of their requests. A lock is held as long as a lease: either
 /// one that is created for it (`ttl`), which the client has to keep alive, or an existing one
@@ -137,8 +136,8 @@ parameters! {
 /// During the wait, the server keeps a lease alive that it created for the lock.
 ///
 /// A client that was paused may believe that it still holds the lock. So send `token` with every
-/// write, as `Mmapd-Fence: NAME;TOKEN`: the write is refused with 412 once another client holds the
-/// lock.
+/// write, as `Mmapd-Fence: NAME;TOKEN`: the write is rejected with 412 once another client holds
+/// the lock.
 #[utoipa::path(
     post, path = "/v1/locks/{name}", operation_id = "takeLock", tag = "locks",
     params(
@@ -192,7 +191,7 @@ pub(crate) async fn take(edge: Edge, request: Request) -> Result<Response, ApiEr
     Ok(response)
 }
 
-/// Look at a lock
+/// Read a lock
 ///
 /// Returns the holder and the waiting clients. 404 means that the lock is free.
 #[utoipa::path(
@@ -292,7 +291,7 @@ parameters! {
     }
 }
 
-/// Give a lock back
+/// Release a lock
 ///
 /// Releases a lock, or leaves its queue. A lease that was created for the lock ends, and all keys
 /// attached to it are deleted. Other leases continue. The first client in the queue gets the lock

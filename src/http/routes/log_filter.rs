@@ -20,7 +20,6 @@ pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::other(routes!(look, set))]
 }
 
-/// Largest body.
 const BODY_MAX: u64 = 64 << 10;
 /// The longest time that a client can give: seven days.
 const DURATION_MAX: Duration = Duration::from_hours(7 * 24);

@@ -90,8 +90,8 @@ pub(crate) async fn set(
 /// Remove a member
 ///
 /// The member gets no more entries, does not count for majorities and cannot disturb the others.
-/// The request is refused if too few of the remaining voters answer. The leader can be removed too:
-/// it transfers leadership first.
+/// The request is rejected if too few of the remaining voters answer. The leader can be removed
+/// too: it transfers leadership first.
 #[utoipa::path(
     delete, path = "/v1/cluster/members/{id}", operation_id = "removeMember", tag = "cluster",
     params(

@@ -1,4 +1,4 @@
-//! The resources of the API. Each has one file or folder with its routes, types and handlers.
+//! The resources of the API. Each has one file or directory with its routes, types and handlers.
 
 pub(crate) mod admin;
 pub(crate) mod backup;

@@ -16,7 +16,7 @@ use crate::metrics;
 use crate::service::{ApiError, Edge, admission, cluster};
 use api::answers::Links;
 
-/// What also connections beyond the limit may ask for.
+/// The routes that are also served on connections beyond the limit.
 pub(crate) fn probes() -> Vec<Declared> {
     [routes!(livez), routes!(readyz), routes!(scrape)].map(Declared::other).into()
 }
@@ -35,7 +35,7 @@ parameters! {
     }
 }
 
-/// Is the process alive?
+/// Check liveness
 ///
 /// The result does not depend on other nodes.
 #[utoipa::path(
@@ -64,7 +64,7 @@ parameters! {
     }
 }
 
-/// Does the node serve?
+/// Check readiness
 ///
 /// A node is ready if it has applied what its leader had committed, its own reads succeed, and it is
 /// not shutting down. With `role=leader` it must also be the leader, for proxies that look for it.
@@ -121,7 +121,7 @@ pub(crate) async fn scrape(edge: Edge, request: Request) -> Result<Response, Api
     Ok(([(header::CONTENT_TYPE, kind), node], metrics::render()).into_response())
 }
 
-/// Where to begin
+/// List the entry points
 ///
 /// Browsers are sent to the dashboard. Programs get the paths of what a node offers.
 #[utoipa::path(
@@ -149,7 +149,7 @@ pub(crate) async fn root(edge: Edge, request: Request) -> Result<Response, ApiEr
     Ok((vary, Json(links)).into_response())
 }
 
-/// The description of this API
+/// Get the OpenAPI document
 #[utoipa::path(
     get, path = "/v1/openapi.json", operation_id = "clientOpenapi", tag = "operations",
     responses(
@@ -160,7 +160,7 @@ pub(crate) async fn client_description(edge: Edge, request: Request) -> Result<R
     described(&edge, &request, &CLIENT_ROUTES)
 }
 
-/// The description with old routes and those between nodes
+/// Get the OpenAPI document with legacy and peer routes
 #[utoipa::path(
     get, path = "/openapi.json", operation_id = "openapi", tag = "operations",
     responses(

@@ -1,4 +1,4 @@
-//! What the routes share that answer page by page.
+//! Helpers for paginated routes.
 
 use axum::Json;
 use axum::http::Uri;
@@ -24,7 +24,7 @@ pub(crate) fn page_limit(edge: &Edge, given: Option<u64>) -> Result<usize, ApiEr
     Ok(usize::try_from(limit.min(most)).unwrap_or(usize::MAX - 1))
 }
 
-/// Answers with the page that `read` makes as a long read, or with a redirect to the leader.
+/// Runs `read` as a long read and renders its page, or redirects to the leader.
 pub(crate) async fn read_page<P: Serialize>(
     edge: &Edge,
     uri: &Uri,

@@ -1,8 +1,8 @@
 //! JSON with long values, written piece by piece.
 //!
-//! Around a long value the text is made at once, with an empty string in its place. The value is
-//! written into it when the connection has room, a piece at a time, from the newest snapshot. So a
-//! client that reads slowly needs memory for one piece, however long the values are.
+//! The JSON around a long value is rendered first, with an empty string as a placeholder. The value
+//! is streamed into it from the newest snapshot as the client reads. So a slow client needs memory
+//! for one piece, however long the values are.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ use state::View;
 pub(crate) const LONG: usize = 64 << 10;
 /// Bytes of a value that are written at once. Base64 takes them in groups of three.
 const PART: usize = 48 << 10;
-/// A piece is complete when it has so many bytes.
+/// The target size of a piece.
 const PIECE: usize = 64 << 10;
 /// A field whose value is missing.
 const EMPTY: &[u8] = b"\"value\":\"\"";

@@ -6,8 +6,8 @@ use axum::response::{IntoResponse, Response};
 use crate::http::request::extract::redirect_target;
 use crate::service::{ApiError, Edge};
 
-/// The redirect for a client that asked to be sent to the leader. `None`: answer the request
-/// here. So is a request with a token, because clients drop it on the way to another host.
+/// The redirect to the leader, if the client asked for one. Requests with a token are never
+/// redirected, because clients drop the token when they change hosts.
 pub(crate) fn leader_redirect(
     edge: &Edge,
     wanted: Option<bool>,

@@ -1,5 +1,5 @@
-//! The routes of a node that has no cluster yet. They show that it is alive and what it waits for,
-//! and other founders ask them for the state of the founding. All other requests are refused.
+//! The routes of a node that has no cluster yet: liveness, the reason for waiting, and the
+//! bootstrap state for other initial members. All other requests are rejected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,6 @@ use api::requests::LeftOut;
 struct WaitingState {
     waiting: Arc<Waiting>,
     access: Access,
-    /// The URL of this node.
     advertise: String,
     http: Http,
 }
@@ -46,7 +45,7 @@ pub(crate) fn router(waiting: Arc<Waiting>, config: &Config) -> Router {
         .with_state(state)
 }
 
-/// Writes the bodies of refusals.
+/// Writes the bodies of rejections.
 async fn problems(request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
     let mut response = next.run(request).await;
@@ -96,8 +95,8 @@ async fn found(
     Ok(Json(LeftOut { without }))
 }
 
-/// Handles messages for a member of a cluster. Their sender knows a cluster with this node in it.
-/// So the node reads the head of the message, which names that cluster.
+/// Handles a Raft message, whose sender believes that this node is a member of its cluster. Only
+/// the header is read, which names that cluster.
 async fn claimed(
     State(state): State<WaitingState>,
     request: Request,

@@ -191,8 +191,8 @@ parameters! {
 /// `draining` (`WatchDraining`: reconnect to another node), `lagged` (`WatchLagged`: the client is
 /// too slow) or `denied` (`WatchDenied`: the credentials are no longer valid).
 ///
-/// An `EventSource` in a browser gives up after an error. So it gets an empty stream in place of an
-/// error that passes, such as `no-leader`, and connects again.
+/// A browser's `EventSource` stops after an error. For transient errors such as `no-leader` it
+/// therefore gets an empty stream, and reconnects.
 #[utoipa::path(
     get, path = "/v1/watch", operation_id = "watch", tag = "keys",
     params(
@@ -211,7 +211,7 @@ pub(crate) async fn watch(edge: Edge, request: Request) -> Result<Response, ApiE
     let (head, _) = request.into_parts();
     let given: WatchParameters = query(&head.uri)?;
     let after = after(&head.headers, given.from_revision)?;
-    // A browser that has to come again must not miss what happens until then.
+    // A browser that has to reconnect must not miss the changes until then.
     let resume = after.unwrap_or_else(|| edge.handle.known_revision());
     let started = start(edge, &head, given, after).await;
     started.or_else(|error| try_again(&head.headers, resume, error))

@@ -1,4 +1,4 @@
-//! `GET /v1/whoami`: the name and the rights of the caller.
+//! `GET /v1/whoami`: the name and the permissions of the caller.
 
 use axum::Json;
 use axum::extract::Request;
@@ -18,9 +18,9 @@ pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::other(routes!(whoami))]
 }
 
-/// What may I do?
+/// Get the caller's identity
 ///
-/// Returns the name and the rights of the caller's token or certificate. It needs no right.
+/// Returns the name and permissions of the caller's token or certificate. It needs no permission.
 #[utoipa::path(
     get, path = "/v1/whoami", operation_id = "whoami", tag = "operations",
     responses(

@@ -1,4 +1,4 @@
-//! What all writes share: idempotency keys, fences and lifetimes.
+//! Parses what all writes share: idempotency keys, fences and lifetimes.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl utoipa::IntoParams for WriteHeaders {
     }
 }
 
-/// The header of a write that cannot have a name.
+/// The header of a write that does not support an idempotency key.
 pub(crate) enum FenceHeader {}
 
 impl utoipa::IntoParams for FenceHeader {
@@ -93,7 +93,7 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a [u
     Ok(first)
 }
 
-/// Parses a time to live of at least a millisecond.
+/// Parses a TTL of at least a millisecond.
 pub(crate) fn ttl_ms(text: &str) -> Result<u64, ApiError> {
     let given = parse_duration(text).map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     given.filter(|ms| (1..=TTL_MAX_MS).contains(ms)).ok_or_else(|| {
@@ -103,8 +103,7 @@ pub(crate) fn ttl_ms(text: &str) -> Result<u64, ApiError> {
     })
 }
 
-/// Parses the time to live of a lease. A lease shorter than a leader election could not be kept
-/// alive.
+/// Parses the TTL of a lease. A lease shorter than a leader election could not be kept alive.
 pub(crate) fn lease_ttl_ms(text: &str) -> Result<u64, ApiError> {
     let ttl_ms = ttl_ms(text)?;
     if ttl_ms < 1000 {

@@ -1,11 +1,11 @@
-//! Limits the bytes of request bodies and of answers that are in memory at the same time.
+//! Limits the bytes of request bodies and of responses that are in memory at the same time.
 //!
 //! A body counts as its bytes arrive. Its `Content-Length` does not count: otherwise a few clients
-//! could announce much, send nothing and block all others. An answer counts from before it is built
-//! until the connection has sent it. Requests of nodes are not counted.
+//! could announce much, send nothing and block all others. A response counts from before it is
+//! built until the connection has sent it. Requests of nodes are not counted.
 //!
-//! A body may wait for room instead of being rejected. Bodies that have all arrived in part would wait
-//! for each other, so one of them at a time may exceed the limit.
+//! A body may wait for capacity instead of being rejected. Partly received bodies could then
+//! deadlock, so one of them at a time may exceed the limit.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -33,7 +33,7 @@ pub(crate) struct ByteBudget {
     name: &'static str,
     /// Signals that a share has become smaller.
     freed: Notify,
-    /// Permits to wait for room.
+    /// Permits to wait for capacity.
     waiting: Semaphore,
     /// The one permit to exceed the limit.
     excess: Arc<Semaphore>,
@@ -59,7 +59,7 @@ impl Used {
 }
 
 impl ByteBudget {
-    /// A quarter of `limit` is kept from each client for the others, if that is enough for the
+    /// Each client leaves a quarter of `limit` to the others, if that quarter can hold the
     /// `largest` body.
     pub(crate) fn new(limit: u64, largest: u64) -> Self {
         let kept = Some(limit / 4).filter(|kept| *kept >= largest).unwrap_or(0);
@@ -105,8 +105,8 @@ pub(crate) struct ByteShare {
 }
 
 impl ByteShare {
-    /// Requests and answers up to this length are not counted. `limits.in_flight` is enough to limit
-    /// them.
+    /// Requests and responses up to this length are not counted. `limits.in_flight` is enough to
+    /// limit them.
     pub(crate) const SMALL: usize = 4 << 10;
 
     /// Grows the share to `bytes` in total. The only request of a client may use the whole budget.
@@ -117,8 +117,8 @@ impl ByteShare {
         self.try_grow_to(bytes).inspect_err(|_| limit_reached(self.of.name))
     }
 
-    /// Like [`Self::grow_to`], but waits for room for at most `timeout`. The output of `on_wait`
-    /// is held while it waits.
+    /// Like [`Self::grow_to`], but waits for capacity for at most `timeout`. The output of
+    /// `on_wait` is held while it waits.
     pub(crate) async fn wait_to_grow(
         &mut self,
         bytes: u64,
@@ -171,8 +171,8 @@ impl ByteShare {
         Ok(())
     }
 
-    /// Grows the share by the `bytes` of an answer, but not beyond the budget: an answer that needs
-    /// more than that must be possible while there is no other request.
+    /// Grows the share by the `bytes` of a response, capped at the whole budget, so that an
+    /// oversized response still succeeds on an otherwise idle node.
     ///
     /// # Errors
     /// As [`Self::grow_to`].

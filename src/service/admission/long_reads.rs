@@ -13,13 +13,13 @@ use tokio::sync::Semaphore;
 use crate::service::error::ApiError;
 use crate::tasks;
 
-/// How long one turn of a read that can be interrupted should last.
+/// The time slice of an interruptible read.
 pub(crate) const SLICE: Duration = Duration::from_millis(50);
-/// How many reads run at the same time: one for each processor within these bounds. One that waits
-/// for the disk must not stop the rest, and each needs memory for its answer.
+/// The bounds on concurrent long reads, which default to one per CPU. A read that waits for the
+/// disk must not block all others, and each needs memory for its response.
 const TURNS: (usize, usize) = (2, 4);
 
-/// The right to run a long read.
+/// The permits for long reads.
 #[derive(Clone, Debug)]
 pub(crate) struct LongReads(Arc<Semaphore>);
 

@@ -89,7 +89,7 @@ pub(crate) fn etcd_share(edge: &Edge) -> ByteShare {
     edge.budgets.etcd_bytes.share(None)
 }
 
-/// Refuses if nodes of another cluster claim this node as their member.
+/// Fails if nodes of another cluster claim this node as their member.
 pub(crate) fn check_cluster(edge: &Edge) -> Result<(), ApiError> {
     if !edge.handle.is_claimed() {
         return Ok(());

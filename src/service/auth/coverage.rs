@@ -1,5 +1,5 @@
-//! Compares what commands do with the rights that [`needs`] asks for: whatever a command changes or
-//! tells must be covered.
+//! Compares what commands do with the permissions that [`needs`] asks for: whatever a command
+//! changes or tells must be covered.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "it picks out the outcomes that tell values")]
 

@@ -1,5 +1,4 @@
-//! Which permissions a request needs. This is the only place that decides it: every route checks
-//! them here before it does anything.
+//! Authorization: the permissions that a command needs, and the checks against the caller's.
 
 #[cfg(test)]
 mod coverage;
@@ -20,8 +19,8 @@ use state::{Command, Conditions, KeyRange, Op, Request, Txn, Write};
 /// How often the expiry of a token is compared with the clock.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// All that a command needs. A revoked lease also deletes keys that the command does not name.
-/// Those are checked where the lease is revoked, see `leases::check_keys`.
+/// The permissions that a command needs. Revoking a lease also deletes keys that the command does
+/// not name, which `leases::check_keys` checks.
 pub(crate) fn needs(request: &Request) -> Vec<Need> {
     let key = |verb, key: &[u8]| Need::new(verb, KeyRange::key(key));
     let mut needs = match &request.command {
@@ -92,11 +91,8 @@ pub(crate) fn txn_needs(txn: &Txn) -> Vec<Need> {
 pub(crate) const DENIED: &str = "this is denied";
 
 impl Edge {
-    /// Checks that the caller may do all this, and writes it to the audit log: a refusal now, all
-    /// else with its outcome.
-    ///
-    /// # Errors
-    /// `Unauthenticated`, `Forbidden`, `NotAudited`.
+    /// Authorizes the request and records it in the audit log: a rejection now, and an allowed
+    /// action later with its outcome.
     pub(crate) fn allow(&self, needs: &[Need]) -> Result<(), ApiError> {
         #[cfg(test)]
         if self.denies {
@@ -109,12 +105,8 @@ impl Edge {
         Ok(())
     }
 
-    /// Checks a part of what [`Self::allow`] checks completely later. So the request is refused
-    /// before its body is read and before it is redirected to the leader. Only a refusal is written
-    /// to the audit log.
-    ///
-    /// # Errors
-    /// `Unauthenticated`, `Forbidden`, `NotAudited`.
+    /// An early, partial [`Self::allow`] that rejects a request before its body is read or it is
+    /// redirected. Only a rejection is recorded in the audit log.
     pub(crate) fn precheck(&self, needs: &[Need]) -> Result<(), ApiError> {
         let trail = self.origin.trail.as_deref();
         let denied = self.check(needs).err();
@@ -132,18 +124,12 @@ impl Edge {
     }
 
     /// Like [`Self::precheck`], for one write of a batch.
-    ///
-    /// # Errors
-    /// `Unauthenticated`, `Forbidden`.
     pub(crate) fn precheck_write(&self, write: &Write) -> Result<(), ApiError> {
         self.precheck(&needs(&Command::Batch(vec![write.clone()]).into()))
     }
 
     /// Checks that the caller may do one of these to at least one key. If not, the body need not be
     /// read.
-    ///
-    /// # Errors
-    /// `Unauthenticated`, `Forbidden`.
     pub(crate) fn precheck_any(&self, verbs: &[Verb]) -> Result<(), ApiError> {
         if self.config.access.now().allows_any(&self.origin.caller, verbs, wall_ms()) {
             return Ok(());
@@ -152,9 +138,8 @@ impl Edge {
         self.precheck(&needs)
     }
 
-    /// Returns why, once the caller may not do this any more, because its credentials expired, were
-    /// removed or grant less. For requests that wait, and for answers that take long. Without
-    /// `needs` only the credentials count.
+    /// Completes with the error once the caller's credentials expire, are removed or lose one of
+    /// `needs`. For streams and requests that wait.
     pub(crate) fn until_revoked(
         &self,
         needs: Vec<Need>,
@@ -197,7 +182,8 @@ impl Edge {
     }
 }
 
-/// Checks what the caller may do now. It may be less than when the request came.
+/// Checks the caller's current permissions, which a reload may have reduced since the request
+/// arrived.
 pub(crate) fn check(
     directory: &Directory,
     caller: &Caller,

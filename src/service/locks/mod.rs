@@ -15,14 +15,14 @@ use crate::service::writes::{Committed, WriteOptions, propose, typed};
 use queue::{QueuedLock, WaitError};
 use state::{Applied, Claim, Command, KeyRange, View};
 
-/// How long a refusal waits until this replica knows the holder that it names.
+/// How long a conflict waits for this replica to learn the holder, in order to name it.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A validated request for a lock.
 pub(crate) struct LockOptions {
     /// 0: create a lease.
     pub(crate) lease: u64,
-    /// The time to live of the created lease.
+    /// The TTL of the created lease.
     pub(crate) ttl_ms: u64,
     pub(crate) owner: String,
     pub(crate) wait: Option<Duration>,

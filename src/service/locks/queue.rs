@@ -6,8 +6,8 @@
 //! alive during the wait, since the client does not know it yet. If this node crashes, the lease
 //! ends, and the place in the queue with it.
 //!
-//! If this node hangs, the client asks another one after its wait, and gets the same place there. So
-//! when this node comes back and the client is gone, the place is not its own any more.
+//! If this node hangs, the client retries on another node and resumes the same place in the queue.
+//! When this node recovers and finds the client gone, it must not release that place.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -24,9 +24,9 @@ use state::{Applied, Claim, Command};
 
 /// Pause before the next attempt to leave the queue, if the node could not take the command.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// A node that notices the end of a wait so late has hung. No client asks another node earlier.
+/// A node that notices a timeout this late was hung. No client retries on another node sooner.
 const LATE: Duration = Duration::from_secs(1);
-/// How long such a node takes to notice which clients are gone.
+/// How long a node needs after a hang to detect disconnected clients.
 const NOTICE: Duration = Duration::from_millis(500);
 
 /// A place in the queue of a lock. It is released on drop.
@@ -44,11 +44,9 @@ pub(crate) struct QueuedLock {
 
 /// Why a wait ended without the lock.
 pub(crate) enum WaitError {
-    /// The lease ended, or another request has released the place or cares for it.
+    /// The lease expired, or another request has released the place or taken it over.
     Removed,
-    /// The wait is over.
     TimedOut,
-    /// The client closed the connection.
     Disconnected,
     /// This node is shutting down.
     Draining,

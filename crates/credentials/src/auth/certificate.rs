@@ -2,7 +2,7 @@
 
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// What a node needs to know of a certificate.
+/// The names and the expiry of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
     names: Vec<String>,
@@ -27,31 +27,29 @@ impl Certificate {
         Self { names, end: u32::try_from(end).unwrap_or(u32::MAX) }
     }
 
-    /// When it ends, in seconds since 1970. A later end than that of the year 2105 counts as that.
+    /// The expiry in seconds since 1970, capped at the year 2105.
     #[must_use]
     pub fn end(&self) -> u32 {
         self.end
     }
 
-    /// Whether it has this name.
     #[must_use]
     pub fn has_name(&self, name: &str) -> bool {
         self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 
-    /// All names.
     #[must_use]
     pub fn names(&self) -> &[String] {
         &self.names
     }
 }
 
-/// Which certificates are those of nodes.
+/// The certificate names that identify nodes.
 #[derive(Clone, Debug)]
 pub(super) struct NodeNames(pub(super) Vec<String>);
 
 impl NodeNames {
-    /// Without names, all certificates are.
+    /// If no names are configured, every certificate identifies a node.
     pub(super) fn include(&self, certificate: &Certificate) -> bool {
         self.0.is_empty() || self.0.iter().any(|name| certificate.has_name(name))
     }

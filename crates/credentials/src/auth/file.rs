@@ -33,9 +33,9 @@ pub struct Directory {
     pub(super) tokens: Vec<Token>,
     /// There is a token file, even if it has no tokens.
     pub(super) has_tokens: bool,
-    /// The token file says nothing at all.
+    /// The tokens file is empty.
     pub(super) is_blank: bool,
-    /// The rights of callers without a token.
+    /// The permissions of callers without a token.
     pub(super) anonymous: Vec<Right>,
     /// The hashes of the accepted peer secrets.
     pub(super) secrets: Vec<Hash>,
@@ -60,13 +60,12 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// One token.
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     pub(super) name: Arc<str>,
     pub(super) hash: Hash,
     pub(super) rights: Arc<[Right]>,
-    /// Whose the leases are that it creates; empty: everyone's. Several tokens may have one owner.
+    /// The owner of leases created with this token, or empty for none. Tokens may share an owner.
     pub(super) owner: Arc<str>,
     /// When the token expires, in milliseconds since 1970.
     pub(super) expires_ms: Option<u64>,
@@ -188,7 +187,7 @@ impl Directory {
             if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
                 return Err(wrong("a name is made of visible ASCII"));
             }
-            // The audit log has the name.
+            // The name appears in the audit log.
             if is_secret(&name) {
                 return Err(wrong("the name is a token itself; choose another"));
             }
@@ -225,8 +224,8 @@ impl Directory {
         self
     }
 
-    /// Requires certificates of nodes, with one of these names if there are some. With
-    /// `also_plain`, some nodes still use http and cannot present one.
+    /// Requires nodes to present a certificate, with one of `names` unless that is empty. With
+    /// `also_plain`, some nodes still use plain HTTP and cannot present one.
     #[must_use]
     pub fn with_certificates(mut self, names: Vec<String>, also_plain: bool) -> Self {
         self.nodes = Some(NodeNames(names));
@@ -240,19 +239,17 @@ impl Directory {
         self.own_secret.as_ref().map(|secret| format!("Bearer {}", secret.0))
     }
 
-    /// Whether the token file says nothing, for example because it was not written completely.
+    /// Whether the tokens file is empty, for example because a write was interrupted.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         self.is_blank
     }
 
-    /// The number of tokens.
     #[must_use]
     pub fn len(&self) -> usize {
         self.tokens.len()
     }
 
-    /// Whether there are no tokens.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty()

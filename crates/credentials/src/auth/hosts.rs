@@ -1,9 +1,9 @@
 //! The names by which requests may address a node.
 //!
-//! The owner of a web page can let the name of its server point to any address, also to one that
-//! only the reader of the page can reach (DNS rebinding). For the browser, a node at that address
-//! is then the server of the page, so the page may read its answers. But the `Host` header still
-//! has the name of the page. Nobody can do this with an address or with `localhost`.
+//! In a DNS rebinding attack, a web page points its own host name at an address that only the
+//! victim can reach. The browser then treats a node at that address as the page's origin, and lets
+//! the page read its responses. The `Host` header still has the attacker's name, so checking it
+//! stops the attack. IP addresses and `localhost` cannot be rebound.
 
 use super::file::Token;
 use super::{Directory, Verb};
@@ -18,15 +18,15 @@ pub(super) struct Hosts {
 }
 
 impl Directory {
-    /// Accepts requests that name one of these hosts. `is_open`: if there are none, accept all.
+    /// Accepts requests for these hosts. With `is_open` and an empty list, all hosts are accepted.
     #[must_use]
     pub fn with_hosts(mut self, names: Vec<String>, is_open: bool) -> Self {
         self.hosts = Hosts { names, is_open };
         self
     }
 
-    /// Whether any name is accepted. With tokens the name protects nothing, since pages of others
-    /// have none.
+    /// Whether every host is accepted. With tokens the check is unnecessary, because a foreign page
+    /// has no token.
     #[must_use]
     pub fn accepts_any_host(&self) -> bool {
         self.hosts.names.is_empty() && (self.has_tokens || self.hosts.is_open)
@@ -48,7 +48,7 @@ impl Directory {
             || self.hosts.names.iter().any(|known| is_same_host(known, host))
     }
 
-    /// Warns the operator if more callers may use the node than the settings seem to say.
+    /// Warns if the node is more open than its configuration suggests.
     pub fn warn(&self) {
         if self.nodes.as_ref().is_some_and(|nodes| nodes.0.is_empty()) {
             telemetry::log!(

@@ -1,9 +1,9 @@
-//! Authentication and authorisation: tokens, roles, and the secret that nodes share.
+//! Authentication and authorization: tokens, roles, and the secret that nodes share.
 //!
-//! A *token* is a random number of 256 bits that a client sends as `Authorization: Bearer`. The
-//! token file has only their SHA-256 hashes. A slow hash is not needed, since nobody can guess that
-//! many random bits. Each token has roles, a role has rights, and a right is a list of verbs and a
-//! range of keys. Everything else is denied.
+//! A *token* is a random 256-bit number that a client sends as `Authorization: Bearer`. The tokens
+//! file stores only SHA-256 hashes. A slow hash is unnecessary, because that many random bits
+//! cannot be guessed. A token has roles, and a role grants verbs on ranges of keys. Everything else
+//! is denied.
 //!
 //! Nodes authenticate to each other with a *peer secret* that all of them know. The secret file has
 //! one secret on each line. The node sends the first one and accepts all of them, so a secret can
@@ -39,9 +39,9 @@ pub enum Verb {
     Read,
     /// Write or delete keys.
     Write,
-    /// Create, renew, end or read leases.
+    /// Grant, renew, revoke or read leases.
     Lease,
-    /// Take, release or read locks.
+    /// Acquire, release or read locks.
     Lock,
     /// Read the state of the cluster and its nodes.
     Observe,
@@ -83,13 +83,11 @@ impl Verb {
     }
 }
 
-/// A permission that a request needs. For locks the range is one of names. For verbs without keys
-/// it has no meaning.
+/// A permission that a request needs. For locks the range covers lock names. Verbs without keys
+/// ignore the range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Need {
-    /// The action.
     pub verb: Verb,
-    /// The keys it affects.
     pub span: KeyRange,
 }
 
@@ -132,8 +130,8 @@ fn encloses(outer: &KeyRange, inner: &KeyRange) -> bool {
     inner.is_empty() || (outer.start <= inner.start && ends)
 }
 
-/// The identity of a client or node. It has no rights: the [`Directory`] is asked for them each time,
-/// because it may have been replaced since the caller was identified.
+/// The identity of a client or node. It has no permissions: the [`Directory`] is asked for them
+/// each time, because it may have been replaced since the caller was identified.
 #[derive(Clone, Debug, Default)]
 pub enum Caller {
     /// The request has no credentials.
@@ -141,16 +139,13 @@ pub enum Caller {
     Anonymous,
     /// A client with a token.
     Token {
-        /// The name of the token.
         name: Arc<str>,
-        /// The hash of the token.
         hash: Hash,
     },
     /// A client with a certificate.
     Certificate {
         /// The name in the certificate that has the roles.
         name: Arc<str>,
-        /// The certificate.
         certificate: Arc<Certificate>,
     },
     /// A node with this peer secret.
@@ -177,7 +172,7 @@ impl Caller {
     }
 }
 
-/// The current directory, shared by all its users and replaced as a whole.
+/// The current [`Directory`], shared by all requests and replaced atomically on reload.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     directory: Arc<watch::Sender<Arc<Directory>>>,
@@ -191,25 +186,24 @@ impl PartialEq for Access {
 }
 
 impl Access {
-    /// Starts with this directory.
     #[must_use]
     pub fn new(directory: Directory) -> Self {
         Self { directory: Arc::new(watch::Sender::new(Arc::new(directory))) }
     }
 
-    /// The current directory.
+    /// The current tokens, roles and secrets.
     #[must_use]
     pub fn now(&self) -> Arc<Directory> {
         Arc::clone(&self.directory.borrow())
     }
 
-    /// Notifies when the directory is replaced.
+    /// Notifies the receiver on every reload.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<Arc<Directory>> {
         self.directory.subscribe()
     }
 
-    /// Replaces the directory with the one of `other`.
+    /// Replaces the contents with those of `other`.
     pub fn follow(&self, other: &Self) {
         let next = other.now();
         next.warn();
@@ -227,8 +221,8 @@ pub enum Denied {
 }
 
 impl Directory {
-    /// The caller with this `Authorization` header, or else with this certificate. Without both it is
-    /// anonymous. Where there are no tokens, an unknown one counts for nothing.
+    /// Identifies the caller by its `Authorization` header, or else by its certificate, or as
+    /// anonymous. If no tokens are configured, an unknown token is ignored.
     ///
     /// # Errors
     /// `Unauthenticated`: the token is unknown or expired. The caller does not learn which.
@@ -241,14 +235,14 @@ impl Directory {
         let without = || certificate.map_or(Caller::Anonymous, |it| self.certified(it));
         match credentials.map(|credentials| self.owner_of_token(credentials, now_ms)) {
             Some(Some(caller)) => Ok(caller),
-            // Clients and proxies send what other servers ask for. Here nobody is asked.
+            // Clients and proxies may send credentials that are meant for other servers.
             Some(None) if !self.has_tokens => Ok(without()),
             Some(None) => Err(Denied::Unauthenticated),
             None => Ok(without()),
         }
     }
 
-    /// Who has the token or the peer secret in this header. `None`: it is unknown or expired.
+    /// The caller with the token or peer secret in this header, unless that is unknown or expired.
     fn owner_of_token(&self, credentials: &str, now_ms: u64) -> Option<Caller> {
         let (scheme, token) = credentials.split_once(' ')?;
         if !scheme.eq_ignore_ascii_case("bearer") {
@@ -286,7 +280,7 @@ impl Directory {
         self.nodes.as_ref().is_some_and(|names| names.include(certificate))
     }
 
-    /// The roles of a client with this certificate. The first name that has some counts.
+    /// The client entry for this certificate. The first name with an entry wins.
     fn client(&self, certificate: &Certificate) -> Option<&Client> {
         self.clients.iter().find(|client| certificate.has_name(&client.name))
     }
@@ -316,7 +310,7 @@ impl Directory {
         rights.ok_or(Denied::Unauthenticated)
     }
 
-    /// What the caller may do as a client: nothing if it is no longer known.
+    /// The caller's client permissions. They are empty if its credentials are no longer valid.
     #[must_use]
     pub fn granted(&self, caller: &Caller, now_ms: u64) -> Vec<Right> {
         match self.rights_of(caller, now_ms) {
@@ -355,7 +349,7 @@ impl Directory {
         self.tokens.iter().find(|token| token.hash == *hash)?.expires_ms
     }
 
-    /// Whether `caller` may do one of these to at least one key. If not, its request can be refused
+    /// Whether `caller` has one of `verbs` on at least one key. If not, its request can be rejected
     /// before the body is read.
     #[must_use]
     pub fn allows_any(&self, caller: &Caller, verbs: &[Verb], now_ms: u64) -> bool {
@@ -368,13 +362,13 @@ impl Directory {
         }
     }
 
-    /// Whether `caller` has no right besides [`Verb::Probe`], because it is anonymous.
+    /// Whether `caller` is anonymous and has no permission except [`Verb::Probe`].
     #[must_use]
     pub fn has_no_rights(&self, caller: &Caller) -> bool {
         matches!(caller, Caller::Anonymous) && self.has_tokens && self.anonymous.is_empty()
     }
 
-    /// Whether callers are asked for credentials.
+    /// Whether authentication is enabled.
     #[must_use]
     pub fn has_tokens(&self) -> bool {
         self.has_tokens
@@ -408,10 +402,10 @@ impl Directory {
     fn allows(&self, rights: &Rights<'_>, need: &Need) -> bool {
         match (need.verb, rights) {
             (Verb::Probe, _) | (_, Rights::OfNode) => true,
-            // A node that takes part in the protocol can bypass the rights of tokens. So tokens or
-            // a peer secret close this verb to anonymous callers. In a cluster with neither,
-            // certificates close it too, but only once the move to TLS is complete: until then,
-            // nodes without a certificate must get through.
+            // A node that takes part in the protocol can bypass the permissions of tokens. So
+            // tokens or a peer secret close this verb to anonymous callers. In a cluster with
+            // neither, certificates close it too, but only once the move to TLS is complete: until
+            // then, nodes without a certificate must get through.
             (Verb::Peer, _) => {
                 let by_certificate = self.nodes.is_some() && !self.is_moving;
                 !self.has_tokens && self.secrets.is_empty() && !by_certificate
@@ -424,9 +418,9 @@ impl Directory {
 
 /// What a caller may do.
 enum Rights<'a> {
-    /// All that clients can do, because there are no tokens.
+    /// All client permissions, because authentication is disabled.
     All,
-    /// The rights of its roles.
+    /// The permissions of its roles.
     These(&'a [Right]),
     /// Everything.
     OfNode,
@@ -548,7 +542,7 @@ expires = 2027-01-31T00:00:00Z
             assert_eq!(later.allow(gone, &[], 0), Err(Denied::Unauthenticated));
         }
         assert_eq!(later.allow(&Caller::Anonymous, &[], 0), Ok(()));
-        // The token has other rights now.
+        // The token has other permissions now.
         let other = Directory::parse(&TOKENS.replace("write", "read")).expect("it is right");
         assert_eq!(other.allow(&one, &write, 0), Err(Denied::Forbidden));
     }

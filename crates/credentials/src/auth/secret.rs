@@ -7,8 +7,8 @@ const DIGITS: usize = 64;
 /// Longer than the name of any setting.
 const LONG: usize = 32;
 
-/// Whether this is a key or a token, where a name or a path belongs. Secrets that people choose
-/// look like any other text.
+/// Whether the text looks like a private key or a token. Secrets that people choose cannot be
+/// recognized.
 #[must_use]
 pub fn is_secret(text: &str) -> bool {
     let digits = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count();
@@ -16,13 +16,12 @@ pub fn is_secret(text: &str) -> bool {
     has_token || text.contains("-----BEGIN") || text.lines().nth(1).is_some()
 }
 
-/// A name from a file for a message.
+/// Formats a name from a file for an error message, unless it may be a secret.
 pub(super) fn shown(name: &str) -> String {
     if is_secret(name) { "(a secret)".into() } else { format!("{name:?}") }
 }
 
-/// The message of the TOML parser without its quotes from the file, since those may be secrets. So
-/// it has no excerpt, and unexpected text is left out.
+/// The TOML parser's message without excerpts from the file, which may contain secrets.
 #[must_use]
 pub fn without_quotes(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();

@@ -13,7 +13,6 @@ pub(super) const MARK: &str = "mmapd_";
 pub struct Hash([u8; 32]);
 
 impl Hash {
-    /// Hashes these bytes.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())

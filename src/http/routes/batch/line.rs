@@ -37,8 +37,7 @@ pub(crate) fn line_refused(line: u64, error: &ApiError, request_id: &str) -> Bat
     BatchAnswer::Refused(Box::new(BatchRefused { line, problem: error.problem(request_id) }))
 }
 
-/// What is wrong with a line that is no write. Several writes in one line are a common mistake of
-/// curl's users.
+/// The error for a malformed line. With curl, several writes on one line are a common mistake.
 fn not_a_line(error: &serde_json::Error) -> ApiError {
     let hint = if error.to_string().starts_with("trailing characters") {
         "; each write has a line of its own, and `curl -d @FILE` removes the line ends: use \

@@ -6,7 +6,7 @@
 //! an entry, so that each write of a key has its own revision.
 //!
 //! The batch stops when it would be unsafe to continue: at a line that is not a valid write, and at
-//! an entry that was refused as a whole or whose outcome is unknown. The results name those lines,
+//! an entry that was rejected as a whole or whose outcome is unknown. The results name those lines,
 //! and no later line is executed.
 
 mod line;
@@ -76,9 +76,9 @@ parameters! {
 /// missing, the response was cut off.
 ///
 /// Three things end a batch early, and no later line is executed: a malformed line (400, or 413 if
-/// it is too long), a refusal of the entry that the line was packed into (429, 503, 507, or 412 for
-/// the fence), and an unknown outcome (504, on every line of the entry). To make a batch safe to
-/// repeat, put conditions on its writes.
+/// it is too long), a rejection of the entry that the line was packed into (429, 503, 507, or 412
+/// for the fence), and an unknown outcome (504, on every line of the entry). To make a batch safe
+/// to repeat, put conditions on its writes.
 #[utoipa::path(
     post, path = "/v1/batch", operation_id = "batch", tag = "keys",
     params(
@@ -145,7 +145,7 @@ struct Input {
     body: Body,
     /// Bytes that arrived and are not part of a returned line yet.
     buffer: BytesMut,
-    /// So many bytes of `buffer` were searched and have no line end.
+    /// The length of the prefix of `buffer` that is known to contain no newline.
     scanned: usize,
     /// The number of lines returned so far.
     number: u64,
@@ -267,7 +267,7 @@ struct Batch {
     done: Option<Instant>,
 }
 
-/// The writes for one entry, and the refused lines between them.
+/// The writes for one entry, and the rejected lines between them.
 #[derive(Default)]
 struct Pack {
     writes: Vec<Write>,
@@ -275,7 +275,7 @@ struct Pack {
     numbers: Vec<u64>,
     keys: HashSet<Bytes>,
     bytes: usize,
-    /// Lines that were refused on their own.
+    /// Lines that were rejected on their own.
     refused: Vec<(u64, ApiError)>,
 }
 
@@ -363,7 +363,7 @@ impl Batch {
                     Err(error) => pack.refused.push((number, error)),
                 },
                 Err(error @ ApiError::BadRequest(_)) => {
-                    // The malformed line becomes the next one again, whose number `step` reports.
+                    // Step back, so that `step` reports the number of the malformed line.
                     self.input.number = number - 1;
                     return Some(BatchEnd::Failed(error));
                 }

@@ -78,7 +78,7 @@ pub(crate) fn shown_write(key: &[u8], written: &state::Written, now_ms: u64) -> 
     }
 }
 
-/// A time of day in milliseconds since 1970, in the form of RFC 3339; 0 means unknown.
+/// A wall-clock time in milliseconds since 1970, in the form of RFC 3339; 0 means unknown.
 pub(crate) fn shown_time(wall_ms: u64) -> Option<String> {
     let form =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
@@ -92,7 +92,7 @@ pub(crate) fn shown_lease(id: u64) -> Option<u64> {
     (id != 0).then_some(id)
 }
 
-/// A time to live in milliseconds; 0 means none.
+/// A TTL in milliseconds; 0 means none.
 pub(crate) fn shown_ttl(ms: u64) -> Option<String> {
     (ms != 0).then(|| show_duration(Duration::from_millis(ms)))
 }

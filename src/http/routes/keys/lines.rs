@@ -1,4 +1,4 @@
-//! Listings as lines of JSON, of any length, in bounded memory.
+//! NDJSON listings of any length, in bounded memory.
 //!
 //! Each piece is read when the connection has room for it, also within a long value. All pieces come
 //! from one snapshot, so later changes cost the listing nothing. A slow client may keep only a
@@ -99,7 +99,7 @@ impl Lines {
     /// The view to read the next piece from.
     async fn view(&mut self) -> Result<View, ApiError> {
         self.edge.precheck(&[Need::new(Verb::Read, self.wanted.span.clone())])?;
-        // A value that has begun is completed, so that the next line can say what is wrong.
+        // Finish a partly sent value, so that the next line can report the error.
         if !self.rest.is_empty()
             && let Some(view) = self.pinned.last_view()
         {
@@ -135,7 +135,6 @@ impl Lines {
         Ok(piece)
     }
 
-    /// Reads the next lines.
     fn read(&mut self, view: &View) -> Result<Pieces, ApiError> {
         let mut pieces = Pieces::default();
         let (revision, keys_only) = (self.revision, self.wanted.keys_only);

@@ -79,7 +79,7 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
     let limit = wanted.limit.unwrap_or(most).min(most);
     let mut share = admission::share(&edge);
     let read_page = move || {
-        // The other half of the time is for the way to the client.
+        // Leave half of the time for sending the response.
         let now = Instant::now();
         let until = now + until.saturating_duration_since(now) / 2;
         Ok((page(&view, &wanted, revision, until, limit, &mut share)?, share))
@@ -175,7 +175,7 @@ fn groups(
     ranges: &[KeyRange],
     revision: u64,
 ) -> Result<Vec<Group>, ApiError> {
-    // The caller may have no right to keys beyond the range that it asked for.
+    // The caller may lack permission for keys outside the requested range.
     let within: Vec<KeyRange> = ranges.iter().map(|range| range.common(&wanted.span)).collect();
     let group = |(range, keys): (&KeyRange, u64)| {
         let (prefix, prefix_b64) = encode_key(&range.start);

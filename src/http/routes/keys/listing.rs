@@ -57,8 +57,8 @@ parameters! {
     }
 }
 
-/// Memory for the keys that have changed since the revision of a listing, while its client or other
-/// reads have their turn. With less of it, the history is read more often.
+/// Memory for caching the keys that changed since a listing's revision, between two slices. With
+/// less, the history is read more often.
 pub(crate) const CHANGED_BYTES: usize = 512 << 10;
 /// How long the node searches for one page. Other long reads wait meanwhile.
 const SEARCH_TIME: Duration = Duration::from_millis(250);
@@ -323,7 +323,7 @@ struct Cursor {
 
 impl Cursor {
     /// Encodes a format version, the order, the kind, the revision and the key, with a checksum. So
-    /// altered cursors and those of another order are refused.
+    /// altered cursors and those of another order are rejected.
     fn encode(&self, reverse: bool) -> String {
         let mut bytes = vec![2, u8::from(reverse), u8::from(self.resume.group)];
         bytes.extend_from_slice(&self.revision.to_le_bytes());

@@ -54,7 +54,6 @@ impl utoipa::IntoParams for KeyInPath {
     }
 }
 
-/// The path of a key begins with this.
 pub(crate) const PREFIX: &str = "/v1/keys/";
 /// The content type of a patch (RFC 7396).
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -74,10 +73,10 @@ parameters! {
 
 /// Write a key
 ///
-/// Answers once a majority has the write on disk and the leader has applied it. Conditions are
-/// checked at that moment: `If-None-Match: *` only creates a key, `If-Match: "<revision>"` only
-/// replaces that version. With `ttl` the key is deleted after that time, with `lease` when the
-/// lease ends. A later write without them makes the key permanent.
+/// Responds once a quorum has the write on disk and the leader has applied it. Conditions are
+/// checked at that moment: `If-None-Match: *` only creates a key, and `If-Match: "<revision>"` only
+/// replaces that version. With `ttl` the key is deleted after that time, and with `lease` when the
+/// lease expires. A later write without them makes the key permanent.
 #[utoipa::path(
     put, path = "/v1/keys/{key}", operation_id = "putKey", tag = "keys",
     params(
@@ -88,7 +87,7 @@ parameters! {
         ("If-None-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
         WriteHeaders,
     ),
-    // Swagger UI offers the first of them, and lets people type nothing but a file's name for bytes.
+    // Swagger UI preselects the first content type, and offers only a file upload for binary types.
     request_body(description = "the value: any bytes of any content type, which is stored with it", content(
         (Object = "application/json", example = json!({"shade": "blue"})),
         (RawValue = "application/octet-stream"),
@@ -183,11 +182,10 @@ pub(crate) async fn delete(edge: Edge, request: Request) -> Result<Response, Api
     Ok(counted_response(share, Json(Deleted { deleted, revision, prev }).into_response()))
 }
 
-/// Change when a key ends
+/// Change a key's TTL
 ///
-/// Sets another time to live, from now on, or removes it. The value, the version and the revision
-/// stay the same, and watches get no event. A time to live replaces a lease. `null` removes only a
-/// time to live, not a lease.
+/// Sets another TTL, from now on, or removes it. The value, the version and the revision stay the
+/// same, and watches get no event. A TTL replaces a lease. `null` removes only a TTL, not a lease.
 #[utoipa::path(
     patch, path = "/v1/keys/{key}", operation_id = "patchKey", tag = "keys",
     params(
@@ -241,7 +239,7 @@ fn is_merge_patch(headers: &HeaderMap) -> bool {
     kind.trim().eq_ignore_ascii_case(MERGE_PATCH)
 }
 
-/// The time to live in milliseconds that a patch sets. `None`: it removes the time to live.
+/// The TTL in milliseconds that a patch sets. `None`: it removes the TTL.
 fn read_patch(body: &[u8]) -> Result<Option<u64>, ApiError> {
     let body = json_body::text(body)?;
     // serde would accept a list of the fields in place of an object.

@@ -9,9 +9,6 @@ use crate::http::request::problem::etag;
 use crate::service::ApiError;
 
 /// The requested range of a value with `size` bytes at `revision`. `None`: the whole value.
-///
-/// # Errors
-/// `NotSatisfiable`.
 pub(crate) fn wanted(
     headers: &HeaderMap,
     revision: u64,

@@ -88,7 +88,7 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
     let Some(wait) = wait else {
         return lookup.answer_in_turn(view, revision, start + timeout).await;
     };
-    // A failed `If-Match` is refused at once, without a wait.
+    // A failed `If-Match` is rejected at once, without a wait.
     lookup.check_if_match(view.get(&lookup.key)?.as_ref())?;
     let waiting = Instant::now();
     let view = Box::pin(wait.until_changed(&lookup.edge, &lookup.head, &lookup.key, view)).await;
@@ -243,7 +243,7 @@ fn is_run_by_browsers(kind: &str) -> bool {
     run.iter().any(|run| kind.contains(run))
 }
 
-/// Read what is known of a key
+/// Read a key's metadata
 ///
 /// Like GET, without the body.
 #[utoipa::path(

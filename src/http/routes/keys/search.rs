@@ -1,4 +1,4 @@
-//! Finds a text in keys and values, whatever the case of its letters.
+//! Case-insensitive search in keys and values.
 
 use memchr::memmem::Finder;
 

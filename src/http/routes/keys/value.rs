@@ -78,12 +78,11 @@ struct MappedBody {
     limit: Duration,
     /// When the snapshot must be released. `None`: the rest is a copy.
     move_at: Option<Instant>,
-    /// The client takes so long that a slice in its connection must not pin a snapshot.
+    /// The client is so slow that slices are copied, so that they do not pin a snapshot.
     is_slow: bool,
 }
 
 impl MappedBody {
-    /// Releases the snapshot.
     fn release(&mut self) -> Result<(), ApiError> {
         self.is_slow = true;
         let view = (self.newest)();

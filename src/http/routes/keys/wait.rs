@@ -2,7 +2,7 @@
 //!
 //! A waiting request releases its in-flight permit, so that waiting clients do not block others.
 //! Only `limits.connections` limits their number. The request needs no new permit after the wait:
-//! the response costs one lookup, and a client that waited must not be refused as one too many.
+//! the response costs one lookup, and a client that waited must not be rejected as one too many.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -25,7 +25,6 @@ pub(crate) struct Wait {
     /// The revisions of the key that the client knows.
     known: Tags,
     deadline: Instant,
-    /// The granted time.
     granted: Duration,
 }
 

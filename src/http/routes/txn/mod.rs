@@ -41,7 +41,7 @@ parameters! {
     }
 }
 
-/// Several steps as one
+/// Execute a transaction
 ///
 /// If all comparisons in `if` hold, the steps in `then` are executed, else those in `else`. Either
 /// all of them happen or none, at one revision, and no reader sees a part of them. Comparisons see
@@ -120,7 +120,7 @@ async fn read(
     long_read(&edge, until, read).await
 }
 
-/// `now_ms` is the clock of the log, which decides the remaining times to live.
+/// `now_ms` is the clock of the log, which decides the remaining TTLs.
 fn answer(txn: &Txn, result: TxnResult, now_ms: u64) -> TxnAnswer {
     let TxnResult { succeeded, revision, results } = result;
     let results =
