@@ -3,13 +3,13 @@
 
 mod imports;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Blocks of `unsafe`, all in this file. To add one, change the number, in review.
-const UNSAFE_FILE: &str = "crates/store/src/disk/map.rs";
-const UNSAFE_BLOCKS: usize = 16;
+/// The only files with `unsafe`, and their numbers of blocks. Changing a number needs a review.
+const UNSAFE_FILES: [(&str, usize); 2] =
+    [("crates/store/src/disk/map.rs", 13), ("crates/store/src/c_runtime.rs", 3)];
 
 /// Files outside of the store that may touch the file system.
 const FILES_OUTSIDE_STORE: &[&str] =
@@ -139,26 +139,21 @@ fn files_are_ascii_and_begin_with_what_they_are() {
 
 #[test]
 fn unsafe_is_counted() {
-    let mut blocks = 0;
-    let mut complaints = Vec::new();
-    for source in product() {
-        for (number, line) in source.code() {
-            let counts = ["unsafe {", "unsafe fn", "unsafe impl"];
-            let found = counts.iter().map(|word| line.matches(word).count()).sum::<usize>();
-            if source.path == UNSAFE_FILE {
-                blocks += found;
-            } else if found > 0 {
-                complaints.push(format!("{}:{number}: move it to {UNSAFE_FILE}", source.path));
+    let mut found = BTreeMap::new();
+    let sources = product();
+    for source in &sources {
+        for (_, line) in source.code() {
+            for _ in ["unsafe {", "unsafe fn", "unsafe impl"].iter().flat_map(|it| line.matches(it))
+            {
+                *found.entry(source.path.as_str()).or_insert(0) += 1;
             }
         }
     }
-    if blocks != UNSAFE_BLOCKS {
-        complaints.push(format!(
-            "{UNSAFE_FILE} has {blocks} uses of unsafe, not {UNSAFE_BLOCKS}; if the argument for \
-             each is written beside it, change UNSAFE_BLOCKS in tests/tidy/main.rs"
-        ));
-    }
-    tidy(&complaints);
+    assert_eq!(
+        found,
+        BTreeMap::from(UNSAFE_FILES),
+        "keep `unsafe` in these files, give each block a SAFETY comment, and update UNSAFE_FILES"
+    );
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! and syncs data files.
 #![doc = include_str!("../README.md")]
 
+mod c_runtime;
 pub mod checksum;
 pub mod db;
 pub mod disk;
@@ -13,6 +14,7 @@ pub mod inspect;
 pub mod log;
 pub mod testing;
 
+pub use c_runtime::{look_up_without_modules, share_c_arena, trim_heap};
 pub use db::check::CheckSummary;
 pub use db::checkpoint::{CheckpointDone, CheckpointJob};
 pub use db::compact::CompactJob;
@@ -26,7 +28,6 @@ pub use db::txn::{Pairs, Txn};
 pub use db::{Db, DbOptions, DbState, Published, Shrink, Snapshot, Steps, Tree, VALUE_INLINE};
 pub use disk::Disk;
 pub use disk::heap::HeapPages;
-pub use disk::map::{look_up_without_modules, share_c_arena, trim_heap};
 pub use disk::reserve::Reserve;
 pub use disk::resident::resident_bytes;
 pub use disk::throttle::{Throttle, Unthrottled};
