@@ -1,16 +1,13 @@
 //! The paths of keys and locks, whose names are any bytes.
 
-/// Percent-encodes all bytes except the unreserved ones. `slash`: keeps `/` too.
-pub(super) fn escape(bytes: &[u8], slash: bool) -> String {
-    let mut out = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || (slash && byte == b'/') {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+
+/// Percent-encodes all bytes except the unreserved characters of RFC 3986.
+pub(super) fn escape(bytes: &[u8], keep_slash: bool) -> String {
+    const SEGMENT: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const PATH: &AsciiSet = &SEGMENT.remove(b'/');
+    percent_encode(bytes, if keep_slash { PATH } else { SEGMENT }).collect()
 }
 
 pub(super) fn of_key(key: &[u8]) -> String {
@@ -41,6 +38,7 @@ mod tests {
     fn names_are_escaped() {
         assert_eq!(escape(b"a/b c\xff", true), "a/b%20c%FF");
         assert_eq!(escape(b"a/b", false), "a%2Fb");
+        assert_eq!(escape(b"-._~%+\0", false), "-._~%25%2B%00");
     }
 
     #[test]
