@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes};
 use flate2::bufread::MultiGzDecoder;
 use serde_json::{Deserializer, Value};
 
-use crate::message::{Malformed, Message, Room};
+use crate::message::{DecodeBudget, Malformed, Message};
 
 /// The bytes before a message of gRPC: whether it is compressed, and its length.
 const PREFIX: usize = 5;
@@ -110,7 +110,7 @@ impl Codec {
             return Err(Malformed::Compressed);
         }
         input.advance(PREFIX);
-        into.merge_fields(input.split_to(len), &mut Room::new(parts)).map(|()| true)
+        into.merge_fields(input.split_to(len), &mut DecodeBudget::new(parts)).map(|()| true)
     }
 
     /// If `input` begins with a complete message that is compressed with gzip: that message without

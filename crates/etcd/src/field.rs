@@ -9,7 +9,7 @@ use prost::encoding::{
 };
 use serde_json::Value;
 
-use crate::message::{Malformed, Message, Room, Schema, is_same_name};
+use crate::message::{DecodeBudget, Malformed, Message, Schema, is_same_name};
 
 /// The type of a field, for reflection.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub trait Field {
     fn is_set(&self) -> bool;
     fn put(&self, number: u32, out: &mut Vec<u8>);
     fn put_len(&self, number: u32) -> usize;
-    fn merge(&mut self, wire: WireType, input: &mut Bytes, room: &mut Room) -> Done;
+    fn merge(&mut self, wire: WireType, input: &mut Bytes, budget: &mut DecodeBudget) -> Done;
     fn write(&self, out: &mut String);
     fn read(&mut self, value: &Value) -> Done;
 }
@@ -104,7 +104,7 @@ macro_rules! varint {
                 &mut self,
                 wire: ::prost::encoding::WireType,
                 input: &mut Bytes,
-                _: &mut $crate::message::Room,
+                _: &mut $crate::message::DecodeBudget,
             ) -> $crate::field::Done {
                 let found = $from($crate::field::take_varint(wire, input)?);
                 $crate::field::expected(found, $what).map(|found| *self = found)
@@ -178,7 +178,7 @@ impl Field for Bytes {
     fn put_len(&self, number: u32) -> usize {
         delimited_len(number, self.len())
     }
-    fn merge(&mut self, wire: WireType, input: &mut Bytes, _: &mut Room) -> Done {
+    fn merge(&mut self, wire: WireType, input: &mut Bytes, _: &mut DecodeBudget) -> Done {
         take_delimited(wire, input).map(|bytes| *self = bytes)
     }
     fn write(&self, out: &mut String) {
@@ -212,7 +212,7 @@ impl Field for String {
     fn put_len(&self, number: u32) -> usize {
         delimited_len(number, self.len())
     }
-    fn merge(&mut self, wire: WireType, input: &mut Bytes, _: &mut Room) -> Done {
+    fn merge(&mut self, wire: WireType, input: &mut Bytes, _: &mut DecodeBudget) -> Done {
         let text = Self::from_utf8(take_delimited(wire, input)?.into());
         expected(text.ok(), "a text in UTF-8").map(|text| *self = text)
     }
@@ -238,8 +238,8 @@ impl<M: Message + Default> Field for M {
     fn put_len(&self, number: u32) -> usize {
         delimited_len(number, self.size())
     }
-    fn merge(&mut self, wire: WireType, input: &mut Bytes, room: &mut Room) -> Done {
-        <dyn Message>::merge_fields(self, take_delimited(wire, input)?, room)
+    fn merge(&mut self, wire: WireType, input: &mut Bytes, budget: &mut DecodeBudget) -> Done {
+        <dyn Message>::merge_fields(self, take_delimited(wire, input)?, budget)
     }
     fn write(&self, out: &mut String) {
         <dyn Message>::write_object(self, out);
@@ -262,8 +262,8 @@ impl<F: Field + Default> Field for Option<F> {
     fn put_len(&self, number: u32) -> usize {
         self.as_ref().map_or(0, |it| it.put_len(number))
     }
-    fn merge(&mut self, wire: WireType, input: &mut Bytes, room: &mut Room) -> Done {
-        self.get_or_insert_default().merge(wire, input, room)
+    fn merge(&mut self, wire: WireType, input: &mut Bytes, budget: &mut DecodeBudget) -> Done {
+        self.get_or_insert_default().merge(wire, input, budget)
     }
     fn write(&self, out: &mut String) {
         self.iter().for_each(|it| it.write(out));
@@ -286,15 +286,15 @@ impl<F: Field + Default> Field for Vec<F> {
     fn put_len(&self, number: u32) -> usize {
         self.iter().map(|item| item.put_len(number)).sum()
     }
-    fn merge(&mut self, wire: WireType, input: &mut Bytes, room: &mut Room) -> Done {
+    fn merge(&mut self, wire: WireType, input: &mut Bytes, budget: &mut DecodeBudget) -> Done {
         // Enums are the only varints that the interface repeats. They may be packed.
         if wire != WireType::LengthDelimited || !matches!(F::shape(), Shape::Enum(..)) {
-            return self.push_mut(F::default()).merge(wire, input, room);
+            return self.push_mut(F::default()).merge(wire, input, budget);
         }
         let mut packed = take_delimited(wire, input)?;
         while !packed.is_empty() {
-            room.take()?;
-            self.merge(WireType::Varint, &mut packed, room)?;
+            budget.take()?;
+            self.merge(WireType::Varint, &mut packed, budget)?;
         }
         Ok(())
     }

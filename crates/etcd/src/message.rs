@@ -53,12 +53,12 @@ pub(crate) struct Declared {
 
 /// What a decoder may still make.
 #[derive(Debug)]
-pub struct Room {
+pub struct DecodeBudget {
     parts: usize,
     depth: u32,
 }
 
-impl Room {
+impl DecodeBudget {
     pub(crate) fn new(parts: usize) -> Self {
         Self { parts, depth: DEPTH_MAX }
     }
@@ -93,19 +93,19 @@ impl dyn Message {
     pub(crate) fn merge_fields(
         &mut self,
         mut input: Bytes,
-        room: &mut Room,
+        budget: &mut DecodeBudget,
     ) -> Result<(), Malformed> {
-        room.depth = room.depth.checked_sub(1).ok_or(Malformed::TooManyParts)?;
+        budget.depth = budget.depth.checked_sub(1).ok_or(Malformed::TooManyParts)?;
         while !input.is_empty() {
-            room.take()?;
+            budget.take()?;
             let (number, wire) = decode_key(&mut input).map_err(Malformed::invalid)?;
             match self.field(number) {
-                Some(field) => field.merge(wire, &mut input, room)?,
+                Some(field) => field.merge(wire, &mut input, budget)?,
                 None => skip_field(wire, number, &mut input, DecodeContext::default())
                     .map_err(Malformed::invalid)?,
             }
         }
-        room.depth += 1;
+        budget.depth += 1;
         Ok(())
     }
 

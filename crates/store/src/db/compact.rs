@@ -27,7 +27,7 @@ use super::count::has_counts;
 use super::frozen::Frozen;
 use super::meta::{BitmapRun, Meta, ROOTS, Root, SLOTS};
 use super::page::{
-    self, Child, KEY_INLINE, KeyCount, Kind, OverflowRun, OwnedKey, ROOM, Value, View,
+    self, CELL_SPACE, Child, KEY_INLINE, KeyCount, Kind, OverflowRun, OwnedKey, Value, View,
 };
 use super::tree::corrupt;
 use super::{Db, DbOptions, DbState, Tree, discard};
@@ -41,7 +41,7 @@ use raft::types::Rules;
 
 /// A page with more bytes than this gets no further cell, so that later changes do not split it at
 /// once.
-const FILL: usize = ROOM * 9 / 10;
+const FILL: usize = CELL_SPACE * 9 / 10;
 
 /// Free disk space that must remain for other uses when a compaction begins.
 const SPARE: u64 = 64 << 20;
@@ -194,7 +194,7 @@ impl OpenPage {
     }
 
     fn takes(&self, cell: &[u8]) -> bool {
-        self.used < FILL && self.used + cell.len() + 2 <= ROOM
+        self.used < FILL && self.used + cell.len() + 2 <= CELL_SPACE
     }
 
     fn push(&mut self, cell: Vec<u8>) {

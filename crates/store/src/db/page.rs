@@ -47,7 +47,7 @@ use crate::disk::map::PAGE;
 
 pub(crate) const HEADER: usize = 32;
 /// Bytes for offsets and cells.
-pub(crate) const ROOM: usize = PAGE - HEADER;
+pub(crate) const CELL_SPACE: usize = PAGE - HEADER;
 /// Longer keys go to overflow pages.
 pub(crate) const KEY_INLINE: usize = 512;
 /// Bytes of a long key that stay in the cell. They decide most comparisons.
@@ -64,7 +64,7 @@ const LEAF_HEAD: usize = 8;
 const BRANCH_HEAD: usize = 16;
 /// If a cell would be larger than this, its value goes to overflow pages.
 pub(crate) const CELL_MAX: usize = 1300;
-const _: () = assert!(3 * (CELL_MAX + 2) <= ROOM, "any page splits into two");
+const _: () = assert!(3 * (CELL_MAX + 2) <= CELL_SPACE, "any page splits into two");
 const _: () = assert!(BRANCH_HEAD + KEY_INLINE <= CELL_MAX);
 const _: () = assert!(LEAF_HEAD + KEY_INLINE + RUN <= CELL_MAX);
 const _: () = assert!(KEY_PREFIX + RUN <= KEY_INLINE);

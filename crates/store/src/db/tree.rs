@@ -25,7 +25,7 @@ use std::cmp::Ordering;
 use super::allocator::{Allocator, PageTable};
 use super::meta::Root;
 use super::page::{
-    self, Cell, Change, Child, Key, KeyCount, Kind, OverflowRun, OwnedKey, ROOM, Value, View,
+    self, CELL_SPACE, Cell, Change, Child, Key, KeyCount, Kind, OverflowRun, OwnedKey, Value, View,
 };
 use super::pool::Pool;
 use crate::checksum::crc32c;
@@ -34,7 +34,7 @@ use crate::disk::map::PAGE;
 use crate::error::StoreError;
 
 /// A page with fewer bytes in use is merged with a neighbour.
-const MERGE_BELOW: usize = ROOM / 4;
+const MERGE_BELOW: usize = CELL_SPACE / 4;
 /// The greatest possible height: page numbers have 48 bits, and a branch has at least two children.
 pub(crate) const HEIGHT_MAX: u16 = 48;
 
@@ -686,7 +686,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         // its neighbour is full.
         let moves_down = kind == Kind::Branch && to.count() > 0 && from.count() > 0;
         let extra = if moves_down { between.raw_len() } else { 0 };
-        if to.used() + from.used() + extra > ROOM {
+        if to.used() + from.used() + extra > CELL_SPACE {
             return Ok(false);
         }
         let mut cells = Vec::with_capacity(from.count());

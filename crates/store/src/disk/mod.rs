@@ -536,9 +536,9 @@ fn read_sectors(file: &File, offset: u64, into: &mut [u8]) -> std::io::Result<Op
     let ahead = usize::try_from(offset % SECTORS as u64).map_err(std::io::Error::other)?;
     let wanted = ahead + into.len();
     let len = wanted.next_multiple_of(SECTORS);
-    let mut room = vec![0; len + SECTORS];
-    let start = room.as_ptr().align_offset(SECTORS);
-    let Some(buffer) = room.get_mut(start..start.saturating_add(len)) else { return Ok(None) };
+    let mut unaligned = vec![0; len + SECTORS];
+    let start = unaligned.as_ptr().align_offset(SECTORS);
+    let Some(buffer) = unaligned.get_mut(start..start.saturating_add(len)) else { return Ok(None) };
     let from = offset - ahead as u64;
     let mut have = 0;
     while have < wanted {

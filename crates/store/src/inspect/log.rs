@@ -21,7 +21,8 @@ use crate::log::hard_state::SavedState;
 use crate::log::reader::FrameLocation;
 use crate::log::recovery::{REACHABLE, classify, dirty_end};
 use crate::log::segment::{
-    ALIGN, BATCH, BatchHeader, HEADER, MARK, REPAIR, SEAL_ROOM, SegmentHeader, path_of, sequence_of,
+    ALIGN, BATCH, BatchHeader, HEADER, MARK, REPAIR, SEAL_SPACE, SegmentHeader, path_of,
+    sequence_of,
 };
 use raft::types::{HardState, Index, LogId};
 
@@ -414,7 +415,7 @@ impl LogWalk<'_> {
     fn go_on_behind(&mut self, open: &mut OpenSegment<'_>, start: u64) -> bool {
         let name = open.map.name();
         if open.newest {
-            if open.at + SEAL_ROOM > open.map.len() {
+            if open.at + SEAL_SPACE > open.map.len() {
                 let why = "the file was cut: a seal has no room";
                 self.found(name, open.map.len(), "segment", why, Severity::Entries);
                 return false;

@@ -42,7 +42,7 @@ use raft::message::IoToken;
 use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Rules};
 use reader::{EntryTable, FrameLocation, LogReader};
 pub use recovery::is_log_file;
-use segment::{ALIGN, BATCH, BatchHeader, HEADER, MARK, REPAIR, SEAL, SEAL_ROOM, SegmentHeader};
+use segment::{ALIGN, BATCH, BatchHeader, HEADER, MARK, REPAIR, SEAL, SEAL_SPACE, SegmentHeader};
 use spare::SpareSegments;
 
 /// From this size on, the frames of a batch are written apart from its header.
@@ -386,7 +386,7 @@ impl Log {
         assert!(self.syncing.is_none(), "one batch at a time: only the last may be unproven");
         if !self.staged.entries.is_empty() {
             let needed = self.staged.frames.len() as u64 + BATCH as u64 + ALIGN;
-            self.make_room(self.staged.first, needed)?;
+            self.ensure_space(self.staged.first, needed)?;
         }
         let mut job = SyncJob { hard: None, log: None, io };
         if self.hard_staged {
@@ -483,10 +483,10 @@ impl Log {
     /// Begins a new segment if a batch of `needed` bytes does not fit the current one. Also does so
     /// if the batch replaces entries from before the segment. Hence the entry before a segment is
     /// always the one that its header names.
-    pub(super) fn make_room(&mut self, first: Index, needed: u64) -> Result<(), StoreError> {
+    pub(super) fn ensure_space(&mut self, first: Index, needed: u64) -> Result<(), StoreError> {
         if let Some(active) = &self.active {
             let map = active.appender.map();
-            let fits = map.written() + needed + SEAL_ROOM <= map.len();
+            let fits = map.written() + needed + SEAL_SPACE <= map.len();
             if fits && first > active.header.prev.index {
                 return Ok(());
             }
@@ -494,7 +494,7 @@ impl Log {
         }
         let (prev, prev_chain) =
             self.reader.lock().id_at(first.prev()).expect("the log has the entry before");
-        let least = HEADER + needed + SEAL_ROOM;
+        let least = HEADER + needed + SEAL_SPACE;
         let len = self.options.segment_bytes.max(least);
         let short = least.max(self.options.segment_bytes / SHORT_PART);
         match self.begin_segment(prev, prev_chain, len, false) {

@@ -33,7 +33,7 @@ use super::reader::EntryTable;
 use super::salvage::LostTail;
 use super::scan::{SegmentEnd, Unconfirmed};
 use super::segment::{
-    ALIGN, BATCH, HEADER, SEAL_ROOM, SECTOR, SegmentHeader, path_of, sequence_of,
+    ALIGN, BATCH, HEADER, SEAL_SPACE, SECTOR, SegmentHeader, path_of, sequence_of,
 };
 use super::spare::is_spare;
 use super::{ActiveSegment, SegmentFile};
@@ -373,7 +373,7 @@ impl RecoveredLog {
         end: &SegmentEnd,
     ) -> Result<(), StoreError> {
         let proven = end.proven.max(saved.durable);
-        if end.at + SEAL_ROOM > map.len() {
+        if end.at + SEAL_SPACE > map.len() {
             return Err(corrupt(map.name(), map.len(), "the file was cut: a seal has no room"));
         }
         let dirty = dirty_end(&map, end.at);

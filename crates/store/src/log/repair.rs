@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::Log;
 use super::frame::{self, FrameHeader};
 use super::reader::{Damaged, EntryTable, FrameLocation};
-use super::segment::{ALIGN, BATCH, MARK, REPAIR, SEAL_ROOM, SECTOR};
+use super::segment::{ALIGN, BATCH, MARK, REPAIR, SEAL_SPACE, SECTOR};
 use crate::disk::map::AppendMap;
 use crate::error::StoreError;
 use raft::types::{HardState, Index, LogId};
@@ -88,7 +88,7 @@ impl Log {
             bytes.extend_from_slice(copy);
         }
         let behind = self.reader.lock().last().next();
-        self.make_room(behind, bytes.len() as u64 + BATCH as u64 + ALIGN)?;
+        self.ensure_space(behind, bytes.len() as u64 + BATCH as u64 + ALIGN)?;
         let count = u32::try_from(starts.len()).expect("far fewer than bytes");
         let (offset, at) = self.append_batch(first, count, REPAIR, &bytes)?;
         let active = self.active.as_ref().expect("room was made");
@@ -125,7 +125,7 @@ impl Log {
     pub(crate) fn write_mark(&mut self) -> Result<Option<(Arc<AppendMap>, u64, u64)>, StoreError> {
         let Some(active) = &self.active else { return Ok(None) };
         let map = active.appender.map().clone();
-        if map.written() + SECTOR + 3 * SEAL_ROOM > map.len() {
+        if map.written() + SECTOR + 3 * SEAL_SPACE > map.len() {
             self.seal()?;
             return Ok(None);
         }

@@ -60,7 +60,7 @@ pub(crate) const ALIGN: u64 = 64;
 /// The unit that a disk writes, or loses, as a whole.
 pub(crate) const SECTOR: u64 = 512;
 /// Space that always remains for the seal.
-pub(crate) const SEAL_ROOM: u64 = BATCH as u64 + ALIGN;
+pub(crate) const SEAL_SPACE: u64 = BATCH as u64 + ALIGN;
 const MAGIC: [u8; 8] = *b"MMAPDLOG";
 const VERSION: u32 = 1;
 const COVERED: usize = 128;

@@ -26,7 +26,7 @@ pub(crate) struct SpareSegments {
     /// Is a [`SpareJob`] running?
     running: bool,
     /// The disk had no room for the last one.
-    no_room: bool,
+    disk_full: bool,
     next: u64,
 }
 
@@ -117,13 +117,13 @@ impl Log {
     /// Will the log soon need a segment that the disk has no room for?
     #[must_use]
     pub fn lacks_spare(&self) -> bool {
-        self.spares.no_room && self.spares.ready.is_empty() && self.is_half_full()
+        self.spares.disk_full && self.spares.ready.is_empty() && self.is_half_full()
     }
 
     /// Takes the result of a job.
     pub fn spare_ready(&mut self, done: SpareDone) {
         self.spares.running = false;
-        self.spares.no_room = done.made.is_none();
+        self.spares.disk_full = done.made.is_none();
         self.spares.ready.extend(done.made);
     }
 

@@ -91,7 +91,7 @@ struct State {
     syncs: u64,
     lie_at: Option<u64>,
     fail_at: Option<u64>,
-    room: Option<u64>,
+    file_limit: Option<u64>,
     rng: u64,
 }
 
@@ -153,10 +153,10 @@ impl SimDisk {
         self.state().fail_at = Some(syncs);
     }
 
-    /// No file may grow beyond `room` bytes from now on. `None`: no limit. A write beyond it writes
+    /// No file may grow beyond `file_limit` bytes from now on. `None`: no limit. A write beyond it writes
     /// what fits, as a file system does.
-    pub fn limit(&self, room: Option<u64>) {
-        self.state().room = room;
+    pub fn limit(&self, file_limit: Option<u64>) {
+        self.state().file_limit = file_limit;
     }
 
     /// Changes bytes of a file in both layers, as a failing disk does.
@@ -476,7 +476,7 @@ fn put_page(bytes: &mut [u8], page: usize, from: &[u8]) {
 
 impl Disk for SimDisk {
     fn free_bytes(&self, _: &Path) -> Option<u64> {
-        self.state().room
+        self.state().file_limit
     }
 
     fn create(
@@ -667,10 +667,10 @@ impl Region for SimRegion {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
-        let room = self.disk.operation("pwrite", &self.path)?.room.unwrap_or(u64::MAX);
+        let file_limit = self.disk.operation("pwrite", &self.path)?.file_limit.unwrap_or(u64::MAX);
         let mut content = locked(&self.inode.content);
-        let room = room.max(content.len).min(self.memory.reserved() as u64);
-        let fits = room.saturating_sub(offset).min(bytes.len() as u64);
+        let file_limit = file_limit.max(content.len).min(self.memory.reserved() as u64);
+        let fits = file_limit.saturating_sub(offset).min(bytes.len() as u64);
         let (bytes, left_out) = bytes.split_at(usize::try_from(fits).expect("small"));
         if !bytes.is_empty() {
             self.memory.store(offset, bytes);

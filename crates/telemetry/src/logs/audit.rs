@@ -250,7 +250,7 @@ mod tests {
         audit.write(&Line::default());
         assert!(!audit.is_on() && audit.problem().is_none());
         let (attempts, seen) = mpsc::channel();
-        let (room, has_room) = mpsc::channel::<()>();
+        let (unblock, unblocked) = mpsc::channel::<()>();
         let mut is_full = true;
         let write = move |lines: &[u8]| {
             // The start looks at the output, maybe before there is a line.
@@ -258,7 +258,7 @@ mod tests {
                 return Ok(());
             }
             attempts.send(String::from_utf8_lossy(lines).into_owned()).expect("the test waits");
-            is_full = is_full && has_room.try_recv().is_err();
+            is_full = is_full && unblocked.try_recv().is_err();
             if is_full { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
         };
         audit.start(write).expect("a thread");
@@ -269,11 +269,11 @@ mod tests {
         assert!(audit.problem().is_some_and(|why| why.contains("no storage space")));
         // More than the queue takes.
         let long = "x".repeat(1000);
-        let lines = 2 * super::super::queue::ROOM / long.len();
+        let lines = 2 * super::super::queue::CAPACITY / long.len();
         for _ in 0..lines {
             audit.write(&Line { caller: long.clone(), ..Line::default() });
         }
-        room.send(()).expect("the thread runs");
+        unblock.send(()).expect("the thread runs");
         audit.finish();
         assert_eq!(audit.problem(), None);
         let all: String = seen.try_iter().collect();

@@ -11,7 +11,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Bytes of lines that may wait. The thread may be writing as many again.
-pub(super) const ROOM: usize = 1 << 20;
+pub(super) const CAPACITY: usize = 1 << 20;
 
 /// Where the lines of a queue go.
 pub(super) trait Output {
@@ -61,7 +61,7 @@ impl Queue {
 
     pub(super) fn push(&self, line: &[u8]) {
         let mut state = self.lock();
-        if state.waiting.bytes.len() + line.len() > ROOM {
+        if state.waiting.bytes.len() + line.len() > CAPACITY {
             drop(state);
             self.count_dropped(1);
             return;

@@ -103,7 +103,7 @@ fn write_all(out: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use std::io::{BufRead, BufReader};
 
-    use super::super::queue::ROOM;
+    use super::super::queue::CAPACITY;
     use super::*;
 
     const LINE: usize = 1000;
@@ -124,13 +124,13 @@ mod tests {
         });
         let line = |number: usize| format!("{number:.<width$}\n", width = LINE - 1);
         // The thread is stuck with these before a line is dropped, so there is only one report.
-        let first = ROOM / LINE;
+        let first = CAPACITY / LINE;
         let many: String = (0..first).map(line).collect();
         Stderr(queue).write_all(many.as_bytes()).expect("it never fails");
         let mut reader = BufReader::new(reader);
         reader.fill_buf().expect("the thread writes");
         // More than the pipe, the thread and the queue take together.
-        let written = 4 * ROOM / LINE;
+        let written = 4 * CAPACITY / LINE;
         for number in first..written {
             Stderr(queue).write_all(line(number).as_bytes()).expect("it never fails");
         }
