@@ -57,8 +57,8 @@ impl Raft {
     /// Does this node have a whole log but no state, and did nobody else win for a while? Then the
     /// others probably lack its last entries, and get them only from a leader.
     fn is_last_resort(&self) -> bool {
-        let patience = self.config.election_ticks.saturating_mul(LAST_RESORT);
-        self.has_whole_log() && self.elapsed >= patience
+        let timeout = self.config.election_ticks.saturating_mul(LAST_RESORT);
+        self.has_whole_log() && self.elapsed >= timeout
     }
 
     /// Is this node a voter in any configuration that may be the committed one? An entry that

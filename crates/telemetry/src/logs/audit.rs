@@ -20,7 +20,7 @@ use super::repeated::Repeated;
 use crate::metrics;
 
 /// How long one write may take before that is a problem.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before another attempt after an error.
 const RETRY: Duration = Duration::from_millis(250);
 /// The pause before another attempt while a pipe is full.
@@ -156,7 +156,7 @@ impl Audit {
         if log.queue.dropped() > 0 {
             return Some("too many lines wait".into());
         }
-        (log.queue.delay() >= PATIENCE).then(|| "nothing takes the lines".into())
+        (log.queue.delay() >= STALL_TIMEOUT).then(|| "nothing takes the lines".into())
     }
 
     /// Lets the thread look where the file is now.
