@@ -92,18 +92,18 @@ impl Serialize for Change {
 impl Serialize for Event {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
-        struct Shown<'a> {
+        struct Json<'a> {
             revision: u64,
             changes: &'a [Change],
         }
-        Shown { revision: self.revision, changes: &self.changes }.serialize(out)
+        Json { revision: self.revision, changes: &self.changes }.serialize(out)
     }
 }
 
 impl History {
     fn show<S: Serializer>(&self, changes: impl Serialize, out: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
-        struct Shown<C> {
+        struct Json<C> {
             revision: u64,
             oldest_revision: u64,
             #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,7 +111,7 @@ impl History {
             changes: C,
         }
         let Self { changes: _, revision, next_before, oldest_revision } = *self;
-        Shown { revision, oldest_revision, next_before, changes }.serialize(out)
+        Json { revision, oldest_revision, next_before, changes }.serialize(out)
     }
 }
 

@@ -331,7 +331,7 @@ impl Bench {
             "MIX", "CONN", "OPS", "PER SEC", "RATIO", "P50", "P90", "P99", "P99.9", "MAX"
         );
         for row in rows {
-            let at = |q: f64| shown(row.measured.times.value_at_quantile(q));
+            let at = |q: f64| format_micros(row.measured.times.value_at_quantile(q));
             let ratio = ratio(row.rate(), first).map_or("-".into(), |it| format!("{it:.2}"));
             let kinds: Vec<String> =
                 row.measured.errors.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
@@ -348,7 +348,7 @@ impl Bench {
                 at(0.9),
                 at(0.99),
                 at(0.999),
-                shown(row.measured.times.max()),
+                format_micros(row.measured.times.max()),
                 row.failed(),
             );
         }
@@ -390,7 +390,7 @@ async fn fill(
 }
 
 #[allow(clippy::cast_precision_loss, reason = "a time for people")]
-fn shown(micros: u64) -> String {
+fn format_micros(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros}us"),
         1_000..1_000_000 => format!("{:.2}ms", micros as f64 / 1e3),
@@ -404,7 +404,7 @@ fn draw(row: &Row, text: &mut String) {
     let most = buckets.iter().map(|(_, count)| *count).max().unwrap_or(1).max(1);
     for (to, count) in buckets {
         let length = usize::try_from((count * 50).div_ceil(most)).unwrap_or(50);
-        let _ = writeln!(text, "  < {:>9} {count:>9} {}", shown(to), "#".repeat(length));
+        let _ = writeln!(text, "  < {:>9} {count:>9} {}", format_micros(to), "#".repeat(length));
     }
 }
 

@@ -121,16 +121,16 @@ macro_rules! varint {
 
 /// Declares enums, whose values have the numbers from 0 on.
 macro_rules! enums {
-    ($($name:ident { $($value:ident $shown:literal),* })*) => {$(
+    ($($name:ident { $($value:ident $proto_name:literal),* })*) => {$(
         #[doc = concat!("`", stringify!($name), "`")]
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub enum $name {
             #[default]
-            $(#[doc = concat!("`", $shown, "`")] $value,)*
+            $(#[doc = concat!("`", $proto_name, "`")] $value,)*
         }
 
         impl $name {
-            const NAMES: &[&str] = &[$($shown),*];
+            const NAMES: &[&str] = &[$($proto_name),*];
 
             fn nth(number: u64) -> Option<Self> {
                 [$(Self::$value),*].get(usize::try_from(number).ok()?).copied()
@@ -140,7 +140,7 @@ macro_rules! enums {
         $crate::field::varint!(
             $name,
             $crate::field::Shape::Enum(stringify!($name), Self::NAMES),
-            concat!("one of" $(, " ", $shown)*),
+            concat!("one of" $(, " ", $proto_name)*),
             to: |it| it as u64,
             from: Self::nth,
             write: |it: &Self| $crate::field::quoted(Self::NAMES[*it as usize]),

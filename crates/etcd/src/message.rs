@@ -145,7 +145,7 @@ pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
 /// if that differs, and its type. The members of a `oneof` are ordinary fields: the bytes are the
 /// same.
 macro_rules! messages {
-    ($package:literal: $($name:ident { $($number:literal $field:ident $($shown:literal)?: $kind:ty),* $(,)? })*) => {$(
+    ($package:literal: $($name:ident { $($number:literal $field:ident $($proto_name:literal)?: $kind:ty),* $(,)? })*) => {$(
         #[doc = concat!("`", $package, ".", stringify!($name), "`")]
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct $name {$(
@@ -158,7 +158,7 @@ macro_rules! messages {
             fn schema(&self) -> &'static $crate::Schema {
                 const FIELDS: &[$crate::message::Declared] = &[$($crate::message::Declared {
                     number: $number,
-                    name: [$($shown,)? stringify!($field)][0],
+                    name: [$($proto_name,)? stringify!($field)][0],
                     shape: <$kind as Field>::shape,
                 }),*];
                 &$crate::Schema { package: $package, name: stringify!($name), fields: FIELDS }
@@ -166,7 +166,7 @@ macro_rules! messages {
 
             fn each_set(&self, visit: &mut dyn FnMut(u32, &'static str, &dyn Field)) {$(
                 if self.$field.is_set() {
-                    visit($number, [$($shown,)? stringify!($field)][0], &self.$field);
+                    visit($number, [$($proto_name,)? stringify!($field)][0], &self.$field);
                 }
             )*}
 

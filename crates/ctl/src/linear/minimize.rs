@@ -46,12 +46,12 @@ pub(super) fn minimize(ops: &[Operation], at: u64, steps: u64) -> Vec<Operation>
             let believed: Vec<Operation> = kept.iter().filter_map(trust).collect();
             let needed = needed(&believed);
             let stays = |i: usize| !(start..end).contains(&i) || needed(&believed[i]);
-            let (rest, shown): (Vec<_>, Vec<_>) = (0..kept.len())
+            let (rest, relevant): (Vec<_>, Vec<_>) = (0..kept.len())
                 .filter(|&i| stays(i))
                 .map(|i| (believed[i].clone(), kept[i].clone()))
                 .unzip();
             if rest.len() < kept.len() && fails(&rest) {
-                kept = shown;
+                kept = relevant;
             } else {
                 start = end;
             }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use super::history::{Action, Expect, Operation, Outcome};
 use super::search::Judgement;
-use super::verdict::shown;
+use super::verdict::format_bytes;
 
 /// The number of a value. The first two numbers are [`ABSENT`] and [`UNSEEN`].
 pub(super) type Value = u32;
@@ -117,7 +117,7 @@ fn trace(ops: &[Operation]) -> Result<HashMap<&[u8], Trace>, Judgement> {
         match trace.revision {
             // If several operations wrote the same value, it may have several revisions.
             Some(before) if before != revision && trace.writers <= 1 => {
-                let text = shown(value);
+                let text = format_bytes(value);
                 let why = format!("{text} has revision {before} here and {revision} there");
                 return Err(Judgement::Violation { at: op.returned, why });
             }

@@ -45,7 +45,7 @@ impl fmt::Display for Verdict {
             write!(f, "{violation}")?;
         }
         for (key, why) in &self.undecided {
-            writeln!(f, "undecided key {}: {why}", shown(key))?;
+            writeln!(f, "undecided key {}: {why}", format_bytes(key))?;
         }
         Ok(())
     }
@@ -64,7 +64,7 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "key {} is not linearizable: {}", shown(&self.key), self.why)?;
+        writeln!(f, "key {} is not linearizable: {}", format_bytes(&self.key), self.why)?;
         writeln!(f, "  these operations contradict each other (called..returned):")?;
         for op in &self.window {
             writeln!(f, "  {op}")?;
@@ -88,7 +88,7 @@ impl fmt::Display for Operation {
                 &None
             }
             Action::Put { value, expect } => {
-                write!(f, "put {}", shown(value))?;
+                write!(f, "put {}", format_bytes(value))?;
                 expect
             }
             Action::Delete { expect } => {
@@ -100,11 +100,11 @@ impl fmt::Display for Operation {
             None => {}
             Some(Expect::Absent) => write!(f, " if absent")?,
             Some(Expect::Present) => write!(f, " if present")?,
-            Some(Expect::Value(value)) => write!(f, " if {}", shown(value))?,
+            Some(Expect::Value(value)) => write!(f, " if {}", format_bytes(value))?,
         }
         match &self.outcome {
             Outcome::Read { value: Some(value), revision } => {
-                write!(f, " -> {}{}", shown(value), at(*revision))
+                write!(f, " -> {}{}", format_bytes(value), at(*revision))
             }
             Outcome::Read { value: None, .. } => write!(f, " -> nothing"),
             Outcome::Done { revision, existed } => {
@@ -124,7 +124,7 @@ fn at(revision: Option<u64>) -> String {
 }
 
 /// Converts bytes to text, and shortens long values.
-pub(super) fn shown(bytes: &[u8]) -> String {
+pub(super) fn format_bytes(bytes: &[u8]) -> String {
     let text = bytes.escape_ascii().to_string();
     if text.len() <= 60 { format!("\"{text}\"") } else { format!("\"{}...\"", &text[..60]) }
 }

@@ -271,7 +271,7 @@ impl<'a, 's> DbWalk<'a, 's> {
         let key = if readable { whole_key(snapshot, &cell.key).ok() } else { None };
         let value = value_run(&cell).is_none_or(|run| {
             let whose =
-                || key.map_or_else(|| range((low, high)), |key| format!("key {}", shown(key)));
+                || key.map_or_else(|| range((low, high)), |key| format!("key {}", format_key(key)));
             self.run(&run, &whose)
         });
         if kind == Kind::Branch {
@@ -329,14 +329,14 @@ impl<'a, 's> DbWalk<'a, 's> {
 fn range((low, high): KeyRange<'_>) -> String {
     match (low.filter(|low| !low.is_empty()), high) {
         (None, None) => "all keys".to_owned(),
-        (None, Some(high)) => format!("the keys below {}", shown(high)),
-        (Some(low), None) => format!("the keys from {} on", shown(low)),
+        (None, Some(high)) => format!("the keys below {}", format_key(high)),
+        (Some(low), None) => format!("the keys from {} on", format_key(low)),
         (Some(low), Some(high)) => {
-            format!("the keys from {} to below {}", shown(low), shown(high))
+            format!("the keys from {} to below {}", format_key(low), format_key(high))
         }
     }
 }
 
-fn shown(key: &[u8]) -> String {
+fn format_key(key: &[u8]) -> String {
     format!("\"{}\"", key.get(..64).unwrap_or(key).escape_ascii())
 }

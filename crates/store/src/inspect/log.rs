@@ -95,10 +95,10 @@ fn read_slots(
             found(number * hard_state::SLOT, format!("slot {number} of 4 is damaged"), harm);
         }
     }
-    let shown = |slot: &Option<(u64, SavedState)>| {
+    let to_report = |slot: &Option<(u64, SavedState)>| {
         slot.as_ref().map(|(sequence, saved)| Slot::of(*sequence, saved))
     };
-    report.slots = slots.iter().map(shown).collect();
+    report.slots = slots.iter().map(to_report).collect();
     let saved = newest.map(|(_, saved)| saved);
     report.hard = saved.map(|saved| saved.hard).unwrap_or_default();
     Ok(saved)

@@ -37,7 +37,7 @@ fn refused(action: &'static str, file: &str) -> StoreError {
     StoreError::io(action, file)(io::Error::new(io::ErrorKind::PermissionDenied, why))
 }
 
-fn shown(path: &Path) -> String {
+fn format_path(path: &Path) -> String {
     path.display().to_string()
 }
 
@@ -56,7 +56,7 @@ fn copy(file: &File, reserve: u64, len: u64) -> io::Result<Memory> {
 
 impl Disk for ReadOnlyDisk {
     fn create(&self, path: &Path, _: FileKind, _: u64) -> Result<Box<dyn Region>, StoreError> {
-        Err(refused("create", &shown(path)))
+        Err(refused("create", &format_path(path)))
     }
 
     fn open(
@@ -65,7 +65,7 @@ impl Disk for ReadOnlyDisk {
         kind: FileKind,
         reserve: u64,
     ) -> Result<Option<Box<dyn Region>>, StoreError> {
-        let name = shown(path);
+        let name = format_path(path);
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -96,7 +96,7 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn make_dir(&self, dir: &Path) -> Result<(), StoreError> {
-        if dir.is_dir() { Ok(()) } else { Err(refused("mkdir", &shown(dir))) }
+        if dir.is_dir() { Ok(()) } else { Err(refused("mkdir", &format_path(dir))) }
     }
 
     fn free_bytes(&self, _: &Path) -> Option<u64> {
@@ -104,11 +104,11 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn rename(&self, from: &Path, _: &Path) -> Result<(), StoreError> {
-        Err(refused("rename", &shown(from)))
+        Err(refused("rename", &format_path(from)))
     }
 
     fn remove(&self, path: &Path) -> Result<(), StoreError> {
-        Err(refused("unlink", &shown(path)))
+        Err(refused("unlink", &format_path(path)))
     }
 
     fn sync_dir(&self, _: &Path) -> Result<(), StoreError> {
@@ -118,7 +118,7 @@ impl Disk for ReadOnlyDisk {
     /// Keeps nodes away from the files. Other tools may read them at the same time. Does not change
     /// the lock file.
     fn lock(&self, path: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
-        let name = shown(path);
+        let name = format_path(path);
         let found = File::open(path).or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 return Err(error);
