@@ -151,8 +151,8 @@ pub(super) fn ttl<S: Serializer>(ttl: &Option<Duration>, out: S) -> Result<S::Ok
 }
 
 /// Writes a duration as text.
-pub(super) fn duration<S: Serializer>(span: &Duration, out: S) -> Result<S::Ok, S::Error> {
-    show_duration(*span).serialize(out)
+pub(super) fn duration<S: Serializer>(duration: &Duration, out: S) -> Result<S::Ok, S::Error> {
+    show_duration(*duration).serialize(out)
 }
 
 /// Writes the keys that are attached to a lease.

@@ -168,6 +168,6 @@ pub(super) fn random_below(state: &mut u64, bound: u64) -> u64 {
 /// Parses `5` (seconds), `500ms`, `5s` or `2m`.
 pub(super) fn parse_time(text: &str) -> Result<Duration, String> {
     parse_duration(text)
-        .filter(|span| !span.is_zero())
+        .filter(|duration| !duration.is_zero())
         .ok_or_else(|| "a time such as 5, 500ms or 2m is needed".into())
 }

@@ -302,7 +302,7 @@ impl Touch {
     /// Prints the new time to live.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let done = common.client()?.touch(self.key.as_bytes(), self.ttl).await?;
-        show::either(common.output, &done, || format!("time to live {}", show::span(done.ttl)))
+        show::either(common.output, &done, || format!("time to live {}", show::duration(done.ttl)))
     }
 }
 

@@ -68,7 +68,7 @@ impl Lease {
                 if common.output == Output::Json {
                     show::json(&leases)?;
                 } else {
-                    let row = |it: &client::Lease| vec![it.id.to_string(), show::span(it.ttl)];
+                    let row = |it: &client::Lease| vec![it.id.to_string(), show::duration(it.ttl)];
                     show::table(&["LEASE", "TTL"], &leases.iter().map(row).collect::<Vec<_>>())?;
                 }
                 match leases.iter().find(|lease| lease.ttl.is_none()) {
@@ -85,7 +85,8 @@ impl Lease {
                 let lease =
                     lease.ok_or_else(|| Failure::not_found(format!("there is no lease {id}")))?;
                 show::either(common.output, &lease, || {
-                    let (ttl, left) = (show::span(Some(lease.ttl)), show::span(Some(lease.left)));
+                    let (ttl, left) =
+                        (show::duration(Some(lease.ttl)), show::duration(Some(lease.left)));
                     let head = format!("{left} of {ttl} left, {} keys", lease.keys);
                     let keys = lease.attached.iter().flatten().map(|key| show::text(key));
                     std::iter::once(head).chain(keys).collect::<Vec<_>>().join("\n")
@@ -104,7 +105,7 @@ impl Lease {
                 page.leases.iter().try_for_each(show::json)?;
             } else {
                 let row = |it: &client::LeaseInfo| {
-                    let (ttl, left) = (show::span(Some(it.ttl)), show::span(Some(it.left)));
+                    let (ttl, left) = (show::duration(Some(it.ttl)), show::duration(Some(it.left)));
                     vec![it.id.to_string(), ttl, left, it.keys.to_string()]
                 };
                 table.rows(&page.leases.iter().map(row).collect::<Vec<_>>())?;

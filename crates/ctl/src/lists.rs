@@ -131,7 +131,7 @@ impl Ls {
             entry.mod_revision.to_string(),
             entry.version.to_string(),
             show::size(entry.size),
-            show::span(entry.ttl),
+            show::duration(entry.ttl),
         ];
         row.extend(self.values.then(|| show::short(&entry.value)));
         row

@@ -136,7 +136,7 @@ pub fn maybe(what: Option<impl ToString>) -> String {
 }
 
 /// The duration, or a dash if there is none.
-pub fn span(time: Option<Duration>) -> String {
+pub fn duration(time: Option<Duration>) -> String {
     maybe(time.map(show_duration))
 }
 

@@ -87,7 +87,7 @@ impl Raft {
     #[must_use]
     pub fn holds_lease(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let (Some(span), Some(since)) = (self.config.lease, leader.lease.since) else {
+        let (Some(duration), Some(since)) = (self.config.lease, leader.lease.since) else {
             return false;
         };
         // A removed leader has no lease: the last voter that it leaves behind elects itself at
@@ -96,7 +96,7 @@ impl Raft {
             && self.commit >= leader.first
             && leader.transfer.is_none()
             && !leader.lease.ended
-            && self.clock < since.saturating_add(span)
+            && self.clock < since.saturating_add(duration)
     }
 
     /// Until when this leader has certainly served clients, on the clock of
