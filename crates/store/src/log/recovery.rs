@@ -144,7 +144,7 @@ fn is_draft(name: &str) -> bool {
 }
 
 /// Removes unfinished files and lists the segments.
-fn tidy(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StoreError> {
+fn sweep(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StoreError> {
     let mut sequences = Vec::new();
     for name in disk.list(dir)? {
         if is_draft(&name) || is_spare(&name) {
@@ -225,7 +225,7 @@ fn check_header(
 
 impl RecoveredLog {
     fn read(&mut self, disk: &dyn Disk, dir: &Path, saved: &SavedState) -> Result<(), StoreError> {
-        let sequences = tidy(disk, dir)?;
+        let sequences = sweep(disk, dir)?;
         for sequence in &sequences {
             replace_unreadable(disk, dir, *sequence, self.repairable)?;
         }
