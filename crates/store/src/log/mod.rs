@@ -16,7 +16,6 @@
 //! * A single node refuses to start, and the error says what is lost.
 
 pub(crate) mod batches;
-mod compact;
 pub mod frame;
 pub(crate) mod hard_state;
 mod headless;
@@ -27,6 +26,7 @@ mod salvage;
 mod scan;
 pub(crate) mod segment;
 pub(crate) mod spare;
+mod truncate;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

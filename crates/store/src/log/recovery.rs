@@ -323,8 +323,8 @@ impl RecoveredLog {
         if !first && self.confirms(header) {
             return Ok(());
         }
-        let compacting = header.prev.index < self.table.base.index;
-        if first || compacting || header.anew || saved.install.is_some() {
+        let truncating = header.prev.index < self.table.base.index;
+        if first || truncating || header.anew || saved.install.is_some() {
             let chain = header.prev_chain.ok_or_else(|| {
                 corrupt(map.name(), 80, "the chain of the entry before the first is lost")
             })?;
