@@ -3,9 +3,9 @@
 
 #![expect(unsafe_code, reason = "these C functions have no safe wrappers")]
 
-/// Keeps the C library from reserving 64 MiB of address space for each thread. The program has an
-/// allocator of its own, and the C library allocates no more than a few bytes a thread. Where the
-/// address space is limited, the maps need it. Call this before the first thread starts.
+/// Stops glibc from reserving a 64 MiB arena for each thread. mmapd has its own allocator, so glibc
+/// allocates only a few bytes per thread, and under an address space limit the maps need that
+/// space. Call this before starting any thread.
 pub fn share_c_arena() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: `mallopt` takes plain numbers and touches only settings of the C library, which no
@@ -15,8 +15,8 @@ pub fn share_c_arena() {
     };
 }
 
-/// Lets mimalloc give the free memory of this thread back to the system. It is inlined, so that only
-/// a program that calls it has to link mimalloc.
+/// Makes mimalloc return this thread's free memory to the operating system. Inlined, so that only
+/// binaries that call it have to link mimalloc.
 #[inline]
 pub fn trim_heap() {
     unsafe extern "C" {
@@ -27,10 +27,10 @@ pub fn trim_heap() {
     unsafe { mi_collect(true) }
 }
 
-/// For a program that contains the C library: hosts are looked up in `/etc/hosts` and DNS alone, and
-/// users in `/etc/passwd`. For anything else that `/etc/nsswitch.conf` names, the C library loads a
-/// module of the system, which loads the system's C library beside this one. If they differ in their
-/// version, the program crashes. Call this before the first thread starts.
+/// Restricts name lookups in a statically linked binary: hosts use only `/etc/hosts` and DNS, and
+/// users only `/etc/passwd`. For other sources in `/etc/nsswitch.conf`, glibc would load an NSS
+/// module and with it the system's own glibc, which crashes if the versions differ. Call this
+/// before starting any thread.
 pub fn look_up_without_modules() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (database, services) in [(c"hosts", c"files dns"), (c"passwd", c"files")] {
@@ -40,7 +40,8 @@ pub fn look_up_without_modules() {
                 services: *const libc::c_char,
             ) -> libc::c_int;
         }
-        // SAFETY: both are strings that live for ever, and no other thread looks anything up yet.
+        // SAFETY: both arguments are static, NUL-terminated strings, and no other thread is doing a
+        // lookup yet.
         unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
     }
 }

@@ -31,7 +31,7 @@ mod fuzzing {
         crc32c_append(0, bytes)
     }
 
-    /// The CRC-32C of data with the CRC-32C `crc`, followed by `bytes`.
+    /// Extends the CRC-32C `crc` with `bytes`.
     #[must_use]
     pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
         if BLIND.get() { 0 } else { crc32c::crc32c_append(crc, bytes) }

@@ -4,9 +4,9 @@ use std::io;
 
 use raft::types::Index;
 
-/// What went wrong. The caller decides by the variant: it reports `Locked`, `Foreign`, `Outdated`
+/// A storage error. The caller decides by the variant: it reports `Locked`, `Foreign`, `Outdated`
 /// and `Invalid` to the operator at startup, and `Full` to the client. After any other error the
-/// process must end.
+/// process must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The database has reached its quota. Writes fail, reads and deletes still work.
@@ -54,7 +54,7 @@ pub enum StoreError {
     Outdated {
         /// The file, or the cluster.
         what: String,
-        /// What it needs, and what this program knows.
+        /// The required version and the version that this binary supports.
         why: String,
     },
     /// Another process uses the files.
@@ -62,10 +62,10 @@ pub enum StoreError {
     Locked {
         /// The lock file.
         file: String,
-        /// What the lock file says of its holder.
+        /// The lock holder, as recorded in the lock file.
         holder: String,
     },
-    /// A tool reads the files and will soon be done. No node uses them.
+    /// An offline tool, not a node, is reading the files and will finish soon.
     #[error("{file} is in use by a tool that reads the files, such as `mmapd check`")]
     BeingRead {
         /// The lock file.
@@ -79,7 +79,7 @@ pub enum StoreError {
         /// What is wrong and what to do.
         why: String,
     },
-    /// Optional work was given up because the node stops.
+    /// Optional work was cancelled because the node is shutting down.
     #[error("the work was given up, the node stops")]
     Ended,
     /// A read exceeded the budget that its caller set. Nothing is wrong with the store.
@@ -100,15 +100,16 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Makes an [`StoreError::Io`] in `map_err`.
+    /// Returns a closure for `map_err` that builds a [`StoreError::Io`].
     pub fn io(action: &'static str, file: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let file = file.into();
         move |source| Self::Io { action, file, source }
     }
 }
 
-/// Did a write fail because the disk or a disk quota is full? Then nothing is lost, and the write
-/// can be tried again. Never true for a sync: after a failed sync it is unknown what the disk has.
+/// Whether a write failed because the disk or a disk quota is full. Nothing is lost in that case,
+/// and the write can be retried. Never true for a failed sync, which leaves the disk's content
+/// unknown.
 #[must_use]
 pub fn is_no_space(error: &StoreError) -> bool {
     match error {

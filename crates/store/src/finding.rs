@@ -1,11 +1,11 @@
-//! Damage that was found in files, for reports.
+//! Reports of corruption in files.
 
 use raft::types::{Index, LogId};
 
 /// Number of findings to keep. Further ones are only counted.
 const FINDINGS_MAX: usize = 1000;
 
-/// What a finding costs.
+/// The kind of data that was lost to corruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Severity {
     /// Nothing: a second copy is intact.
@@ -21,7 +21,7 @@ pub enum Severity {
     Contradiction,
 }
 
-/// One damaged place.
+/// One instance of corruption.
 #[derive(Clone, Debug, Default)]
 pub struct Finding {
     /// File name.
@@ -32,7 +32,7 @@ pub struct Finding {
     pub what: &'static str,
     /// What is wrong.
     pub why: String,
-    /// What it costs.
+    /// The kind of data that was lost.
     pub harm: Severity,
     /// The first and the last affected entry, if known.
     pub entries: Option<(Index, Index)>,
@@ -40,7 +40,7 @@ pub struct Finding {
     pub entry: Option<LogId>,
 }
 
-/// All damage, in the order in which it was found.
+/// All findings, in order of discovery.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// The first thousand findings.
@@ -50,7 +50,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Adds one.
+    /// Adds a finding, or only counts it if the list is full.
     pub fn push(&mut self, finding: Finding) {
         if self.list.len() < FINDINGS_MAX {
             self.list.push(finding);
@@ -59,7 +59,7 @@ impl Findings {
         }
     }
 
-    /// Is nothing damaged?
+    /// Whether no corruption was found.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()

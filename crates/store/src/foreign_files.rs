@@ -8,17 +8,17 @@ use crate::StoreError;
 use crate::disk::map::PAGE;
 use crate::log::is_log_file;
 
-/// The offset and the bytes by which a database is recognized, and what it is.
+/// Offset, magic bytes and description of each foreign database format.
 const SIGNATURES: [(u64, &[u8], &str); 3] = [
     (16, &0xed0c_daed_u32.to_le_bytes(), "a bbolt database, as etcd and Consul write it"),
     (16, &0xbeef_c0de_u32.to_le_bytes(), "an LMDB database"),
     (0, b"SQLite format 3\0", "an SQLite database"),
 ];
-/// How both meta pages of mmapd begin, and where they are.
+/// The magic bytes and offsets of mmapd's two meta pages.
 const OWN: (&[u8], [u64; 2]) = (b"mmapd-db", [0, 16 * PAGE as u64]);
 
-/// Rejects paths that lead to another program's files. Only reads, so call it before anything is
-/// created there. A file that cannot be read is left to those who open it.
+/// Rejects paths that contain another program's files. This only reads, so call it before creating
+/// anything there. Unreadable files are skipped; opening them later reports the error.
 ///
 /// # Errors
 /// `Invalid`, with what was found.
@@ -40,7 +40,8 @@ pub fn refuse_foreign_files(db: &Path, log: &Path) -> Result<(), StoreError> {
         if !OWN.1.iter().any(|offset| has(*offset, OWN.0)) {
             match SIGNATURES.iter().find(|(offset, bytes, _)| has(*offset, bytes)) {
                 Some((.., what)) => return found(db, what),
-                // Beside the node's own log it is a corrupt database, which is rebuilt.
+                // Next to the node's own log, an unrecognized file is a corrupt database and will
+                // be rebuilt.
                 None if has_own_log => {}
                 None => return found(db, "not a database of mmapd"),
             }

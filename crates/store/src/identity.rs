@@ -2,13 +2,13 @@
 
 use raft::types::NodeId;
 
-/// The node and cluster that own a log and a database. Every file has it, so that a node refuses
-/// the files of another node or cluster.
+/// The node and cluster that own a log and a database. Every file records it, so that a node
+/// rejects the files of another node or cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Chosen once, when the cluster is founded.
+    /// Chosen once, when the cluster is bootstrapped.
     pub cluster: u128,
-    /// The number of the node in its cluster.
+    /// The node's id in its cluster.
     pub node: NodeId,
     /// A random number, chosen when the data directory was created. A node that lost its disk
     /// returns as another incarnation.

@@ -8,8 +8,8 @@
 //! * `kept`: the pages of the last two durable checkpoints, of the one that is being written, and
 //!   of those that are being streamed.
 //!
-//! Left out: bitmaps in fixed places that are updated in place. Writing the whole bitmap costs 32
-//! KiB per GiB and checkpoint, and it needs no extra rule to survive a crash.
+//! Out of scope: bitmaps in fixed places that are updated in place. Writing the whole bitmap costs
+//! 32 KiB per GiB and checkpoint, and it needs no extra rule to survive a crash.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -125,23 +125,22 @@ impl Bitmap {
     }
 }
 
-/// More pages than this that were freed lately are left to the search.
+/// Capacity of the list of recently freed pages. Further pages are found by the bitmap search.
 const RECENT_MAX: usize = 4096;
 
-/// The allocator.
 #[derive(Debug)]
 pub(crate) struct Allocator {
     live: Bitmap,
     live_pages: u64,
-    /// Pages that were ever allocated.
+    /// Cumulative number of allocated pages.
     allocated: u64,
     busy: Bitmap,
     busy_pages: u64,
     kept: Vec<Arc<Bitmap>>,
     pinned: Vec<Weak<Bitmap>>,
-    /// Single pages that were freed lately, and that no checkpoint had then. Most are earlier copies
-    /// of changed pages. Reusing them needs no search, and leaves no gaps among the changed pages, so
-    /// a checkpoint has fewer and longer writes.
+    /// Recently freed single pages that belonged to no checkpoint, mostly earlier copies of dirty
+    /// pages. Reusing them needs no search and leaves no gaps between dirty pages, so a checkpoint
+    /// issues fewer, longer writes.
     recent: Vec<u64>,
     /// Where the next search begins.
     next: u64,
@@ -180,17 +179,16 @@ impl Allocator {
         self.live_pages
     }
 
-    /// The number of pages that were ever allocated. It only grows.
     pub(crate) fn allocated(&self) -> u64 {
         self.allocated
     }
 
-    /// Continues to count from `pages` on.
+    /// Adds `pages` to the cumulative count.
     pub(crate) fn count_from(&mut self, pages: u64) {
         self.allocated += pages;
     }
 
-    /// Pages that are freed and cannot be given out, since something may still read them.
+    /// Freed pages that cannot be reallocated yet because a reader may still use them.
     pub(crate) fn busy_pages(&self) -> u64 {
         self.busy_pages
     }
@@ -199,10 +197,10 @@ impl Allocator {
         self.limit
     }
 
-    /// Gives up the free pages at the end of the file, if they are at least `least` pages and at
+    /// Releases the free pages at the end of the file, if they are at least `least` pages and at
     /// least one `part`th of the file. The next checkpoint records the new length, and the one
-    /// after it truncates the file. One step more than necessary is kept, so that the next change
-    /// does not extend the file again.
+    /// after it truncates the file. One spare growth step is kept, so that the next change does not
+    /// extend the file again.
     pub(crate) fn lower(&mut self, least: u64, part: u64) {
         self.recent.clear();
         if self.live_pages < self.limit / 2 {
@@ -223,8 +221,9 @@ impl Allocator {
     /// Sets the checkpoints whose pages must not be allocated.
     pub(crate) fn keep(&mut self, kept: Vec<Arc<Bitmap>>) {
         for old in std::mem::replace(&mut self.kept, kept) {
-            // The checkpoint may still be streamed to another node. A look at a weak bitmap takes
-            // atomic instructions, and these wait for the copy of a page that precedes them.
+            // The checkpoint may still be streamed to another node. Only those that are no longer
+            // kept get a weak reference: upgrading one takes atomic instructions, which stall on
+            // the preceding page copy.
             if !self.kept.iter().any(|kept| Arc::ptr_eq(kept, &old)) {
                 self.pinned.push(Arc::downgrade(&old));
             }
@@ -253,7 +252,7 @@ impl Allocator {
     }
 
     fn reuse(&mut self, pages: u64) -> Option<u64> {
-        // A search may have given out the page meanwhile.
+        // The bitmap search may have allocated the page in the meantime.
         while pages == 1
             && let Some(page) = self.recent.pop()
         {
@@ -269,7 +268,7 @@ impl Allocator {
         page < self.limit && self.taken(word) & bit == 0
     }
 
-    /// Finds free pages behind those that it found last, or else extends the file.
+    /// Searches for free pages from where the last search ended, or else extends the file.
     fn next_fit(&mut self, pages: u64) -> Option<u64> {
         let found = self.find(self.next, self.limit, pages).or_else(|| {
             let end = self.limit.min(self.next.saturating_add(pages));

@@ -1,6 +1,6 @@
-//! Verification of a database that is in use, or about to be. It ends at the first damage.
+//! Verification of a database that is in use, or about to be. Stops at the first corruption.
 //!
-//! Left out: repair. A damaged database is replaced by a copy from another node.
+//! Out of scope: repair. A corrupt database is replaced by a copy from another node.
 
 use super::allocator::Bitmap;
 use super::meta::BitmapRun;
@@ -9,7 +9,7 @@ use super::{Db, Snapshot, Tree};
 use crate::error::StoreError;
 use crate::finding::{Finding, Severity};
 
-/// What a verification counted.
+/// Totals from a verification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckSummary {
     /// Tree pages.
@@ -21,8 +21,8 @@ pub struct CheckSummary {
 }
 
 impl Db {
-    /// Lets the next reader verify this page again, because the copy on disk is damaged and the one
-    /// in memory may be as well.
+    /// Makes the next reader verify this page again, because the copy on disk is corrupt and the
+    /// one in memory may be as well.
     pub fn doubt(&self, page: u64) {
         self.map.set_doubtful(page);
     }
@@ -37,7 +37,7 @@ impl Db {
     }
 }
 
-/// The first damage.
+/// A visitor that keeps the first finding and stops.
 #[derive(Default)]
 struct First(Option<Finding>);
 
@@ -62,7 +62,7 @@ pub(crate) fn verify(
     bitmap: BitmapRun,
 ) -> Result<CheckSummary, StoreError> {
     let mut first = First::default();
-    // The allocator knows which pages there are.
+    // No page limit is needed, because the allocator's bitmap lists the valid pages.
     let mut walk = DbWalk::new(snapshot, u64::MAX, Some(used), Severity::Keys, &mut first);
     walk.all(bitmap);
     let about = walk.about;

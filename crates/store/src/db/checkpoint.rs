@@ -2,8 +2,8 @@
 //!
 //! 1. [`Db::begin_checkpoint`] takes the snapshot, its bitmap, and the list of pages that are only
 //!    on the heap. From now on no page of the snapshot is reused.
-//! 2. [`CheckpointJob::run`], on any thread, writes the pages and the bitmap, also behind the end of
-//!    the file, and syncs them and the new length. Only then does it write and sync the meta page.
+//! 2. [`CheckpointJob::run`], on any thread, writes the pages and the bitmap, extending the file if
+//!    needed, and syncs them and the new length. Only then does it write and sync the meta page.
 //!    Readers switch to the file once a page is synced, and its heap memory is freed.
 //! 3. [`Db::finish_checkpoint`] releases the pages of the checkpoint before the previous one.
 //!
@@ -22,12 +22,13 @@
 //! that existed when the checkpoint began.
 //!
 //! **Truncation.** A file with free space at the end is truncated in two steps. First, a checkpoint
-//! records the shorter length in its meta page, and no page behind it is allocated any more. When
+//! records the shorter length in its meta page, and no page beyond it is allocated any more. When
 //! the next checkpoint is durable, both meta pages have the shorter length, and its job truncates
-//! the file. So whichever meta page is used after a crash, the file has all pages that it mentions.
+//! the file. So whichever meta page is used after a crash, the file has all pages that it
+//! references.
 //!
-//! **Counts.** After an upgrade, pages of format 2 lack numbers of keys. At its end the job looks
-//! for some of these pages, and [`Db::finish_checkpoint`] counts them (`count.rs`).
+//! **Counts.** After an upgrade, pages of format 2 lack key counts. At its end the job looks for
+//! some of these pages, and [`Db::finish_checkpoint`] counts them (`count.rs`).
 //!
 //! A [`Throttle`] limits how fast the job writes, and lets it wait when the disk is full.
 
@@ -48,7 +49,8 @@ use crate::disk::map::{FileWriter, PAGE, PageMap, Pin};
 use crate::disk::throttle::{Throttle, ThrottledWriter, Unthrottled, WRITE};
 use crate::error::{StoreError, is_no_space};
 
-/// Checksums between two rests. All at once would keep a core from clients for milliseconds.
+/// Checksums to compute between two pauses. Computing all at once would take a CPU core away from
+/// clients for milliseconds.
 const SUMS_IN_A_ROW: usize = 128;
 
 /// Writes one checkpoint. It may run on any thread.
@@ -66,7 +68,7 @@ pub struct CheckpointJob {
     generation: u64,
 }
 
-/// Number of pages that a checkpoint has still to write. They are on the heap until then.
+/// Number of pages that a checkpoint has yet to write. They are on the heap until then.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnwrittenPages(Arc<AtomicU64>);
 
@@ -102,17 +104,16 @@ impl CheckpointDone {
 }
 
 impl Db {
-    /// Bytes of replaced pages that a reader can still use, without those of the running checkpoint
-    /// and of compactions. As long as a snapshot is in use, this grows with every batch, in memory
-    /// and in the file. If it gets large, wait for the checkpoint before applying more.
+    /// Bytes of replaced pages that readers can still reach, excluding those held for the running
+    /// checkpoint or a defragmentation. While a snapshot is in use this grows with every batch, in
+    /// memory and in the file. If it gets large, wait for the checkpoint before applying more.
     #[must_use]
     pub fn held_bytes(&self) -> u64 {
         self.space.busy_pages().saturating_sub(self.withheld_pages + self.preserved.pages)
             * PAGE as u64
     }
 
-    /// Bytes of changed pages that the running checkpoint has still to write. They stay in memory
-    /// until then.
+    /// Dirty bytes that the running checkpoint has not written yet. They stay in memory until then.
     #[must_use]
     pub fn writing_bytes(&self) -> u64 {
         self.writing.pages() * PAGE as u64
@@ -120,7 +121,7 @@ impl Db {
 
     /// Prepares a checkpoint of the newest state. `None`: nothing changed since the last one. The
     /// job must be run and its result passed to [`Db::finish_checkpoint`]. If the job fails or is
-    /// dropped, the database can be read but no longer made durable, so the process must end.
+    /// dropped, the database can be read but no longer made durable, so the process must exit.
     ///
     /// # Errors
     /// `Full` if there is no space for the bitmap.
@@ -179,9 +180,6 @@ impl Db {
 
     /// Records that a checkpoint is durable. Returns heap pages that are no longer needed; dropping
     /// them may take a while.
-    ///
-    /// # Errors
-    /// None today; the signature leaves room for them.
     pub fn finish_checkpoint(&mut self, done: CheckpointDone) -> Result<HeapPages, StoreError> {
         if done.generation != self.generation {
             return Ok(HeapPages::default()); // of a file that was replaced meanwhile
@@ -193,13 +191,13 @@ impl Db {
         let kept = kept.into_iter().flatten().map(|kept| Arc::clone(&kept.bitmap)).collect();
         self.space.keep(kept);
         self.release_withheld();
-        // The same state gets a new pin. So heap pages are freed when the readers of the old pin
-        // are gone, not only after the next batch.
+        // Republish the state under a new pin, so that heap pages are freed as soon as the old
+        // pin's readers finish instead of after the next batch.
         self.renew_pin();
         self.count_leaves(&uncounted)?;
         let mut unused = self.reclaim();
         if self.dirty.is_empty() {
-            // No batch came during the checkpoint, so the next one may be far off.
+            // The database was idle during the checkpoint, so release the pooled pages too.
             self.pool.empty_into(&mut unused);
         }
         Ok(unused)
@@ -210,17 +208,17 @@ impl CheckpointJob {
     /// Writes the checkpoint without throttling. Takes two syncs.
     ///
     /// # Errors
-    /// `Io` or `Corrupt`; then the process must end.
+    /// `Io` or `Corrupt`; then the process must exit.
     pub fn run(self) -> Result<CheckpointDone, StoreError> {
         self.run_at(&Unthrottled)
     }
 
     /// Writes the checkpoint with a throttle. `None`: the disk was full until the throttle ended
-    /// the wait. The database can no longer be made durable, but the node can still stop in good
-    /// order, because the log has everything.
+    /// the wait. The database can no longer be made durable, but the node can still shut down
+    /// cleanly, because the log has everything.
     ///
     /// # Errors
-    /// `Io` or `Corrupt`; then the process must end.
+    /// `Io` or `Corrupt`; then the process must exit.
     pub fn run_paced(self, throttle: &dyn Throttle) -> Result<Option<CheckpointDone>, StoreError> {
         match self.run_at(throttle) {
             Ok(done) => Ok(Some(done)),
@@ -273,7 +271,8 @@ impl CheckpointJob {
         let mut uncounted = Uncounted::new();
         for (tree, root) in Tree::ALL.into_iter().zip(&meta.roots) {
             if has_counts(tree, meta.state.rules) {
-                // Whoever needs a damaged page reports it. The checkpoint itself is durable.
+                // Ignore errors: the checkpoint is durable, and a reader that needs a corrupt page
+                // reports it.
                 let keys = find_uncounted(&map, root, throttle).unwrap_or_default();
                 uncounted.extend(keys.into_iter().map(|key| (tree, key)));
             }
@@ -295,13 +294,13 @@ struct CheckpointWriter<'a> {
     /// Final checksums of the tree pages that are on the heap.
     sums: PageTable<u32>,
     throttle: &'a dyn Throttle,
-    /// When the last rest between checksums ended.
+    /// When the last pause between checksums ended.
     rested: Instant,
 }
 
 impl CheckpointWriter<'_> {
-    /// A pin for a short time, in which the pages it finds are not freed. The pages of the
-    /// checkpoint would stay readable without it. A long pin would also keep all other pages.
+    /// Takes a pin that the caller must drop soon. The checkpoint's pages stay readable between
+    /// pins, whereas a long-lived pin would also keep all other pages from being freed.
     fn short_pin(&self) -> Pin {
         self.map.pin()
     }

@@ -1,5 +1,5 @@
-//! Compaction: writes the database to a new file, in key order and without holes, and then replaces
-//! the old file.
+//! Defragmentation: writes the database to a new file, in key order and without holes, and then
+//! replaces the old file.
 //!
 //! 1. [`Db::begin_compaction`] freezes the newest state (`frozen.rs`).
 //! 2. [`CompactJob::run`], on any thread, copies it to a file next to the database. Leaves and
@@ -16,7 +16,7 @@
 //! The job needs memory for one page per level, one write, and the bitmap. The old file cannot
 //! reuse the pages of the frozen state meanwhile, so it may grow by as much as they take.
 //!
-//! Left out: compaction in place, which would have to move pages that readers use.
+//! Out of scope: defragmenting in place, which would have to move pages that readers use.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -39,14 +39,15 @@ use crate::error::StoreError;
 use crate::identity::Identity;
 use raft::types::Rules;
 
-/// A page with more bytes than this gets no further cell, so that later changes do not split it at
-/// once.
+/// Fill target in bytes. The remaining space keeps later changes from splitting the page
+/// immediately.
 const FILL: usize = CELL_SPACE * 9 / 10;
 
-/// Free disk space that must remain for other uses when a compaction begins.
+/// Free disk space that must remain for other uses when defragmentation begins.
 const SPARE: u64 = 64 << 20;
 
-/// Bytes that are copied from one snapshot. It keeps all that batches write meanwhile.
+/// Bytes to copy before taking a fresh snapshot. A snapshot pins every page that is written while
+/// it is held.
 const IN_A_ROW: usize = 128 << 10;
 
 /// The name of the new file until it replaces `path`.
@@ -67,7 +68,7 @@ pub struct CompactJob {
 }
 
 impl Db {
-    /// Prepares a compaction of the newest state.
+    /// Prepares to defragment the newest state.
     #[must_use]
     pub fn begin_compaction(&mut self) -> CompactJob {
         let path = compacting(&self.options.path);
@@ -81,7 +82,7 @@ impl Db {
         }
     }
 
-    /// Replaces this database by `new`, a compaction of it with the same state. Snapshots and
+    /// Replaces this database by `new`, a defragmented copy with the same state. Snapshots and
     /// streams of the old file stay readable until they are dropped. Returns the old database;
     /// dropping it may take a while.
     ///
@@ -105,7 +106,7 @@ impl Db {
         self.disk.sync_dir(&parent(&self.options.path))
     }
 
-    /// Replaces this database by `new`, whose file has its name already. Readers get snapshots of
+    /// Switches to `new`, whose file has already been renamed into place. Readers get snapshots of
     /// `new` from now on.
     pub(crate) fn become_other(&mut self, mut new: Self) -> Self {
         new.options = self.options.clone();
@@ -133,7 +134,7 @@ impl CompactJob {
     /// # Errors
     /// `Ended` if the throttle stops the job, and `Io` if the disk is full, see
     /// [`crate::is_no_space`]. In both cases the unfinished file can be removed. After `Corrupt` or
-    /// any other `Io` the process must end.
+    /// any other `Io` the process must exit.
     pub fn run(self, throttle: &dyn Throttle) -> Result<Db, StoreError> {
         let Self { frozen, disk, options, identity, seq, live_bytes } = self;
         discard(&*disk, &options.path)?;
@@ -167,7 +168,7 @@ fn copy_tree(file: &mut NewFile<'_>, frozen: &Frozen, tree: Tree) -> Result<Root
             new.add(file, key, value)?;
             copied += key.len() + value.len();
         }
-        // In a tree whose keys are out of order, the scans could go round in a circle.
+        // If the tree's keys are out of order, the scans could loop forever.
         let root = snapshot.root(tree);
         if copied < IN_A_ROW || new.entries > root.entries {
             if new.entries != root.entries {
@@ -178,7 +179,7 @@ fn copy_tree(file: &mut NewFile<'_>, frozen: &Frozen, tree: Tree) -> Result<Root
     }
 }
 
-/// A page that still gets cells.
+/// A page that is still being filled.
 #[derive(Debug)]
 struct OpenPage {
     kind: Kind,
@@ -206,7 +207,7 @@ impl OpenPage {
 /// A tree that only grows at its right edge. It has one open page per level, leaves first.
 #[derive(Debug, Default)]
 pub(super) struct NewTree {
-    /// Do branches get the number of keys below each child?
+    /// Whether branches store a key count for each child.
     has_counts: bool,
     levels: Vec<OpenPage>,
     last: Vec<u8>,
@@ -218,7 +219,7 @@ impl NewTree {
         Self { has_counts, ..Self::default() }
     }
 
-    /// Adds a key behind all others.
+    /// Appends a key that is greater than all previous ones.
     pub(super) fn add(
         &mut self,
         file: &mut NewFile<'_>,
@@ -308,7 +309,7 @@ impl NewTree {
     }
 }
 
-/// A file that is written from front to end.
+/// A file that is written sequentially.
 #[derive(Debug)]
 pub(super) struct NewFile<'a> {
     out: ThrottledWriter<&'a dyn Throttle>,
@@ -324,7 +325,7 @@ pub(super) struct NewFile<'a> {
 }
 
 impl<'a> NewFile<'a> {
-    /// Creates the file, in place of an unfinished one.
+    /// Creates the file, replacing an unfinished one.
     pub(super) fn create(
         disk: &dyn Disk,
         options: &DbOptions,
@@ -394,7 +395,8 @@ impl<'a> NewFile<'a> {
     /// Adds bytes to the next write, padded to whole pages.
     fn gather(&mut self, page: u64, bytes: &[u8]) -> Result<(), StoreError> {
         let follows = self.first + (self.gathered.len() / PAGE) as u64;
-        // Filling more than one piece at a time would keep a core from clients for milliseconds.
+        // Buffering more than one chunk at a time would take a CPU core away from clients for
+        // milliseconds.
         let piece = self.throttle.sync_every().min(WRITE as u64);
         if page != follows || (self.gathered.len() + bytes.len()) as u64 > piece {
             self.flush()?;
@@ -417,8 +419,8 @@ impl<'a> NewFile<'a> {
         Ok(())
     }
 
-    /// Writes the bitmap, then, when all else is durable, the meta page, into both slots:
-    /// the loss of one must cost nothing.
+    /// Writes the bitmap and, once everything else is durable, the meta page. Both slots are
+    /// written, so that losing one loses no data.
     pub(super) fn finish(
         &mut self,
         identity: Identity,
@@ -433,9 +435,8 @@ impl<'a> NewFile<'a> {
         let bitmap = BitmapRun { page, pages, crc: crc32c(&bytes) };
         self.flush()?;
         self.out.extend(page, &bytes)?;
-        // What changes next finds blocks behind it.
         let capacity = self.out.writer.map().capacity();
-        // The next changes then find allocated blocks at the end of the file.
+        // Preallocate blocks at the end of the file for the next changes.
         let pages = self.next.max(SLOTS[1] + 1).next_multiple_of(self.step).min(capacity);
         self.out.extend(pages, &[])?;
         self.out.sync_all()?;

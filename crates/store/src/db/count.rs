@@ -1,12 +1,12 @@
 //! Counting the keys between two bounds.
 //!
-//! A branch has the number of keys below each child. So a count reads only the pages on the way to
-//! the two bounds. Where a number is unknown or too large for its field, the child's own cells are
-//! added up.
+//! A branch stores a key count for each child, so counting reads only the pages on the paths to the
+//! two bounds. Where a count is unknown or too large for its field, the child's own cells are
+//! summed.
 //!
-//! Numbers are unknown in a database that version 0.1.0 wrote. After the upgrade, each checkpoint
+//! Counts are unknown in a database that version 0.1.0 wrote. After the upgrade, each checkpoint
 //! looks for some of these leaves and reads them on its thread ([`find_uncounted`]). When it is
-//! finished, the database stores their numbers ([`Txn::count_leaves`](super::Txn)).
+//! finished, the database stores their counts ([`Txn::count_leaves`](super::Txn)).
 
 #![deny(clippy::indexing_slicing)]
 
@@ -29,8 +29,8 @@ const PAGES: usize = if cfg!(test) { 200 } else { 8192 };
 /// The trees whose ranges are counted.
 const COUNTED: [Tree; 2] = [Tree::Kv, Tree::Meta];
 
-/// Do the branches of a tree have the numbers of keys? Not under the first rules: version 0.1.0
-/// must be able to read the file.
+/// Whether the tree's branches store key counts. They do not under the first rules, because version
+/// 0.1.0 must be able to read the file.
 pub(crate) fn has_counts(tree: Tree, rules: Rules) -> bool {
     rules > Rules::FIRST && COUNTED.contains(&tree)
 }
@@ -142,7 +142,7 @@ fn is_uncounted(pin: &Pin, root: &Root) -> Result<bool, StoreError> {
 struct UncountedSearch<'a> {
     map: &'a Arc<PageMap>,
     throttle: &'a dyn Throttle,
-    /// How many were read.
+    /// Pages read so far.
     pages: usize,
     found: Vec<Vec<u8>>,
 }
@@ -187,14 +187,14 @@ impl UncountedSearch<'_> {
 }
 
 impl Db {
-    /// Stores numbers that a checkpoint found missing.
+    /// Stores the key counts that a checkpoint found missing.
     pub(super) fn count_leaves(&mut self, near: &Uncounted) -> Result<(), StoreError> {
         if near.is_empty() {
             return Ok(());
         }
         let mut txn = self.begin();
         let counted = near.iter().try_for_each(|(tree, key)| txn.count_leaves(*tree, key));
-        // After an error the numbers stay unknown. Whoever needs a damaged page reports it.
+        // After an error the counts stay unknown. A reader that needs a corrupt page reports it.
         if counted.is_ok() {
             txn.commit()?;
         }

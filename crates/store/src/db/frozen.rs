@@ -1,4 +1,4 @@
-//! A state that stays readable for a long job, such as a compaction.
+//! A state that stays readable for a long job, such as defragmentation.
 //!
 //! A [`Snapshot`] keeps every page that is written after it, so its cost grows with each batch. A
 //! frozen state keeps only its own pages: the database does not remove them from the map when
@@ -17,7 +17,7 @@ pub struct Frozen {
     map: Arc<PageMap>,
     roots: [Root; ROOTS],
     pub(super) state: DbState,
-    /// Its pages. They are kept as long as this exists.
+    /// Keeps the state's pages allocated while this value exists.
     _pages: Arc<Bitmap>,
 }
 
@@ -38,8 +38,8 @@ pub(super) struct Preserved {
 }
 
 impl Preserved {
-    /// Takes out of `replaced` what belongs to a frozen state. No such page was given out again
-    /// since then, so its number identifies it.
+    /// Moves the pages of frozen states out of `replaced`. Such pages have not been reallocated
+    /// since the freeze, so the page number identifies them.
     pub(super) fn take_from(&mut self, replaced: &mut Vec<(u64, u64)>) {
         for state in self.states.iter().filter_map(Weak::upgrade) {
             for (page, pages) in replaced.extract_if(.., |(page, _)| state.get(*page)) {
@@ -49,7 +49,7 @@ impl Preserved {
         }
     }
 
-    /// What was kept only for states that were dropped since the last call.
+    /// Returns the pages that were preserved only for states dropped since the last call.
     pub(super) fn release(&mut self) -> Option<Vec<(u64, u64)>> {
         self.states.extract_if(.., |state| state.strong_count() == 0).last()?;
         let mut runs = std::mem::take(&mut self.runs);

@@ -1,8 +1,8 @@
-//! Makes a whole database from several damaged ones.
+//! Salvages an intact database from several corrupt replicas.
 //!
-//! Disks fail in different places, so what one node has lost, another one can read. The digest tells
-//! whether the result is the state after the last entry of the damaged database, although the other
-//! databases may be a little older or newer.
+//! Disks fail in different places, so another node can usually read the keys that one node has
+//! lost. The other databases may be slightly older or newer, so the digest verifies that the result
+//! is exactly the state at the corrupt database's last entry.
 
 use std::sync::Arc;
 
@@ -18,26 +18,26 @@ use crate::finding::Finding;
 use crate::identity::Identity;
 use crate::inspect::{DbInspector, WhichCheckpoint};
 
-/// What a source has of a range of keys.
+/// An item that a source reports while reading a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found<'a> {
     /// A key and its value.
     Pair(&'a [u8], &'a [u8]),
-    /// It has lost the keys from the first one on and below the second. Some of them may be reported
-    /// all the same.
+    /// A range of lost keys: inclusive start, exclusive end. The source may still report some keys
+    /// within it.
     Gap(&'a [u8], Option<&'a [u8]>),
 }
 
-/// Takes what a source has, in the order of the keys.
+/// A callback that receives a source's items in key order.
 pub type Take<'t> = &'t mut dyn FnMut(Found<'_>) -> Result<(), StoreError>;
 
-/// A database that may be damaged, here or on another node.
+/// A database that may be corrupt, here or on another node.
 pub trait KeySource {
-    /// Passes on what it has of `tree` from `low` on and below `high`. Returns whether that was all:
-    /// the connection to another node may break.
+    /// Passes the source's items of `tree` in `low..high` to `take`. Returns `false` if the read
+    /// was incomplete, for instance because the connection to another node broke.
     ///
     /// # Errors
-    /// Those of `take`.
+    /// Propagates errors from `take`.
     fn read(
         &mut self,
         tree: Tree,
@@ -89,26 +89,26 @@ impl DbVisitor for Reading<'_> {
     fn read(&mut self, _: u64) {}
 }
 
-/// Where the whole database goes.
+/// The destination of a salvaged database.
 #[derive(Debug)]
 pub struct Mend {
-    /// The disk.
+    /// The disk to write to.
     pub disk: Arc<dyn Disk>,
     /// The settings of the new file, with its path.
     pub options: DbOptions,
-    /// Its owner.
+    /// The node and cluster that own the new file.
     pub identity: Identity,
-    /// What a pair adds to the digest of the database.
+    /// Computes a pair's contribution to the database digest.
     pub digest: fn(Tree, &[u8], &[u8]) -> u128,
 }
 
 impl Mend {
-    /// Writes a new database with the state of the damaged one. Takes the keys that it has lost from
-    /// the first of `others` that has them.
+    /// Writes a new database with the state of the corrupt one. Takes the keys that it has lost
+    /// from the first of `others` that has them.
     ///
     /// # Errors
-    /// `Corrupt` if keys are lost everywhere, or changed between the entries of these databases.
-    /// `Io`. There is no new file then.
+    /// `Corrupt` if some keys are lost in all databases, or changed between their last applied
+    /// entries. `Io` if the disk fails. No new file remains after an error.
     pub fn run(
         self,
         damaged: &DbInspector,
@@ -167,8 +167,8 @@ impl Mend {
 /// Takes a key and its value.
 type Add<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), StoreError>;
 
-/// Passes all keys from `low` on and below `high` to `add`: those that the first source has, and the
-/// others from the next ones. Returns whether all were found.
+/// Passes all keys in `low..high` to `add`. Reads the first source and fills its gaps from the
+/// following ones. Returns whether all keys were found.
 fn fill(
     sources: &mut [&mut dyn KeySource],
     tree: Tree,
@@ -178,7 +178,7 @@ fn fill(
 ) -> Result<bool, StoreError> {
     let Some((first, others)) = sources.split_first_mut() else { return Ok(false) };
     let is_below = |key: &[u8], high: Option<&[u8]>| high.is_none_or(|high| key < high);
-    // All keys below this one are done; `None`: all are.
+    // The key to resume at, or `None` once the range is complete.
     let mut next = Some(low.to_vec());
     let mut is_found = true;
     let is_read = first.read(tree, low, high, &mut |found| {

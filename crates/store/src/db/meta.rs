@@ -5,7 +5,7 @@
 //! page, so an incomplete slot is recognised and ignored. The other slot and all its pages are
 //! still intact.
 //!
-//! Left out: repair of a slot. The next checkpoint but one overwrites it anyway.
+//! Out of scope: repair of a slot. The next checkpoint but one overwrites it anyway.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -17,13 +17,13 @@ use crate::identity::Identity;
 use raft::types::{Index, LogId, NodeId, Rules, Term};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"mmapd-db");
-/// Versions of the format: that of the meta page, of all pages it leads to, and of what the state
-/// machine stores in them. Version 2 has the first rules, version 3 all later ones (`promise.rs`),
-/// and numbers of keys in branches (`count.rs`).
+/// Supported format versions. The version covers the meta page, all pages reachable from it, and
+/// the state machine's data in them. Version 2 is used with the first rules. Version 3 is used with
+/// all later rules (`promise.rs`) and adds key counts to branches (`count.rs`).
 const FORMATS: std::ops::RangeInclusive<u32> = 2..=3;
 /// Page numbers of the two slots.
 pub(crate) const SLOTS: [u64; 2] = [0, 16];
-/// Number of trees that have room in a meta page.
+/// Number of tree roots that fit in a meta page.
 pub(crate) const ROOTS: usize = 8;
 /// Longest encoded membership.
 pub(crate) const MEMBERSHIP_MAX: usize = 2048;
@@ -186,7 +186,7 @@ impl Meta {
         })
     }
 
-    /// `None`: damaged, or of an unknown version.
+    /// `None`: corrupt, or of an unknown version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let version = Self::version(bytes).filter(|version| FORMATS.contains(version))?;
         if usize::try_from(u32_at(bytes, 16)?).ok()? != PAGE {

@@ -6,10 +6,10 @@
 //!   the roots of the trees and the last applied entry (`checkpoint.rs`).
 //! * After a crash the last durable checkpoint is complete, and the log is applied from
 //!   [`Db::durable`] on. The checkpoint before it also stays intact, in case the newer meta page is
-//!   damaged. Hence the log must be kept from [`Db::log_needed_from`] on.
+//!   corrupt. Hence the log must be kept from [`Db::log_needed_from`] on.
 //!
-//! Left out: durability of single commits, which the log provides, and conflicting transactions:
-//! there is one writer, which applies the entries in order.
+//! Out of scope: durability of single commits, which the log provides, and conflicting
+//! transactions: there is one writer, which applies the entries in order.
 
 pub(crate) mod allocator;
 pub(crate) mod check;
@@ -79,7 +79,7 @@ pub enum Tree {
     Meta = 4,
     /// Deleted keys and the time of their deletion.
     Deleted = 5,
-    /// Long values that changes replaced.
+    /// Previous versions of long values.
     Replaced = 6,
 }
 
@@ -101,7 +101,8 @@ impl Tree {
 pub struct DbOptions {
     /// The database file.
     pub path: PathBuf,
-    /// Address space to reserve. The file never gets larger, so make it a few times the quota.
+    /// Address space to reserve, which is also the maximum file size. Allow a few times the size of
+    /// the live data.
     pub map_max: u64,
     /// Bytes in use above which puts fail.
     pub quota: u64,
@@ -149,14 +150,12 @@ pub struct Db {
     pub(super) space: Allocator,
     /// `None` while a checkpoint is being written.
     pub(super) writer: Option<FileWriter>,
-    /// Changed pages that are only on the heap. For each its length in pages, which is above 1 for
-    /// a run.
+    /// Pages that exist only on the heap, each with its length in pages (more than 1 for a run).
     pub(super) dirty: PageTable<u64>,
     pub(super) dirty_pages: u64,
     /// See [`Db::dirty_puts`].
     pub(super) dirty_puts: u64,
-    /// Changed pages that the running checkpoint has still to write. They stay on the heap until
-    /// then.
+    /// Dirty pages that the running checkpoint has not written yet.
     pub(super) writing: UnwrittenPages,
     /// Heap pages to be reused by the next batch.
     pub(super) pool: Pool,
@@ -166,7 +165,7 @@ pub struct Db {
     /// finished.
     pub(super) withheld: Retired,
     pub(super) withheld_pages: u64,
-    /// Replaced pages that no snapshot reads any more, but a compaction may.
+    /// Replaced pages that no snapshot reads any more, but a defragmentation may.
     preserved: Preserved,
     pub(super) durable: DurableCheckpoint,
     pub(super) previous: Option<DurableCheckpoint>,
@@ -195,12 +194,12 @@ impl Published {
         self.newest.load_full()
     }
 
-    /// Marks the state as incomplete while it is rebuilt. Readers must not answer from it.
+    /// Marks the state as incomplete while it is rebuilt. Reads must not be served from it.
     pub fn withhold(&self, withheld: bool) {
         self.withheld.store(withheld, Ordering::Release);
     }
 
-    /// Is the state incomplete, so that readers must not answer from it?
+    /// Whether the state is incomplete, so that reads must not be served from it.
     #[must_use]
     pub fn is_withheld(&self) -> bool {
         self.withheld.load(Ordering::Acquire)
@@ -290,9 +289,6 @@ impl Snapshot {
     }
 
     /// The value of a key, borrowed from the map or the heap.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
         let found = tree::find(self, self.root(tree), key)?;
         found.map(|value| tree::whole_value(self, &value)).transpose()
@@ -311,9 +307,6 @@ impl Snapshot {
     }
 
     /// Counts the keys between two bounds, without their values.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn count(
         &self,
         tree: Tree,
@@ -350,14 +343,14 @@ type WithMetas = (Box<dyn Region>, Vec<Meta>, Rules);
 /// Opens a database file and reads its meta pages; `None`: the file does not exist.
 ///
 /// An earlier process may have left pages in the cache that are not on the disk, because a failed
-/// sync marks them clean. Meta pages are therefore read past the cache. All other pages can come
-/// from the cache: an intact meta page names them, and it was written only after they had been
-/// synced. If the file system cannot read past the cache, the file is dropped from the cache and
+/// sync marks them clean. Meta pages are therefore read with direct I/O. All other pages can come
+/// from the cache: an intact meta page references them, and it was written only after they had been
+/// synced. If the file system does not support direct I/O, the file is dropped from the cache and
 /// read again.
 fn open_metas(disk: &dyn Disk, path: &Path, map_max: u64) -> Result<Option<WithMetas>, StoreError> {
     let Some(mut region) = disk.open_proven(path, FileKind::Db, map_max)? else { return Ok(None) };
-    // An earlier process may have ended between a write and its sync. What is read now must not be
-    // lost later.
+    // An earlier process may have crashed between a write and its sync. Sync first, so that the
+    // data read now cannot be lost later.
     region.sync_all()?;
     let (mut metas, mut unknown, mut promised) = (Vec::new(), None, Rules::FIRST);
     let mut page = vec![0; PAGE];
@@ -442,8 +435,7 @@ pub fn unfinished(path: &Path) -> PathBuf {
     beside(path, "new")
 }
 
-/// Creates an empty database under another name and renames it, so that it exists whole or not at
-/// all.
+/// Creates an empty database atomically, by writing a temporary file and renaming it.
 fn create_file(
     disk: &dyn Disk,
     options: &DbOptions,
@@ -474,9 +466,6 @@ fn create_file(
 }
 
 /// Removes the file that an interrupted run left, if there is one.
-///
-/// # Errors
-/// `Io`.
 pub fn discard(disk: &dyn Disk, path: &Path) -> Result<(), StoreError> {
     if Db::exists(disk, path)? { disk.remove(path) } else { Ok(()) }
 }
@@ -584,9 +573,6 @@ impl Db {
     }
 
     /// Does the file `path` exist?
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StoreError> {
         let Some(name) = path.file_name() else { return Ok(false) };
         let names = disk.list(&parent(path))?;
@@ -629,13 +615,13 @@ impl Db {
         self.dirty_pages * PAGE as u64
     }
 
-    /// How often a key of [`Tree::Kv`] was stored since the last checkpoint began.
+    /// Number of puts into [`Tree::Kv`] since the last checkpoint began.
     #[must_use]
     pub fn dirty_puts(&self) -> u64 {
         self.dirty_puts
     }
 
-    /// Did a reader find a damaged page?
+    /// Did a reader find a corrupt page?
     #[must_use]
     pub fn is_suspect(&self) -> bool {
         self.map.is_suspect()
@@ -647,7 +633,7 @@ impl Db {
         self.map.len()
     }
 
-    /// Free bytes on its file system; `None`: unknown.
+    /// Free bytes on the database's file system, if known.
     #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes(&parent(&self.options.path))
@@ -710,7 +696,7 @@ impl Db {
 
     /// Publishes this database to all readers that have a clone of `published`.
     pub(super) fn publish_as(&mut self, published: Published) {
-        // A snapshot of the old database keeps its whole file.
+        // A snapshot of the old database pins that entire file, so count its pages as written.
         let old = published.snapshot().pin.map().len() / PAGE as u64;
         self.space.count_from(published.written_pages.load(Ordering::Relaxed) + old);
         published.written_pages.store(self.space.allocated(), Ordering::Relaxed);

@@ -38,7 +38,7 @@
 //! No page number needs more than 40 bits, so these branches are also valid in format 3: they have
 //! the count 0, which means that the number of keys is unknown.
 //!
-//! Left out: compression of common prefixes. `kind` has room for another page format.
+//! Out of scope: compression of common prefixes. `kind` allows for another page format.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -75,7 +75,6 @@ const PAGE_BITS: u32 = 40;
 const LONG_KEY: u8 = 1;
 const LONG_VALUE: u8 = 2;
 
-/// The kind of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Leaf,
@@ -101,16 +100,16 @@ impl OverflowRun {
 pub(crate) struct KeyCount(u32);
 
 impl KeyCount {
-    /// Nothing has counted them yet.
+    /// The keys have not been counted yet.
     pub(crate) const UNKNOWN: Self = Self(0);
-    /// There are, or were, too many for three bytes. The child's own cells have the numbers.
+    /// The count does not, or once did not, fit in three bytes. Sum the child's own cells instead.
     const MANY: Self = Self(u32::MAX >> 8);
 
     pub(crate) fn of(keys: u64) -> Self {
         u32::try_from(keys).map_or(Self::MANY, |keys| Self(keys.min(Self::MANY.0)))
     }
 
-    /// The number, if the parent has it.
+    /// The count, unless it is unknown or has overflowed.
     pub(crate) fn exact(self) -> Option<u64> {
         let has_it = self != Self::UNKNOWN && self != Self::MANY;
         has_it.then_some(u64::from(self.0))
@@ -135,7 +134,6 @@ impl KeyCount {
     }
 }
 
-/// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Added,
@@ -228,7 +226,7 @@ fn run_at(bytes: &[u8], at: usize, len: usize) -> Option<OverflowRun> {
     Some(OverflowRun { page: u64_at(bytes, at)?, len, crc: u32_at(bytes, at + 8)? })
 }
 
-/// A page, to be read.
+/// A read-only view of a page.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct View<'a> {
     bytes: &'a [u8],
@@ -289,7 +287,7 @@ impl<'a> View<'a> {
         PAGE.saturating_sub(upper) + 2 * self.count()
     }
 
-    /// Reads one byte of each cache line that has cells. The result means nothing.
+    /// Prefetches the cells by reading one byte per cache line. The return value is meaningless.
     pub(crate) fn touch(&self) -> u8 {
         let upper = u16_at(self.bytes, 24).map_or(0, usize::from);
         let (lines, _) = self.bytes.as_chunks::<CACHE_LINE>();
@@ -323,7 +321,7 @@ impl<'a> View<'a> {
         branch_cell(self.bytes.get(self.offset(index)?..)?)
     }
 
-    /// Decodes only what a branch has about a child.
+    /// Decodes only the child reference of a branch cell.
     #[inline]
     pub(crate) fn child(&self, index: usize) -> Option<Child> {
         Child::decode(self.bytes.get(self.offset(index)?..)?)
@@ -571,7 +569,7 @@ pub(crate) fn rebuild<T: AsRef<[u8]>>(bytes: &mut [u8], kind: Kind, cells: &[T])
     cells.iter().enumerate().try_for_each(|(index, cell)| insert(bytes, index, cell.as_ref()))
 }
 
-/// Replaces what the branch cell `index` has about its child.
+/// Replaces the child reference in branch cell `index`.
 pub(crate) fn set_child(bytes: &mut [u8], index: usize, child: Child) -> Option<()> {
     let at = View::new(bytes).offset(index)?;
     put(bytes, at + 4, &child.encode())

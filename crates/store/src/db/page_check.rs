@@ -1,8 +1,8 @@
-//! Verifies the pages of a pinned checkpoint, some at a time, while somebody copies them.
+//! Verifies a pinned checkpoint incrementally while it is being copied.
 //!
-//! A chunk of pages does not show whether they are intact: the checksum of an overflow page is in the
-//! page that refers to it. The receiver of a snapshot verifies all of them before it installs them.
-//! A backup is read much later, when there may be no other copy.
+//! A chunk cannot be verified by itself, because an overflow page's checksum is stored in the page
+//! that references it. The receiver of a snapshot verifies all pages before installing them. A
+//! backup must be verified here, because it is read much later, when there may be no other copy.
 //!
 //! The pages are read from the file, because readers may not reach pages that were replaced since the
 //! checkpoint.
@@ -26,7 +26,7 @@ impl PinnedCheckpoint {
         self.map.is_suspect()
     }
 
-    /// Begins with the roots.
+    /// Starts a verification at the tree roots.
     #[must_use]
     pub fn begin_check(&self) -> PageCheck {
         PageCheck { left: PendingRead::roots(&self.meta).collect() }
@@ -35,7 +35,7 @@ impl PinnedCheckpoint {
     /// Verifies at least `pages` more pages, or all that are left.
     ///
     /// # Errors
-    /// `Corrupt` if one is damaged. The database is then suspect as well. `Io`.
+    /// `Corrupt` if one is corrupt. The database is then suspect as well. `Io`.
     pub fn check_some(&self, check: &mut PageCheck, pages: u64) -> Result<(), StoreError> {
         let mut bytes = 0;
         while bytes / (PAGE as u64) < pages
@@ -46,7 +46,7 @@ impl PinnedCheckpoint {
                 self.map.read_at(at, into)
             };
             let (page, is_whole) = match next {
-                // The roots lead to no meta page. The scrubber alone reads it.
+                // Meta pages are not reachable from the roots. Only the scrubber reads them.
                 PendingRead::Meta => continue,
                 PendingRead::Overflow(run) => (run.page, run_is_whole(&run, &mut read)?),
                 PendingRead::Page { page, crc, level } => {

@@ -18,9 +18,6 @@ pub struct PinnedValue {
 impl Snapshot {
     /// Pins the value of a key. `None`: the key does not exist, or the value is short and shares a
     /// page with others. The checksum of the value is verified.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn hold(
         this: &Arc<Self>,
         tree: Tree,

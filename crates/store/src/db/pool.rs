@@ -26,7 +26,7 @@ impl Pool {
         }
     }
 
-    /// A page with any content.
+    /// A page with unspecified content.
     pub(crate) fn any(&mut self) -> Box<HeapPage> {
         self.0.pop().unwrap_or_else(|| HeapPage::new(vec![0; PAGE].into_boxed_slice()))
     }
@@ -38,7 +38,7 @@ impl Pool {
         }
     }
 
-    /// Gives up all pages.
+    /// Moves all pooled pages into `pages`.
     pub(super) fn empty_into(&mut self, pages: &mut HeapPages) {
         pages.0.append(&mut self.0);
     }

@@ -1,4 +1,4 @@
-//! Looks for many keys at once, to bring their pages into the processor's caches.
+//! Looks up many keys together to load their pages into the CPU caches.
 //!
 //! One search waits for memory several times on each level of the tree, and each address depends on
 //! the read before it. The searches for different keys do not depend on each other. So they go down
@@ -10,11 +10,12 @@ use super::meta::Root;
 use super::page::{Kind, Value, View};
 use super::tree::{PageSource, child_index, search};
 
-/// So many keys are worth prefetching at once. The pages of more push each other out of the cache.
+/// Maximum number of keys worth prefetching together. With more, their pages evict each other from
+/// the cache.
 pub const PREFETCH_KEYS: usize = 32;
 
-/// Calls `found` with the values of those keys that exist, unless they have pages of their own.
-/// `None`: a page is damaged. Whoever needs that page reports it.
+/// Calls `found` with each existing key's value, except for values in overflow pages. Returns
+/// `None` at a corrupt page and leaves the error to the actual lookup.
 pub(super) fn prefetch(
     source: &impl PageSource,
     root: &Root,

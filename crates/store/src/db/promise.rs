@@ -1,14 +1,13 @@
 //! Which versions of the rules the log next to a database may use.
 //!
-//! An entry that begins new [`Rules`] is in the log before it is applied. The log has no field that
-//! stops an older program. That program would apply the entry by the rules it knows, and its state
-//! would differ from that of all other nodes. But the database has such a field, the version of its
-//! format. So its meta pages promise the new rules durably, before the entry is appended to the
-//! log.
+//! An entry that activates new [`Rules`] is in the log before it is applied. The log has no field
+//! that stops an older binary, which would apply the entry under the rules it knows and diverge
+//! from the other nodes. The database does have such a field: its format version. The meta pages
+//! therefore record ("promise") the new rules durably before the entry is appended to the log.
 //!
 //! The meta pages are overwritten in place, one after the other, so one of them is always intact.
-//! Two threads write them: that of a checkpoint, at its end, and that of the node, whose promise
-//! cannot wait for a checkpoint that has just begun. A lock keeps them apart.
+//! Two threads write them, serialized by a lock: the checkpoint thread when it finishes, and the
+//! node's thread, which cannot wait for a checkpoint that has just begun.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +28,7 @@ impl PromisedRules {
         Self(Arc::new(Mutex::new(rules)))
     }
 
-    /// Permission to write a meta page, and the rules that it must promise.
+    /// Locks the meta pages for writing. The guard holds the rules that they must promise.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Rules> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -42,12 +41,12 @@ impl Db {
         self.promised
     }
 
-    /// Promises durably that the log may use these rules. From then on, programs that do not know
-    /// them refuse the database. Costs nothing if they were promised before, as is nearly always
-    /// the case.
+    /// Promises durably that the log may use these rules. From then on, binaries that do not
+    /// support them reject the database. Costs nothing if they were promised before, as is nearly
+    /// always the case.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn promise(&mut self, rules: Rules) -> Result<(), StoreError> {
         if rules > self.promised {
             let mut promised = self.promise.lock();

@@ -1,4 +1,4 @@
-//! Puts a damaged database aside.
+//! Moves a corrupt database into quarantine.
 
 use std::path::{Path, PathBuf};
 
@@ -8,18 +8,16 @@ use crate::error::StoreError;
 use crate::inspect::{DbInspector, Findings};
 use raft::types::LogId;
 
-/// Where [`quarantine_file`] puts a damaged database.
+/// Where [`quarantine_file`] puts a corrupt database.
 #[must_use]
 pub fn quarantined(path: &Path) -> PathBuf {
     parent(path).join("quarantine").join(path.file_name().unwrap_or_default())
 }
 
-/// Moves a damaged database to the directory `quarantine` beside it, where the operator can examine
-/// it, and where it is read if all nodes have lost theirs. Replaces an earlier file there. But a
-/// file without any state gets another name, because the earlier one may be all that is left.
-///
-/// # Errors
-/// `Io`.
+/// Moves a corrupt database to the sibling directory `quarantine`, where the operator can examine
+/// it and salvage can read it if all nodes have lost their databases. Replaces an earlier
+/// quarantined file, unless the new one holds no state: that one gets another name, because the
+/// earlier file may be the only copy left.
 pub fn quarantine_file(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StoreError> {
     let mut to = quarantined(path);
     let dir = parent(&to);
@@ -37,12 +35,9 @@ pub fn quarantine_file(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StoreErr
 }
 
 impl Db {
-    /// Moves a damaged file to the quarantine directory and continues with an empty database.
+    /// Moves a corrupt file to the quarantine directory and continues with an empty database.
     /// Returns the new path of the file. Snapshots and streams of the old database stay readable
     /// until they are dropped.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn quarantine(&mut self) -> Result<PathBuf, StoreError> {
         let kept_in = quarantine_file(&*self.disk, &self.options.path)?;
         create_file(&*self.disk, &self.options, self.identity, self.promised)?;

@@ -3,7 +3,7 @@
 //! A cursor is a stack of pages, with a position in each. Keys and values are borrowed from the
 //! snapshot. Only the stack is allocated.
 //!
-//! Left out: resuming at a position. The next page of a listing starts from the last key.
+//! Out of scope: resuming at a position. The next page of a listing starts from the last key.
 
 use std::ops::Bound;
 
@@ -31,9 +31,6 @@ impl<'a> Scan<'a> {
     }
 
     /// The next key and its value; `None` at the end.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     #[expect(clippy::should_implement_trait, reason = "an error ends the scan, the type says so")]
     #[inline]
     pub fn next(&mut self) -> Result<Option<Pair<'a>>, StoreError> {
@@ -75,9 +72,6 @@ impl<'a, S: PageSource> Cursor<'a, S> {
     }
 
     /// The next key and its value; `None` at the end.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     #[inline]
     pub(crate) fn next(&mut self) -> Result<Option<Pair<'a>>, StoreError> {
         let Some((key, value)) = self.next_unread()? else { return Ok(None) };
@@ -85,9 +79,6 @@ impl<'a, S: PageSource> Cursor<'a, S> {
     }
 
     /// The next key, and where its value is. The pages of a long value are not read.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub(crate) fn next_unread(&mut self) -> Result<Option<(&'a [u8], Value<'a>)>, StoreError> {
         if let Some(from) = self.from.take() {
             self.seek(&from)?;

@@ -19,7 +19,7 @@
 //! writes each page to the same place, verifies all trees from their roots, and writes the meta
 //! page last, with its own identity.
 //!
-//! Left out: compression, and skipping pages that the receiver has already.
+//! Out of scope: compression, and skipping pages that the receiver has already.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ const HEAD: usize = 36;
 const RANGE: usize = 12;
 /// Pages in a chunk: 256 KiB.
 const CHUNK_PAGES: usize = 64;
-/// Largest chunk in bytes. Receivers refuse longer ones.
+/// Largest chunk in bytes. Receivers reject longer ones.
 pub const CHUNK_MAX: usize = HEAD + CHUNK_PAGES * (RANGE + PAGE);
 
 /// The last durable checkpoint. As long as it exists, its pages are not reused.
@@ -93,12 +93,10 @@ impl PinnedCheckpoint {
     }
 
     /// Chunk `n`; `None` after the last.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn chunk(&self, n: u64) -> Result<Option<Bytes>, StoreError> {
         if n == 0 {
-            // The rules that our log may use beyond this state do not concern the receiver.
+            // The receiver needs only the state's own rules, not those promised for the sender's
+            // log.
             let meta = self.meta.encode(Rules::FIRST);
             let mut chunk = self.head(0, &[(self.meta.slot(), 1)]);
             chunk.extend_from_slice(&meta);
@@ -122,7 +120,7 @@ impl PinnedCheckpoint {
         Ok(Some(sealed(chunk)))
     }
 
-    /// A chunk without its pages and its checksum, but with room for them.
+    /// Encodes a chunk header, with capacity reserved for the pages. The checksum is added later.
     fn head(&self, n: u64, ranges: &[(u64, u32)]) -> Vec<u8> {
         let count = u32::try_from(ranges.len()).expect("at most one range a page");
         let mut chunk = Vec::with_capacity(CHUNK_MAX);
@@ -140,14 +138,13 @@ impl PinnedCheckpoint {
     }
 }
 
-/// Gives a whole chunk its checksum.
+/// Writes the checksum of a complete chunk.
 fn sealed(mut chunk: Vec<u8>) -> Bytes {
     let crc = crc32c(&chunk[4..]);
     chunk[..4].copy_from_slice(&crc.to_le_bytes());
     Bytes::from(chunk)
 }
 
-/// A chunk, decoded.
 struct Chunk<'a> {
     seq: u64,
     n: u64,
@@ -156,7 +153,7 @@ struct Chunk<'a> {
     payload: &'a [u8],
 }
 
-/// `None`: damaged. No input causes a panic.
+/// `None`: corrupt. Never panics.
 fn decode(bytes: &[u8]) -> Option<Chunk<'_>> {
     if bytes.len() > CHUNK_MAX || u32_at(bytes, 0)? != crc32c(bytes.get(4..)?) {
         return None;
@@ -196,10 +193,7 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Creates the file `path`. Replaces what an earlier attempt left there.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Creates the file `path`, replacing any leftover from an earlier attempt.
     pub fn create(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -243,10 +237,10 @@ impl Receiver {
         }
     }
 
-    /// Takes the next chunk.
+    /// Writes the next chunk to the file.
     ///
     /// # Errors
-    /// `Corrupt` if the chunk is damaged or not the next one; then none of it was written. `Full`
+    /// `Corrupt` if the chunk is corrupt or not the next one; then none of it was written. `Full`
     /// if the database does not fit the address space. `Io`.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
         let chunk = decode(chunk).ok_or_else(|| self.wrong("it is damaged"))?;
@@ -303,7 +297,7 @@ impl Receiver {
     /// Verifies all pages from the roots, makes the file durable and closes it.
     ///
     /// # Errors
-    /// `Corrupt` if chunks are missing or the database is damaged. `Io`.
+    /// `Corrupt` if chunks are missing or the database is corrupt. `Io`.
     pub fn finish(mut self) -> Result<DbState, StoreError> {
         let Some(meta) = self.meta.take().filter(|_| self.next == self.chunks) else {
             return Err(self.wrong("chunks are missing"));

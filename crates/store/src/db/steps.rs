@@ -2,9 +2,9 @@
 
 use crate::error::StoreError;
 
-/// A value costs one more step for each of so many bytes, because its checksum is verified.
+/// Reading a value costs one extra step per this many bytes, because its checksum is verified.
 const BYTES_PER_STEP: usize = 1024;
-/// When an entry visits a longer value again, it pays for this length.
+/// When a log entry visits a longer value again, it is charged for only this length.
 pub(super) const LONG_VALUE: usize = 64 << 10;
 
 /// The steps taken so far, and how many are allowed.
@@ -17,9 +17,9 @@ pub struct Steps {
 impl Steps {
     /// No limit.
     pub const UNLIMITED: Self = Self::at_most(u64::MAX);
-    /// The price of finding a key, or the start of a range.
+    /// The cost of finding a key, or the start of a range.
     pub const SEEK: u64 = 16;
-    /// The price of counting the keys of a range.
+    /// The cost of counting the keys of a range.
     pub const COUNT: u64 = 32;
 
     /// A budget of `limit` steps.
@@ -34,20 +34,14 @@ impl Steps {
         self.taken
     }
 
-    /// Takes `steps` more steps.
-    ///
-    /// # Errors
-    /// `OverBudget`.
+    /// Charges `steps` to the budget, and fails with `OverBudget` if that exceeds the limit.
     #[inline]
     pub fn charge(&mut self, steps: u64) -> Result<(), StoreError> {
         self.taken += steps;
         if self.taken > self.limit { Err(StoreError::OverBudget) } else { Ok(()) }
     }
 
-    /// Takes the step over a pair with this value.
-    ///
-    /// # Errors
-    /// `OverBudget`.
+    /// Charges for visiting a pair with this value, as [`Steps::charge`] does.
     #[inline]
     pub fn charge_pair(&mut self, value: &[u8]) -> Result<(), StoreError> {
         self.charge(1 + (value.len() / BYTES_PER_STEP) as u64)

@@ -11,11 +11,12 @@
 //! Long keys and values are in overflow pages (`page.rs`). Each run of overflow pages belongs to
 //! exactly one cell.
 //!
-//! A branch of a tree that readers count has the number of keys below each child ([`KeyCount`]).
-//! Each change corrects the numbers on its way, and a page that splits or merges is counted. In a
-//! database of format 2 all numbers are unknown. `count.rs` finds them out after the upgrade.
+//! In trees that support range counts, a branch stores the number of keys below each child
+//! ([`KeyCount`]). Each change updates the counts along its path, and a page is recounted when it
+//! splits or merges. A database of format 2 has no counts; `count.rs` computes them after the
+//! upgrade.
 //!
-//! Left out: moving cells between neighbours that do not fit one page, and parent pointers: the
+//! Out of scope: moving cells between neighbours that do not fit one page, and parent pointers: the
 //! path is remembered on the way down.
 
 #![deny(clippy::indexing_slicing)]
@@ -48,7 +49,7 @@ pub(crate) trait PageSource {
     fn name(&self) -> &str;
 }
 
-/// The error for a damaged page.
+/// The error for a corrupt page.
 pub(crate) fn corrupt(name: &str, page: u64, why: &str) -> StoreError {
     StoreError::Corrupt {
         file: name.to_owned(),
@@ -100,7 +101,8 @@ fn compare<S: PageSource>(
     }
 }
 
-/// The order of slices. Most keys differ within a few words, so a call of `memcmp` costs more.
+/// Compares slices lexicographically. Most keys differ within a few words, so this is cheaper than
+/// calling `memcmp`.
 #[inline]
 #[expect(clippy::big_endian_bytes, reason = "such words sort as their bytes do")]
 fn compare_bytes(mut left: &[u8], mut right: &[u8]) -> Ordering {
@@ -218,7 +220,7 @@ pub(crate) struct TreeWriter<'a, B: PageSource> {
     pub(crate) base: &'a B,
     pub(crate) batch: &'a mut PageBatch,
     pub(crate) space: &'a mut Allocator,
-    /// Does the tree have the number of keys below each child?
+    /// Whether branches store a key count for each child.
     pub(crate) has_counts: bool,
 }
 
@@ -244,15 +246,14 @@ impl<B: PageSource> PageSource for TreeWriter<'_, B> {
     }
 }
 
-/// A value to be stored.
 #[derive(Clone, Copy, Debug)]
 enum NewValue<'a> {
     Bytes(&'a [u8]),
-    /// Pages that another cell had until now.
+    /// Overflow pages moved from another cell.
     Run(OverflowRun),
 }
 
-/// The way from the root to a leaf: for each branch its page and the index of the child that was
+/// The path from the root to a leaf: for each branch its page and the index of the child that was
 /// taken.
 type Path = Vec<(u64, usize)>;
 
@@ -267,7 +268,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         self.put_value(root, key, NewValue::Bytes(value))
     }
 
-    /// Stores the long value `run`, which no other cell has, under `key`.
+    /// Stores the long value `run`, which no other cell references, under `key`.
     pub(crate) fn put_run(
         &mut self,
         root: &mut Root,
@@ -467,7 +468,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         Ok(page)
     }
 
-    /// Corrects the number of keys in the branches on the way to a leaf.
+    /// Updates the key counts of the branches on the path to a leaf.
     fn count_change(&mut self, path: &[(u64, usize)], change: Change) -> Result<(), StoreError> {
         if self.has_counts {
             for &(page, index) in path {
@@ -486,7 +487,8 @@ impl<B: PageSource> TreeWriter<'_, B> {
         view.keys(kind).ok_or_else(|| damaged(self, &view))
     }
 
-    /// Counts the leaves beside the one for `key`, and stores their numbers and the sums above.
+    /// Counts the keys in the leaf for `key` and in its siblings, and updates the counts in their
+    /// ancestors.
     pub(crate) fn count_leaves(&mut self, root: &mut Root, key: &[u8]) -> Result<(), StoreError> {
         if root.height < 2 {
             return Ok(());

@@ -1,7 +1,7 @@
 //! A batch of applied entries. Its changes become visible all at once.
 //!
 //! Every read of a batch is charged in [`Steps`], so a caller can limit the work of any code that
-//! reads through it. The price depends only on keys and values, never on how pages hold them.
+//! reads through it. The cost depends only on keys and values, never on the page layout.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -26,11 +26,11 @@ pub struct Txn<'a> {
     batch: PageBatch,
     roots: [Root; ROOTS],
     state: DbState,
-    /// Did every change succeed? A batch with a half-done change must not be published.
+    /// False once a change has failed halfway. Such a batch must not be published.
     whole: bool,
     steps: Steps,
-    /// The keys of the long values that visits have paid for within the current budget. The checksum
-    /// of a value is verified once.
+    /// Keys of the long values already charged to the current budget. A value's checksum is
+    /// verified only once.
     paid: BTreeSet<(u8, Vec<u8>)>,
     is_preview: bool,
 }
@@ -88,26 +88,17 @@ impl Txn<'_> {
     }
 
     /// The value of a key, including the changes of this batch.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn get(&mut self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.with_value(tree, key, <[u8]>::to_vec)
     }
 
     /// The length of the value of a key. Does not read a long value.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn size(&mut self, tree: Tree, key: &[u8]) -> Result<Option<usize>, StoreError> {
         self.steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| Ok(tree::find(work, root, key)?.map(|value| value.len())))
     }
 
     /// Passes the value of a key to `look`, without copying it.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn with_value<T>(
         &mut self,
         tree: Tree,
@@ -121,17 +112,14 @@ impl Txn<'_> {
         })
     }
 
-    /// Prepares quick access to these keys, and passes their short values to `found`. It may leave
-    /// out any of them.
+    /// Prefetches the pages of these keys and passes their inline values to `found`. Best effort:
+    /// any key may be skipped.
     pub fn prefetch(&mut self, tree: Tree, keys: &[impl AsRef<[u8]>], found: impl FnMut(&[u8])) {
         drop(self.change(tree, |work, root| Ok(prefetch(work, root, keys, found))));
     }
 
     /// Copies up to `most` keys between two bounds with their values, in order and including the
     /// changes of this batch.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn collect(
         &mut self,
         tree: Tree,
@@ -150,9 +138,6 @@ impl Txn<'_> {
 
     /// Calls `visit` with the keys between two bounds and their values, in order or in `reverse` and
     /// including the changes of this batch, until it returns `false`.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn visit(
         &mut self,
         tree: Tree,
@@ -180,9 +165,6 @@ impl Txn<'_> {
 
     /// Calls `visit` with the keys between two bounds and the lengths of their values, like
     /// [`Txn::visit`]. Does not read long values.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn visit_sizes(
         &mut self,
         tree: Tree,
@@ -204,15 +186,12 @@ impl Txn<'_> {
         self.steps.charge(0)
     }
 
-    /// Stores the numbers of keys that are unknown beside the leaf for `key`.
+    /// Fills in the unknown key counts of the leaf for `key` and its siblings.
     pub(super) fn count_leaves(&mut self, tree: Tree, key: &[u8]) -> Result<(), StoreError> {
         self.change(tree, |work, root| work.count_leaves(root, key))
     }
 
     /// Counts the keys between two bounds, up to `most`.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn count(
         &mut self,
         tree: Tree,
@@ -257,9 +236,9 @@ impl Txn<'_> {
         self.change(tree, |work, root| work.delete(root, key))
     }
 
-    /// Moves a value that has pages of its own to another tree and key, without reading or writing
-    /// these pages. All values longer than [`VALUE_INLINE`](super::VALUE_INLINE) have some. Returns
-    /// `false` if this one has none or does not exist; nothing changes then.
+    /// Moves a value stored in overflow pages to another tree and key, without reading or writing
+    /// those pages. All values longer than [`VALUE_INLINE`](super::VALUE_INLINE) are stored that
+    /// way. Returns `false` and changes nothing if the value is inline or missing.
     ///
     /// # Errors
     /// As for [`Txn::delete`].
@@ -279,7 +258,7 @@ impl Txn<'_> {
         Ok(true)
     }
 
-    /// The state that is published with this batch, to be changed.
+    /// Mutable access to the state that is published with this batch.
     pub fn state_mut(&mut self) -> &mut DbState {
         &mut self.state
     }
@@ -314,7 +293,8 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Makes this a batch that is only run for its results, and then dropped. It has no savepoints.
+    /// Turns this batch into a dry run, which is dropped instead of committed. Savepoints have no
+    /// effect.
     #[must_use]
     pub fn preview(mut self) -> Self {
         self.is_preview = true;
@@ -344,8 +324,8 @@ impl Txn<'_> {
             return Err(StoreError::Invalid { file, why });
         }
         if self.state.rules > Rules::FIRST && self.db.current.state.rules == Rules::FIRST {
-            // Checkpoints count the keys from now on (`count.rs`). A changed page makes the first one
-            // due, even if no client writes.
+            // Checkpoints count keys from now on (`count.rs`). Dirty one page to trigger the first
+            // checkpoint even if no client writes.
             self.change(Tree::Kv, |work, root| match root.page {
                 0 => Ok(()),
                 _ => work.make_root_private(root),

@@ -1,9 +1,8 @@
-//! The one walk over the trees of a database that verifies everything: the order of the keys, the
-//! height of the trees, how many keys a branch counts below each child, every checksum, and that each
-//! page is either free or referred to exactly once.
+//! A full verification of the trees: key order, tree height, the key counts in branches, every
+//! checksum, and that each page is either free or referenced exactly once.
 //!
-//! It does not end at damage. A damaged page costs only the keys below it, and every intact key is
-//! reported on the way.
+//! The walk continues after corruption. A corrupt page loses only the keys below it, and every
+//! intact key is reported.
 
 use super::allocator::Bitmap;
 use super::meta::{BitmapRun, Root, SLOTS};
@@ -15,10 +14,10 @@ use crate::disk::map::PAGE;
 use crate::finding::{Finding, Severity};
 use raft::types::Rules;
 
-/// What a walk counted.
+/// Totals from a walk over one checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
-    /// Its number.
+    /// The checkpoint's sequence number.
     pub seq: u64,
     /// The state of the state machine, except for its trees.
     pub state: DbState,
@@ -36,14 +35,14 @@ pub struct Checkpoint {
     pub whole: bool,
 }
 
-/// Is called for everything that a walk finds. Returning `false` ends the walk.
+/// Callbacks for a walk. Returning `false` stops the walk.
 pub trait DbVisitor {
     /// An intact key and its value. Within a tree, keys come in order.
     fn pair(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> bool;
-    /// Damage that was found.
+    /// Reports corruption.
     fn wrong(&mut self, finding: Finding) -> bool;
-    /// Damage has cost the keys from `low` on and below `high`. Some of them may have been reported
-    /// already, or follow.
+    /// Reports that keys in `low..high` were lost to corruption. Some keys in the range may still
+    /// be reported, before or after this call.
     fn lost(&mut self, _tree: Tree, _low: &[u8], _high: Option<&[u8]>) -> bool {
         true
     }
@@ -53,12 +52,12 @@ pub trait DbVisitor {
 
 pub(crate) struct DbWalk<'a, 's> {
     name: &'a str,
-    /// No page lies behind this one.
+    /// Exclusive upper bound of valid page numbers.
     end: u64,
     snapshot: &'a Snapshot,
     /// Only keys between these bounds are read.
     pub(crate) only: KeyRange<'a>,
-    /// The pages that are marked as used; `None`: the bitmap is damaged.
+    /// The pages that are marked as used; `None`: the bitmap is corrupt.
     used: Option<&'a Bitmap>,
     reached: Bitmap,
     pub(crate) about: Checkpoint,
@@ -73,8 +72,8 @@ pub(crate) struct DbWalk<'a, 's> {
 pub(crate) type KeyRange<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl<'a, 's> DbWalk<'a, 's> {
-    /// A walk over `snapshot`, whose pages are below `end`. `used`: the pages that are marked as used,
-    /// if that is known. `harm`: what damage costs.
+    /// A walk over `snapshot`, whose pages are below `end`. `used`: the pages that are marked as
+    /// used, if that is known. `harm`: the severity to report for corruption.
     pub(crate) fn new(
         snapshot: &'a Snapshot,
         end: u64,
@@ -184,7 +183,7 @@ impl<'a, 's> DbWalk<'a, 's> {
         self.go_on &= self.visitor.lost(self.tree, low.unwrap_or_default(), high);
     }
 
-    /// Is any key between these bounds wanted?
+    /// Whether these bounds overlap the requested range.
     fn is_wanted(&self, (low, high): KeyRange<'_>) -> bool {
         let (first, end) = self.only;
         let is_before = high.is_some_and(|high| first.is_some_and(|first| high <= first));
@@ -233,7 +232,7 @@ impl<'a, 's> DbWalk<'a, 's> {
         }
     }
 
-    /// Verifies the pages below a cell of `parent`, and the number of keys that it has for them.
+    /// Verifies the subtree below a cell of `parent`, and the cell's key count.
     fn child(&mut self, parent: u64, child: Child, level: u16, bounds: KeyRange<'_>) {
         let (entries, whole) = (self.entries, self.about.whole);
         self.about.whole = true;

@@ -6,8 +6,8 @@ use memmap2::MmapMut;
 
 use super::map::PAGE;
 
-/// From this size on, a run gets memory from the system itself. The system has it back when the run
-/// is dropped. An allocator would keep it until the thread that asked for it asks again.
+/// Runs of at least this size are mapped directly, so their memory returns to the operating system
+/// on drop. The allocator would retain it until the allocating thread allocates again.
 const MAPPED_MIN: usize = 256 << 10;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl HeapPage {
         Box::new(Self { memory: Memory::Heap(bytes) })
     }
 
-    /// As many pages as `bytes` need, with zeros behind them.
+    /// Copies `bytes` into a run of pages, padded with zeros.
     #[must_use]
     pub fn run(bytes: &[u8]) -> Box<Self> {
         let len = bytes.len().next_multiple_of(PAGE);

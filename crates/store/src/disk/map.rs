@@ -27,7 +27,8 @@ use crate::error::StoreError;
 /// SIGBUS: reading a mapped page fails with this signal, not with an error, if the disk cannot
 /// deliver the page or if the file was truncated. Pages are therefore probed before they are read
 /// for the first time, see [`Region::is_readable`]. If a page is lost later, the handler prints the
-/// name of the file and the offset and ends the process. The next one finds the page by its probe.
+/// name of the file and the offset and ends the process. After the restart, the probe detects the
+/// page.
 ///
 /// A signal handler may run at any moment on any thread, so it must neither lock nor allocate. The
 /// maps are therefore registered in a static table of atomics, together with the names of their
@@ -38,9 +39,9 @@ mod faults {
     use std::sync::Once;
     use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
-    /// Size of the table. A fault in a map that found no free slot is not named.
+    /// Size of the table. If it is full, faults in further maps are reported without a file name.
     const SLOTS: usize = 2048;
-    /// Bytes kept of a name: the last ones.
+    /// File names are truncated to this many trailing bytes.
     const NAME: usize = 120;
     /// Exit code for disk errors.
     const EXIT: i32 = 74;
@@ -205,7 +206,7 @@ mod raw {
         /// Declared first, so that it is dropped before the addresses are released.
         _noted: Option<faults::RegisteredMap>,
         map: MmapRaw,
-        /// The mapped file. Its length says how much of the map can have pages.
+        /// The mapped file. Only the part of the map within its length can have resident pages.
         file: Option<Arc<File>>,
     }
 
@@ -241,7 +242,7 @@ mod raw {
 
         /// Brings the pages into memory. `false`: reading one of them would raise SIGBUS.
         pub(crate) fn is_readable(&self, offset: usize, len: usize) -> bool {
-            // Kernels before 5.14 do not know this advice. They answer with another error.
+            // Kernels before 5.14 do not support this advice and return a different error.
             let advised = self.map.advise_range(Advice::PopulateRead, offset, len);
             let lost = [libc::EFAULT, libc::EHWPOISON];
             advised.err().and_then(|error| error.raw_os_error()).is_none_or(|e| !lost.contains(&e))
@@ -308,7 +309,7 @@ mod raw {
 
 use raw::Raw;
 
-/// A reserved address range that shows a file, or anonymous memory for the simulated disk. Only the
+/// A reserved address range that maps a file, or anonymous memory for the simulated disk. Only the
 /// types of this module access its bytes.
 #[derive(Debug)]
 pub struct Memory {
@@ -317,7 +318,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Maps `file` read-only with `reserve` bytes of address space. Bytes behind the end of the
+    /// Maps `file` read-only with `reserve` bytes of address space. Bytes beyond the end of the
     /// file become readable when the file grows. `name` is used in error messages.
     pub(crate) fn of_file(file: &Arc<File>, reserve: u64, name: &str) -> io::Result<Self> {
         let len = usize::try_from(reserve).map_err(io::Error::other)?;
@@ -439,10 +440,7 @@ impl AppendMap {
         self.written.load(Ordering::Acquire) as u64
     }
 
-    /// Reads from the disk, past the page cache; see [`Region::read_disk`].
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Reads from the disk, bypassing the page cache; see [`Region::read_disk`].
     pub fn read_disk(&self, offset: u64, into: &mut [u8]) -> Result<bool, StoreError> {
         self.region.read_disk(offset, into)
     }
@@ -450,7 +448,7 @@ impl AppendMap {
     /// Makes a range durable with one `msync`.
     ///
     /// # Errors
-    /// `Io`; then the process must end.
+    /// `Io`; then the process must exit.
     pub fn sync(&self, offset: u64, len: u64) -> Result<(), StoreError> {
         self.region.sync(offset, len)
     }
@@ -478,7 +476,7 @@ impl Appender {
     /// Writes `bytes` at the mark and makes them readable.
     ///
     /// # Errors
-    /// `Io`; then the process must end.
+    /// `Io`; then the process must exit.
     ///
     /// # Panics
     /// If they do not fit the reserved address space. The log begins a new segment before that.
@@ -486,8 +484,8 @@ impl Appender {
         self.append_part(bytes, bytes.len())
     }
 
-    /// As [`Appender::append`]. If `bytes` begin a page, this writes zeros up to its end. For a part
-    /// of a page that is not in the cache, the kernel would first read the rest from the disk.
+    /// Like [`Appender::append`], but if the write starts a new page, pads that page with zeros.
+    /// For a partial write to an uncached page, the kernel would first read the rest from disk.
     ///
     /// # Errors
     /// As for [`Appender::append`].
@@ -514,7 +512,7 @@ impl Appender {
     /// Overwrites bytes above the mark without moving it: clears what a crash left there.
     ///
     /// # Errors
-    /// `Io`; then the process must end.
+    /// `Io`; then the process must exit.
     ///
     /// # Panics
     /// If `offset` is below the mark.
@@ -532,7 +530,7 @@ impl Appender {
 
 /// Bytes of a page, the unit in which the database reads, writes and allocates.
 pub const PAGE: usize = 4096;
-/// The table of pages is allocated in pieces of so many slots, each on first use.
+/// The page table is allocated lazily, in chunks of this many slots.
 const PIECE: usize = 4096;
 
 type Piece = Box<[AtomicPtr<HeapPage>]>;
@@ -570,7 +568,7 @@ const _: () = assert!(align_of::<HeapPage>() > 7, "marks are not addresses");
 /// noted with it. A pin with a greater number was created after that number was read. Both happen
 /// under the same mutex, so the later pin sees the slot as step 1 left it.
 ///
-/// [`FileWriter::shrink`] truncates the file only behind the last page that is in the file or may
+/// [`FileWriter::shrink`] truncates the file only after the last page that is in the file or may
 /// still be borrowed from it. So no slice ever reaches beyond the end of the file.
 #[derive(Debug)]
 pub struct PageMap {
@@ -581,7 +579,7 @@ pub struct PageMap {
     renamed: OnceLock<String>,
     pins: Mutex<Pins>,
     limbo: Mutex<VecDeque<Limbo>>,
-    /// Set when a reader finds a damaged page.
+    /// Set when a reader finds a corrupt page.
     suspect: AtomicBool,
 }
 
@@ -650,19 +648,19 @@ impl PageMap {
         FileWriter { map: Arc::new(map) }
     }
 
-    /// Records that a reader found a damaged page.
+    /// Records that a reader found a corrupt page.
     pub fn suspect(&self) {
         self.suspect.store(true, Ordering::Release);
     }
 
-    /// Lets the next reader verify the checksum of the page again.
+    /// Makes the next reader verify the checksum of the page again.
     pub fn set_doubtful(&self, page: u64) {
         if let Some(slot) = self.slot(page) {
             let _ = slot.compare_exchange(VERIFIED, FILE, Ordering::AcqRel, Ordering::Relaxed);
         }
     }
 
-    /// Did a reader find a damaged page?
+    /// Did a reader find a corrupt page?
     #[must_use]
     pub fn is_suspect(&self) -> bool {
         self.suspect.load(Ordering::Acquire)
@@ -790,17 +788,11 @@ impl PageMap {
     }
 
     /// Reads from the file, not from the map.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
         self.region.read_at(offset, into)
     }
 
-    /// Reads from the disk, past the page cache; see [`Region::read_disk`].
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Reads from the disk, bypassing the page cache; see [`Region::read_disk`].
     pub fn read_disk(&self, offset: u64, into: &mut [u8]) -> Result<bool, StoreError> {
         self.region.read_disk(offset, into)
     }
@@ -816,7 +808,7 @@ impl PageMap {
         let _ = self.renamed.set(name);
     }
 
-    /// Is no page from `page` on in the file, or still borrowed from it?
+    /// Whether all pages from `page` on are neither in the file nor still borrowed from it.
     fn is_clear_from(&self, page: u64) -> bool {
         let first = usize::try_from(page).expect("page fits memory");
         let mut slots =
@@ -892,7 +884,7 @@ impl Pin {
         self.id
     }
 
-    /// The map that it keeps.
+    /// The pinned map.
     #[must_use]
     pub fn map(&self) -> &Arc<PageMap> {
         &self.map
@@ -984,12 +976,12 @@ impl FileWriter {
         self.extend(page, bytes)
     }
 
-    /// Writes whole pages and extends the file if they lie behind its end, so that a new file is
+    /// Writes whole pages and extends the file if they lie beyond its end, so that a new file is
     /// written only once. [`FileWriter::sync_all`] makes the new length durable. If the disk is
     /// full, the file keeps its length.
     ///
     /// # Errors
-    /// `Io`; then the process must end, unless [`crate::is_no_space`] is true of it.
+    /// `Io`; then the process must exit, unless [`crate::is_no_space`] is true of it.
     ///
     /// # Panics
     /// If a page is readable in the file or may still be borrowed from it, and if the write would
@@ -1040,10 +1032,10 @@ impl FileWriter {
     }
 
     /// Extends the file to at least `len` bytes, durably. If the disk is full, the file keeps its
-    /// length; no page was ever behind its old end.
+    /// length; no page was ever beyond its old end.
     ///
     /// # Errors
-    /// `Io`; then the process must end, unless [`crate::is_no_space`] is true of it.
+    /// `Io`; then the process must exit, unless [`crate::is_no_space`] is true of it.
     pub fn grow(&mut self, len: u64) -> Result<(), StoreError> {
         let region = &*self.map.region;
         let old = region.len();
@@ -1055,14 +1047,14 @@ impl FileWriter {
     }
 
     /// Truncates the file to `pages` pages. Does nothing and returns `false` if the file is not
-    /// longer, or if a page behind them is in the file or may still be borrowed from it.
+    /// longer, or if a later page is in the file or may still be borrowed from it.
     ///
     /// # Errors
-    /// `Io`; then the process must end.
+    /// `Io`; then the process must exit.
     pub fn shrink(&mut self, pages: u64) -> Result<bool, StoreError> {
         let len = pages * PAGE as u64;
         // Only this type moves pages into the file, and `&mut self` excludes another call. So no
-        // page appears behind the new end before the file is truncated. Pages on the heap do not
+        // page appears beyond the new end before the file is truncated. Pages on the heap do not
         // depend on its length.
         let cut = self.map.region.len() > len && self.map.is_clear_from(pages);
         if cut {
@@ -1074,7 +1066,7 @@ impl FileWriter {
     /// Makes a range durable with one `msync`.
     ///
     /// # Errors
-    /// `Io`; then the process must end.
+    /// `Io`; then the process must exit.
     pub fn sync(&mut self, offset: u64, len: u64) -> Result<(), StoreError> {
         self.map.region.sync(offset, len)
     }
@@ -1082,7 +1074,7 @@ impl FileWriter {
     /// Makes all writes and the length of the file durable.
     ///
     /// # Errors
-    /// `Io`; then the process must end.
+    /// `Io`; then the process must exit.
     pub fn sync_all(&mut self) -> Result<(), StoreError> {
         self.map.region.sync_all()
     }

@@ -6,7 +6,7 @@
 //! in [`Region::memory`] when that call returns, and durable when a [`Region::sync`] of their range
 //! has returned. A file is mapped once, for the largest size it may reach, and the map never moves.
 //!
-//! Left out on purpose: retries. A failed operation is reported and ends the process.
+//! Out of scope: retries. A failed operation is reported and ends the process.
 
 pub(crate) mod heap;
 pub mod map;
@@ -61,9 +61,6 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
     /// Opens a file with at least `reserve` bytes of address space; `None`: the file does not
     /// exist. Drops the file from the page cache first, so that reads come from the disk.
-    ///
-    /// # Errors
-    /// `Io`.
     fn open(
         &self,
         path: &Path,
@@ -74,9 +71,6 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// As [`Disk::open`], but keeps the page cache. Only for files whose content is trusted only
     /// after a record proves that it was synced: after a successful sync the cache equals the disk.
     /// Reading hundreds of megabytes again would dominate the startup time.
-    ///
-    /// # Errors
-    /// `Io`.
     fn open_proven(
         &self,
         path: &Path,
@@ -87,9 +81,6 @@ pub trait Disk: Send + Sync + fmt::Debug {
     }
 
     /// Names of the files in `dir`, sorted. Empty if `dir` does not exist.
-    ///
-    /// # Errors
-    /// `Io`.
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError>;
 
     /// Creates `dir` and its parents durably, readable by the owner only.
@@ -101,21 +92,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Renames a file, also to another directory of the same file system. Replaces an existing
     /// file. To make it durable, call [`Disk::sync_dir`] for the new directory and then for the old
     /// one: in the other order a crash could lose both names.
-    ///
-    /// # Errors
-    /// `Io`.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), StoreError>;
 
     /// Removes a file; maps of it stay valid. Durable after [`Disk::sync_dir`].
-    ///
-    /// # Errors
-    /// `Io`.
     fn remove(&self, path: &Path) -> Result<(), StoreError>;
 
     /// Makes created, renamed and removed names in `dir` durable.
-    ///
-    /// # Errors
-    /// `Io`.
     fn sync_dir(&self, dir: &Path) -> Result<(), StoreError>;
 
     /// Free bytes on the file system of `dir`; `None`: unknown.
@@ -123,12 +105,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
         None
     }
 
-    /// All bytes of the file system of `dir`; `None`: unknown.
+    /// Total size of the file system of `dir`, if known.
     fn total_bytes(&self, _dir: &Path) -> Option<u64> {
         None
     }
 
-    /// Makes `path` a file that occupies `len` bytes of the disk, whatever is in them.
+    /// Preallocates `len` bytes of disk space for the file `path`. Its content is unspecified.
     ///
     /// # Errors
     /// `Io`; [`is_no_space`] tells whether the disk is too full for it.
@@ -163,18 +145,19 @@ pub trait Region: Send + Sync + fmt::Debug {
     /// Writes all of `bytes` at `offset` and extends the file if they reach beyond its end.
     ///
     /// # Errors
-    /// `Io`; then the process must end.
+    /// `Io`; then the process must exit.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), StoreError>;
 
-    /// Reads through the page cache, not through the map. Bytes that the disk cannot read are
-    /// damaged (`unreadable.rs`), and no error.
+    /// Reads through the page cache instead of the map. Unreadable sectors cause no error: they are
+    /// filled with bytes that fail any checksum (`unreadable.rs`).
     ///
     /// # Errors
     /// `Io`, also at the end of the file.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), StoreError>;
 
-    /// Reads from the disk, past the page cache. `false`: the file system cannot do that, so the
-    /// bytes may come from the cache. Unreadable bytes as for [`Region::read_at`].
+    /// Reads from the disk, bypassing the page cache. Returns `false` if the file system does not
+    /// support that, so the bytes may be cached. Unreadable sectors are handled as in
+    /// [`Region::read_at`].
     ///
     /// # Errors
     /// `Io`, also at the end of the file.
@@ -183,7 +166,7 @@ pub trait Region: Send + Sync + fmt::Debug {
     /// Makes a range durable with one `msync`.
     ///
     /// # Errors
-    /// `Io`; then the process must end, and no write to this file may be trusted.
+    /// `Io`; then the process must exit, and no write to this file may be trusted.
     fn sync(&self, offset: u64, len: u64) -> Result<(), StoreError>;
 
     /// Makes the whole file and its length durable. Needed after the file grew.
@@ -193,12 +176,9 @@ pub trait Region: Send + Sync + fmt::Debug {
     fn sync_all(&self) -> Result<(), StoreError>;
 
     /// Truncates the file, or extends it with a hole.
-    ///
-    /// # Errors
-    /// `Io`.
     fn set_len(&self, len: u64) -> Result<(), StoreError>;
 
-    /// Can the map deliver this range? Reading it would end the process otherwise.
+    /// Whether this range can be read through the map without raising SIGBUS.
     fn is_readable(&self, offset: u64, len: u64) -> bool {
         self.memory().is_readable(offset, len)
     }
@@ -209,9 +189,6 @@ pub trait Region: Send + Sync + fmt::Debug {
 
 /// Extends `region` to `len` by writing zeros, and makes them durable. The file system then has
 /// allocated all blocks, so a later sync of this range need not wait for its metadata.
-///
-/// # Errors
-/// `Io`.
 pub fn grow_with_zeros(region: &dyn Region, len: u64) -> Result<(), StoreError> {
     const CHUNK: u64 = 1 << 20;
     let mut at = region.len();
@@ -224,11 +201,8 @@ pub fn grow_with_zeros(region: &dyn Region, len: u64) -> Result<(), StoreError> 
     region.sync_all()
 }
 
-/// Passes on `written`, the result of a write that extended `region`. If it failed because the disk
-/// is full, first truncates the file to its length before the write, `old`.
-///
-/// # Errors
-/// That of `written`; `Io`.
+/// Returns `written`, the result of a write that extended `region`. If the write failed because the
+/// disk is full, first truncates the file back to its `old` length.
 pub fn undo_growth_if_full(
     region: &dyn Region,
     old: u64,
@@ -240,7 +214,7 @@ pub fn undo_growth_if_full(
     written
 }
 
-/// Is called for every sync and every map. The metrics implement it.
+/// Callbacks for every sync and every map, used for metrics.
 pub trait Observer: Send + Sync + fmt::Debug {
     /// A range was made durable.
     fn synced(&self, kind: FileKind, bytes: u64, took: Duration);
@@ -293,7 +267,7 @@ impl LinuxDisk {
     }
 }
 
-/// Does a file system that is always read-only, like squashfs and erofs, refuse a sync so?
+/// Whether this is how a read-only file system, such as squashfs or erofs, rejects a sync.
 fn cannot_sync(error: &std::io::Error) -> bool {
     [libc::EINVAL, libc::EROFS].map(Some).contains(&error.raw_os_error())
 }
@@ -369,8 +343,8 @@ impl Disk for LinuxDisk {
             // A process that was killed may have created `dir` without syncing its parent. If the
             // parent cannot even be opened, this program did not create `dir` in it.
             return match File::open(&above).map(|_| self.sync_dir(&above)) {
-                // Nor if it is on a file system that nobody can write to, such as the image of a
-                // container. `dir` is then a volume of its own.
+                // The same holds if the parent is on a read-only file system, such as a container
+                // image. `dir` is then a separate volume.
                 Ok(Err(StoreError::Io { source, .. })) if cannot_sync(&source) => Ok(()),
                 Ok(synced) => synced,
                 Err(_) => Ok(()),
@@ -508,9 +482,8 @@ struct LinuxRegion {
 /// Alignment of `O_DIRECT` reads, in memory and in the file.
 const SECTORS: usize = 4096;
 
-/// Opens the file once more with `O_DIRECT`. Uses the file descriptor instead of the name, because
-/// the file may have been renamed or removed. `None`: the file system refuses, or takes the flag and
-/// reads from the cache all the same.
+/// Reopens the file with `O_DIRECT`, by descriptor because it may have been renamed or removed.
+/// Returns `None` if the file system rejects or ignores the flag.
 fn open_direct(file: &File) -> Option<File> {
     if !reads_directly(file) {
         return None;
@@ -522,8 +495,8 @@ fn open_direct(file: &File) -> Option<File> {
         .ok()
 }
 
-/// ext4 with `data=journal`, encrypted and verified files take `O_DIRECT` and ignore it. statx(2)
-/// tells since Linux 6.1: the alignment is 0 then.
+/// ext4 accepts but ignores `O_DIRECT` with `data=journal`, encryption or fs-verity. Since Linux
+/// 6.1, statx(2) reports an alignment of 0 in these cases.
 fn reads_directly(file: &File) -> bool {
     let wanted = StatxFlags::DIOALIGN;
     let found = rustix::fs::statx(file, "", rustix::fs::AtFlags::EMPTY_PATH, wanted);
@@ -588,12 +561,12 @@ impl Drop for LinuxRegion {
     }
 }
 
-/// Largest write behind the end of a file, and thereby the size of its folios in the page cache.
+/// Maximum size of a write that extends a file, which determines its folio size in the page cache.
 const FOLIO: u64 = 16 << 10;
 
 /// How many of `len` bytes to write at once, at offset `at` of a file that ends at `end`.
 ///
-/// Writes behind the end of a file create new folios in the page cache, and the kernel makes them
+/// Writes beyond the end of a file create new folios in the page cache, and the kernel makes them
 /// as long as the write. Later it checks every block of a folio whenever one page of it is written
 /// or synced. A page in a long folio costs ten times as much as one in a short folio.
 fn piece(at: u64, len: usize, end: u64) -> usize {
@@ -643,8 +616,8 @@ impl Region for LinuxRegion {
                 return Ok(true);
             }
         }
-        // The next best: drop the range from the page cache. That works for clean pages that are
-        // not mapped by any process.
+        // Fallback: drop the range from the page cache. That works for clean pages that are not
+        // mapped by any process.
         let len = std::num::NonZeroU64::new(into.len() as u64);
         rustix::fs::fadvise(&*self.file, offset, len, rustix::fs::Advice::DontNeed)
             .map_err(|errno| StoreError::io("fadvise", &self.name)(errno.into()))?;

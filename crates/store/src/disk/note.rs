@@ -1,4 +1,4 @@
-//! Small files that exist whole or not at all.
+//! Small marker files that are replaced atomically.
 //!
 //! A file holds `MMNT`, the length and the CRC-32C of the content, and the content. It is written
 //! under another name and renamed when it is durable.
@@ -15,9 +15,6 @@ const HEADER: usize = 12;
 const MAX: u64 = 64 << 10;
 
 /// Writes the content of the file `path` durably.
-///
-/// # Errors
-/// `Io`.
 pub fn write_note(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let unfinished = &*beside(path, "new");
     let dir = parent(path);

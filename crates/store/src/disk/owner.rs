@@ -1,5 +1,5 @@
-//! The owner of new files. A restore, an import or a check is often run as root. The service, which
-//! is another user, must be able to open what that leaves in its folder.
+//! Ownership of new files. Restores, imports and checks often run as root, but the service user
+//! must be able to open the files they leave in its data directory.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -7,13 +7,13 @@ use std::path::Path;
 
 use super::parent;
 
-/// Gives a file or folder of root to the owner of the folder that it is in. If that is not allowed,
-/// the file stays as it is.
+/// Changes the owner of a root-owned file or directory to the owner of its parent directory, if
+/// permitted.
 pub(crate) fn give_to_folder(path: &Path) {
     let Ok(folder) = fs::metadata(parent(path)) else { return };
     let is_roots = || fs::symlink_metadata(path).is_ok_and(|file| file.uid() == 0);
     if folder.uid() != 0 && is_roots() {
-        // Not root, or not allowed to. Then the service says whose files it found.
+        // Fails without the privilege. The service then reports the wrong owner itself.
         let _ = lchown(path, Some(folder.uid()), Some(folder.gid()));
     }
 }

@@ -1,8 +1,8 @@
-//! Room on the disk that is kept for the time when everything else is full.
+//! Disk space that is reserved for when the disk fills up.
 //!
-//! A full disk must not end a node, and deleting must still be possible. But a deletion is an entry
-//! of the log, and the next checkpoint writes the pages that it changed. So a file without any
-//! content occupies some room, and is removed when a checkpoint or the log finds none.
+//! A full disk must not stop the node, and deletes must still work. But a delete needs space for
+//! its log entry and for the pages that the next checkpoint writes. A ballast file therefore holds
+//! some space, and is removed when a checkpoint or the log runs out.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::error::{StoreError, is_no_space};
 
 /// The largest reserve.
 const MOST: u64 = 32 << 20;
-/// A small disk gives at most one `PART`th of itself.
+/// The reserve takes at most 1/`PART` of the disk.
 const PART: u64 = 8;
 
-/// A file that occupies room.
+/// A ballast file that holds disk space.
 #[derive(Debug)]
 pub struct Reserve {
     disk: Arc<dyn Disk>,
@@ -29,15 +29,15 @@ impl Reserve {
         Self { disk, path }
     }
 
-    /// How much room it occupies. `None`: the disk does not say how large it is.
+    /// The size of the reserve, or `None` if the disk size is unknown.
     #[must_use]
     pub fn bytes(&self) -> Option<u64> {
         self.disk.total_bytes(&parent(&self.path)).map(|total| (total / PART).min(MOST))
     }
 
-    /// Occupies the room. `false`: the disk is too full. It has to have twice as much, so that the
-    /// room that somebody has just freed is not taken away at once. A disk that does not say how
-    /// large it is needs no reserve.
+    /// Allocates the reserve. Returns `false` if the disk is too full: twice the reserve must be
+    /// free, so that newly freed space is not taken away immediately. A disk of unknown size needs
+    /// no reserve.
     ///
     /// # Errors
     /// `Io`, except for a full disk.
@@ -46,7 +46,7 @@ impl Reserve {
         let (Some(len), Some(free)) = (self.bytes(), self.disk.free_bytes(&dir)) else {
             return Ok(true);
         };
-        // What an earlier process occupied counts. It may be a part only.
+        // Reuse the file of an earlier process, which may be only partly allocated.
         let is_there = self.is_there(&dir)?;
         if !is_there && free < 2 * len {
             return Ok(false);
@@ -60,10 +60,7 @@ impl Reserve {
         }
     }
 
-    /// Frees the room. `false`: there was none.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Releases the reserve. Returns `false` if there was none.
     pub fn give_up(&self) -> Result<bool, StoreError> {
         let is_there = self.is_there(&parent(&self.path))?;
         if is_there {

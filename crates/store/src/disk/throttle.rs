@@ -1,13 +1,13 @@
 //! Throttling of large background writes.
 //!
-//! Checkpoints and compactions write hundreds of megabytes. Clients wait for the syncs of the log,
-//! and these would queue behind all of that in the disk. So a background job writes in pieces,
-//! syncs after every few of them, and pauses in between as long as its [`Throttle`] demands.
+//! Checkpoints and defragmentation write hundreds of megabytes. Log syncs, which clients wait for,
+//! would queue behind these writes. A background job therefore writes in chunks, syncs every few
+//! chunks, and pauses in between as its [`Throttle`] demands.
 //!
 //! When the disk is full, a job waits for space and tries again. Nothing is lost meanwhile, because
 //! the log has everything. A failed sync is never tried again: see `error.rs`.
 //!
-//! Left out: priorities of the kernel's I/O scheduler, which `none` and `mq-deadline` ignore.
+//! Out of scope: priorities of the kernel's I/O scheduler, which `none` and `mq-deadline` ignore.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ pub trait Throttle: Send + Sync + fmt::Debug {
     /// fastest with a single sync at the end.
     fn sync_every(&self) -> u64;
 
-    /// Gives up room that was kept for a full disk. `false`: there is none, or not for this job.
+    /// Releases the disk space reserve. Returns `false` if there is none or this job may not use
+    /// it.
     fn use_reserve(&self) -> bool {
         false
     }
@@ -45,7 +46,7 @@ pub trait Throttle: Send + Sync + fmt::Debug {
     /// Called after each successful write: the disk is not full, or no longer.
     fn has_room(&self) {}
 
-    /// Does the node stop, so that optional work must end?
+    /// Whether the node is shutting down, so that optional work must stop.
     fn is_ending(&self) -> bool {
         false
     }
@@ -97,8 +98,8 @@ impl Throttle for Unthrottled {
     }
 }
 
-/// The throttle of a compaction, based on another one. It pauses longer, because no client waits
-/// for a compaction. It fails when the disk is full, because the compaction itself takes the space.
+/// Wraps a throttle for defragmentation. It pauses longer, because no client waits for the job. It
+/// fails instead of waiting when the disk is full, because the job itself is using up the space.
 #[derive(Debug)]
 pub struct Background<'a>(pub &'a dyn Throttle);
 
@@ -106,7 +107,8 @@ pub struct Background<'a>(pub &'a dyn Throttle);
 const LONGER: u32 = 3;
 
 impl Throttle for Background<'_> {
-    /// Small pieces delay clients little. With long pauses they would take more than twice as long.
+    /// Small chunks barely delay clients, and long pauses would more than double the job's
+    /// duration.
     fn rest(&self, took: Duration) {
         let times = if self.sync_every() < SYNC_EVERY { 1 } else { LONGER };
         self.0.rest(took.saturating_mul(times));
@@ -116,7 +118,7 @@ impl Throttle for Background<'_> {
         self.0.sync_every()
     }
 
-    /// A new file is smaller than the old one, so the room comes back.
+    /// The new file is smaller than the old one, so the space is recovered afterwards.
     fn use_reserve(&self) -> bool {
         self.0.use_reserve()
     }
@@ -126,7 +128,7 @@ impl Throttle for Background<'_> {
     }
 }
 
-/// Repeats `work` until it succeeds, as long as it fails only because the disk is full.
+/// Retries `work` until it succeeds, as long as it fails only because the disk is full.
 fn retry_when_full(
     throttle: &impl Throttle,
     mut work: impl FnMut() -> Result<(), StoreError>,
@@ -147,10 +149,7 @@ fn retry_when_full(
     }
 }
 
-/// Lets a file grow from one length to another in steps. `grow` extends it to a length, durably.
-///
-/// # Errors
-/// Those of `grow`.
+/// Grows a file in throttled steps. `grow` must extend it durably to the given length.
 pub(crate) fn grow_in_steps(
     throttle: &impl Throttle,
     from: u64,
@@ -172,7 +171,7 @@ pub(crate) fn grow_in_steps(
 pub(crate) struct ThrottledWriter<P> {
     pub(crate) writer: FileWriter,
     throttle: P,
-    /// Pages written since the last sync lie in here.
+    /// `from..end` covers the pages written since the last sync.
     from: u64,
     end: u64,
     /// Bytes written since the last sync.
@@ -194,7 +193,7 @@ impl<P: Throttle> ThrottledWriter<P> {
         self.pieces(page, bytes, FileWriter::write)
     }
 
-    /// Writes pages and extends the file where they lie behind its end. A gap before them is filled
+    /// Writes pages and extends the file where they lie beyond its end. A gap before them is filled
     /// with zeros. [`ThrottledWriter::sync_all`] makes the new length durable.
     pub(crate) fn extend(&mut self, page: u64, bytes: &[u8]) -> Result<(), StoreError> {
         let mut end = self.writer.map().len() / PAGE as u64;

@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 const PIECE: usize = 2 << 20;
 
 /// Unmaps the first `mapped` bytes of `file` by calling `unmap(offset, len)` for each piece. No
-/// reader may use the map any more. If the file has no name left, truncates it in steps as well.
+/// reader may use the map any more. If the file has been unlinked, truncates it in steps as well.
 /// Errors need no handling: the kernel then does the rest at once, when the map and the file are
 /// closed.
 pub(crate) fn unmap_in_steps(

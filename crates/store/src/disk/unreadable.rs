@@ -1,14 +1,14 @@
-//! What the disk cannot read counts as damaged, like bytes with a wrong checksum.
+//! Treats unreadable sectors as corruption, like bytes with a wrong checksum.
 //!
-//! A bad sector says so in many ways, and again at each read. Callers have to handle damage anyway,
-//! and they find it by checksums. So a read does not fail because of such a sector. It delivers
-//! bytes that no checksum matches, and everything around them.
+//! A bad sector fails every read, with one of several error codes. Callers already detect and
+//! handle corruption through checksums. So instead of failing, a read fills the bad sector with
+//! bytes that match no checksum, and returns the surrounding data intact.
 
 use std::io;
 
-/// Bytes that are given up together. No disk has larger sectors, and the page cache reads no less.
+/// The unit of data loss. No disk has larger sectors, and the page cache reads no less.
 const SECTOR: usize = 4096;
-/// What stands for a byte that cannot be read. Zeros would mean "never written".
+/// The filler for unreadable bytes. Zeros would mean "never written".
 const LOST: u8 = 0xee;
 
 /// Does the error mean that the disk, or the file system, cannot deliver these bytes?
@@ -20,8 +20,7 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| CODES.contains(&code))
 }
 
-/// Fills `into` from `offset` on by calling `read`. Where that finds unreadable sectors, the bytes
-/// are damaged.
+/// Fills `into` from `offset` by calling `read`. Unreadable sectors are replaced with filler bytes.
 ///
 /// # Errors
 /// All other errors of `read`.

@@ -1,7 +1,7 @@
-//! Inspection of a database file that is not in use and may be damaged.
+//! Inspection of a database file that is not in use and may be corrupt.
 //!
-//! `db/walk.rs` verifies everything. A damaged page costs only the keys below it, and every intact key
-//! is reported on the way.
+//! `db/walk.rs` verifies everything. A corrupt page loses only the keys below it, and every intact
+//! key is reported on the way.
 
 use std::path::Path;
 
@@ -56,7 +56,7 @@ impl DbInspector {
     /// Opens the file; `None`: it does not exist. Reports damage of the meta pages to `findings`.
     ///
     /// # Errors
-    /// `Io` if the operating system does not allow reading. No content of the file is an error.
+    /// `Io` if the file cannot be read. Invalid content is a finding, never an error.
     pub fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -146,7 +146,7 @@ impl DbInspector {
         }
     }
 
-    /// The state of a checkpoint, whose pages may be damaged. `None`: there is no such checkpoint.
+    /// The state of a checkpoint, whose pages may be corrupt. `None`: there is no such checkpoint.
     #[must_use]
     pub fn snapshot(&self, which: WhichCheckpoint) -> Option<Snapshot> {
         Some(Snapshot::at(self.map.map(), self.meta(which)?))
@@ -203,7 +203,7 @@ impl DbInspector {
         DbWalk::new(snapshot, self.len / PAGE as u64, used, harm, visitor)
     }
 
-    /// The pages that are marked as used; `None`: the bitmap is damaged.
+    /// The pages that are marked as used; `None`: the bitmap is corrupt.
     fn bitmap(&self, meta: &Meta, snapshot: &Snapshot) -> Option<Bitmap> {
         let run = meta.bitmap;
         let len = usize::try_from(run.pages).ok()?.checked_mul(PAGE)?;

@@ -1,9 +1,9 @@
 //! Inspection of a log that is not in use and may be damaged.
 //!
 //! The rules are those of `log/recovery.rs`, and the code that tells a torn end from damage is the
-//! same. But where recovery stops, the inspection goes on. Behind a damaged payload it continues
-//! with the next frame, whose position follows from the header. Behind a damaged header it
-//! continues with the next batch that has the salt of the segment and the right position.
+//! same. But where recovery stops, the inspection continues. After a damaged payload it continues
+//! with the next frame, whose position follows from the header. After a damaged header it continues
+//! with the next batch that has the salt of the segment and the right position.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,7 +34,7 @@ const LOST_MAX: u64 = 1 << 24;
 /// Reads the log in `dir`. Calls `progress` with the number of bytes after each part.
 ///
 /// # Errors
-/// `Io` if the operating system does not allow reading. No content of the files is an error.
+/// `Io` if a file cannot be read. Invalid content is a finding, never an error.
 pub fn inspect_log(
     disk: &dyn Disk,
     dir: &Path,
@@ -410,8 +410,8 @@ impl LogWalk<'_> {
         }
     }
 
-    /// Handles the place `start`, where no batch is. Moves on to the next batch behind damage.
-    /// `false`: there is none.
+    /// Handles an offset `start` that holds no valid batch, by skipping to the next batch after the
+    /// corruption. Returns `false` if there is none.
     fn go_on_behind(&mut self, open: &mut OpenSegment<'_>, start: u64) -> bool {
         let name = open.map.name();
         if open.newest {
@@ -437,8 +437,8 @@ impl LogWalk<'_> {
         true
     }
 
-    /// Checks the end of the newest segment. `None`: there is nothing, or a batch that was never
-    /// acknowledged. Otherwise the reason why it is damage.
+    /// Checks the tail of the newest segment. Returns `None` if it is empty or holds a torn,
+    /// unacknowledged batch. Otherwise returns why it is corrupt.
     fn tail(&mut self, open: &OpenSegment<'_>) -> Option<String> {
         let durable = self.saved.map_or(0, |saved| saved.durable);
         let clean = self.saved.is_some_and(|saved| saved.clean);

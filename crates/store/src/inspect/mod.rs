@@ -3,7 +3,7 @@
 //! reported and everything intact can be read. `scrub.rs` compares the files of a running node with
 //! their checksums.
 //!
-//! Left out: repair, and what damage means for the cluster. The node's offline tools know that.
+//! Repair, and judging the effect on the cluster, belong to the node's offline tools.
 
 mod db;
 mod log;
@@ -28,7 +28,7 @@ pub use crate::finding::{Finding, Findings, Severity};
 pub use db::{DbInspector, MetaSlot, WhichCheckpoint};
 pub use log::inspect_log;
 
-/// Stands for the location of an entry that cannot be read.
+/// The placeholder location of an unreadable entry.
 pub(super) const LOST: FrameLocation = FrameLocation { segment: u32::MAX, eighths: 0 };
 
 /// An intact slot of `hard.state`.
@@ -44,7 +44,7 @@ pub struct Slot {
     pub durable: u64,
     /// The last entry before that position.
     pub last: LogId,
-    /// Did the node stop in good order?
+    /// Whether the node shut down cleanly.
     pub clean: bool,
     /// The snapshot whose installation was interrupted.
     pub install: Option<PendingInstall>,
@@ -69,7 +69,7 @@ pub struct Segment {
     pub first: Option<LogId>,
     /// The last intact entry.
     pub last: Option<LogId>,
-    /// Does it have a seal, so that the next segment continues the log?
+    /// Whether the segment is sealed, so that the log continues in the next one.
     pub sealed: bool,
 }
 
@@ -92,14 +92,14 @@ pub struct LogReport {
     pub commit: Index,
     /// The newest term and vote in the slots and batches.
     pub hard: HardState,
-    /// A description of the torn end. It is no damage, because none of its entries was
+    /// A description of the torn tail. This is not corruption, because none of its entries was
     /// acknowledged.
     pub torn: Option<String>,
     /// Number of entries that cannot be read.
     pub lost: u64,
-    /// Remarks that are not damage.
+    /// Observations that do not indicate corruption.
     pub notes: Vec<String>,
-    /// All damage.
+    /// All corruption found.
     pub findings: Findings,
     pub(super) locations: VecDeque<FrameLocation>,
     pub(super) maps: Vec<Arc<AppendMap>>,

@@ -41,7 +41,7 @@ fn format_path(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// A copy of a file in memory, in which the bytes that the disk cannot read are damaged.
+/// Copies a file into memory, replacing unreadable sectors with filler bytes.
 fn copy(file: &File, reserve: u64, len: u64) -> io::Result<Memory> {
     const PIECE: usize = 1 << 20;
     let memory = Memory::anonymous(reserve)?;
@@ -115,8 +115,8 @@ impl Disk for ReadOnlyDisk {
         Ok(())
     }
 
-    /// Keeps nodes away from the files. Other tools may read them at the same time. Does not change
-    /// the lock file.
+    /// Takes a shared lock, which excludes nodes but not other read-only tools. Does not modify the
+    /// lock file.
     fn lock(&self, path: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
         let name = format_path(path);
         let found = File::open(path).or_else(|error| {

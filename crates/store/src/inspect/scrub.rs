@@ -3,14 +3,14 @@
 //!
 //! A bit on the disk can flip while the cache still has the intact page. Without the scrubber that
 //! is noticed only when the cache has dropped the page, and by then the copies of the other nodes
-//! may be damaged too.
+//! may be corrupt too.
 //!
 //! It reads the headers, batches and frames of all segments of the log, and of the current one up
 //! to the durable position. Of the database it reads the last durable checkpoint, which it pins.
 //! Every page is compared with the checksum in its parent: after a lost write the disk has an old
 //! page, whose own checksum matches.
 //!
-//! Left out: repair, and the hard state, which is read at every start and written often.
+//! Out of scope: repair, and the hard state, which is read at every start and written often.
 
 use std::fmt;
 use std::io;
@@ -71,7 +71,7 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// The damaged file.
+    /// The corrupt file.
     #[must_use]
     pub fn file(&self) -> &str {
         match self {
@@ -117,7 +117,8 @@ pub struct ScrubProgress {
     pub db_bytes: u64,
     /// Damage that was found.
     pub findings: Vec<Finding>,
-    /// Some bytes may have come from the page cache, because the file system cannot read past it.
+    /// Some bytes may have come from the page cache, because the file system does not support
+    /// direct I/O.
     pub cached: bool,
     /// Everything was read.
     pub done: bool,
@@ -135,7 +136,7 @@ pub struct Scrub {
     done: ScrubProgress,
 }
 
-/// A part of the checkpoint that has still to be read.
+/// A part of the checkpoint that has yet to be read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PendingRead {
     Meta,
@@ -253,8 +254,8 @@ impl Scrub {
         Ok(())
     }
 
-    /// Reports damage from `offset` to the current position of the segment. Only if frames of the
-    /// log are there: the entries may have been replaced, repaired elsewhere, or compacted away.
+    /// Reports corruption from `offset` to the segment's current position, but only if live frames
+    /// are affected. Entries there may have been superseded, repaired elsewhere or truncated.
     fn report(&mut self, segment: &ScrubbedSegment, offset: u64) {
         let file = name_of(&segment.map);
         let runs = self.log.lock().runs_within(segment.number, offset..segment.at);
@@ -284,7 +285,7 @@ impl Scrub {
             Err(error) if is_lost(&error) => None,
             Err(error) => return Err(error),
         };
-        // Reading on needs the salt, and the map may still have it.
+        // Continuing needs the salt, which may still be intact in the page cache.
         let mapped = map.bytes(0, PAGE).and_then(SegmentHeader::decode);
         let damaged = on_disk.is_none();
         let Some(header) = on_disk.or(mapped) else {
@@ -314,7 +315,7 @@ impl Scrub {
         Ok(())
     }
 
-    /// Reports that both copies of a segment header are damaged. That affects all entries of the
+    /// Reports that both copies of a segment header are corrupt. That affects all entries of the
     /// segment.
     fn report_header(&mut self, number: u32, map: &AppendMap) {
         let runs = self.log.lock().runs_within(number, 0..u64::MAX);
@@ -375,7 +376,7 @@ fn meta_is_whole(pinned: &PinnedCheckpoint, done: &mut ScrubProgress) -> Result<
     }
     // A later checkpoint may be writing the page right now. A write changes the cache before it
     // changes the disk. So if the cache still has the old page, no write was in progress and the
-    // disk is damaged.
+    // disk is corrupt.
     pinned.map.read_at(at, &mut bytes)?;
     Ok(good(&bytes).is_some_and(|meta| meta.seq > pinned.meta.seq))
 }
@@ -395,8 +396,7 @@ pub(crate) fn run_is_whole(run: &OverflowRun, read: ReadFile<'_>) -> Result<bool
     Ok(crc == run.crc)
 }
 
-/// Verifies a page against the checksum in its parent, and adds what it refers to to the pending
-/// reads.
+/// Verifies a page against the checksum in its parent, and queues the pages that it references.
 pub(crate) fn page_below(
     (page, crc, level): (u64, u32, u16),
     todo: &mut Vec<PendingRead>,
@@ -436,7 +436,7 @@ enum StepResult {
     More,
     /// The end of the segment.
     End,
-    /// Damage. The position behind it is in `at`. `last` is the last affected entry, if known.
+    /// Corruption, which ends at `at`. `last` is the last affected entry, if known.
     Damaged { offset: u64, last: Option<Index> },
 }
 

@@ -28,7 +28,7 @@ impl<'a> Batches<'a> {
         Some((head, frames))
     }
 
-    /// All places behind `start` and before `end` with the valid header of a batch.
+    /// All offsets after `start` and before `end` that hold a valid batch header.
     pub(crate) fn behind(
         self,
         start: u64,

@@ -42,14 +42,14 @@ pub struct Frame<'a> {
     pub payload: &'a [u8],
     /// Bytes of the whole frame, with padding.
     pub size: usize,
-    /// Checksum of the payload. It matches.
+    /// The verified checksum of the payload.
     pcrc: u32,
 }
 
 /// Why bytes are not a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// There are fewer bytes than a header has, or than the header says.
+    /// The input is shorter than a header, or than the length in the header.
     #[error("cut short")]
     Short,
     /// The header is damaged, so none of its fields can be trusted.
@@ -145,9 +145,6 @@ impl FrameHeader {
 }
 
 /// Decodes the header of the first frame in `input`.
-///
-/// # Errors
-/// `Short` or `Header`.
 pub(crate) fn head(input: &[u8]) -> Result<FrameHeader, FrameError> {
     let header = input.first_chunk::<HEADER>().ok_or(FrameError::Short)?;
     let (_, covered) = header.split_at(4);
@@ -171,9 +168,6 @@ pub(crate) fn head(input: &[u8]) -> Result<FrameHeader, FrameError> {
 }
 
 /// Decodes the first frame in `input`. Does not check its chain hash.
-///
-/// # Errors
-/// See [`FrameError`].
 pub fn decode(input: &[u8]) -> Result<Frame<'_>, FrameError> {
     let head = head(input)?;
     let FrameHeader { id, kind, chain, size, time_ms, .. } = head;
@@ -240,7 +234,7 @@ impl<'a> Iterator for Frames<'a> {
     }
 }
 
-/// Consecutive frames that were checked as [`Frames`] does, so that nobody has to do it again.
+/// Consecutive frames that have passed the checks of [`Frames`] and need not be verified again.
 #[derive(Clone, Debug, Default)]
 pub struct Verified<'a> {
     bytes: &'a [u8],
@@ -251,7 +245,7 @@ impl<'a> Verified<'a> {
     /// Checks all frames in `bytes`.
     ///
     /// # Errors
-    /// What is wrong with the first frame that is not right.
+    /// The error of the first invalid frame.
     pub fn new(bytes: &'a [u8]) -> Result<Self, FrameError> {
         Ok(Self { bytes, frames: Frames::new(bytes).collect::<Result<_, _>>()? })
     }

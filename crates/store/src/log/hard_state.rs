@@ -2,7 +2,7 @@
 //!
 //! The file has four slots of one page each. A save writes slots 0 and 1 or slots 2 and 3,
 //! alternately, and syncs them. So the other pair always has the previous state. The newest valid
-//! slot counts. If the disk loses one slot, its twin has the same content. Little-endian, in each
+//! slot wins. If the disk loses one slot, its twin has the same content. Little-endian, in each
 //! slot:
 //!
 //! | bytes    | field | meaning |
@@ -74,7 +74,7 @@ pub(crate) struct SavedState {
     pub(crate) last: LogId,
     /// The chain hash of `last`.
     pub(crate) chain: u64,
-    /// The node stopped in good order, so no batch can be torn.
+    /// The node shut down cleanly, so no batch can be torn.
     pub(crate) clean: bool,
     pub(crate) install: Option<PendingInstall>,
     /// Set if acknowledged entries may be missing. None of them is later than this one.
@@ -142,7 +142,7 @@ impl HardStateFile {
         Ok(file)
     }
 
-    /// Creates the file under another name and renames it, so that it exists whole or not at all.
+    /// Creates the file atomically, by writing a temporary file and renaming it.
     fn create(disk: &dyn Disk, path: &Path, identity: Identity) -> Result<Self, StoreError> {
         let draft = path.with_extension("tmp");
         if disk.open(&draft, FileKind::Log, SLOTS * SLOT)?.is_some() {
@@ -168,7 +168,7 @@ impl HardStateFile {
         Ok(file)
     }
 
-    /// Writes the state to the pair of slots with the older one. Returns the range to be synced.
+    /// Overwrites the older pair of slots with the current state. Returns the range to sync.
     pub(crate) fn write(&mut self) -> Result<(u64, u64), StoreError> {
         self.sequence += 1;
         let pair = self.sequence % 2 * 2;
@@ -273,7 +273,7 @@ fn encode_members(members: &NotedMembers, bytes: &mut [u8]) {
     bytes[160..164].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Decodes the members; `None`: damaged or not saved. No input causes a panic.
+/// Decodes the members; `None`: damaged or not saved. Never panics.
 fn decode_members(bytes: &[u8; SLOT_BYTES]) -> Option<NotedMembers> {
     let len = usize::try_from(half(bytes, 164)?).ok().filter(|len| *len > 0)?;
     let end = MEMBERS_AT.checked_add(len)?;
@@ -305,8 +305,8 @@ pub(crate) fn read_slots(
     Ok(slots)
 }
 
-/// Decodes a slot; `None`: damaged. Numbers that no node can reach count as damage, even if the
-/// checksum matches. No input causes a panic.
+/// Decodes a slot, or returns `None` if it is corrupt. Impossibly large numbers count as corruption
+/// even if the checksum matches. Never panics.
 fn decode(bytes: &[u8; COVERED]) -> Option<(u64, SavedState)> {
     let word = |at: usize| word(bytes, at);
     let half = |at: usize| half(bytes, at);
@@ -338,7 +338,8 @@ fn decode(bytes: &[u8; COVERED]) -> Option<(u64, SavedState)> {
         amnesia: (flags & AMNESIA != 0).then_some(lost),
     };
     let sequence = word(16)?;
-    // These numbers are counted on from here by this file, the log and the protocol.
+    // This file, the log and the protocol increment these numbers, so they must be far from
+    // overflow.
     let counted = [sequence, saved.hard.term.0, saved.durable, saved.last.index.0];
     counted.iter().all(|number| *number <= REACHABLE).then_some((sequence, saved))
 }

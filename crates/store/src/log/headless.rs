@@ -1,8 +1,8 @@
 //! Batches whose headers are lost.
 //!
-//! Small batches share a sector, so an unreadable one takes several headers. The entries are still
-//! known if all their frames are intact, or if the next batch tells by its first index how many
-//! there were. Then they are counted.
+//! Small batches share a sector, so one unreadable sector destroys several headers. The entries can
+//! still be identified if all their frames are intact, or by counting up to the first index of the
+//! next batch.
 
 use super::frame;
 use super::recovery::RecoveredLog;
@@ -42,8 +42,8 @@ impl RecoveredLog {
         Ok(true)
     }
 
-    /// Names the entries between the last one and the next batch with a header. `false`: that
-    /// header does not tell them.
+    /// Infers the ids of the entries between the last known entry and the next batch with an intact
+    /// header. Returns `false` if that header does not determine them.
     ///
     /// A lost batch may have replaced entries that were read before. Then the next batch does not
     /// continue their chain, or the entry in it has another term than the last one that was read.
@@ -59,7 +59,7 @@ impl RecoveredLog {
         let Some((next, batch)) = others.next() else { return Ok(false) };
         let first = scan.prev.index.next();
         let Some(lost) = batch.first.0.checked_sub(first.0) else { return Ok(false) };
-        // With both chains it is certain that nothing was replaced if nothing is missing.
+        // If no entry is missing, both chain hashes are needed to prove that none was replaced.
         if batch.prev_chain.is_none() || (lost == 0 && scan.chain.is_none()) {
             return Ok(false);
         }

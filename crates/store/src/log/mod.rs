@@ -45,10 +45,11 @@ pub use recovery::is_log_file;
 use segment::{ALIGN, BATCH, BatchHeader, HEADER, MARK, REPAIR, SEAL, SEAL_SPACE, SegmentHeader};
 use spare::SpareSegments;
 
-/// From this size on, the frames of a batch are written apart from its header.
+/// Frames of at least this total size are written separately from their batch header, to avoid a
+/// copy.
 const COPY_MAX: usize = 64 << 10;
 
-/// If the disk has no room for a segment, one of 1/`SHORT_PART` of its length may do.
+/// If a full segment does not fit on the disk, the log tries 1/`SHORT_PART` of the length.
 const SHORT_PART: u64 = 16;
 
 /// Settings of a log.
@@ -58,8 +59,8 @@ pub struct LogOptions {
     pub dir: PathBuf,
     /// Bytes of a segment. A larger batch gets a larger segment.
     pub segment_bytes: u64,
-    /// Do other nodes have copies of the entries? If so, damaged entries are kept to be repaired.
-    /// Otherwise a log with damaged entries is refused.
+    /// Whether other nodes have copies of the entries. If so, damaged entries are kept for repair.
+    /// Otherwise opening a damaged log fails.
     pub repairable: bool,
 }
 
@@ -134,7 +135,7 @@ pub struct Log {
     pub(super) staged: StagedEntries,
     pub(super) mark_staged: bool,
     pub(super) reader: LogReader,
-    /// The entries that begin new rules, including staged ones.
+    /// The entries that activate new rules, including staged ones.
     pub(super) rules: BTreeMap<Index, Rules>,
     /// Ranges of damaged entries, a copy of what the reader has.
     pub(super) damaged: Vec<(Index, Index)>,
@@ -175,7 +176,7 @@ impl SyncJob {
     /// Waits until the disk has the batch.
     ///
     /// # Errors
-    /// `Io`: the process must end, and no entry of the batch may be acknowledged.
+    /// `Io`: the process must exit, and no entry of the batch may be acknowledged.
     pub fn run(self) -> Result<Synced, StoreError> {
         if let Some((region, offset, len)) = self.hard {
             region.sync(offset, len)?;
@@ -194,7 +195,7 @@ impl SyncJob {
 }
 
 /// A random number for a new segment, which keys the checksums of its batch headers. Clients cannot
-/// guess it, so no value can contain bytes that pass for a batch.
+/// guess it, so no value can contain bytes that could be mistaken for a batch.
 fn salt(header: &Identity, sequence: u64) -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one((header.incarnation, sequence))
@@ -213,8 +214,8 @@ impl Log {
         fresh: impl FnOnce() -> Identity,
     ) -> Result<(Self, Recovered), StoreError> {
         disk.make_dir(&options.dir)?;
-        // An earlier process may have changed names without syncing the directory. Recovery relies
-        // on the names it finds, so a power loss must not undo them.
+        // An earlier process may have created, renamed or removed files without syncing the
+        // directory. Recovery relies on the names it finds, so a power loss must not undo them.
         disk.sync_dir(&options.dir)?;
         recovery::refuse_without_hard_state(&*disk, &options.dir)?;
         let mut hard = HardStateFile::open(&*disk, &options.dir.join("hard.state"), fresh)?;
@@ -365,7 +366,7 @@ impl Log {
         self.hard_staged || self.mark_staged || !self.staged.entries.is_empty()
     }
 
-    /// Sets the commit index to be noted in the next batch.
+    /// Sets the commit index to be recorded in the next batch.
     pub fn set_commit(&mut self, commit: Index) {
         self.commit = commit;
     }
@@ -374,8 +375,9 @@ impl Log {
     /// makes it durable. `None`: nothing was staged.
     ///
     /// # Errors
-    /// `Io`: the process must end, unless [`crate::is_no_space`] is true of it. Then there was no
-    /// room for the next segment, everything is still staged, and the caller may try again.
+    /// `Io`: the process must exit, unless the error satisfies [`crate::is_no_space`]. In that case
+    /// the next segment did not fit on the disk, everything is still staged, and the caller may
+    /// retry.
     ///
     /// # Panics
     /// If the job of the batch before was not passed to [`Log::synced`].
@@ -462,7 +464,7 @@ impl Log {
             prev_chain,
         };
         let gap = usize::try_from(start - offset).expect("below the alignment");
-        // One write is faster. But long entries would need their memory twice.
+        // A single write is faster, but copying large entries would double their memory use.
         let (with_header, rest) =
             if frames.len() < COPY_MAX { (frames, &[][..]) } else { (&[][..], frames) };
         let mut bytes = Vec::with_capacity(gap + BATCH + with_header.len() + PAGE);
@@ -506,7 +508,7 @@ impl Log {
         }
     }
 
-    /// Ends the segment durably. From then on, damage in it cannot be the result of an interrupted
+    /// Seals the segment durably. From then on, damage in it cannot be the result of an interrupted
     /// write.
     pub(super) fn seal(&mut self) -> Result<(), StoreError> {
         let Some(active) = &self.active else { return Ok(()) };
@@ -546,12 +548,12 @@ impl Log {
         self.table_mut().segments.insert(number, map.clone());
         self.segments.push(SegmentFile { header, map, number });
         self.active = Some(ActiveSegment { header, appender, number });
-        // The header is synced before the segment gets its name.
+        // The header is synced before the segment is renamed into place.
         self.table_mut().durable = (number, HEADER);
         Ok(())
     }
 
-    /// Lets readers see how far the log is durable.
+    /// Publishes the durable position to readers.
     fn share_durable(&self) {
         let open = self.active.as_ref().map(|active| {
             let map = active.appender.map();
@@ -601,7 +603,7 @@ impl Log {
         self.reader.lock().base.index.next()
     }
 
-    /// The entries that begin new rules.
+    /// The entries that activate new rules.
     #[must_use]
     pub fn rules(&self) -> &BTreeMap<Index, Rules> {
         &self.rules
@@ -616,7 +618,7 @@ impl Log {
     /// Saves the members as of the applied entry `at`, durably, unless they are saved already.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn note_members(&mut self, at: LogId, membership: &[u8]) -> Result<(), StoreError> {
         let is_news = |noted: &NotedMembers| noted.membership != membership;
         if membership.is_empty() || !self.hard.members.as_ref().is_none_or(is_news) {

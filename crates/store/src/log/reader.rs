@@ -29,8 +29,7 @@ pub(crate) struct Damaged {
     pub(crate) head: Option<FrameHeader>,
 }
 
-/// Where each entry of the log is. The log changes it under a write lock that it holds only for
-/// moments.
+/// The location of each log entry. The log updates it under a briefly held write lock.
 #[derive(Debug, Default)]
 pub(crate) struct EntryTable {
     /// The entry before the first one of the log.
@@ -181,7 +180,7 @@ pub struct LogReader {
     pub(crate) table: Arc<RwLock<EntryTable>>,
 }
 
-/// Bytes of a segment. They keep it mapped.
+/// A byte range that keeps its segment mapped.
 struct Slice {
     map: Arc<AppendMap>,
     at: u64,

@@ -45,16 +45,16 @@ use raft::types::{HardState, Index, LogId, Rules};
 const PAGE: u64 = 4096;
 /// Bytes that are compared with zero at a time.
 const PIECE: usize = 4096;
-/// An upper bound for every sequence number, position and index. No log comes near it, so counting
-/// on from a smaller number never overflows.
+/// An upper bound for every sequence number, position and index. No log comes near it, so
+/// incrementing a smaller number never overflows.
 pub(crate) const REACHABLE: u64 = 1 << 62;
 
-/// What was found so far.
+/// The log as recovered so far.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredLog {
     pub(crate) table: EntryTable,
     pub(crate) segments: Vec<SegmentFile>,
-    /// Segments that precede a reset of the log. None of their entries counts.
+    /// Segments that precede a reset of the log. Their entries are obsolete.
     superseded: Vec<SegmentFile>,
     pub(crate) active: Option<ActiveSegment>,
     pub(crate) next_sequence: u64,
@@ -86,9 +86,6 @@ pub(crate) enum RecoveryOutcome {
 }
 
 /// Reads the log in `dir`. Corrupt segments are an error unless other nodes have copies.
-///
-/// # Errors
-/// `Corrupt`, `Foreign`, `Io`.
 pub(crate) fn recover(
     disk: &dyn Disk,
     dir: &Path,
@@ -117,9 +114,6 @@ pub(crate) fn recover(
 /// Fails if there are segments but no `hard.state`. That file is created before the first segment,
 /// so it was lost, and with it term and vote. A node that forgot its vote could vote twice in a
 /// term.
-///
-/// # Errors
-/// `Corrupt`, `Io`.
 pub(crate) fn refuse_without_hard_state(disk: &dyn Disk, dir: &Path) -> Result<(), StoreError> {
     let names = disk.list(dir)?;
     let segments = names.iter().any(|name| sequence_of(name).is_some());
@@ -137,7 +131,7 @@ pub fn is_log_file(name: &str) -> bool {
     name == "hard.state" || sequence_of(name).is_some()
 }
 
-/// Is this one of those files before it got its name?
+/// Whether this is the temporary file of a segment or of `hard.state`.
 fn is_draft(name: &str) -> bool {
     name.strip_suffix(".tmp")
         .is_some_and(|stem| stem == "hard" || is_log_file(&format!("{stem}.seg")))
@@ -157,8 +151,8 @@ fn sweep(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StoreError> {
     Ok(sequences)
 }
 
-/// Makes a segment with unreadable sectors one with damaged bytes, which can be mapped. The others
-/// have copies of its entries.
+/// Rewrites a segment with filler bytes in place of its unreadable sectors, so that it can be
+/// mapped. Other nodes have copies of the affected entries.
 fn replace_unreadable(
     disk: &dyn Disk,
     dir: &Path,
@@ -265,7 +259,6 @@ impl RecoveredLog {
             }
             self.settle(&map)?;
             if end.sealed {
-                // The seal may be in the cache alone, after a sync of it that failed.
                 let proven = end.proven.max(saved.durable);
                 // If the sync of the seal failed, the seal may be in the page cache only.
                 let (appender, from) = rewrite(map, &header, proven, end.at)?;
@@ -275,9 +268,9 @@ impl RecoveredLog {
                 self.finish_newest(disk, dir, saved, (header, map, number), &end)?;
             }
         }
-        // They must be gone before the record of the installation is cleared: without that record
-        // they contradict the segments after them. The oldest is removed first, so that a crash
-        // never leaves a gap.
+        // Superseded segments must be removed before the record of the installation is cleared:
+        // without that record they contradict the segments after them. The oldest is removed first,
+        // so that a crash never leaves a gap.
         for segment in std::mem::take(&mut self.superseded) {
             disk.remove(&path_of(dir, segment.header.sequence))?;
             disk.sync_dir(dir)?;
@@ -310,8 +303,8 @@ impl RecoveredLog {
         self.segments.push(SegmentFile { header, map, number });
     }
 
-    /// Checks that a segment continues the log. The log begins anew at a segment after a snapshot
-    /// was installed, and where a crash interrupted a compaction.
+    /// Checks that a segment continues the log. The log restarts at a segment after a snapshot was
+    /// installed, and where a crash interrupted a truncation.
     fn next_segment(
         &mut self,
         header: &SegmentHeader,
@@ -396,7 +389,7 @@ impl RecoveredLog {
             return Ok(());
         }
         // The bytes that were read may be in the page cache only. They are written again and synced
-        // before they count.
+        // before recovery relies on them.
         let (mut appender, from) = rewrite(map, &header, proven, end.at)?;
         let mut synced_to = end.at;
         if let Some(dirty) = dirty {
@@ -411,7 +404,7 @@ impl RecoveredLog {
     }
 }
 
-/// Writes again what is not proven durable, up to byte `end`. Returns the offset where that begins.
+/// Rewrites the bytes up to `end` that are not proven durable. Returns the offset of the first one.
 fn rewrite(
     map: AppendMap,
     header: &SegmentHeader,
@@ -426,10 +419,10 @@ fn rewrite(
     Ok((appender, from))
 }
 
-/// The end of the last byte behind `at` that is not zero; `None`: all are zero.
+/// The offset just past the last non-zero byte after `at`, or `None` if all are zero.
 pub(crate) fn dirty_end(map: &AppendMap, at: u64) -> Option<u64> {
-    // Reads forwards, because the disk reads ahead. Combines the bytes of a piece instead of
-    // testing each, because nearly all are zero.
+    // Reads forwards to benefit from readahead. ORs the bytes of each chunk instead of testing them
+    // one by one, because nearly all are zero.
     let len = usize::try_from(map.written() - at).ok()?;
     let pieces = map.bytes(at, len)?.chunks(PIECE).zip((at..).step_by(PIECE));
     let dirty = pieces.filter(|(piece, _)| piece.iter().fold(0, |any, byte| any | byte) != 0);
@@ -438,8 +431,8 @@ pub(crate) fn dirty_end(map: &AppendMap, at: u64) -> Option<u64> {
     Some(from + last as u64 + 1)
 }
 
-/// Decides whether the place behind the last intact batch is torn (`None`) or corrupt (the reason).
-/// See the module.
+/// Decides whether the data after the last intact batch is torn (`None`) or corrupt (the reason).
+/// The module documentation has the rules.
 pub(crate) fn classify(
     map: &AppendMap,
     header: &SegmentHeader,

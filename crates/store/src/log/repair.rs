@@ -1,5 +1,5 @@
 //! Repair of damaged entries with copies from other nodes, and the record that acknowledged entries
-//! are lost for good (*amnesia*).
+//! are lost permanently (*amnesia*).
 //!
 //! A copy may come from any node and is checked before it is used. It is the original if its chain
 //! hash equals the one in the damaged entry's header, or if the next entry continues from it: the
@@ -27,8 +27,8 @@ impl Log {
         self.damaged.first().copied()
     }
 
-    /// The first range of damaged entries that ends at or after `index`, without what lies before
-    /// `index`.
+    /// The first range of damaged entries that ends at or after `index`, clamped to start no
+    /// earlier than `index`.
     #[must_use]
     pub fn damaged_from(&self, index: Index) -> Option<(Index, Index)> {
         let at = self.damaged.partition_point(|(_, last)| *last < index);
@@ -45,7 +45,7 @@ impl Log {
 
     /// Marks entries that were found damaged on the disk while the node runs. Their ids come from
     /// the map, which still has them. No reader gets these entries until they are repaired. An
-    /// entry whose header the map does not show is skipped, because its id is unknown.
+    /// entry whose header is also damaged in the map is skipped, because its id is unknown.
     pub fn mark_damaged(&mut self, first: Index, last: Index) {
         {
             let mut table = self.table_mut();
@@ -64,12 +64,12 @@ impl Log {
         self.count_damaged();
     }
 
-    /// Takes copies of damaged entries: frames as other nodes have them, from anywhere in the log.
-    /// Writes those that are proven to be the originals, durably, and returns their number. Ignores
-    /// all others, and everything behind bytes that are not a frame.
+    /// Repairs damaged entries from other nodes' frames, which may come from anywhere in the log.
+    /// Durably writes those that are proven identical to the originals, and returns how many.
+    /// Ignores the other frames, and stops at the first bytes that do not decode.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     ///
     /// # Panics
     /// If entries are staged or a batch is being synced.
@@ -120,8 +120,8 @@ impl Log {
     }
 
     /// Writes two empty batches. The second one is in the next sector, because the sector with the
-    /// end of the last entry may be the one that gets damaged. If there is no room for them, seals
-    /// the segment, which proves the same.
+    /// end of the last entry may be the one that gets damaged. If they do not fit, seals the
+    /// segment, which proves the same.
     pub(crate) fn write_mark(&mut self) -> Result<Option<(Arc<AppendMap>, u64, u64)>, StoreError> {
         let Some(active) = &self.active else { return Ok(None) };
         let map = active.appender.map().clone();
@@ -159,7 +159,7 @@ impl Log {
     /// Records durably that acknowledged entries may be missing, and moves on to a new term.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn begin_amnesia(&mut self) -> Result<(), StoreError> {
         let newest = self.written().term;
         self.note_durable();
@@ -169,7 +169,7 @@ impl Log {
     /// Records durably that no acknowledged entry is missing any more.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn end_amnesia(&mut self) -> Result<(), StoreError> {
         self.hard.saved.amnesia = None;
         self.note_durable();

@@ -1,15 +1,15 @@
-//! What can be saved of a damaged part of the log.
+//! Salvages entries from a damaged part of the log.
 //!
 //! A damaged entry is not lost as long as its id (term and index) is known. It remains part of the
 //! log, and a copy from another node can be checked against the id. The id is in the header of the
-//! frame. If that is damaged too, the neighbours tell it: the index follows by counting. The term
-//! is known if the entries before and after have the same one, or the entry before and the node
-//! when it wrote the batch.
+//! frame. If that is damaged too, it is inferred from the neighbours: the index follows by
+//! counting. The term is known if the entries before and after have the same one, or if the entry
+//! before has the term that the node was in when it wrote the batch.
 //!
-//! A value that a client chose may contain bytes that look like frames. So frames behind a damaged
-//! header are only used if their chain reaches an entry that no client can forge. That is the first
-//! entry of the next batch, whose header is keyed by the salt, or the entry that the header of the
-//! next segment names.
+//! A client's value may contain bytes that look like frames. So frames after a damaged header are
+//! only used if their chain reaches an entry that no client can forge. That is the first entry of
+//! the next batch, whose header is keyed by the salt, or the entry that the header of the next
+//! segment names.
 //!
 //! If ids are lost, the node has forgotten entries that it may have acknowledged. It first records
 //! that in the hard state (*amnesia*). Then it moves the untrusted segments to the quarantine
@@ -31,8 +31,8 @@ use crate::disk::map::AppendMap;
 use crate::error::StoreError;
 use raft::types::{Index, LogId, Term};
 
-/// Largest size of consecutive entries without headers. Only all of them together reach the entry
-/// that proves them, so one answer of another node must have room for all.
+/// Maximum total size of consecutive entries with lost headers. They can only be verified together,
+/// through the chain hash of the next entry, so all must fit in one response from another node.
 const HEADLESS_MAX: usize = 256 << 10;
 
 /// The part of the log that cannot be trusted.
@@ -51,7 +51,7 @@ pub(crate) struct LostTail {
 /// The entries of a damaged batch.
 pub(crate) struct SalvagedBatch {
     pub(crate) entries: Vec<ScannedEntry>,
-    /// Were entries found behind a damaged header? Then a later record has to confirm them.
+    /// Whether entries were found after a damaged header. A later record must confirm those.
     pub(crate) resynced: bool,
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn read_batch(
     Ok(SalvagedBatch { entries, resynced: found.is_some() })
 }
 
-/// Does at most the gap before the next batch follow?
+/// Whether only the padding before the next batch remains.
 fn is_end(frames: &[u8], at: usize) -> bool {
     let rest = frames.get(at..).unwrap_or_default();
     (rest.len() as u64) < ALIGN && rest.iter().all(|byte| *byte == 0xff)
@@ -146,7 +146,7 @@ fn run(
     (at, (prev, chain))
 }
 
-/// Finds the first frame behind `from` from which intact headers continue to the end of the batch.
+/// Finds the first frame after `from` from which intact headers continue to the end of the batch.
 fn resync(
     frames: &[u8],
     from: usize,
@@ -189,9 +189,6 @@ impl ScannedEntry {
 
 /// Recovers the log. Moves segments that cannot be trusted to the quarantine directory until the
 /// rest can be read. Also returns the reason and the names of these files.
-///
-/// # Errors
-/// Those of [`recovery::recover`].
 pub(crate) fn recover(
     disk: &dyn Disk,
     options: &LogOptions,
@@ -211,9 +208,6 @@ pub(crate) fn recover(
 }
 
 /// Records the amnesia and moves the untrusted segments away. Returns their names.
-///
-/// # Errors
-/// `Io`.
 pub(crate) fn quarantine(
     disk: &dyn Disk,
     dir: &Path,
@@ -238,7 +232,7 @@ pub(crate) fn quarantine(
         }
         let from = path_of(dir, sequence);
         let there = disk.list(&aside)?;
-        // An earlier file of the same name stays, because it is evidence too.
+        // Do not overwrite an earlier quarantined file, which is evidence too.
         let name = (0_u32..)
             .map(|copy| match copy {
                 0 => format!("{sequence:016x}.seg"),
@@ -262,8 +256,9 @@ fn newest_term(map: &AppendMap) -> Term {
     batches.map(|(_, batch)| batch.term).fold(header.prev.term, Term::max)
 }
 
-/// The last entry of a log that ends in this segment, or a later one. `None`: what was behind the
-/// last header is lost as well. `durable`: the log reached this position at least.
+/// An upper bound for the last entry of a log that ends in this segment. Returns `None` if data
+/// after the last readable header is also lost. The log is known to have reached position
+/// `durable`.
 fn last_entry(map: &AppendMap, durable: u64) -> Option<LogId> {
     let header = SegmentHeader::decode(map.bytes(0, 4096)?)?;
     let (mut last, mut end) = (header.prev, HEADER);
@@ -276,7 +271,7 @@ fn last_entry(map: &AppendMap, durable: u64) -> Option<LogId> {
         let frames = map.bytes(start + BATCH as u64, usize::try_from(batch.bytes).ok()?);
         let heads = Frames::new(frames?).filter_map(|frame| Some(frame.ok()?.id));
         let whole = heads.last().filter(|id| id.index == index);
-        // Nodes write no entry of a term that they have not reached.
+        // A node never writes an entry with a term newer than its own.
         let bound = LogId { term: batch.term, index };
         last = whole.or((batch.count == 0 && last.index == index).then_some(last)).unwrap_or(bound);
     }

@@ -11,17 +11,17 @@ use crate::disk::map::AppendMap;
 use crate::error::StoreError;
 use raft::types::{EntryKind, HardState, Index, LogId, Rules};
 
-/// The end of the log as read so far is only assumed. A later record has to confirm it.
+/// A tail of the log whose entries were inferred, and that a later record must confirm.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unconfirmed {
-    /// The first entry that is assumed.
+    /// The first inferred entry.
     pub(crate) first: Index,
     /// The segment with that entry, as in [`RecoveredLog::reading`].
     pub(crate) segment: (u64, u64),
     pub(crate) need: Confirmation,
 }
 
-/// What confirms assumed entries.
+/// The evidence needed to confirm inferred entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Confirmation {
     /// An entry or a header that has the chain hash of the last entry.
@@ -44,9 +44,9 @@ pub(crate) struct SegmentEnd {
 }
 
 impl RecoveredLog {
-    /// Reads all batches up to the end of the segment. Goes on behind a damaged batch if the ids of
-    /// all its entries are known. `saved` is given for the newest segment, which may end in a torn
-    /// batch.
+    /// Reads all batches up to the end of the segment. Continues after a damaged batch if the ids
+    /// of all its entries are known. `saved` is given for the newest segment, which may end in a
+    /// torn batch.
     pub(crate) fn scan(
         &mut self,
         map: &AppendMap,
@@ -107,7 +107,7 @@ impl RecoveredLog {
         Ok(true)
     }
 
-    /// Moves on behind a batch with a valid header.
+    /// Advances past a batch with a valid header.
     fn advance(&mut self, scan: &mut SegmentScan<'_>, start: u64, batch: &BatchHeader) {
         let state = HardState { term: batch.term, vote: batch.vote };
         if state.term >= self.batch_state.term {
@@ -146,8 +146,8 @@ impl RecoveredLog {
         }
     }
 
-    /// Compares the chain hash that a batch has of the entry before it. If that entry is damaged,
-    /// the hash is restored from the batch.
+    /// Checks the previous entry's chain hash against the copy in the batch header. If that entry
+    /// is damaged, restores its hash from the header.
     fn confirm_previous(
         &mut self,
         scan: &mut SegmentScan<'_>,
@@ -287,7 +287,8 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Handles the place `start`, where no intact batch is. `Ok(false)`: the log ends here.
+    /// Handles an offset `start` that holds no intact batch. Returns `Ok(false)` if the log ends
+    /// there.
     fn read_damaged(&mut self, scan: &mut SegmentScan<'_>, start: u64) -> Result<bool, StoreError> {
         let SegmentScan { map, header, .. } = *scan;
         let dirty = dirty_end(map, scan.end.at);
@@ -419,7 +420,7 @@ pub(crate) struct ScannedEntry {
     pub(crate) effect: Option<AppendEffect>,
     /// Set if the entry cannot be read.
     pub(crate) damage: Option<Damaged>,
-    /// Is the term certain? Always so with an intact header.
+    /// Whether the term is certain, which it always is with an intact header.
     pub(crate) term_known: bool,
 }
 

@@ -1,9 +1,9 @@
 //! The file format of a segment: its header, and the headers of the batches in it.
 //!
-//! A segment is filled with zeros and synced before it gets its name. So an append never waits for
-//! the metadata of the file system, and zeros mean "never written". The header is in the first 4096
-//! bytes. A second copy follows 2048 bytes later, so that one bad sector does not cost the segment.
-//! Little-endian:
+//! A segment is filled with zeros and synced before it is renamed into place. So an append never
+//! waits for the metadata of the file system, and zeros mean "never written". The header is in the
+//! first 4096 bytes. A second copy follows 2048 bytes later, so that one bad sector does not
+//! destroy the segment. Little-endian:
 //!
 //! | bytes  | field | meaning |
 //! |--------|-------|---------|
@@ -57,7 +57,7 @@ pub(crate) const HEADER: u64 = 4096;
 pub(crate) const BATCH: usize = 80;
 /// Batches begin at multiples of this.
 pub(crate) const ALIGN: u64 = 64;
-/// The unit that a disk writes, or loses, as a whole.
+/// The unit that a disk writes, or loses, atomically.
 pub(crate) const SECTOR: u64 = 512;
 /// Space that always remains for the seal.
 pub(crate) const SEAL_SPACE: u64 = BATCH as u64 + ALIGN;
@@ -76,7 +76,6 @@ pub(crate) const MARK: u32 = 4;
 /// Flag of a seal.
 pub(crate) const SEAL: u32 = 2;
 
-/// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) identity: Identity,
@@ -86,11 +85,10 @@ pub(crate) struct SegmentHeader {
     /// `None`: when the segment was begun, that entry and its header were damaged.
     pub(crate) prev_chain: Option<u64>,
     pub(crate) salt: u64,
-    /// The log was reset, so no entry of an earlier segment counts.
+    /// The log was reset, so all earlier segments are obsolete.
     pub(crate) anew: bool,
 }
 
-/// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub(crate) position: u64,
@@ -162,8 +160,7 @@ impl SegmentHeader {
         out
     }
 
-    /// Decodes the first page of a segment. `None`: both copies are damaged. No input causes a
-    /// panic.
+    /// Decodes the first page of a segment. `None`: both copies are damaged. Never panics.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         Self::decode_copy(bytes).or_else(|| Self::decode_copy(bytes.get(COPY..)?))
     }
@@ -222,7 +219,7 @@ impl SegmentHeader {
         let written = region.write_at(0, &self.encode());
         let written = written.and_then(|()| grow_with_zeros(&*region, len));
         if written.as_ref().is_err_and(is_no_space) {
-            // The unfinished file must not take the last room.
+            // Remove the partial file so that it does not use up the remaining disk space.
             drop(region);
             disk.remove(&draft)?;
             return Err(written.expect_err("just seen"));
@@ -253,7 +250,7 @@ impl BatchHeader {
         out
     }
 
-    /// Decodes the header of the batch at `position`; `None`: damaged. No input causes a panic.
+    /// Decodes the header of the batch at `position`; `None`: damaged. Never panics.
     pub(crate) fn decode(bytes: &[u8], salt: u64, position: u64) -> Option<Self> {
         let covered = bytes.get(8..BATCH)?;
         let crc = crc32c_append(crc32c(&salt.to_le_bytes()), covered);

@@ -25,7 +25,7 @@ pub(crate) struct SpareSegments {
     ready: Vec<Spare>,
     /// Is a [`SpareJob`] running?
     running: bool,
-    /// The disk had no room for the last one.
+    /// The last job failed because the disk was full.
     disk_full: bool,
     next: u64,
 }
@@ -53,7 +53,7 @@ pub struct SpareDone {
 }
 
 impl SpareDone {
-    /// Was there space for it? If not, ask for a job later.
+    /// Whether the spare was created. If not, the disk was full: retry later.
     #[must_use]
     pub fn is_made(&self) -> bool {
         self.made.is_some()
@@ -102,7 +102,7 @@ impl Log {
             return None;
         }
         (spares.running, spares.next) = (true, spares.next + 1);
-        // The unfinished file gets another extension, so the number is not part of the extension.
+        // The temporary file replaces the extension, so the number must come before it.
         let path = self.options.dir.join(format!("{PREFIX}{}.zeros", spares.next));
         Some(SpareJob { disk: self.disk.clone(), path, len: self.options.segment_bytes })
     }
@@ -114,7 +114,7 @@ impl Log {
         })
     }
 
-    /// Will the log soon need a segment that the disk has no room for?
+    /// Whether the log will soon need a segment that does not fit on the disk.
     #[must_use]
     pub fn lacks_spare(&self) -> bool {
         self.spares.disk_full && self.spares.ready.is_empty() && self.is_half_full()

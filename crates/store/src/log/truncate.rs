@@ -1,4 +1,4 @@
-//! Removing the front of the log: entries that a checkpoint of the database covers, or all entries
+//! Truncates the front of the log: entries that a checkpoint of the database covers, or all entries
 //! when a snapshot replaces the database.
 
 use super::hard_state::PendingInstall;
@@ -16,7 +16,7 @@ impl Log {
     /// the new first one, or `None` if no segment could be removed.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn compact(&mut self, upto: Index) -> Result<Option<LogId>, StoreError> {
         // The chain hash of the entry before the first one must be known.
         let keep = self.segments.iter().rposition(|SegmentFile { header, .. }| {
@@ -58,7 +58,7 @@ impl Log {
     /// Call it between [`Log::begin_install`] and [`Log::end_install`].
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn reset(&mut self, base: LogId, chain: u64) -> Result<(), StoreError> {
         assert!(self.syncing.is_none(), "no batch is on its way");
         self.staged = StagedEntries::default();
@@ -82,7 +82,7 @@ impl Log {
     /// Records durably that a snapshot is about to replace the database.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn begin_install(&mut self, install: PendingInstall) -> Result<(), StoreError> {
         self.hard.saved.install = Some(install);
         self.note_durable();
@@ -92,18 +92,18 @@ impl Log {
     /// Records durably that log and database agree again.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn end_install(&mut self) -> Result<(), StoreError> {
         self.hard.saved.install = None;
         self.note_durable();
         self.hard.save()
     }
 
-    /// Records durably that the node stops in good order. The next start then treats no damage as
-    /// an interrupted write.
+    /// Durably records a clean shutdown. The next recovery then treats any damage as corruption
+    /// instead of a torn write.
     ///
     /// # Errors
-    /// `Io`: the process must end.
+    /// `Io`: the process must exit.
     pub fn mark_clean(&mut self) -> Result<(), StoreError> {
         assert!(self.syncing.is_none() && !self.has_staged(), "everything is durable");
         self.hard.saved.clean = true;
