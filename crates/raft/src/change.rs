@@ -1,20 +1,21 @@
-//! Changes of the members (thesis 4).
+//! Membership changes (thesis 4).
 //!
-//! A change names the wanted configuration. If at most one voter changes, it takes one entry,
-//! because any majorities of the old and the new set share a node (4.1). Else it takes two entries
-//! (4.3). Under the first, the *joint* configuration, majorities of both sets must agree. Once that
-//! is committed, the second entry drops the old set. The leader at that time appends it without a
-//! request. So a change is completed even if its leader dies, unless its first entry is cut off.
+//! A change specifies the target configuration. If at most one voter changes, one entry suffices,
+//! because any majorities of the old and new sets overlap (4.1). Otherwise it takes two entries
+//! (4.3). The first is the *joint* configuration, which needs majorities of both sets. Once that is
+//! committed, the current leader appends the second entry by itself, which drops the old set. A
+//! change therefore completes even if its leader fails, unless its first entry is truncated.
 //!
 //! Only one change runs at a time, and none before the leader has committed an entry of its own
 //! term. Without that barrier two leaders could each change half of the cluster (Ongaro's
-//! correction of 2015). The leader also refuses a change after which a majority of voters would be
-//! silent, and a new voter that is far behind, because it would delay every commit.
+//! correction of 2015). The leader also rejects a change that would leave no reachable quorum, and
+//! a new voter that is far behind, because it would delay every commit.
 //!
-//! Two voters are worse than one, because the cluster stops if either of them does. So a single voter
-//! gives no vote to the second member before it can give one to a third as well.
+//! Two voters are less available than one, because the cluster stops if either fails. A
+//! single-voter cluster therefore postpones promoting a second member until it can promote a third
+//! as well.
 //!
-//! A leader that its own change removes leads until the change is committed, without counting
+//! A leader that removes itself keeps leading until the change is committed, without counting
 //! itself (4.2.2). Then it asks the most suitable voter to campaign. A removed node gets the commit
 //! index once more, so that it learns of its removal.
 
@@ -23,17 +24,17 @@ use super::progress::Progress;
 use super::types::{Index, LogId, Membership, NodeId};
 use super::{Raft, Role};
 
-/// The most entries that a node may lack to become a voter.
+/// Maximum lag, in entries, at which a learner can be promoted.
 const PROMOTE_LAG: u64 = 256;
-/// Election time-outs for which the leader tries to inform a removed node.
+/// How many election timeouts the leader keeps trying to notify a removed node.
 const LEAVING_TIMEOUTS: u32 = 4;
 
-/// What a learner waits for that is to vote.
+/// Why a learner's promotion is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitsFor {
-    /// It lacks entries.
+    /// The learner has not caught up.
     Log,
-    /// The only voter gives no vote to a second member without a third.
+    /// A single-voter cluster postpones promotion until a third member joins.
     ThirdMember,
 }
 
@@ -78,7 +79,7 @@ impl Raft {
         Ok(self.append_config(step_towards(current, target), out))
     }
 
-    /// Checks that this node leads, and that nothing under way forbids a change.
+    /// Checks that this node is the leader and that no operation in progress blocks a change.
     fn may_change(&self) -> Result<(), ChangeRefusal> {
         let Role::Leader(leader) = &self.role else {
             return Err(ChangeRefusal::NotLeader(self.leader()));
@@ -96,7 +97,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Is this node so far that it would not delay commits as a voter?
+    /// Whether node `id` has caught up enough not to delay commits as a voter.
     fn is_caught_up(&self, id: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         leader.progress.get(&id).is_some_and(|progress| {
@@ -106,8 +107,8 @@ impl Raft {
         })
     }
 
-    /// What this learner waits for before it gets its vote. `None`: it is not to get one, or this
-    /// node does not know.
+    /// Why this learner has not been promoted yet. `None` if no promotion is planned or this node
+    /// cannot tell.
     #[must_use]
     pub fn waits_for(&self, id: NodeId) -> Option<WaitsFor> {
         let current = self.members.current();
@@ -121,7 +122,7 @@ impl Raft {
         lacks_third.then_some(WaitsFor::ThirdMember)
     }
 
-    /// Does this node follow the leader, and was it heard within an election time-out?
+    /// Whether node `id` follows this leader and has responded within an election timeout.
     fn is_answering(&self, id: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         id == self.config.id
@@ -140,7 +141,7 @@ impl Raft {
         LogId { term: self.hard.term, index }
     }
 
-    /// Begins to send to new members. The leader goes on sending to removed ones for a while.
+    /// Starts replicating to new members. Removed members keep receiving messages for a while.
     fn follow_members(&mut self, before: &Membership, index: Index) {
         let now = self.members.current().clone();
         let own = self.config.id;
@@ -182,7 +183,7 @@ impl Raft {
         }
     }
 
-    /// Leaves the cluster to another leader, because this node was removed (thesis 4.2.2).
+    /// Steps down because this node was removed (thesis 4.2.2).
     fn resign(&mut self, out: &mut Effects) {
         let last = self.last().index;
         let Role::Leader(leader) = &self.role else { return };
@@ -232,7 +233,7 @@ impl Raft {
         target.learners.retain(|id| !next.contains(id));
         target.voters.extend(next);
         target.voters.sort_unstable();
-        // After a refusal the next tick tries again.
+        // If the change is rejected, the next tick retries it.
         let _refused = self.change_to(&target, out);
     }
 }

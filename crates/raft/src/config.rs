@@ -7,25 +7,25 @@ use super::types::{HardState, Index, LogId, Membership, NodeId};
 pub struct Config {
     /// The id of this node.
     pub id: NodeId,
-    /// Ticks without a leader before a follower campaigns. The time-out is drawn from
+    /// Ticks without a leader before a follower campaigns. The timeout is drawn from
     /// `election_ticks .. 2 * election_ticks` at every change of role (Raft 5.2).
     pub election_ticks: u32,
     /// Ticks between heartbeats of a leader.
     pub heartbeat_ticks: u32,
-    /// The most appends that are under way to one follower.
+    /// Maximum appends in flight to one follower.
     pub max_inflight: usize,
-    /// The most entries of one [`super::message::Replicate`].
+    /// Maximum entries in one [`super::message::Replicate`].
     pub max_batch_entries: u64,
-    /// The most payload bytes that wait for commit. A leader refuses proposals beyond that.
+    /// Maximum uncommitted payload bytes. The leader rejects further proposals.
     pub max_uncommitted_bytes: u64,
     /// The length of a lease, on the clock of [`super::message::Input::Clock`]. `None` switches
-    /// leases off. It must be shorter than the shortest election time-out: see
+    /// leases off. It must be shorter than the shortest election timeout: see
     /// [`super::Raft::holds_lease`].
     pub lease: Option<u64>,
-    /// The seed of the time-outs and of the ids of read requests. It must change with each start of
-    /// the node, so that a late answer to an earlier process matches no request.
+    /// Seeds the election timeouts and read request ids. It must differ on every start, so that a
+    /// late response to an earlier process matches no request.
     pub seed: u64,
-    /// The incarnation of this node's data folder. A node does not campaign if the cluster knows
+    /// The incarnation of this node's data directory. A node does not campaign if the cluster knows
     /// another incarnation of it, because that one may have voted.
     pub incarnation: Option<u64>,
 }
@@ -76,7 +76,7 @@ pub struct Restored {
     pub configs: Vec<(Index, Membership)>,
     /// The last entry that the state machine has applied.
     pub applied: Index,
-    /// The last entry that is known to be committed. The log must be whole up to it.
+    /// The last entry that is known to be committed. The log must be intact up to it.
     pub commit: Index,
     /// Set if this node lost entries that it had acknowledged: none of them was later than this
     /// one. It is [`LogId::end_of`] a term if only the term is known.

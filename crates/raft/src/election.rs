@@ -1,11 +1,11 @@
 //! Elections: pre-vote, vote, and the changes from one role to another.
 //!
-//! A node that hears no leader first asks the others whether they would vote for it. This pre-vote
-//! changes no state (thesis 9.6), so a node that was cut off does not return with a higher term and
-//! depose a leader that works. Only with a majority of promises does the node enter a new term and
-//! ask for votes. A voter refuses both requests if the candidate's log is behind its own, so that a
-//! winner has every committed entry (Raft 5.4.1). It also refuses both while it hears a leader,
-//! unless that leader asked for the election.
+//! A node that has not heard from a leader first asks the others whether they would vote for it.
+//! This pre-vote changes no state (thesis 9.6), so a partitioned node cannot return with a higher
+//! term and depose a healthy leader. Only with a quorum of pre-votes does the node start a new term
+//! and request votes. A voter rejects both requests if the candidate's log is behind its own, so
+//! the winner has every committed entry (Raft 5.4.1). It also rejects both while it is in contact
+//! with a leader, unless that leader requested the election.
 //!
 //! A vote is durable before a message mentions it: every message waits in [`super::io`] until the
 //! newest term and vote are on disk. A candidate counts its own vote by the same rule.
@@ -15,7 +15,7 @@ use super::quorum::Tally;
 use super::types::{HardState, Index, LogId, Membership, NodeId, Term};
 use super::{Ballots, Raft, Role};
 
-/// Election time-outs that a node without state waits for another leader.
+/// How many election timeouts a node that has lost its state machine waits before it campaigns.
 const LAST_RESORT: u32 = 4;
 
 impl Raft {
@@ -33,7 +33,7 @@ impl Raft {
         config.voters == [self.config.id] && config.outgoing.is_empty()
     }
 
-    /// Begins an election, because the election time-out has passed or the driver wants it.
+    /// Begins an election, because the election timeout has passed or the driver wants it.
     pub(super) fn campaign(&mut self, out: &mut Effects) {
         if self.is_leader() || (self.grants_lease() && !self.is_alone()) {
             return;
@@ -54,8 +54,9 @@ impl Raft {
             && (self.can_lead() || self.is_last_resort())
     }
 
-    /// Does this node have a whole log but no state, and did nobody else win for a while? Then the
-    /// others probably lack its last entries, and get them only from a leader.
+    /// Whether this node should campaign despite having lost its state machine: its log is intact
+    /// and no other node has won for a while. The others then probably lack its last entries, which
+    /// they can only get from a leader.
     fn is_last_resort(&self) -> bool {
         let timeout = self.config.election_ticks.saturating_mul(LAST_RESORT);
         self.has_whole_log() && self.elapsed >= timeout
@@ -73,7 +74,7 @@ impl Raft {
         self.members.possible(self.commit).any(rules)
     }
 
-    /// Has this node heard its leader within the shortest election time-out?
+    /// Whether this node has heard from its leader within the minimum election timeout.
     pub(super) fn hears_leader(&self) -> bool {
         match self.role {
             Role::Follower { leader } => {
@@ -94,10 +95,10 @@ impl Raft {
         candidate >= self.last()
     }
 
-    /// Has this node joined a cluster and received no entry yet? Then it must not vote. A founder
-    /// that lost its disk believes that it founds the cluster again, and asks for votes with an
-    /// empty log, which is not behind another empty log. A cluster does not need the vote of a
-    /// newcomer, which becomes a voter only when it has caught up.
+    /// Whether this node has joined a cluster but received no entry yet, and so must not vote. An
+    /// initial member that lost its disk tries to bootstrap again and requests votes with an empty
+    /// log, which a newcomer would consider up to date. The cluster never needs a newcomer's vote,
+    /// because it becomes a voter only after catching up.
     fn is_newcomer(&self) -> bool {
         self.last() == LogId::default() && !self.members.current().is_voter(self.config.id)
     }
@@ -115,7 +116,7 @@ impl Raft {
     }
 
     /// Becomes a candidate of a new term, and votes for itself (Raft 5.2). When term and vote are
-    /// durable, the requests leave and the node's own vote counts.
+    /// durable, the requests are sent and the node's own vote counts.
     fn become_candidate(&mut self, transfer: bool, out: &mut Effects) {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.refuse_read_requests(None, out);
@@ -142,8 +143,8 @@ impl Raft {
             self.forget_leader();
         }
         match std::mem::replace(&mut self.role, Role::Follower { leader }) {
-            // The timer goes on. Otherwise a candidate that cannot win would keep others from
-            // trying.
+            // Do not reset the timer, or a candidate that cannot win would keep others from
+            // campaigning.
             Role::Follower { leader: before } => {
                 if before != leader {
                     self.refuse_read_requests(leader, out);
@@ -157,13 +158,13 @@ impl Raft {
         }
     }
 
-    /// Forgets what the leader of the previous term has said.
+    /// Resets the state learned from the previous term's leader.
     fn forget_leader(&mut self) {
         self.seen_seq = 0;
         (self.agreed, self.leader_commit) = (Index(0), Index(0));
     }
 
-    /// Notes that the leader of this term is alive. Each of its messages does that.
+    /// Records contact with this term's leader. Called for each of its messages.
     pub(super) fn follow(&mut self, from: NodeId, out: &mut Effects) {
         match self.role {
             Role::Follower { leader: Some(leader) } => {
@@ -177,8 +178,7 @@ impl Raft {
             Role::Leader(_) => panic!("I1: {from} leads in our term {}", self.hard.term),
         }
         self.lease_ticks = 0;
-        // The time-out was shortened when the leader seemed gone, or lengthened by failed
-        // pre-votes.
+        // The timeout was shortened when the leader seemed gone, or lengthened by failed pre-votes.
         if self.elapsed >= self.config.election_ticks || self.pre_votes > 0 {
             self.pre_votes = 0;
             self.restart_timer();
@@ -195,8 +195,8 @@ impl Raft {
         }
     }
 
-    /// Answers whether this node would vote for `from` in `term`. A refusal carries the term of
-    /// this node, so that a candidate that is behind learns it.
+    /// Handles a pre-vote request from `from` for `term`. A rejection carries this node's term, so
+    /// that a stale candidate learns it.
     pub(super) fn pre_vote(&mut self, from: NodeId, term: Term, last: LogId) {
         let has_leader = self.hears_leader() || self.grants_lease();
         let granted = term > self.hard.term && !has_leader && self.is_up_to_date(last);
@@ -273,8 +273,8 @@ impl Raft {
         }
     }
 
-    /// The leader asks this node to campaign at once (thesis 3.10). There is no pre-vote, and
-    /// voters that hear the leader do not refuse, because the leader wants this election.
+    /// Campaigns immediately at the leader's request (thesis 3.10). There is no pre-vote, and
+    /// voters may grant their votes even while in contact with the leader.
     pub(super) fn timeout_now(&mut self, from: NodeId, out: &mut Effects) {
         if self.leader() == Some(from) && !self.is_leader() && self.is_promotable() {
             self.become_candidate(true, out);

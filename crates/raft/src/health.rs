@@ -1,23 +1,23 @@
 //! Stalled disks, idle nodes, and leaders whose process has ended.
 //!
 //! *A stalled disk* (hashicorp/raft#503). A leader whose disk hangs still commits entries with the
-//! disks of the others. But it applies only what is on its own disk, so it answers no writes, while
-//! its heartbeats keep other nodes from leading. Once its oldest write is older than an election
-//! time-out, the leader therefore hands over to the voter with the longest log, and steps down
-//! after one more time-out without success. It does so only if the others have committed entries
-//! meanwhile. If all disks are slow, no other leader would do better, and leadership would move in
-//! circles.
+//! disks of the others. But it applies only what is on its own disk, so it completes no writes,
+//! while its heartbeats keep other nodes from leading. Once its oldest write is older than an
+//! election timeout, the leader therefore transfers leadership to the voter with the longest log,
+//! and steps down after one more timeout without success. It does so only if the others have
+//! committed entries meanwhile. If all disks are slow, no other leader would do better, and
+//! leadership would rotate endlessly.
 //!
 //! A node with a stalled disk does not campaign, because its own vote would not become durable. A
-//! follower needs no other rule: its answers are late, and the others do not need them.
+//! follower needs no other rule: its responses are late, and the others do not need them.
 //!
 //! *An idle node.* Waking an idle node for each tick costs more than the work of the tick. So the
-//! protocol reports how many of the next ticks only count time.
+//! protocol reports how many of the next ticks only advance timers.
 //!
-//! *A leader whose process has ended.* The connections of a process end with it, long before an
-//! election time-out passes. A follower that learns of it waits only a short random time before it
-//! campaigns. If the leader still runs, the nodes that hear it refuse the pre-vote, and the
-//! follower follows again with the next heartbeat.
+//! *A leader whose process has exited.* Its connections close long before the election timeout. A
+//! follower that notices this campaigns after a short random delay. If the leader is in fact alive,
+//! the nodes in contact with it reject the pre-vote, and the next heartbeat makes the node a
+//! follower again.
 
 use super::message::Effects;
 use super::progress::Progress;
@@ -25,14 +25,14 @@ use super::types::NodeId;
 use super::{Raft, Role};
 
 impl Raft {
-    /// Is the oldest write older than an election time-out?
+    /// Is the oldest write older than an election timeout?
     #[must_use]
     pub fn is_disk_stalled(&self) -> bool {
         self.writes.oldest_age() >= self.config.election_ticks
     }
 
-    /// The number of next ticks that send no message and decide nothing, if no other input comes
-    /// before them. The driver may deliver them late and all at once. 0 if that is not certain.
+    /// How many upcoming ticks will have no effect, provided no other input arrives first. The
+    /// driver may deliver them late and all at once. Returns 0 if uncertain.
     #[must_use]
     pub fn quiet_ticks(&self) -> u32 {
         if self.writes.oldest_last().is_some() || self.read_requests.is_waiting() {
@@ -74,24 +74,24 @@ impl Raft {
         }
     }
 
-    /// The voter that could lead soonest: the one with the longest log of those that were heard
-    /// within an election time-out.
+    /// The best transfer target: the voter with the longest log among those that responded within
+    /// an election timeout.
     #[must_use]
     pub fn most_caught_up(&self) -> Option<NodeId> {
         self.heard_voters().max_by_key(|(id, it)| (it.matched, *id)).map(|(id, _)| id)
     }
 
-    /// The other voters that the leader has heard within an election time-out.
+    /// The other voters that have responded within an election timeout.
     pub(super) fn heard_voters(&self) -> impl Iterator<Item = (NodeId, &Progress)> {
         let voters = &self.members.current().voters;
         self.progress().filter(|(id, _)| voters.contains(id) && self.is_heard(*id))
     }
 
-    /// Shortens the election time-out, because the process of the leader `peer` has ended.
+    /// Shortens the election timeout, because the process of the leader `peer` has ended.
     pub(super) fn leader_gone(&mut self, peer: NodeId) {
         let follows =
             matches!(self.role, Role::Follower { leader: Some(leader) } if leader == peer);
-        // A voter that gave its leader a lease waits until it ends: see `lease`.
+        // A voter that granted a lease must wait for it to expire: see `lease`.
         if !follows || self.config.lease.is_some() {
             return;
         }
@@ -99,7 +99,8 @@ impl Raft {
         if self.elapsed >= self.config.election_ticks && self.timeout <= self.elapsed + spread {
             return; // each connection that ends may report it
         }
-        // The leader counts as silent, so this node does not refuse others that noticed first.
+        // Treat the leader as unreachable, so that this node does not reject candidates that
+        // noticed first.
         self.elapsed = self.elapsed.max(self.config.election_ticks);
         let delay = u32::try_from(self.rng.next() % u64::from(spread)).expect("less than a u32");
         self.timeout = self.elapsed + delay;

@@ -1,4 +1,4 @@
-//! What is durable, and which messages may leave because of it.
+//! Tracks which writes are durable, and holds back the messages that depend on them.
 //!
 //! The driver writes to the disk in order, and each write has a token. This file answers two
 //! questions:
@@ -6,7 +6,7 @@
 //! 1. *Up to which index is the log durable?* A finished sync covers the log as it was when its
 //!    write began. A later write may have replaced some of these entries since, even more than
 //!    once, and the sync says nothing about the new ones.
-//! 2. *Which messages may leave?* A vote or an acknowledgement promises that its sender remembers
+//! 2. *Which messages may be sent?* A vote or an acknowledgement promises that its sender remembers
 //!    it after a crash. So it waits here until its write is durable.
 
 use super::message::{Envelope, IoToken, Message};
@@ -24,7 +24,7 @@ struct Write {
     since: u64,
 }
 
-/// The writes under way and the messages that wait for them.
+/// The writes in progress and the messages that wait for them.
 #[derive(Clone, Debug)]
 pub(super) struct PendingWrites {
     issued: IoToken,
@@ -69,13 +69,13 @@ impl PendingWrites {
         self.ticks += 1;
     }
 
-    /// The ticks for which the oldest write has waited for the disk. 0 if no write is under way.
+    /// The age in ticks of the oldest pending write, or 0 if there is none.
     pub(super) fn oldest_age(&self) -> u32 {
         let age = self.pending.first().map_or(0, |oldest| self.ticks - oldest.since);
         u32::try_from(age).unwrap_or(u32::MAX)
     }
 
-    /// The last entry of the log after the oldest write, if a write is under way.
+    /// The last entry of the log after the oldest write, if a write is in progress.
     pub(super) fn oldest_last(&self) -> Option<Index> {
         self.pending.first().map(|oldest| oldest.last)
     }
@@ -103,8 +103,8 @@ impl PendingWrites {
         self.issued
     }
 
-    /// Notes that all writes up to `token` are durable, and adds the messages that waited for them
-    /// to `out`, in their order.
+    /// Records that all writes up to `token` are durable, and adds the messages that waited for
+    /// them to `out`, in their order.
     pub(super) fn confirm(&mut self, token: IoToken, out: &mut Vec<Envelope>) {
         assert!(token <= self.issued, "the disk confirms what it was given");
         let done = self.pending.partition_point(|write| write.token <= token);
@@ -124,8 +124,8 @@ impl PendingWrites {
         }
     }
 
-    /// Sends `envelope` once the disk has what it promises: the newest term and vote, and for an
-    /// acknowledgement the entries as well.
+    /// Sends `envelope` once the state it depends on is durable: the newest term and vote and, for
+    /// an acknowledgement, the entries.
     pub(super) fn send_when_durable(&mut self, mut envelope: Envelope, out: &mut Vec<Envelope>) {
         // Damaged entries are not acknowledged. The leader asks again with its next heartbeat.
         if let Message::Accepted { matched, .. } = &mut envelope.message
@@ -156,10 +156,10 @@ impl PendingWrites {
         }
     }
 
-    /// Notes that a snapshot up to `last` is durable, and whether the log was dropped for it.
+    /// Records that a snapshot up to `last` is durable, and whether the log was dropped for it.
     pub(super) fn install(&mut self, last: Index, dropped: bool) {
         if dropped {
-            // The entries of the writes under way are no longer part of the log.
+            // The entries of the writes in progress are no longer part of the log.
             for write in &mut self.pending {
                 write.first = None;
                 write.last = write.last.min(last);
@@ -167,8 +167,8 @@ impl PendingWrites {
             self.durable = last;
         }
         self.durable = self.durable.max(last);
-        // The snapshot replaces damaged entries that it covers. The driver reports those after it
-        // next.
+        // The snapshot replaces the damaged entries that it covers. The driver reports any later
+        // ones next.
         self.damaged = self.damaged.filter(|first| *first > last);
     }
 }

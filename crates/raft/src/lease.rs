@@ -2,19 +2,18 @@
 //! [`super::config::Config::lease`] sets their length.
 //!
 //! With every heartbeat the leader opens a round (see [`super::reads`]) and stores the time. A
-//! follower that confirms the round promises to help no other node to become leader for the
-//! shortest election time-out. Once a majority has confirmed, no other leader can be elected until
-//! that time after the round was *sent*. So the leader may answer reads from its own state. The
-//! lease is shorter than the promise, by as much as the clocks of two machines may drift apart
-//! meanwhile.
+//! follower that confirms the round promises not to vote for another node for the minimum election
+//! timeout. Once a majority has confirmed, no other leader can be elected until that time after the
+//! round was *sent*. So the leader may serve reads from its own state. The lease is shorter than
+//! the promise, by as much as the clocks of two machines may drift apart meanwhile.
 //!
 //! For the leader:
 //! * The driver reports the time ([`super::message::Input::Clock`]) after a read has arrived and
-//!   before its step. This clock must go on while the process or the machine sleeps. Ticks do not,
-//!   so leases never use them.
+//!   before its step. This clock must keep running while the process or the machine sleeps. Ticks
+//!   do not, so leases never use them.
 //! * A new leader has no lease before an entry of its own term is committed.
 //! * A transfer of leadership ends the lease before the chosen node is asked to campaign, because
-//!   voters vote for that node in spite of their promises. The lease does not return, because the
+//!   voters vote for that node in spite of their promises. The lease is never renewed, because the
 //!   request may arrive at any later time.
 //!
 //! For a voter:
@@ -26,8 +25,8 @@
 //!
 //! Leases must be on for all nodes or for none. Otherwise some voters make no promise.
 //!
-//! The same rounds show until when a majority was there ([`super::Raft::served_until`]). For that no
-//! voter promises anything, so they are opened without leases too.
+//! The same rounds show when the leader last had a quorum ([`super::Raft::served_until`]). That
+//! needs no promise from the voters, so rounds are also opened when leases are off.
 
 use std::collections::VecDeque;
 
@@ -46,7 +45,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Notes that round `seq` is sent after `now`.
+    /// Records that round `seq` is sent after `now`.
     pub(super) fn opened(&mut self, seq: u64, now: u64) {
         self.sent.push_back((seq, now));
     }
@@ -56,7 +55,7 @@ impl Lease {
         !self.sent.is_empty()
     }
 
-    /// Notes that a majority has confirmed round `seq`.
+    /// Records that a majority has confirmed round `seq`.
     pub(super) fn echoed(&mut self, seq: u64) {
         while let Some(&(round, opened)) = self.sent.front()
             && round <= seq
@@ -66,14 +65,14 @@ impl Lease {
         }
     }
 
-    /// Ends the lease for good, because another node is asked to campaign at once.
+    /// Revokes the lease permanently, because leadership is being transferred.
     pub(super) fn end(&mut self) {
         self.ended = true;
     }
 }
 
 impl Raft {
-    /// Answers a read at once if this node has a lease, else after a round.
+    /// Serves a read immediately under a valid lease, and otherwise after a read round.
     pub(super) fn lease_read(&mut self, token: u64, out: &mut Effects) {
         if self.holds_lease() {
             out.reads.push((token, super::message::ReadOutcome::At(self.commit)));
@@ -90,8 +89,7 @@ impl Raft {
         let (Some(duration), Some(since)) = (self.config.lease, leader.lease.since) else {
             return false;
         };
-        // A removed leader has no lease: the last voter that it leaves behind elects itself at
-        // once.
+        // A removed leader has no lease, because a sole remaining voter elects itself immediately.
         self.members.current().is_voter(self.config.id)
             && self.commit >= leader.first
             && leader.transfer.is_none()
@@ -99,10 +97,10 @@ impl Raft {
             && self.clock < since.saturating_add(duration)
     }
 
-    /// Until when this leader has certainly served clients, on the clock of
-    /// [`super::message::Input::Clock`]: a majority has answered a heartbeat that was sent then.
-    /// `None`: this node takes no writes, because it does not lead, has not committed an entry of its
-    /// term yet, or hands over.
+    /// The latest time at which this leader is known to have been serving, on the clock of
+    /// [`super::message::Input::Clock`]: a quorum acknowledged a heartbeat sent at that time.
+    /// `None` if this node accepts no writes, because it is not the leader, has not committed an
+    /// entry of its term, or is transferring leadership.
     #[must_use]
     pub fn served_until(&self) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };

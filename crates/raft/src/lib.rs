@@ -5,9 +5,9 @@
 //! # The protocol
 //!
 //! Time is divided into *terms*. In each term at most one node *leads*, and the others *follow* it.
-//! A follower that hears no leader for a random time asks the others whether they would vote for it
-//! (*pre-candidate*). With a majority of promises it enters a new term and asks for their votes
-//! (*candidate*).
+//! A follower that does not hear from a leader for a random time asks the others whether they would
+//! vote for it (*pre-candidate*). With a quorum of pre-votes it enters a new term and asks for
+//! their votes (*candidate*).
 //!
 //! ```text
 //!               time-out               majority of promises
@@ -19,12 +19,12 @@
 //!             newer term, majority lost
 //! ```
 //!
-//! Only the leader takes proposals. It appends them to its log and sends them to its followers.
-//! Each append names the entry before it. A follower without that entry refuses the append, and
-//! says up to where the two logs may be equal. So logs that share an entry, by index and term, are
-//! equal up to it (*log matching*). An entry on a majority of disks is *committed* and may be
-//! applied. Voters refuse a candidate whose log is behind their own, so every later leader has all
-//! committed entries (*leader completeness*).
+//! Only the leader accepts proposals. It appends them to its log and sends them to its followers.
+//! Each append names the entry before it. A follower without that entry rejects the append, with a
+//! hint of where the two logs may match. So logs that share an entry, by index and term, are equal
+//! up to it (*log matching*). An entry on a majority of disks is *committed* and may be applied.
+//! Voters reject a candidate whose log is behind their own, so every later leader has all committed
+//! entries (*leader completeness*).
 //!
 //! Each rule is in one file, with the section of the paper that it comes from:
 //!
@@ -53,14 +53,14 @@
 //!    not only written, report [`Input::Durable`]. Tokens may be skipped: each covers all before
 //!    it.
 //! 3. Send `replicate` once the entries are readable, and `messages` at once. Messages may be lost,
-//!    repeated and reordered. Those from one node to another should arrive in order, because a
-//!    refusal costs a round trip.
+//!    duplicated and reordered. Those from one node to another should arrive in order, because a
+//!    rejection costs a round trip.
 //! 4. Apply the entries up to `commit` and report [`Input::Applied`]. Drop the log below a
 //!    checkpoint and report [`Input::Compacted`]. Stream `snapshots`, and *always* report
 //!    [`Input::SnapshotSent`] in the end.
-//! 5. Limit the reads and proposals that wait for an answer: they take memory here.
+//! 5. Limit the number of pending reads and proposals, because each takes memory here.
 //!
-//! The state machine itself keeps back each message until the newest term and vote are durable, and
+//! The state machine itself holds back each message until the newest term and vote are durable, and
 //! an acknowledgement until its entries are. So a driver cannot send a promise too early, whatever
 //! its disk does.
 //!
@@ -74,18 +74,18 @@
 //!   node that has the bytes can repair it, because the chain of checksums proves them.
 //! * *A bound of the lost entries* ([`config::Restored::amnesia`]): none of the acknowledged
 //!   entries that were lost is later than entry E. The node enters a new term, in which no leader
-//!   counts on its earlier answers. Until its own log reaches E it votes for no log that ends
-//!   before E. From then on it has again all committed entries that it ever acknowledged. If the
-//!   disk lost a part of the log, only the newest term is known, and E is the end of that term.
-//! * *Nothing*: the disk was set back to an older image of itself. The node cannot see that, but
-//!   its leader remembers which entry the node acknowledged ([`message::Message::Acknowledged`]).
-//!   That entry is E.
+//!   relies on its earlier acknowledgements. Until its own log reaches E it votes for no log that
+//!   ends before E. From then on it has again all committed entries that it ever acknowledged. If
+//!   the disk lost a part of the log, only the newest term is known, and E is the end of that term.
+//! * *Nothing*: the disk was rolled back to an older image of itself. The node cannot detect that,
+//!   but its leader remembers which entry the node acknowledged
+//!   ([`message::Message::Acknowledged`]). That entry is E.
 //!
 //! # Differences from the paper
 //!
-//! * An election begins with a pre-vote, and a node that hears its leader neither promises nor gives
-//!   its vote (thesis 9.6, 4.2.3), unless the leader asked for the election. A leader that does not
-//!   hear a majority steps down (6.2).
+//! * An election begins with a pre-vote. A node in contact with its leader grants neither pre-votes
+//!   nor votes (thesis 9.6, 4.2.3), unless the leader requested the election. A leader that loses
+//!   contact with a quorum steps down (6.2).
 //! * The leader's disk counts like any other: an entry may be committed before the leader has it on
 //!   its own disk (10.2.1). The leader applies it only afterwards.
 //! * Heartbeats are separate messages and never wait behind appends. A new commit index that no
@@ -124,7 +124,8 @@ use replication::Leader;
 use terms::Terms;
 use types::{HardState, Index, LogId, Membership, NodeId, Term};
 
-/// After so many failed pre-votes in a row the election time-out is twice as long. It grows evenly.
+/// The election timeout grows linearly, and has doubled after this many consecutive failed
+/// pre-votes.
 const PRE_VOTES_MAX: u32 = 4;
 
 /// One node of the cluster.
@@ -139,7 +140,7 @@ const PRE_VOTES_MAX: u32 = 4;
 pub struct Raft {
     config: Config,
     hard: HardState,
-    /// The `hard` that was last given to the disk.
+    /// The value of `hard` that was last submitted for writing.
     saved: HardState,
     role: Role,
     terms: Terms,
@@ -149,11 +150,11 @@ pub struct Raft {
     /// The last [`Effects::commit`].
     published: Index,
     applied: Index,
-    /// Ticks since this node heard its leader, gave a vote, or changed its role.
+    /// Ticks since this node heard from its leader, granted a vote or changed its role.
     elapsed: u32,
-    /// The election time-out, drawn at random.
+    /// The election timeout, drawn at random.
     timeout: u32,
-    /// Pre-votes since a leader was heard, including the one under way.
+    /// Pre-votes since the last contact with a leader, including the current one.
     pre_votes: u32,
     /// Ticks since a leader was heard, or since the start. Leases depend on it: see `lease`.
     lease_ticks: u32,
@@ -188,19 +189,19 @@ enum Role {
     Leader(Box<Leader>),
 }
 
-/// The answers to an election: granted or refused.
+/// Whether each responding voter granted its vote.
 type Ballots = BTreeMap<NodeId, bool>;
 
 /// The role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleKind {
-    /// It follows a leader, or waits for one.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// It asks the others whether they would vote for it.
+    /// Collects pre-votes.
     PreCandidate,
-    /// It asks for votes in a new term.
+    /// Collects votes in a new term.
     Candidate,
-    /// It leads its term.
+    /// Leads the current term.
     Leader,
 }
 
@@ -321,7 +322,7 @@ impl Raft {
             match message {
                 // A pre-vote does not change the term.
                 Message::PreVote { .. } | Message::PreVoteReply { granted: true } => {}
-                // A node that hears its leader does not help to depose it (thesis 4.2.3).
+                // A node in contact with its leader does not help to depose it (thesis 4.2.3).
                 Message::Vote { transfer, .. }
                     if (self.hears_leader() || self.grants_lease()) && !transfer =>
                 {
@@ -376,8 +377,8 @@ impl Raft {
         }
     }
 
-    /// Answers a message of an older term with the current one, so that a deposed leader steps down
-    /// and a candidate that is behind catches up.
+    /// Replies to a message of an older term with the current one, so that a deposed leader steps
+    /// down and a candidate that is behind catches up.
     fn answer_older_term(&mut self, from: NodeId, message: &Message) {
         let read_seq = 0;
         let reply = match message {
@@ -451,24 +452,24 @@ impl Raft {
     /// A leader that can no longer lead steps down.
     fn set_health(&mut self, health: NodeHealth, out: &mut Effects) {
         self.health = health;
-        // Published entries were whole, and this node has promised to keep them.
+        // Published entries were intact, and this node has promised to keep them.
         self.writes.set_damaged(health.damaged.map(|first| first.max(self.published.next())));
         if !self.can_lead() && !matches!(self.role, Role::Follower { .. }) {
             self.become_follower(self.hard.term, None, out);
         }
     }
 
-    /// Does the node have all data that a leader needs?
+    /// Whether the node has both an intact log and its state machine.
     fn can_lead(&self) -> bool {
         self.has_whole_log() && !self.health.lacks_state
     }
 
-    /// Does the node have at least what others may lack?
+    /// Whether the log is complete and intact, so that this node could replicate it to others.
     fn has_whole_log(&self) -> bool {
         !self.health.unfit_to_lead && self.health.damaged.is_none() && self.amnesia.is_none()
     }
 
-    /// Cuts the log off at `from`, to make room for the entries of a newer leader.
+    /// Truncates the log at `from`, so that a newer leader's entries can replace the rest.
     fn truncate(&mut self, from: Index) {
         assert!(from > self.commit, "I13: committed entries are never cut off");
         assert!(!matches!(self.role, Role::Leader(_)), "I2: a leader only appends");
@@ -485,8 +486,8 @@ impl Raft {
         Quorum::of(self.members.current())
     }
 
-    /// Draws a new election time-out (Raft 5.2). It grows to at most twice its length after failed
-    /// pre-votes, so that a node that cannot win asks less often.
+    /// Draws a new election timeout (Raft 5.2). It grows to at most twice its length after failed
+    /// pre-votes, so that a node that cannot win campaigns less often.
     fn restart_timer(&mut self) {
         self.elapsed = 0;
         let extra = self.rng.next() % u64::from(self.config.election_ticks);
@@ -496,7 +497,6 @@ impl Raft {
     }
 }
 
-/// The state of the node.
 impl Raft {
     /// The id of this node.
     #[must_use]
@@ -515,7 +515,7 @@ impl Raft {
         }
     }
 
-    /// Does it lead?
+    /// Whether this node is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
@@ -591,7 +591,7 @@ impl Raft {
         self.members.at(index)
     }
 
-    /// What a leader knows about the log of each other member. Empty if this node does not lead.
+    /// The replication progress of each other member. Empty unless this node is the leader.
     pub fn progress(&self) -> impl Iterator<Item = (NodeId, &Progress)> {
         let leader = match &self.role {
             Role::Leader(leader) => Some(leader),
@@ -600,7 +600,7 @@ impl Raft {
         leader.into_iter().flat_map(|leader| leader.progress.iter().map(|(id, pr)| (*id, pr)))
     }
 
-    /// The node that this leader is handing its leadership to.
+    /// The target of the leadership transfer in progress.
     #[must_use]
     pub fn transferring_to(&self) -> Option<NodeId> {
         match &self.role {

@@ -1,7 +1,7 @@
-//! The configuration at each place of the log.
+//! The configuration at each log index.
 //!
 //! A configuration is in force as soon as its entry is in the log, committed or not (thesis 4.1),
-//! and no longer when that entry is cut off. So this history is appended to, truncated and
+//! and no longer when that entry is truncated. So this history is appended to, truncated and
 //! compacted together with the log.
 
 use super::types::{Index, Membership};
@@ -36,8 +36,8 @@ impl ConfigHistory {
         self.tail[..older].last().map_or(&self.base, |(_, config)| config)
     }
 
-    /// All that may be the newest committed configuration, if the log is committed at least up to
-    /// `commit`.
+    /// The configurations that may be the newest committed one, given that the log is committed at
+    /// least up to `commit`.
     pub(super) fn possible(&self, commit: Index) -> impl Iterator<Item = &Membership> {
         let later = self.tail.partition_point(|(at, _)| *at <= commit);
         let later = self.tail[later..].iter().map(|(_, config)| config);

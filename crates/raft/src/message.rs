@@ -35,7 +35,7 @@ pub enum Message {
         /// The candidate's last entry.
         last: LogId,
     },
-    /// Answer to `PreVote`.
+    /// Response to `PreVote`.
     PreVoteReply {
         /// Whether the receiver of the request would vote for the candidate.
         granted: bool,
@@ -44,11 +44,11 @@ pub enum Message {
     Vote {
         /// The candidate's last entry.
         last: LogId,
-        /// The leader itself asked the candidate to campaign. So voters grant the vote although
-        /// they hear their leader (thesis 3.10).
+        /// Set if the leader asked the candidate to campaign. Voters then grant the vote even while
+        /// in contact with that leader (thesis 3.10).
         transfer: bool,
     },
-    /// Answer to `Vote`.
+    /// Response to `Vote`.
     VoteReply {
         /// Whether the vote was given.
         granted: bool,
@@ -74,38 +74,37 @@ pub enum Message {
     },
     /// The follower does not have the entry `prev`.
     Rejected {
-        /// `prev.index` of the append that was refused.
+        /// `prev.index` of the append that was rejected.
         prev: Index,
         /// The last entry that both logs may share: the follower's last one with an index of at
-        /// most `prev` and a term of at most the refused `prev.term`.
+        /// most `prev` and a term of at most the rejected `prev.term`.
         hint: LogId,
         /// The follower's last index.
         last: Index,
         /// Largest read round seen from this leader in this term.
         read_seq: u64,
     },
-    /// Tells a follower what it has acknowledged. The leader answers with it when the follower
-    /// refuses an entry that it had acknowledged. Either the refusal is old or the follower's disk
-    /// was set back, and the follower can find out which.
+    /// Reminds a follower of its last acknowledgement. The leader sends this when the follower
+    /// rejects an entry that it had acknowledged. Either the rejection is stale or the follower's
+    /// disk was rolled back, and the follower can tell which.
     Acknowledged {
         /// The last index that the follower has acknowledged.
         matched: Index,
         /// The entry at this index, or a later committed one if the leader has compacted that
         /// entry.
         last: LogId,
-        /// The incarnation of the follower's data folder that acknowledged it, if the cluster knows
-        /// it. The follower may be another incarnation by now.
+        /// The incarnation of the follower's data directory that acknowledged it, if the cluster
+        /// knows it. The follower may be another incarnation by now.
         life: Option<u64>,
     },
-    /// Shows that the leader still leads. It is a message of its own, so that it never waits behind
-    /// appends.
+    /// Asserts leadership. A separate message, so that it never queues behind appends.
     Heartbeat {
-        /// The leader's commit index, but no index that the receiver is not known to have.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: Index,
         /// The newest read round of the leader.
         read_seq: u64,
     },
-    /// Answer to `Heartbeat`.
+    /// Response to `Heartbeat`.
     HeartbeatReply {
         /// Largest read round seen from this leader in this term.
         read_seq: u64,
@@ -115,12 +114,12 @@ pub enum Message {
         /// Unique for each attempt of the follower.
         id: u64,
     },
-    /// Answer to `ReadIndex`.
+    /// Response to `ReadIndex`.
     ReadIndexReply {
         /// The id of the request.
         id: u64,
-        /// The follower answers its clients once it has applied this index. `None` if the receiver
-        /// could not confirm an index: then the follower asks again.
+        /// The follower serves the reads once it has applied this index. `None` if no index could
+        /// be confirmed, in which case the follower retries.
         index: Option<Index>,
     },
     /// The leader asks the receiver to campaign at once (thesis 3.10).
@@ -150,17 +149,17 @@ pub enum Input {
     Tick,
     /// A message has arrived.
     Receive(Envelope),
-    /// Clients propose these entries, in this order. The answer is in [`Effects::proposed`].
+    /// Clients propose these entries, in this order. The result is in [`Effects::proposed`].
     Propose {
         /// Payload bytes of each entry, at least one entry.
         sizes: Vec<u32>,
     },
-    /// An operator changes the members of the cluster. The answer is in [`Effects::reconfigured`].
+    /// An operator changes the members of the cluster. The result is in [`Effects::reconfigured`].
     Reconfigure {
-        /// The wanted configuration, with sorted lists. `outgoing` and `learners_next` are empty.
+        /// The target configuration, with sorted lists. `outgoing` and `learners_next` are empty.
         target: Membership,
     },
-    /// A client wants a linearizable read. The answer is in [`Effects::reads`].
+    /// A client requests a linearizable read. The result is in [`Effects::reads`].
     Read {
         /// Chosen by the driver, unique until the process ends.
         token: u64,
@@ -170,9 +169,9 @@ pub enum Input {
         /// Chosen by the driver, unique until the process ends.
         token: u64,
     },
-    /// The time, on a clock that never jumps back and goes on while the process or the machine
-    /// sleeps. The driver takes the time after an input has arrived, and reports it before that
-    /// input. Only leases need it.
+    /// The time, on a monotonic clock that keeps running while the process or the machine sleeps.
+    /// The driver takes the time after an input has arrived, and reports it before that input. Only
+    /// leases need it.
     Clock {
         /// In the unit of [`super::config::Config::lease`].
         now: u64,
@@ -212,15 +211,15 @@ pub enum Input {
         /// What the snapshot contains.
         meta: SnapshotMeta,
     },
-    /// An entry after the applied ones was damaged when this node started. It is repaired, and it
-    /// is a configuration.
+    /// An unapplied entry that was damaged at startup has been repaired and turned out to be a
+    /// configuration.
     ConfigRepaired {
         /// The index of the entry.
         index: Index,
         /// The configuration.
         membership: Membership,
     },
-    /// The transfer of a snapshot that [`Effects::snapshots`] wanted has ended.
+    /// A snapshot transfer requested by [`Effects::snapshots`] has finished or failed.
     SnapshotSent {
         /// The receiver.
         to: NodeId,
@@ -237,13 +236,13 @@ pub enum Input {
         /// The voter that shall lead.
         to: NodeId,
     },
-    /// The process of another node has ended: its connections are closed and its address refuses
-    /// new ones. The driver must not report a node that is only silent.
+    /// The process of another node has exited: its connections are closed and its address refuses
+    /// new ones. The driver must not report a node that is merely unresponsive.
     LeaderGone {
         /// The other node, which need not be the leader.
         peer: NodeId,
     },
-    /// Campaign now, as if the election time-out had passed.
+    /// Campaign now, as if the election timeout had passed.
     Campaign,
     /// The data of this node was damaged or repaired.
     NodeHealth(NodeHealth),
@@ -255,10 +254,10 @@ pub struct NodeHealth {
     /// The first entry after the applied ones whose bytes are damaged, so that they must come from
     /// another node. The node acknowledges and applies nothing from this entry on.
     pub damaged: Option<Index>,
-    /// The node must not lead, because its log is damaged, or because it ends. It still votes.
+    /// The node must not lead, because its log is damaged or it is shutting down. It still votes.
     pub unfit_to_lead: bool,
-    /// The node has its whole log, but not the state that the log leads to. It leads only if nobody
-    /// else can, and only until another voter has its log.
+    /// The node's log is intact but its state machine is lost. It leads only if no other node can,
+    /// and only until another voter has caught up.
     pub lacks_state: bool,
 }
 
@@ -308,39 +307,39 @@ pub struct Replicate {
     pub term: Term,
 }
 
-/// Why a node refused a proposal. The entries will certainly never be applied.
+/// Why a node rejected a proposal. The entries will certainly never be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This node does not lead; perhaps this one does.
+    /// Not the leader. Contains the leader's id, if known.
     NotLeader(Option<NodeId>),
-    /// Leadership is being handed over.
+    /// A leadership transfer is in progress.
     Transferring,
-    /// Too many bytes wait for commit.
+    /// Too many bytes are uncommitted.
     Overloaded,
 }
 
-/// Why a node refused to change the configuration.
+/// Why a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeRefusal {
-    /// This node does not lead; perhaps this one does.
+    /// Not the leader. Contains the leader's id, if known.
     NotLeader(Option<NodeId>),
-    /// Leadership is being handed over.
+    /// A leadership transfer is in progress.
     Transferring,
-    /// Another change is under way.
+    /// Another change is in progress.
     Pending,
     /// The leader is new and has committed no entry of its term yet.
     NotReady,
-    /// The wanted configuration is already in force.
+    /// The target configuration is already in effect.
     Unchanged,
-    /// No cluster can have this configuration, for this reason.
+    /// The configuration is invalid. Contains the reason.
     Impossible(&'static str),
-    /// The new voter lacks too many entries, or does not answer.
+    /// The new voter lags too far behind or is unreachable.
     Behind(NodeId),
-    /// Too few of the wanted voters answer.
+    /// The target configuration would have no reachable quorum.
     NoQuorum {
-        /// The number of voters that answer.
+        /// The number of reachable voters.
         answering: usize,
-        /// The number of wanted voters.
+        /// The number of voters in the target configuration.
         voters: usize,
     },
 }
@@ -348,10 +347,10 @@ pub enum ChangeRefusal {
 /// The result of an [`Input::Read`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// Answer it once this index is applied.
+    /// Serve the read once this index is applied.
     At(Index),
-    /// No leader can confirm it now, because there is none or it has just changed. Names the leader
-    /// if it is known.
+    /// The read cannot be confirmed, because there is no leader or the leader has just changed.
+    /// Contains the leader's id, if known.
     Refused(Option<NodeId>),
 }
 
@@ -369,9 +368,10 @@ pub struct Effects {
     pub appends: Vec<Append>,
     /// The token of this write. Set if `hard_state` or `appends` has something to write.
     pub io: Option<IoToken>,
-    /// The answer to [`Input::Propose`]: the id of the first entry, or the reason for the refusal.
+    /// The result of [`Input::Propose`]: the id of the first entry, or the reason for the
+    /// rejection.
     pub proposed: Option<Result<LogId, Refusal>>,
-    /// The answer to [`Input::Reconfigure`]: the id of the entry, or the reason for the refusal.
+    /// The result of [`Input::Reconfigure`]: the id of the entry, or the reason for the rejection.
     pub reconfigured: Option<Result<LogId, ChangeRefusal>>,
     /// Send these appends once their entries are readable in the log. They need not be durable
     /// (thesis 10.2.1).
@@ -385,7 +385,7 @@ pub struct Effects {
     /// The results of reads, each with the token of its [`Input::Read`].
     pub reads: Vec<(u64, ReadOutcome)>,
     /// Install the received snapshot, and drop the log unless it has the entry `meta.last`.
-    /// `Some(None)`: refuse the snapshot, because it is outdated.
+    /// `Some(None)`: reject the snapshot, because it is outdated.
     pub install: Option<Option<SnapshotMeta>>,
 }
 

@@ -1,8 +1,8 @@
 //! What a leader knows about the log of one follower.
 //!
 //! * *Probe*: the leader does not know where the logs agree. It sends one append and waits.
-//! * *Replicate*: it knows. It sends appends ahead of their answers, as many as the window allows.
-//! * *Snapshot*: the entries that the follower needs are compacted. A snapshot is under way.
+//! * *Replicate*: the match point is known. The leader pipelines appends, up to the window size.
+//! * *Snapshot*: the entries that the follower needs are compacted. A snapshot is in progress.
 
 use std::collections::VecDeque;
 
@@ -13,15 +13,15 @@ use super::types::Index;
 pub enum ReplicationState {
     /// The leader sends one append at a time.
     Probe {
-        /// An append is under way, so the leader waits for its answer.
+        /// An append is in flight, so the leader waits for the response.
         sent: bool,
     },
-    /// The leader sends appends ahead of their answers.
+    /// The leader pipelines appends.
     Replicate {
-        /// The last index of each append under way, in the order of sending.
+        /// The last index of each append in flight, oldest first.
         inflight: VecDeque<Index>,
     },
-    /// A snapshot is under way.
+    /// A snapshot is being sent.
     Snapshot {
         /// The snapshot ends at this index or later.
         pending: Index,
@@ -39,11 +39,11 @@ pub struct Progress {
     pub next: Index,
     /// How entries are sent.
     pub flow: ReplicationState,
-    /// Ticks since the leader heard it.
+    /// Ticks since the follower's last message.
     pub silent_ticks: u32,
     /// The newest read round that it has confirmed.
     pub(super) read_seq: u64,
-    /// The newest commit index that the leader sent to it, as far as it has the entries.
+    /// The newest commit index sent to the follower, capped at the entries that it has.
     pub(super) sent_commit: Index,
 }
 
@@ -60,7 +60,7 @@ impl Progress {
         }
     }
 
-    /// Has the leader sent it this commit index, as far as the follower has the entries?
+    /// Whether the follower was sent this commit index, capped at its match index.
     pub(super) fn knows_commit(&self, commit: Index) -> bool {
         self.sent_commit >= commit.min(self.matched)
     }
@@ -74,7 +74,7 @@ impl Progress {
         }
     }
 
-    /// Notes that an append up to `upto` was sent.
+    /// Records that an append up to `upto` was sent.
     pub(super) fn sent(&mut self, upto: Index) {
         match &mut self.flow {
             ReplicationState::Probe { sent } => *sent = true,
@@ -90,14 +90,14 @@ impl Progress {
         }
     }
 
-    /// Notes that the follower has the log up to `matched`. The leader's log begins after `base`.
+    /// Records that the follower has the log up to `matched`. The leader's log begins after `base`.
     pub(super) fn accepted(&mut self, matched: Index, base: Index) {
         self.matched = self.matched.max(matched);
         let caught = self.matched;
         let is_probe_answer = caught.next() >= self.next;
         self.next = self.next.max(caught.next());
         match &mut self.flow {
-            // An older answer does not answer the probe.
+            // A stale response does not complete the probe.
             ReplicationState::Probe { .. } => {
                 if is_probe_answer {
                     self.replicate();
@@ -116,21 +116,21 @@ impl Progress {
         }
     }
 
-    /// Sends what follows `matched`, ahead of the answers.
+    /// Starts pipelining the entries after `matched`.
     fn replicate(&mut self) {
         self.next = self.matched.next();
         self.flow = ReplicationState::Replicate { inflight: VecDeque::new() };
     }
 
-    /// Begins to search for the place where the logs agree, at `next`.
+    /// Starts probing for the match point at `next`.
     pub(super) fn probe(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.flow = ReplicationState::Probe { sent: false };
     }
 
-    /// Does this refusal of the append after `prev` answer the last append? An older one would undo
-    /// what the leader has learned since. `hint`, the last entry that may be common, reveals some
-    /// of them: it is below what is known to match only if the follower sent it earlier.
+    /// Whether this rejection of the append after `prev` is current. A stale one would undo
+    /// progress. `hint`, the last entry that the logs may share, exposes some stale rejections: it
+    /// is below the match index only if the follower sent it earlier.
     pub(super) fn is_fresh_refusal(&self, prev: Index, hint: Index) -> bool {
         if prev <= self.matched || hint < self.matched {
             return false;

@@ -1,4 +1,4 @@
-//! Majorities: one of the voters, or one of each set of voters during a joint change (thesis 4.3).
+//! Quorums: a majority of the voters, or of both voter sets during a joint change (thesis 4.3).
 
 use super::types::{Membership, NodeId};
 
@@ -14,9 +14,9 @@ pub struct Quorum<'a> {
 pub enum Tally {
     /// A majority has granted its vote.
     Won,
-    /// So many have refused that no majority is left.
+    /// Too many voters have rejected the candidate for it to win.
     Lost,
-    /// More answers are needed.
+    /// More responses are needed.
     Open,
 }
 

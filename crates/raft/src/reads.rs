@@ -1,6 +1,6 @@
 //! Linearizable reads without writing to the log (thesis 6.4).
 //!
-//! A leader may answer a read if it still led *after* the read arrived, and if it has applied all
+//! A leader may serve a read if it still led *after* the read arrived, and if it has applied all
 //! entries that were committed at that time. So a read takes three steps:
 //!
 //! 1. It joins a round. The round stores the commit index, which the read must see.
@@ -11,10 +11,10 @@
 //! Reads that arrive during a round share the next one, so a thousand reads cost as much as one. A
 //! new leader opens no round until an entry of its own term is committed, because before that it
 //! may not know how far its predecessor has committed. The leader numbers the rounds of its term,
-//! so a late answer to an older round cannot confirm a newer read.
+//! so a late response to an older round cannot confirm a newer read.
 //!
-//! A follower asks its leader for the index and then answers the read itself. Each request has a
-//! new id, and the first id is random, so that the late answer to an earlier process matches no
+//! A follower asks its leader for the index and then serves the read itself. Each request has a new
+//! id, and the first id is random, so that the late response to an earlier process matches no
 //! request.
 //!
 //! Leases save the round, but depend on clocks: see [`super::lease`].
@@ -30,7 +30,7 @@ enum Reader {
     Peer { node: NodeId, id: u64 },
 }
 
-/// The read rounds of a leader; at most one is under way.
+/// The read rounds of a leader; at most one is in progress.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     seq: u64,
@@ -52,7 +52,7 @@ impl Rounds {
 #[derive(Debug)]
 pub(super) struct ReadRequests {
     next_id: u64,
-    /// The id of the request under way.
+    /// The id of the request in progress.
     id: Option<u64>,
     /// Ticks since the request was sent.
     silent_ticks: u32,
@@ -67,13 +67,13 @@ impl ReadRequests {
         Self { next_id: first_id, id: None, silent_ticks: 0, covered: 0, reads: Vec::new() }
     }
 
-    /// Do reads wait for the leader's answer?
+    /// Whether any read is waiting for the leader's response.
     pub(super) fn is_waiting(&self) -> bool {
         !self.reads.is_empty()
     }
 }
 
-/// Leading.
+/// The leader's side of reads.
 impl Raft {
     pub(super) fn read(&mut self, token: u64, out: &mut Effects) {
         match &mut self.role {
@@ -101,7 +101,7 @@ impl Raft {
         }
     }
 
-    /// Is a round under way that reads wait for? New reads join the next one.
+    /// Whether reads are waiting for a round in progress. New reads join the next round.
     pub fn has_open_round(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.rounds.open.is_some())
     }
@@ -113,7 +113,7 @@ impl Raft {
         self.open_round(out);
     }
 
-    /// Begins a round for the waiting reads, if none is under way.
+    /// Begins a round for the waiting reads, if none is in progress.
     pub(super) fn open_round(&mut self, out: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let rounds = &mut leader.rounds;
@@ -132,14 +132,14 @@ impl Raft {
         self.confirm_round(out);
     }
 
-    /// Opens a round without reads. It renews the lease, and proves that a majority was there.
+    /// Opens a round without reads. It renews the lease, and proves that a quorum is reachable.
     pub(super) fn open_heartbeat_round(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.rounds.seq += 1;
         leader.lease.opened(leader.rounds.seq, self.clock);
     }
 
-    /// Answers the reads of the round if a majority has confirmed it.
+    /// Completes the round's reads if a quorum has confirmed it.
     pub(super) fn confirm_round(&mut self, out: &mut Effects) {
         let Role::Leader(leader) = &self.role else { return };
         let (own, newest) = (self.config.id, leader.rounds.seq);
@@ -170,7 +170,7 @@ impl Raft {
         }
     }
 
-    /// Refuses all waiting reads, because this node no longer leads.
+    /// Rejects all waiting reads, because this node no longer leads.
     pub(super) fn refuse_rounds(
         &mut self,
         rounds: Rounds,
@@ -188,7 +188,7 @@ impl Raft {
     }
 }
 
-/// Following.
+/// The follower's side of reads.
 impl Raft {
     /// Requests one index for all waiting reads.
     fn request_read_index(&mut self) {
@@ -206,7 +206,7 @@ impl Raft {
             return;
         }
         self.read_requests.id = None;
-        // After a refusal the next tick asks again.
+        // After a rejection, the next tick retries.
         let Some(index) = index else { return };
         for (token, _) in self.read_requests.reads.drain(..self.read_requests.covered) {
             out.reads.push((token, ReadOutcome::At(index)));
@@ -216,8 +216,8 @@ impl Raft {
         }
     }
 
-    /// Repeats a request that seems lost, and refuses reads that are older than an election
-    /// time-out.
+    /// Retries a request that seems lost, and rejects reads that are older than an election
+    /// timeout.
     pub(super) fn tick_read_requests(&mut self, out: &mut Effects) {
         let leader = self.leader();
         let read_requests = &mut self.read_requests;
@@ -241,7 +241,7 @@ impl Raft {
         }
     }
 
-    /// Refuses all waiting reads, because the leader has changed.
+    /// Rejects all waiting reads, because the leader has changed.
     pub(super) fn refuse_read_requests(&mut self, leader: Option<NodeId>, out: &mut Effects) {
         self.read_requests.id = None;
         self.read_requests.covered = 0;

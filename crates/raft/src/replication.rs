@@ -3,11 +3,11 @@
 //!
 //! A leader sends entries as soon as they are readable in its log, before its own disk has them. It
 //! counts its own copy like any other: when it is durable (thesis 10.2.1). A follower accepts an
-//! append that fits its log, cuts off only entries that contradict it, and acknowledges no more
-//! than the append covered.
+//! append that matches its log, truncates only conflicting entries, and acknowledges no more than
+//! the append covered.
 //!
-//! Heartbeats find lost messages: a follower that answers one and is behind gets an append that it
-//! must accept or refuse.
+//! Heartbeats detect lost messages: when a lagging follower responds to one, the leader sends an
+//! append that it must accept or reject.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -34,7 +34,7 @@ pub(super) struct Leader {
     pub(super) transfer: Option<Transfer>,
     /// Voters that did not take over leadership in time.
     pub(super) unfit_heirs: BTreeSet<NodeId>,
-    /// Removed nodes that do not know it yet. They are still in `progress`.
+    /// Removed nodes that have not been notified yet. They are still in `progress`.
     pub(super) leaving: BTreeMap<NodeId, Leaving>,
     heartbeat_elapsed: u32,
     /// Ticks since the election.
@@ -43,7 +43,7 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// Ticks until the next heartbeats leave, if they leave every `interval` ticks.
+    /// Ticks until the next heartbeat, given the heartbeat `interval`.
     pub(super) fn ticks_to_heartbeat(&self, interval: u32) -> u32 {
         interval.saturating_sub(self.heartbeat_elapsed)
     }
@@ -77,7 +77,7 @@ impl Uncommitted {
     }
 }
 
-/// Leading.
+/// The leader's side of replication.
 impl Raft {
     /// Turns a candidate into the leader. It appends an empty entry, because only an entry of its
     /// own term can be committed, and with it all entries before it (Raft 5.4.2 and 8).
@@ -116,7 +116,7 @@ impl Raft {
     pub(super) fn propose(&mut self, sizes: &[u32], out: &mut Effects) {
         let bytes: u64 = sizes.iter().copied().map(u64::from).sum();
         let last = self.last().index;
-        // A leader without state could not say what became of a proposal.
+        // A leader that has lost its state machine could not report a proposal's result.
         let lacks_state = !self.can_lead();
         let refusal = match &mut self.role {
             Role::Follower { leader } => Some(Refusal::NotLeader(*leader)),
@@ -158,7 +158,7 @@ impl Raft {
         let last = self.terms.last().index;
         while !progress.is_paused(self.config.max_inflight) {
             let Some(prev) = self.terms.id_at(progress.next.prev()) else {
-                // No snapshot for a node that is away: wait until it answers a heartbeat.
+                // Do not send a snapshot to an unreachable node. Wait for a heartbeat response.
                 if progress.silent_ticks < self.config.election_ticks {
                     progress.flow = ReplicationState::Snapshot { pending: self.terms.base().index };
                     out.snapshots.push(to);
@@ -184,8 +184,8 @@ impl Raft {
         }
     }
 
-    /// Sends an empty append that follows all appends under way. If those were lost, the follower
-    /// refuses it, and the leader begins to probe. If the entry before it is compacted, the leader
+    /// Sends an empty append that follows all appends in flight. If those were lost, the follower
+    /// rejects it, and the leader begins to probe. If the entry before it is compacted, the leader
     /// begins again after the last entry that is known to match.
     fn probe_window(&mut self, to: NodeId, out: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
@@ -233,7 +233,7 @@ impl Raft {
         self.tick_stall(out);
     }
 
-    /// Has the leader heard this node within the last election time-out?
+    /// Whether the leader has heard from node `id` within the last election timeout.
     #[must_use]
     pub fn is_heard(&self, id: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
@@ -250,7 +250,7 @@ impl Raft {
         self.send(to, Message::Heartbeat { commit, read_seq });
     }
 
-    /// Notes that a follower has answered, and its newest read round.
+    /// Records a follower's response and its newest read round.
     fn heard(&mut self, from: NodeId, read_seq: u64) -> Option<&mut Progress> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let progress = leader.progress.get_mut(&from)?;
@@ -269,8 +269,9 @@ impl Raft {
         let (base, last) = (self.terms.base().index, self.last().index);
         let Some(progress) = self.heard(from, read_seq) else { return };
         if matched > last {
-            // The follower has an entry of this term that this node lacks. Only the leader of a term
-            // creates its entries, so this node led the term before and its disk was set back since.
+            // The follower has an entry of this term that this node lacks. Only the leader of a
+            // term creates its entries, so this node led the term before and its disk was rolled
+            // back since.
             let term = self.hard.term;
             return self.lose_entries(LogId { term, index: matched }, out);
         }
@@ -303,9 +304,9 @@ impl Raft {
         self.replicate(from, out);
     }
 
-    /// Reports to `to` what it has acknowledged, because it refuses an append that it must be able
-    /// to take. Either an acknowledgement overtook the refusal, or the disk of `to` was set back.
-    /// Only `to` can find out which, if it knows what it acknowledged.
+    /// Tells `to` what it has acknowledged, because it rejected an append that should have matched.
+    /// Either a later acknowledgement overtook the rejection, or its disk was rolled back. Only
+    /// `to` can tell which.
     fn report_acknowledged(&mut self, to: NodeId, matched: Index) {
         let members = self.members.current();
         if !members.members().contains(&to) {
@@ -349,7 +350,7 @@ impl Raft {
             ReplicationState::Probe { .. } => {}
             ReplicationState::Replicate { .. } => {
                 progress.probe(progress.matched.next());
-                // The follower's next answer to a heartbeat lets the leader send again.
+                // Sending resumes after the follower's next heartbeat response.
                 progress.flow = ReplicationState::Probe { sent: true };
             }
             ReplicationState::Snapshot { .. } => {}
@@ -375,7 +376,7 @@ impl Raft {
     }
 }
 
-/// Following.
+/// The follower's side of replication.
 impl Raft {
     /// AppendEntries (Raft 5.3).
     pub(super) fn append(
@@ -406,8 +407,8 @@ impl Raft {
         self.send(from, Message::Accepted { matched, read_seq });
     }
 
-    /// Appends the new ones of `entries`. It cuts the log off only where an entry has another term,
-    /// because an append that ends before the log does may just be an older one.
+    /// Appends those `entries` that are new. Truncates the log only at a term conflict, because an
+    /// append that ends before the log does may simply be stale.
     fn write(&mut self, entries: EntryRun, out: &mut Effects) {
         let EntryRun { terms, last, configs } = entries;
         let mut first_new = None;
@@ -439,9 +440,9 @@ impl Raft {
     }
 
     /// A leader sends no commit index beyond what this node has acknowledged to it. But the disk
-    /// may have been set back since then, and the entries that it has instead must not be
-    /// committed. So after a restart this node refuses an entry that it cannot confirm, and the
-    /// leader answers which entry the node had acknowledged.
+    /// may have been rolled back since then, and the entries that it has instead must not be
+    /// committed. So after a restart this node rejects an entry that it cannot confirm, and the
+    /// leader replies with the entry that the node had acknowledged.
     pub(super) fn heartbeat(&mut self, from: NodeId, commit: Index) {
         let read_seq = self.seen_seq;
         if self.installing.is_none() {
@@ -460,9 +461,9 @@ impl Raft {
         self.commit = self.commit.max(self.leader_commit.min(self.agreed));
     }
 
-    /// The message that a leader of version 0.1.0 does not send before this heartbeat: that this
-    /// node acknowledged the leader's commit index. If this node lacks the entry, its term may be
-    /// that of the leader.
+    /// Synthesizes the `Acknowledged` message that a leader of version 0.1.0 never sends. Its
+    /// heartbeat implies that this node acknowledged the commit index. If this node lacks that
+    /// entry, the leader's term serves as an upper bound for its term.
     #[must_use]
     pub fn unsaid(&self, heartbeat: &Envelope) -> Option<Envelope> {
         let Message::Heartbeat { commit, .. } = heartbeat.message else { return None };
@@ -501,7 +502,7 @@ impl Raft {
         self.send(from, Message::HeartbeatReply { read_seq: 0 });
     }
 
-    /// Notes that this node lost entries up to `lost`. Leaders of this term count on it for these
+    /// Records that this node lost entries up to `lost`. Leaders of this term rely on it for these
     /// entries, so the node enters the next term.
     fn lose_entries(&mut self, lost: LogId, out: &mut Effects) {
         self.amnesia = self.amnesia.max(Some(lost));

@@ -1,7 +1,7 @@
 //! Snapshots: for followers whose next entry is compacted away (Raft 7).
 //!
 //! The driver streams and installs snapshots, and this file decides when. While a snapshot is being
-//! installed the log does not change: the node drops appends, which its leader repeats, and does
+//! installed the log does not change: the node drops appends, which its leader resends, and does
 //! not campaign.
 
 use super::message::{Effects, Message, SnapshotMeta};
@@ -41,7 +41,7 @@ impl Raft {
     }
 
     /// The snapshot is the durable state now. If the log has the last entry of the snapshot, the
-    /// entries after it stay. Else the whole log is dropped (Raft figure 13, steps 6 and 7).
+    /// entries after it stay. Otherwise the whole log is dropped (Raft figure 13, steps 6 and 7).
     pub(super) fn snapshot_installed(&mut self, meta: SnapshotMeta) {
         assert_eq!(self.installing.take().as_ref(), Some(&meta), "only what was asked for");
         assert!(meta.last.index > self.commit, "the log did not move meanwhile");
@@ -80,7 +80,7 @@ impl Raft {
             progress.probe(last.index.next());
             self.replicate(to, out);
         } else {
-            // Wait before the next attempt: the follower's next answer to a heartbeat starts it.
+            // Back off until the follower's next heartbeat response.
             progress.probe(progress.matched.next());
             progress.flow = ReplicationState::Probe { sent: true };
         }

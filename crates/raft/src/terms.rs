@@ -69,7 +69,7 @@ impl Terms {
     /// The greatest entry with index at most `bound.index` and term at most `bound.term`; `None`
     /// when that would be before `base`.
     ///
-    /// After a refused append both sides use this to find where their logs may agree. Terms do not
+    /// After a rejected append both sides use this to find where their logs may agree. Terms do not
     /// shrink along a log (Raft 5.3), so a log that has `bound` shares no entry after the result.
     /// Each round trip therefore skips at least one whole term.
     #[must_use]

@@ -1,19 +1,19 @@
-//! Handing over leadership (thesis 3.10).
+//! Leadership transfer (thesis 3.10).
 //!
-//! The leader refuses proposals, sends the chosen voter the rest of the log, and then asks it to
-//! campaign at once. If no new leader appears within an election time-out, the old one takes
+//! The leader rejects proposals, sends the chosen voter the rest of the log, and then asks it to
+//! campaign at once. If no new leader appears within an election timeout, the old one accepts
 //! proposals again.
 
 use super::message::{Effects, Message};
 use super::types::NodeId;
 use super::{Raft, Role};
 
-/// A transfer under way.
+/// A transfer in progress.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) to: NodeId,
     elapsed: u32,
-    /// The leader has asked it to campaign.
+    /// Whether `TimeoutNow` was sent to the target.
     asked: bool,
 }
 
@@ -53,8 +53,8 @@ impl Raft {
         }
     }
 
-    /// Hands over if this leader has no state. The heir may lack a state too, so each voter has its
-    /// turn.
+    /// Transfers leadership if this leader has lost its state machine. The target may have lost its
+    /// own too, so the voters are tried in turn.
     pub(super) fn pass_log_on(&mut self, out: &mut Effects) {
         if self.can_lead() || self.transferring_to().is_some() {
             return;

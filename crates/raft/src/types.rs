@@ -99,14 +99,13 @@ impl EntryKind {
     }
 }
 
-/// A version of the rules by which committed entries change the state. An entry of the log begins
-/// the next version. So every node applies each entry by the same rules, with any version of the
-/// program.
+/// A version of the rules by which committed entries change the state. A log entry activates the
+/// next version, so every node applies each entry under the same rules, whichever binary it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rules(pub u8);
 
 impl Rules {
-    /// The rules of version 0.1.0, and of each cluster that it founded.
+    /// The rules of version 0.1.0, and of each cluster that it bootstrapped.
     pub const FIRST: Self = Self(1);
 
     /// The next version.
@@ -115,13 +114,13 @@ impl Rules {
         Self(self.0.saturating_add(1))
     }
 
-    /// The version before this one, or the first for the first.
+    /// The previous version, saturating at [`Rules::FIRST`].
     #[must_use]
     pub fn prev(self) -> Self {
         Self(self.0.saturating_sub(1)).max(Self::FIRST)
     }
 
-    /// The payload of the entry that begins this version.
+    /// The payload of the entry that activates this version.
     #[must_use]
     pub fn encode(self) -> [u8; 1] {
         [self.0]
@@ -159,14 +158,14 @@ pub struct Membership {
     pub learners: Vec<NodeId>,
     /// Voters that become learners once the joint change ends.
     pub learners_next: Vec<NodeId>,
-    /// The leader completes the joint change without a request.
+    /// Whether the leader leaves the joint configuration automatically.
     pub auto_leave: bool,
     /// Learners that the leader turns into voters once they have caught up.
     pub promote: Vec<NodeId>,
     /// The address of each member. The protocol does not use it.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The incarnation of each member's data folder, as soon as it is known. Messages from another
-    /// incarnation do not count.
+    /// The incarnation of each member's data directory, as soon as it is known. Messages from
+    /// another incarnation are ignored.
     pub incarnations: BTreeMap<NodeId, u64>,
 }
 
@@ -183,13 +182,13 @@ impl Membership {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Is a joint change under way?
+    /// Is a joint change in progress?
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Is this the known incarnation of the member, or is none known?
+    /// Whether `incarnation` matches the member's recorded incarnation, or none is recorded.
     #[must_use]
     pub fn knows(&self, id: NodeId, incarnation: u64) -> bool {
         self.incarnations.get(&id).is_none_or(|known| *known == incarnation)
