@@ -22,6 +22,8 @@
 //! The frames have their own checksums (see `store::frame`). The receiver checks them before it
 //! writes them to its log.
 
+#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
+
 use bytes::{Buf, Bytes, BytesMut};
 
 use raft::message::{EntryRun, Envelope, Message, SnapshotMeta};
@@ -33,23 +35,23 @@ pub const HEADER: usize = 68;
 /// Longest encoded membership, with old and new members. It must fit into the meta page of the
 /// database.
 pub const MEMBERSHIP_MAX: usize = 2040;
-/// Most bytes of fields. Only a membership comes near this limit.
+/// Maximum size of the fields in bytes. Only a membership comes near this limit.
 const FIELDS_MAX: usize = 64 << 10;
-/// Most bytes of frames in one packet: one entry of the largest size, or a full batch.
+/// Maximum size of the frames in one packet: one entry of the largest size, or a full batch.
 pub const FRAMES_MAX: usize = 24 << 20;
-/// The kind of a heartbeat.
+/// The packet kind of a heartbeat.
 const HEARTBEAT: u8 = 8;
 /// The kind of a heartbeat with [`Clocks`] after its other fields.
 const HEARTBEAT_WITH_CLOCKS: u8 = 14;
 const MAGIC: u32 = u32::from_le_bytes(*b"MMRP");
 
-/// Why a packet is refused.
+/// Why a packet was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// The bytes are not a packet, or they were damaged on the way.
+    /// The bytes are not a packet, or were corrupted in transit.
     #[error("not a packet: {0}")]
     Malformed(&'static str),
-    /// The entries in the packet need newer rules than this program knows. It would apply them
+    /// The entries in the packet need newer rules than this binary supports. It would apply them
     /// differently from the other nodes.
     #[error("the packet needs version {0} of the rules, which this program does not know")]
     Newer(u16),
@@ -68,26 +70,22 @@ pub enum WireError {
 /// packet that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The cluster's id.
     pub cluster: u128,
-    /// The node's id.
     pub node: NodeId,
     /// The incarnation of its data directory.
     pub incarnation: u64,
-    /// The newest rules that its program knows.
+    /// The newest rules that the node's binary supports.
     pub rules: Rules,
 }
 
 /// One message between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
-    /// The sender.
     pub from: NodeId,
     /// The sender's incarnation.
     pub incarnation: u64,
-    /// The newest rules that the sender's program knows.
+    /// The newest rules that the sender's binary supports.
     pub rules: Rules,
-    /// The message.
     pub content: Content,
     /// The sender's clocks, in a heartbeat. Version 0.1.0 sends none.
     pub clocks: Option<Clocks>,
@@ -101,7 +99,7 @@ pub struct Packet {
 pub struct Clocks {
     /// The replicated clock.
     pub time_ms: u64,
-    /// The time of day, since 1970.
+    /// Wall-clock time since the Unix epoch.
     pub wall_ms: u64,
 }
 
@@ -115,32 +113,23 @@ pub enum Content {
     Maintenance(Maintenance),
 }
 
-/// Messages between nodes about their files, addresses and programs.
+/// Messages between nodes about their files, addresses and versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maintenance {
     /// The sender's copies of these entries are damaged. It asks for the receiver's copies.
-    Fetch {
-        /// The first entry.
-        first: Index,
-        /// The last entry.
-        last: Index,
-    },
-    /// The answer to `Fetch`. The packet has as many frames as fit into one piece.
+    Fetch { first: Index, last: Index },
+    /// The response to `Fetch`, with as many frames as fit in one packet.
     Frames,
     /// The digest of the sender's state after an entry.
-    Digest {
-        /// The entry.
-        index: Index,
-        /// The digest.
-        digest: u128,
-    },
+    Digest { index: Index, digest: u128 },
     /// The sender has lost its database. It asks for a snapshot.
     NeedState,
     /// The receiver is not a member of the cluster, or was one with another data directory.
     NotAMember,
     /// The sender can be reached at the address that this stream announced.
     Here,
-    /// An operator finalizes the upgrade that the receiver holds. Never sent to 0.2.0 or older.
+    /// An operator has finalized the upgrade that the receiver is holding back. Never sent to 0.2.0
+    /// or older.
     Finalize,
     /// The receiver has announced older rules than the current ones of the cluster.
     Outdated {
@@ -157,7 +146,7 @@ pub enum Maintenance {
 }
 
 /// Encodes a Raft message. The caller must send `frames` bytes of frames after it. A receiver that
-/// does not know the rules `needs` refuses the packet.
+/// does not support the rules `needs` rejects the packet.
 ///
 /// # Panics
 /// If the frames are longer than [`FRAMES_MAX`]. The caller must split them.
@@ -270,7 +259,7 @@ pub fn decode(us: Address, buffer: &mut BytesMut) -> Result<Option<Packet>, Wire
     if fields > FIELDS_MAX || frames > FRAMES_MAX {
         return Err(WireError::Malformed("a length beyond the limit"));
     }
-    // This needs only the header, so a stream from another cluster ends at once.
+    // This check needs only the header, so a stream from another cluster is rejected immediately.
     if cluster != us.cluster || to != us.node {
         return Err(WireError::Misdirected {
             wanted: format!("{to} of cluster {cluster:032x}"),
@@ -456,9 +445,6 @@ pub fn encode_membership(membership: &Membership) -> Vec<u8> {
 }
 
 /// Decodes the result of [`encode_membership`].
-///
-/// # Errors
-/// [`WireError::Malformed`].
 pub fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
     let mut input = Fields { left: bytes };
     if input.u8()? != 1 {
@@ -513,9 +499,6 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Vec<u8> {
 }
 
 /// Decodes the result of [`encode_snapshot_meta`].
-///
-/// # Errors
-/// [`WireError::Malformed`].
 pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, WireError> {
     let mut input = Fields { left: bytes };
     let last = input.log_id()?;
@@ -564,7 +547,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads the length of a list. Each item takes at least one byte. So a count above the number
-    /// of bytes left is refused before memory is allocated for the items.
+    /// of bytes left is rejected before memory is allocated for the items.
     fn count(&mut self) -> Result<usize, WireError> {
         let count = usize::try_from(self.u64()?).unwrap_or(usize::MAX);
         if count > self.left.len() {
