@@ -1,9 +1,10 @@
-//! Repairs the `:authority` of etcd's clients. Go's version 3.4 sends a whole URL there for calls of
-//! maintenance, and 3.5.0 sends `#initially=[...]` for all. gRPC's C core, which the clients in Python,
-//! C++ and Ruby use, sends its whole list of addresses. All are illegal, and `h2` rejects them.
+//! Rewrites the invalid `:authority` headers that etcd clients send and `h2` rejects. The Go client
+//! 3.4 sends a full URL for maintenance calls, and 3.5.0 sends `#initially=[...]` for all calls.
+//! gRPC's C core, which the Python, C++ and Ruby clients use, sends its entire address list.
 //!
-//! Such a value becomes `localhost`. That is shorter, so the server's table of HPACK still has each
-//! entry that the client's has. Names of hosts only keep browsers out, and no browser sends these.
+//! Such a value is replaced by `localhost`. That is shorter, so the server's HPACK table never
+//! evicts an entry that the client's table still has. The host name check only protects against
+//! browsers, and no browser sends these values.
 
 #![expect(clippy::big_endian_bytes, reason = "frames have their lengths in that order")]
 
@@ -11,7 +12,7 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-/// Lengths from RFC 9113: the preface, the head of a frame, and the longest frame by default.
+/// Lengths from RFC 9113: the connection preface, a frame header, and the default maximum payload.
 const PREFACE: usize = 24;
 const HEAD: usize = 9;
 const PAYLOAD_MAX: usize = 16 << 10;
@@ -20,16 +21,17 @@ const HEADERS: u8 = 1;
 const PADDED_OR_PRIORITY: u8 = 0x28;
 /// The index of `:authority` in the static table (RFC 7541, appendix A).
 const AUTHORITY: usize = 1;
-/// How the illegal values begin: as they are, and in the code of RFC 7541, appendix B.
+/// Prefixes of the invalid values, in plain text and Huffman-coded (RFC 7541, appendix B).
 const PLAIN: [&[u8]; 3] = [b"http://", b"https://", b"#i"];
 const HUFFMAN: [&[u8]; 3] = [b"\x9d\x29\xae\xe3\x0c", b"\x9d\x29\xad\x17\x18", b"\xff\xa3"];
 const REPLACEMENT: &[u8] = b"\x09localhost";
 
-/// The bytes of one client of HTTP/2, from the first on. It holds one frame at most.
+/// Filters the bytes of one HTTP/2 client from the start of the connection. Buffers at most one
+/// frame.
 #[derive(Debug)]
 pub struct AuthorityRepair {
     unread: BytesMut,
-    /// So many bytes pass before the next frame begins. `None`: all do.
+    /// Bytes to pass through before the next frame begins. `None`: pass everything through.
     passing: Option<usize>,
     is_needed: bool,
 }
@@ -41,18 +43,18 @@ impl Default for AuthorityRepair {
 }
 
 impl AuthorityRepair {
-    /// The client needs no repair, and all its bytes so far were taken.
+    /// Whether the filter can be removed: the client needs no repair and nothing is buffered.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.passing.is_none() && self.unread.is_empty()
     }
 
-    /// Adds bytes of the client.
+    /// Buffers bytes received from the client.
     pub fn push(&mut self, bytes: &[u8]) {
         self.unread.extend_from_slice(bytes);
     }
 
-    /// Up to `most` bytes for the server; none if more have to come first.
+    /// Returns up to `most` filtered bytes, or none if more input is needed.
     pub fn take(&mut self, most: usize) -> Bytes {
         if self.passing == Some(0) {
             self.begin_frame();
@@ -80,7 +82,7 @@ impl AuthorityRepair {
     }
 }
 
-/// Where a block of headers has an illegal authority, with its length.
+/// The range of an invalid authority in a header block, including its length prefix.
 fn illegal_value(block: &[u8]) -> Option<Range<usize>> {
     let mut at = 0;
     loop {
@@ -106,20 +108,20 @@ fn illegal_value(block: &[u8]) -> Option<Range<usize>> {
     }
 }
 
-/// Does this name several addresses with ports?
+/// Whether the value is a list of several `host:port` addresses.
 fn is_list(value: &[u8]) -> bool {
     let with_port = value.split(|byte| *byte == b',').filter(|address| address.contains(&b':'));
     value.len() >= REPLACEMENT.len() && with_port.count() > 1
 }
 
-/// A string behind its length (RFC 7541, 5.2).
+/// Decodes a length-prefixed string (RFC 7541, 5.2).
 fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
     let len = integer(block, at, 0x7f)?;
     *at += len;
     block.get(*at - len..*at)
 }
 
-/// A number that begins in the bits of `mask` (RFC 7541, 5.1).
+/// Decodes an integer whose prefix is the bits of `mask` (RFC 7541, 5.1).
 fn integer(block: &[u8], at: &mut usize, mask: u8) -> Option<usize> {
     let mut bytes = block.get(*at..)?.iter().inspect(|_| *at += 1);
     let mut number = usize::from(bytes.next()? & mask);

@@ -1,7 +1,7 @@
-//! Writes a file of bbolt, the database of etcd, from front to back.
+//! Writes a bbolt file, etcd's database format, sequentially.
 //!
-//! The file begins with its own length. So the caller writes it twice: once to count the pages,
-//! where only the lengths of the values matter, and once behind [`head`].
+//! The file header contains the file's length, so the caller makes two passes. The first counts the
+//! pages and needs only the lengths of the values. The second writes the pages after [`head`].
 
 use std::mem::take;
 
@@ -20,7 +20,7 @@ const VERSION: u32 = 2;
 const HEAD_PAGES: u64 = 3;
 /// Bytes of the header of a page, and of that of each element in it.
 const HEADER: usize = 16;
-/// Children of a branch. So many of etcd's keys fit one page.
+/// Maximum children of a branch. This many etcd keys fit in one page.
 const CHILDREN: usize = 120;
 
 #[derive(Clone, Copy)]
@@ -41,7 +41,8 @@ enum Element {
 
 type Elements = Vec<(Vec<u8>, Element)>;
 
-/// Makes the pages behind the head. Buckets, and the keys in each, must come in ascending order.
+/// Produces the pages after the file header. Buckets, and the keys in each, must come in ascending
+/// order.
 #[derive(Debug, Default)]
 pub struct Writer {
     /// Finished pages. The caller takes them from here.
@@ -64,12 +65,12 @@ impl Writer {
         self.leaf.push((key.to_vec(), Element::Value(value)));
     }
 
-    /// Makes a bucket of the pairs since the last one.
+    /// Finishes a bucket with the pairs added since the previous bucket.
     pub fn end_bucket(&mut self, name: &str) {
         self.end_leaf();
         let mut level = take(&mut self.leaves);
         while level.len() > 1 {
-            // In equal parts, because bbolt panics at a branch with one child.
+            // Split evenly, because bbolt panics on a branch with one child.
             let parts = level.len().div_ceil(CHILDREN);
             let part =
                 |nth: usize| &level[level.len() * nth / parts..level.len() * (nth + 1) / parts];
@@ -80,7 +81,7 @@ impl Writer {
         }
     }
 
-    /// Makes the last page, which lists the buckets. Returns the number of pages in the file.
+    /// Writes the last page, which lists the buckets. Returns the number of pages in the file.
     pub fn end(&mut self) -> u64 {
         let buckets = take(&mut self.buckets);
         self.page(Kind::Leaf, &buckets);
@@ -94,7 +95,7 @@ impl Writer {
         self.leaf_bytes = 0;
     }
 
-    /// Makes a page, and returns its element for the branch above.
+    /// Writes a page and returns the element for its parent branch.
     fn page(&mut self, kind: Kind, elements: &[(Vec<u8>, Element)]) -> (Vec<u8>, Element) {
         let mut body = vec![0; HEADER * elements.len()];
         for (at, (key, element)) in (0..).step_by(HEADER).zip(elements) {
@@ -106,7 +107,7 @@ impl Writer {
                     [0, offset, key_len, short(value.len())]
                 }
                 Element::Bucket(root) => {
-                    // With a sequence number of 0.
+                    // The upper half is the bucket's sequence number, which is 0.
                     body.put_u128_le((*root).into());
                     [1, offset, key_len, 16]
                 }
@@ -120,7 +121,7 @@ impl Writer {
     }
 }
 
-/// The first pages of a file with so many pages.
+/// The header pages of a file with `pages` pages in total.
 #[must_use]
 pub fn head(pages: u64) -> Vec<u8> {
     let mut out = Vec::new();
@@ -137,14 +138,14 @@ pub fn head(pages: u64) -> Vec<u8> {
     out
 }
 
-/// The length of the file that begins with these bytes. `None`: [`head`] did not make them.
+/// Reads the file's length from its first bytes. `None` if [`head`] did not produce them.
 #[must_use]
 pub fn len(start: &[u8; META_END]) -> Option<u64> {
     let pages = u64::from_le_bytes(*start[56..].first_chunk()?);
     pages.checked_mul(PAGE as u64).filter(|_| pages > HEAD_PAGES && head(pages).starts_with(start))
 }
 
-/// Returns how many pages it took: a long one flows over into the next ones.
+/// Returns the number of pages written, including overflow pages.
 fn put_page(out: &mut Vec<u8>, id: u64, kind: Kind, elements: usize, body: &[u8]) -> u64 {
     let pages = (HEADER + body.len()).div_ceil(PAGE);
     out.put_u64_le(id);

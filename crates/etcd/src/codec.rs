@@ -10,17 +10,17 @@ use serde_json::{Deserializer, Value};
 
 use crate::message::{DecodeBudget, Malformed, Message};
 
-/// The bytes before a message of gRPC: whether it is compressed, and its length.
+/// Size of the gRPC message prefix: a compression flag and a length.
 const PREFIX: usize = 5;
-/// How a gzip member begins (RFC 1952, 2.3.1).
+/// The gzip magic bytes (RFC 1952, 2.3.1).
 const GZIP: &[u8] = &[0x1f, 0x8b];
 
 /// How a body carries messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
-    /// Protobuf, each message behind its length.
+    /// Length-prefixed protobuf messages.
     Grpc,
-    /// One object after the other. Numbers of 64 bits are text, and bytes are in base64.
+    /// Concatenated JSON objects. 64-bit integers are strings, and bytes are base64.
     Json,
 }
 
@@ -42,7 +42,7 @@ impl Codec {
         out.into()
     }
 
-    /// One message of a response that is a stream.
+    /// Encodes one message of a streaming response.
     #[must_use]
     pub fn encode_part(self, message: &dyn Message) -> Bytes {
         match self {
@@ -51,10 +51,7 @@ impl Codec {
         }
     }
 
-    /// Reads a body that is one message of at most so many `parts`.
-    ///
-    /// # Errors
-    /// See [`Malformed`].
+    /// Decodes a body with exactly one message of at most `parts` fields.
     pub fn decode(
         self,
         mut body: Bytes,
@@ -65,7 +62,8 @@ impl Codec {
             if self.is_blank(&body) {
                 return Ok(());
             }
-            // Base64 has none of these, and no value is without one before it.
+            // Every nested JSON value follows one of these characters, and base64 contains none, so
+            // their count bounds the number of values.
             if body.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > parts {
                 return Err(Malformed::TooManyParts);
             }
@@ -77,11 +75,8 @@ impl Codec {
         }
     }
 
-    /// Takes the first message from a stream. `false`: it is not complete yet. `parts` only counts
-    /// for gRPC, so the caller limits the length of the input.
-    ///
-    /// # Errors
-    /// See [`Malformed`].
+    /// Decodes and consumes the first message of a stream. Returns `false` if it is incomplete.
+    /// `parts` is only enforced for gRPC, so the caller must limit the input length.
     pub fn take(
         self,
         input: &mut Bytes,
@@ -113,8 +108,8 @@ impl Codec {
         into.merge_fields(input.split_to(len), &mut DecodeBudget::new(parts)).map(|()| true)
     }
 
-    /// If `input` begins with a complete message that is compressed with gzip: that message without
-    /// compression, and how many bytes of the input it took.
+    /// If `input` starts with a complete gzip-compressed message, returns the decompressed message
+    /// and the number of input bytes consumed.
     ///
     /// # Errors
     /// The message is corrupt, or has more than `most` bytes.
@@ -138,7 +133,7 @@ impl Codec {
         Ok(Some((plain.into(), PREFIX + packed.len())))
     }
 
-    /// The same for a body that is one message.
+    /// Like [`Self::decompress_first`], for a body with exactly one message.
     ///
     /// # Errors
     /// As [`Self::decompress_first`], or something follows the message.
@@ -151,7 +146,7 @@ impl Codec {
         }
     }
 
-    /// Is this nothing of a message?
+    /// Whether `rest` is empty or, for JSON, only whitespace.
     #[must_use]
     pub fn is_blank(self, rest: &[u8]) -> bool {
         rest.is_empty() || self == Self::Json && rest.trim_ascii().is_empty()

@@ -14,9 +14,9 @@ use crate::message::{DecodeBudget, Malformed, Message, Schema, is_same_name};
 /// The type of a field, for reflection.
 #[derive(Debug)]
 pub enum Shape {
-    /// With its number in `google.protobuf.FieldDescriptorProto.Type`.
+    /// Contains the type's number in `google.protobuf.FieldDescriptorProto.Type`.
     Scalar(u32),
-    /// With its name and those of its values, from 0 on.
+    /// Contains the enum's name and the names of its values, numbered from 0.
     Enum(&'static str, &'static [&'static str]),
     Message(&'static Schema),
     Repeated(Box<Shape>),
@@ -72,7 +72,7 @@ fn take_delimited(wire: WireType, input: &mut Bytes) -> Result<Bytes, Malformed>
     Ok(input.split_to(len))
 }
 
-/// A number or a flag, with or without quotes. Some languages write `30.0` for 30.
+/// Parses a number or a boolean, with or without quotes. Some languages write `30.0` for 30.
 fn literal<T: std::str::FromStr>(value: &Value) -> Option<T> {
     let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
     text.strip_suffix(".0").unwrap_or(&text).parse().ok()
@@ -119,7 +119,7 @@ macro_rules! varint {
     };
 }
 
-/// Declares enums, whose values have the numbers from 0 on.
+/// Declares enums whose values are numbered from 0.
 macro_rules! enums {
     ($($name:ident { $($value:ident $proto_name:literal),* })*) => {$(
         #[doc = concat!("`", stringify!($name), "`")]
@@ -186,7 +186,7 @@ impl Field for Bytes {
         STANDARD.encode_string(self, out);
         out.push('"');
     }
-    /// The `base64` command breaks its lines, and some libraries use the alphabet for URLs.
+    /// The `base64` command wraps lines, and some libraries use the URL-safe alphabet.
     fn read(&mut self, value: &Value) -> Done {
         let text = expected(value.as_str(), "a text in base64")?;
         let bytes = STANDARD.decode(text).or_else(|_| {
@@ -287,7 +287,7 @@ impl<F: Field + Default> Field for Vec<F> {
         self.iter().map(|item| item.put_len(number)).sum()
     }
     fn merge(&mut self, wire: WireType, input: &mut Bytes, budget: &mut DecodeBudget) -> Done {
-        // Enums are the only varints that the interface repeats. They may be packed.
+        // Enums are the only repeated varint fields in the API. They may be packed.
         if wire != WireType::LengthDelimited || !matches!(F::shape(), Shape::Enum(..)) {
             return self.push_mut(F::default()).merge(wire, input, budget);
         }

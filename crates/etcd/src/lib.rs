@@ -1,8 +1,10 @@
 //! The messages of etcd's v3 API, in gRPC and in the JSON of its gateway.
 //!
 //! Each message is declared once. That declaration gives the struct, both encodings, and the
-//! descriptor for reflection. Two bytes of input can stand for a struct of two hundred, so the
-//! decoders count what they make and stop at a limit.
+//! descriptor for reflection. Two bytes of input can decode to a struct of two hundred bytes, so
+//! the decoders count the fields and stop at a limit.
+
+#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
 
 mod authority;
 pub mod bolt;

@@ -6,22 +6,22 @@ use serde_json::Value;
 
 use crate::field::{Field, Shape};
 
-/// How deeply messages may be within each other. A transaction takes two levels.
+/// Maximum nesting depth of messages. Each nested transaction takes two levels.
 const DEPTH_MAX: u32 = 100;
 
-/// Why bytes are not a request.
+/// Why a request could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// They are not such a message.
+    /// The input is not a valid message of the expected type.
     #[error("{0}")]
     Invalid(String),
-    /// They have more fields than the caller allows, or too many levels.
+    /// The message has too many fields or is nested too deeply.
     #[error("the message has too many parts")]
     TooManyParts,
-    /// They are larger than the caller allows once they are decompressed.
+    /// The decompressed message exceeds the size limit.
     #[error("the message is too large after decompression")]
     TooLarge,
-    /// They are compressed in another way than with gzip.
+    /// The compression algorithm is not gzip.
     #[error("of compressed messages only gzip is supported")]
     Compressed,
 }
@@ -51,7 +51,7 @@ pub(crate) struct Declared {
     pub(crate) shape: fn() -> Shape,
 }
 
-/// What a decoder may still make.
+/// The remaining number of fields and nesting levels that a decoder may produce.
 #[derive(Debug)]
 pub struct DecodeBudget {
     parts: usize,
@@ -71,21 +71,20 @@ impl DecodeBudget {
 
 /// A request, a response, or a part of one.
 pub trait Message: Send + Sync + 'static {
-    /// Its declaration.
     fn schema(&self) -> &'static Schema;
 
-    /// Calls `visit` with number, name and value of each field that has not its default.
+    /// Calls `visit` with the number, name and value of each field that differs from its default.
     fn each_set(&self, visit: &mut dyn FnMut(u32, &'static str, &dyn Field));
 
     /// The field with this number.
     fn field(&mut self, number: u32) -> Option<&mut dyn Field>;
 
-    /// Its length as protobuf.
+    /// The length of the protobuf encoding.
     fn size(&self) -> usize;
 }
 
 impl dyn Message {
-    /// Appends it as protobuf, without a length before it.
+    /// Appends the protobuf encoding without a length prefix.
     pub fn put_fields(&self, out: &mut Vec<u8>) {
         self.each_set(&mut |number, _, field| field.put(number, out));
     }

@@ -1,5 +1,5 @@
-//! The messages of the calls that mmapd answers. Names and numbers are facts of the interface, and
-//! etcd's documentation says what they mean.
+//! The messages of the RPCs that mmapd serves. Names and field numbers are fixed by etcd's API,
+//! whose documentation describes them.
 
 use bytes::Bytes;
 

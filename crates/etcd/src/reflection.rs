@@ -49,34 +49,34 @@ const OPTIONAL: u32 = 1;
 const REPEATED: u32 = 3;
 const MESSAGE: u32 = 11;
 const ENUM: u32 = 14;
-/// The code of gRPC.
+/// The gRPC status code.
 const NOT_FOUND: u32 = 5;
 
-/// One call of a service.
+/// One RPC method of a service.
 #[derive(Clone, Copy, Debug)]
 pub struct Method {
     /// `Service/Method`. The package is that of the request.
     pub name: &'static str,
-    /// The request, and whether there are several.
+    /// The request type, and whether it is streamed.
     pub request: (&'static Schema, bool),
-    /// The response, and whether there are several.
+    /// The response type, and whether it is streamed.
     pub response: (&'static Schema, bool),
 }
 
 impl Method {
-    /// The path of its requests.
+    /// The method's HTTP path.
     #[must_use]
     pub fn path(&self) -> String {
         format!("/{}.{}", self.request.0.package, self.name)
     }
 }
 
-/// The files that describe some methods, by package.
+/// File descriptors by package.
 #[derive(Debug, Default)]
 pub struct Descriptors(BTreeMap<&'static str, FileDescriptorProto>);
 
 impl Descriptors {
-    /// Adds a method with all its messages. Those of one service follow each other.
+    /// Adds a method and its messages. The methods of one service must be added consecutively.
     pub fn add(&mut self, method: Method) {
         let package = method.request.0.package;
         let (service, name) = method.name.split_once('/').unwrap_or_default();
@@ -104,7 +104,8 @@ impl Descriptors {
         })
     }
 
-    /// The full name of a message for the file of the package `from`. Describes it on first use.
+    /// Returns a message's qualified name for use in package `from`, and adds its descriptor on
+    /// first use.
     fn refer(&mut self, from: &'static str, schema: &Schema) -> String {
         let Schema { package, name, fields } = *schema;
         let (full, file) = (format!(".{package}.{name}"), self.file(package).name.clone());
@@ -115,7 +116,7 @@ impl Descriptors {
         if known.iter().any(|it| it.name == name) {
             return full;
         }
-        // A message may contain itself, so it has its place before its fields are known.
+        // Messages can be recursive, so register this one before describing its fields.
         let (at, mut message) =
             (known.len(), DescriptorProto { name: name.into(), ..Default::default() });
         known.push(message.clone());
@@ -139,7 +140,7 @@ impl Descriptors {
         full
     }
 
-    /// Answers one question.
+    /// Handles one reflection request.
     #[must_use]
     pub fn answer(&self, request: ServerReflectionRequest) -> ServerReflectionResponse {
         let is_wanted = |file: &&FileDescriptorProto| {
@@ -154,7 +155,7 @@ impl Descriptors {
             let service = names.map(|name| ServiceResponse { name }).collect();
             response.list_services_response = Some(ListServiceResponse { service });
         } else if let Some(file) = self.0.values().find(is_wanted) {
-            // Its dependencies are among the few others.
+            // There are few files, so send all of them instead of computing the dependencies.
             let others = self.0.values().filter(|other| other.name != file.name);
             let file_descriptor_proto = [file].into_iter().chain(others).cloned().collect();
             response.file_descriptor_response =
