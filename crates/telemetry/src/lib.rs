@@ -1,7 +1,8 @@
-//! What a node tells its operators: [`logs`] and [`metrics`].
+//! Observability: [`logs`] and [`metrics`].
 //!
-//! Crates below `mmapd` write their lines with [`log!`].
+//! The library crates of `mmapd` log through [`log!`].
 
+#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
 #![forbid(unsafe_code)]
 
 pub mod logs;

@@ -1,8 +1,8 @@
-//! The audit log: who changed what, with which outcome, and who was refused.
+//! The audit log: who changed what, with which outcome, and which requests were denied.
 //!
-//! Its lines go through a [`Queue`], so no request waits for the disk. Lines that cannot be written
-//! stay there, and are tried again. Meanwhile the node raises an alarm, and refuses changes if the
-//! settings say so.
+//! Lines go through a [`Queue`], so no request waits for the disk. Lines that cannot be written
+//! stay queued and are retried. Meanwhile the node raises an alarm and, if configured, rejects
+//! changes.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind};
@@ -19,18 +19,17 @@ use super::queue::{Output, Queue};
 use super::repeated::Repeated;
 use crate::metrics;
 
-/// How long one write may take before that is a problem.
+/// How long one write may take before the log counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before another attempt after an error.
+/// The retry delay after an error.
 const RETRY: Duration = Duration::from_millis(250);
-/// The pause before another attempt while a pipe is full.
+/// The retry delay while a pipe is full.
 const RETRY_PIPE: Duration = Duration::from_millis(10);
-/// How long the end of the process waits for the last lines.
+/// How long shutdown waits for queued lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(2);
 
 /// One line of the audit log. Fields without a value are left out.
 #[derive(Clone, Debug, Default, Serialize)]
-#[expect(missing_docs, reason = "docs/metrics.md describes the fields")]
 pub struct Line {
     pub request_id: String,
     pub trace_id: String,
@@ -82,7 +81,7 @@ struct Log {
     refusals: Mutex<Repeated>,
     /// Why the last attempt to write failed.
     error: Mutex<Option<String>>,
-    /// The problem that a log line has reported.
+    /// The problem that was last reported in the main log.
     reported: Mutex<Option<String>>,
 }
 
@@ -118,7 +117,7 @@ impl Audit {
                 }
             };
             thread::Builder::new().name("audit".into()).spawn(run)?;
-            // A pipe without a reader is a problem before there is a line.
+            // Detect a pipe without a reader before the first line is written.
             self.reopen();
         }
         Ok(())
@@ -130,14 +129,13 @@ impl Audit {
         self.0.get().is_some()
     }
 
-    /// Writes a line.
     pub fn write(&self, line: &Line) {
         if let Some(log) = self.0.get() {
             log.push(line);
         }
     }
 
-    /// Writes a refusal, or counts it if it repeats an earlier one.
+    /// Logs a denied request, or only counts it if it repeats a recent one.
     pub fn refuse(&self, line: Line) {
         let Some(log) = self.0.get() else { return };
         let line = lock(&log.refusals).add(line, Instant::now());
@@ -146,7 +144,7 @@ impl Audit {
         }
     }
 
-    /// Why lines cannot be written. `None`: they can.
+    /// Why lines cannot be written, or `None` if the log is healthy.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         let log = self.0.get()?;
@@ -159,14 +157,14 @@ impl Audit {
         (log.queue.delay() >= STALL_TIMEOUT).then(|| "nothing takes the lines".into())
     }
 
-    /// Lets the thread look where the file is now.
+    /// Wakes the writer thread so that it notices a rotated file.
     pub fn reopen(&self) {
         if let Some(log) = self.0.get() {
             log.queue.wake();
         }
     }
 
-    /// Writes the refusals that were counted, and reports problems in the ordinary log. Call it
+    /// Writes the summaries of repeated denials, and reports problems in the ordinary log. Call it
     /// every few seconds.
     pub fn upkeep(&self) {
         let Some(log) = self.0.get() else { return };
@@ -214,7 +212,7 @@ impl Log {
     }
 }
 
-/// An output that is tried until it takes the lines.
+/// An output that retries until the write succeeds.
 struct Retried<'a, W> {
     log: &'a Log,
     write: W,

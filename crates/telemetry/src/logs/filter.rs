@@ -7,7 +7,7 @@ use std::fmt;
 
 use tracing::level_filters::LevelFilter;
 
-/// The longest text of a filter.
+/// Maximum length of a filter string.
 const TEXT_MAX: usize = 1024;
 
 const LEVELS: [(&str, LevelFilter); 6] = [
@@ -26,7 +26,6 @@ pub struct Filter {
     targets: Vec<(String, LevelFilter)>,
 }
 
-/// The error in the text of a filter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct FilterError(String);
@@ -38,12 +37,8 @@ impl Filter {
         Self { rest: level, targets: Vec::new() }
     }
 
-    /// Parses a filter such as `debug` or `info,mmapd::raft=trace`. A target stands for all targets
-    /// that begin with it, and the longest match counts. Without a level for all targets, the
-    /// filter uses the one of `base`.
-    ///
-    /// # Errors
-    /// What is wrong, as a message for the operator.
+    /// Parses a filter such as `debug` or `info,mmapd::raft=trace`. A target matches by prefix, and
+    /// the longest match wins. Without a level for all targets, the filter uses the one of `base`.
     pub fn parse(text: &str, base: &Self) -> Result<Self, FilterError> {
         if text.len() > TEXT_MAX {
             return Err(FilterError(format!("a filter has at most {TEXT_MAX} bytes")));

@@ -1,8 +1,8 @@
-//! Lines that wait for a thread of their own, which writes them. No other thread waits for the
-//! program or the disk that takes them.
+//! A queue of log lines with a dedicated writer thread, so that no other thread blocks on a slow
+//! pipe or disk.
 //!
-//! The lines wait in a buffer of bounded size. Lines that find no room there are dropped and
-//! counted. As soon as there is room again, the output reports how many.
+//! The buffer is bounded. Lines that do not fit are dropped, and their number is reported once the
+//! buffer has drained.
 //!
 //! `tracing-appender` was the alternative. It bounds lines, not bytes, allocates memory for each
 //! line, and does not report what it drops.
@@ -10,12 +10,12 @@
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Bytes of lines that may wait. The thread may be writing as many again.
+/// Maximum queued bytes. The writer thread may hold the same amount again.
 pub(super) const CAPACITY: usize = 1 << 20;
 
 /// Where the lines of a queue go.
 pub(super) trait Output {
-    /// Writes these lines, which may be none. `false`: they are lost.
+    /// Writes `lines`, which may be empty. Returns `false` if they were lost.
     fn write(&mut self, lines: &[u8]) -> bool;
     /// Reports dropped lines, in a line that may go to the same queue.
     fn report(&mut self, dropped: u64);
@@ -24,7 +24,7 @@ pub(super) trait Output {
 #[derive(Debug)]
 pub(super) struct Queue {
     state: Mutex<State>,
-    /// Signals that lines wait, or that all are written.
+    /// Signalled when lines are queued, and when all have been written.
     changed: Condvar,
     /// Counts dropped lines in the metrics.
     count: fn(u64),
@@ -33,9 +33,9 @@ pub(super) struct Queue {
 #[derive(Debug)]
 struct State {
     waiting: Lines,
-    /// Since when the thread has been writing the lines that it has taken.
+    /// When the write in progress started.
     writing: Option<Instant>,
-    /// The output is to be called, although no line waits.
+    /// The output must be called even if the queue is empty.
     woken: bool,
     /// Lines dropped since the last report.
     dropped: u64,
@@ -75,13 +75,13 @@ impl Queue {
         }
     }
 
-    /// Lets the output look after itself, also while no line waits.
+    /// Calls the output even if the queue is empty, for instance so that it can reopen its file.
     pub(super) fn wake(&self) {
         self.lock().woken = true;
         self.changed.notify_all();
     }
 
-    /// Writes all lines to `out`, without an end.
+    /// Writes queued lines to `out`. Never returns.
     pub(super) fn run(&self, mut out: impl Output) {
         let (mut lines, mut works) = (Lines::new(), true);
         loop {
@@ -93,7 +93,7 @@ impl Queue {
             let dropped = if works { std::mem::take(&mut state.dropped) } else { 0 };
             drop(state);
             if dropped > 0 {
-                // The queue is empty now, so it has room for this line.
+                // The queue was just emptied, so this report fits.
                 out.report(dropped);
             }
             works = out.write(&lines.bytes);
@@ -117,7 +117,7 @@ impl Queue {
         self.lock().dropped
     }
 
-    /// How long the output has been busy with the same lines.
+    /// How long the write in progress has taken so far.
     pub(super) fn delay(&self) -> Duration {
         self.lock().writing.map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -125,7 +125,7 @@ impl Queue {
     /// Waits until everything is written, but no longer than `limit`.
     pub(super) fn flush(&self, limit: Duration) {
         let is_busy = |state: &mut State| state.writing.is_some() || state.waiting.count > 0;
-        // After the limit, the process ends without the rest.
+        // On timeout, the process exits and the remaining lines are lost.
         drop(self.changed.wait_timeout_while(self.lock(), limit, is_busy));
     }
 

@@ -1,5 +1,5 @@
-//! Counts refusals that repeat. A client that is refused again and again gets one line a minute in
-//! the audit log, with the number, and so cannot fill the disk.
+//! Aggregates repeated denials. A client that is denied repeatedly produces one audit line per
+//! minute, with a count, so it cannot fill the disk.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use super::audit::Line;
 
-/// Refusals of one kind share a line for this long.
+/// The period over which identical denials are aggregated.
 const PERIOD: Duration = Duration::from_mins(1);
-/// Kinds that are told apart by the address of the client. Further addresses are counted together.
+/// Maximum number of kinds tracked by client address. Further addresses are counted together.
 const KINDS: usize = 100;
 
-/// Refusals of one caller, from one address, for one reason.
+/// Denials of one caller, from one address, for one reason.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Kind {
     caller: String,
@@ -24,18 +24,17 @@ struct Kind {
 #[derive(Debug)]
 struct Count {
     since: Instant,
-    /// How many came after the last line.
+    /// Denials since the last line was written.
     more: u64,
     last: Line,
 }
 
-/// The refusals of the last minute.
+/// The denials of the last minute.
 #[derive(Debug, Default)]
 pub(super) struct Repeated(HashMap<Kind, Count>);
 
 impl Repeated {
-    /// Returns the line of a refusal if it is to be written now, because it is the first of its
-    /// kind.
+    /// Counts a denial. Returns its line if it is the first of its kind and must be written now.
     pub(super) fn add(&mut self, line: Line, now: Instant) -> Option<Line> {
         let reason = line.why.clone().or(line.verb.map(Cow::from)).unwrap_or_default();
         let address = line.remote.map(|remote| remote.ip());
@@ -52,12 +51,12 @@ impl Repeated {
         Some(line)
     }
 
-    /// The lines for refusals that were counted, once their minute is over.
+    /// Returns the summary lines whose period has ended.
     pub(super) fn due(&mut self, now: Instant) -> Vec<Line> {
         self.take(|count| now.saturating_duration_since(count.since) >= PERIOD, now)
     }
 
-    /// The lines for all refusals that were counted.
+    /// Returns all pending summary lines.
     pub(super) fn rest(&mut self) -> Vec<Line> {
         self.take(|_| true, Instant::now())
     }

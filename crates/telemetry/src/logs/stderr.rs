@@ -26,7 +26,7 @@ pub struct Stderr(&'static Queue);
 /// From then on, panics are reported the same way.
 ///
 /// # Panics
-/// If the system has no room for another thread.
+/// If the thread cannot be spawned.
 #[must_use]
 pub fn stderr() -> Stderr {
     static START: Once = Once::new();
@@ -43,8 +43,8 @@ pub fn finish() {
     STDERR.flush(LAST_LINES);
 }
 
-/// The hook of the standard library would wait for the reader, and the process would hang instead
-/// of ending.
+/// Replaces the default panic hook, which blocks if nobody reads standard error and would keep the
+/// process from exiting.
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let name = thread.name().unwrap_or("without a name");

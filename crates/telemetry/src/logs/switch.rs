@@ -33,7 +33,6 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeId(u64);
 
-/// The current state of the filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Now {
     /// The filter in effect.
@@ -77,7 +76,6 @@ impl Switch {
         let _ = self.0.apply.set(Box::new(apply));
     }
 
-    /// The current state of the filter.
     #[must_use]
     pub fn now(&self) -> Now {
         let state = self.lock();

@@ -20,7 +20,7 @@ pub const TRACESTATE: &str = "tracestate";
 const STATE_MAX: usize = 512;
 /// The length of a `traceparent` of version 00.
 const PARENT_LEN: usize = 55;
-/// The only flag of version 00: an earlier service records this trace.
+/// The only flag of version 00: an upstream service records this trace.
 const SAMPLED: u8 = 1;
 
 /// The trace context of a request on this node.
@@ -38,7 +38,7 @@ impl Trace {
     /// `state` is dropped, since it belongs to the other trace.
     ///
     /// # Panics
-    /// If the system has no random numbers.
+    /// If the system's random number generator fails.
     #[must_use]
     pub fn new(request_id: String, parent: Option<&str>, state: Option<&str>) -> Self {
         let (new_trace, span_id) = random();

@@ -1,4 +1,4 @@
-//! The requests of the last hour, second by second, for charts that need no Prometheus.
+//! Per-second request statistics for the last hour, for charts without Prometheus.
 //!
 //! A request adds to atomic counters. The first request of a new second moves them into a queue.
 //! So there is no timer, and a second without requests takes no memory.
@@ -25,7 +25,7 @@ fn bucket_of(took: Duration) -> usize {
     lower + usize::from(micros >= bound_us(lower + 1))
 }
 
-/// Requests by their duration. Unlike percentiles, those of several nodes can be added.
+/// A latency histogram. Unlike percentiles, histograms from several nodes can be summed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Buckets(pub [u32; BUCKETS]);
 
@@ -36,7 +36,7 @@ impl Default for Buckets {
 }
 
 impl Buckets {
-    /// Adds the requests of another time or node.
+    /// Merges the counts of another interval or node.
     pub fn add(&mut self, other: &[u32]) {
         for (own, other) in self.0.iter_mut().zip(other) {
             *own = own.saturating_add(*other);
@@ -49,7 +49,7 @@ impl Buckets {
         self.0.iter().copied().map(u64::from).sum()
     }
 
-    /// The time in milliseconds that this part of the requests stayed below. `None`: there are none.
+    /// The latency in milliseconds at quantile `part`, or `None` if the histogram is empty.
     #[must_use]
     pub fn quantile_ms(&self, part: f64) -> Option<f64> {
         let mut rest = part * super::lossy(self.count());
@@ -64,18 +64,17 @@ impl Buckets {
     }
 }
 
-/// The requests of some time.
+/// Request statistics for one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sample {
-    /// Requests that read.
     pub reads: Buckets,
-    /// All others.
+    /// All requests other than reads.
     pub writes: Buckets,
     /// Requests that failed through no fault of their client.
     pub errors: u64,
 }
 
-/// The requests that one node has answered.
+/// The request statistics of one node.
 #[derive(Debug)]
 pub struct Load {
     start: Instant,
@@ -101,7 +100,7 @@ impl Load {
         }
     }
 
-    /// Counts a request that was answered at `now`.
+    /// Counts a request that completed at `now`.
     pub fn record(&self, now: Instant, is_read: bool, status: u16, took: Duration) {
         let second = (now - self.start).as_secs();
         if second > self.second.load(Relaxed) {
@@ -114,7 +113,7 @@ impl Load {
         }
     }
 
-    /// The last `most` whole steps of `step` seconds before `now`, oldest first.
+    /// Up to `most` complete intervals of `step` seconds before `now`, oldest first.
     pub fn samples(&self, now: Instant, step: u64, most: u64) -> Vec<Sample> {
         let now = (now - self.start).as_secs();
         let count = most.min(now / step);
@@ -131,8 +130,8 @@ impl Load {
         samples
     }
 
-    /// Ends the seconds before `now`. A request that is counted meanwhile may get the wrong second,
-    /// but is not lost.
+    /// Moves the counters of completed seconds into the queue. A concurrent request may be
+    /// attributed to the wrong second, but is not lost.
     fn advance(&self, now: u64) -> MutexGuard<'_, VecDeque<(u64, Sample)>> {
         let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = self.second.fetch_max(now, Relaxed);

@@ -33,7 +33,7 @@ const SYNC_SECONDS: [f64; 17] = [
     50e-6, 100e-6, 200e-6, 400e-6, 800e-6, 1.6e-3, 3.2e-3, 6.4e-3, 12.8e-3, 25.6e-3, 51.2e-3,
     102.4e-3, 204.8e-3, 409.6e-3, 819.2e-3, 1.6384, 3.2768,
 ];
-/// 100 us (a read from memory) to 10 s (beyond the usual time-out of 5 s).
+/// 100 us (a read from memory) to 10 s (beyond the usual timeout of 5 s).
 const REQUEST_SECONDS: [f64; 16] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0,
@@ -88,7 +88,6 @@ const BUCKETS: [(&str, &[f64]); 7] = [
 
 /// The handles of all metrics without labels, or with labels known in advance.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "the help text in `Metrics::register` is the documentation")]
 pub struct Metrics {
     pub process_start: Gauge,
     pub settings: SettingsMetrics,
@@ -149,7 +148,6 @@ pub struct FileMetrics {
 
 /// The metrics of one peer. Look them up once with [`Metrics::peer`] and keep them.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "the help text in `Registry::peer` is the documentation")]
 pub struct PeerMetrics {
     pub lag_entries: Gauge,
     pub round_trip: Histogram,
@@ -281,8 +279,8 @@ impl Metrics {
             proposals_unknown: outcome("unknown"),
             commit_index: gauge("mmapd_raft_commit_index", "Last entry known to be committed"),
             applied_index: gauge("mmapd_raft_applied_index", "Last entry applied"),
-            // A time and not a duration: it also tells of a node that is applying one entry for
-            // so long that it reports nothing.
+            // A timestamp instead of a duration, so that the lag keeps growing when the node is
+            // stuck applying one entry and updates no metrics.
             caught_up_time: gauge(
                 "mmapd_raft_caught_up_time_seconds",
                 "Everything committed until then is applied here, in seconds since 1970; time() minus this \
@@ -358,7 +356,7 @@ impl Metrics {
         }
     }
 
-    /// Shows the id of this node, so that queries can name it as the others do in `peer`.
+    /// Exports this node's id, so that queries can join it with the `peer` label of other nodes.
     pub fn name_node(&self, id: u64) {
         registry().name_node(id);
     }
@@ -379,9 +377,8 @@ fn process(r: &Declare<'_>) -> Gauge {
     r.gauge("mmapd_process_start_time_seconds", help, &[])
 }
 
-/// Settings that alerts compare with.
+/// Configured limits, for use as alert thresholds.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "the help text in `register` is the documentation")]
 pub struct SettingsMetrics {
     pub quota: Gauge,
     pub watches: Gauge,
@@ -402,7 +399,6 @@ impl SettingsMetrics {
     }
 }
 
-/// The alarms of the node.
 #[derive(Clone, Debug)]
 pub struct AlarmMetrics([(&'static str, Gauge); ALARMS.len()]);
 
@@ -422,7 +418,6 @@ impl AlarmMetrics {
 
 /// Snapshots between nodes.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "the help text in `register` is the documentation")]
 pub struct SnapshotMetrics {
     pub sent: Counter,
     pub resumes: Counter,
@@ -446,9 +441,8 @@ impl SnapshotMetrics {
     }
 }
 
-/// Compactions of the database.
+/// Defragmentation of the database file.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "a metric is described where it is registered")]
 pub struct CompactionMetrics {
     pub done: Counter,
     pub failed: Counter,
@@ -467,9 +461,7 @@ impl CompactionMetrics {
     }
 }
 
-/// Watches.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "a metric is described where it is registered")]
 pub struct WatchMetrics {
     pub streams: Gauge,
     pub events: Counter,
@@ -492,7 +484,6 @@ impl WatchMetrics {
 
 /// Reloads of the settings on SIGHUP.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "a metric is described where it is registered")]
 pub struct ReloadMetrics {
     pub done: Counter,
     pub failed: Counter,
@@ -508,9 +499,8 @@ impl ReloadMetrics {
     }
 }
 
-/// Scrubbing, which reads the disk to find damage.
+/// Scrubbing, which reads the disk to find corruption.
 #[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "a metric is described where it is registered")]
 pub struct ScrubMetrics {
     pub bytes_log: Counter,
     pub bytes_db: Counter,
