@@ -27,7 +27,7 @@ pub fn encode(bytes: &[u8]) -> (Cow<'_, str>, Encoding) {
     }
 }
 
-/// A key for its two fields, `key` and `key_b64`. Names of locks and prefixes have such fields too.
+/// Encodes a key as the field pair `key` and `key_b64`. Lock names and prefixes use such pairs too.
 #[must_use]
 pub fn encode_key(key: &[u8]) -> (Option<String>, Option<String>) {
     match encode(key) {
@@ -36,10 +36,10 @@ pub fn encode_key(key: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
-/// The largest whole number that JavaScript reads exactly.
+/// The largest safe integer in JavaScript.
 pub const EXACT_MAX: u64 = (1 << 53) - 1;
 
-/// The id of a lease as text, if some readers of JSON would round the number.
+/// A lease id as a string, if some JSON parsers would round the number.
 #[must_use]
 pub fn id_text(id: u64) -> Option<String> {
     (id > EXACT_MAX).then(|| id.to_string())

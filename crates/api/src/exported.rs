@@ -1,4 +1,5 @@
-//! Reads the keys that `etcdctl`, Consul and mmapd exported. The content says who wrote it:
+//! Reads the keys that `etcdctl`, Consul and mmapd exported. The format is detected from the
+//! content:
 //!
 //! | content | written by |
 //! |---|---|
@@ -24,9 +25,9 @@ use super::text::TextReader;
 
 /// The content type of values that are text.
 const TEXT: &str = "text/plain; charset=utf-8";
-/// How many bytes show what a binary file is.
+/// Bytes needed to identify a binary file format.
 const START: u64 = 20;
-/// The longest first line that is looked at as a whole. A longer one is no line of mmapd.
+/// Maximum length of the first line for format detection. mmapd never writes a longer line.
 const LINE_MAX: u64 = 32 << 20;
 
 /// A key as it was exported.
@@ -36,11 +37,11 @@ pub struct Exported {
     pub key: Vec<u8>,
     /// The value.
     pub value: Vec<u8>,
-    /// The content type; empty for bytes.
+    /// The content type; empty for binary values.
     pub content_type: String,
-    /// The time until the key ends.
+    /// The key's remaining time to live.
     pub ttl: Option<Duration>,
-    /// A lease of etcd or a session of Consul held the key, and nobody knows until when.
+    /// The key belonged to an etcd lease or a Consul session with an unknown expiry.
     pub leased: bool,
 }
 
@@ -51,23 +52,23 @@ impl Exported {
     }
 }
 
-/// What was in the input besides keys and values.
+/// Statistics and warnings about the input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// The number of keys. One that comes twice counts twice.
+    /// The number of keys, including duplicates.
     pub keys: u64,
-    /// How many of them had flags of Consul, which mmapd does not have.
+    /// The number of keys with Consul flags, which mmapd does not support.
     pub flagged: u64,
     /// Why keys or values may be missing.
     pub missing: Option<String>,
 }
 
-/// Why a key is not taken.
+/// Why the callback rejected a key.
 #[derive(Debug)]
 pub enum Refusal<E> {
-    /// The key does not fit. The message gets the place in the input.
+    /// The key is invalid. Its position in the input is added to the message.
     Unfit(String),
-    /// Something else failed, which is no fault of the input.
+    /// A failure unrelated to the input.
     Failed(E),
 }
 
@@ -76,9 +77,9 @@ pub enum Refusal<E> {
 pub enum ReadError<E> {
     /// The input cannot be read, or is not text; see [`super::text::not_text`].
     Input(io::Error),
-    /// The content is wrong. The message has the place.
+    /// The content is invalid. The message includes the position.
     Content(String),
-    /// Taking a key failed.
+    /// The callback failed.
     Failed(E),
 }
 
@@ -88,10 +89,7 @@ impl<E> From<io::Error> for ReadError<E> {
     }
 }
 
-/// Gives every key in `input` to `take`.
-///
-/// # Errors
-/// See [`ReadError`].
+/// Calls `take` for every key in `input`.
 pub fn read_exported<E>(
     mut input: impl Read,
     take: &mut dyn FnMut(Exported) -> Result<(), Refusal<E>>,
@@ -128,7 +126,7 @@ pub fn read_exported<E>(
     Ok(taker.summary)
 }
 
-/// What a file without keys in text is, if people may take it for one that has them.
+/// Describes a binary file that users may mistake for an export.
 fn other_file(start: &[u8]) -> Option<&'static str> {
     if start.starts_with(&[0x1f, 0x8b]) {
         Some(
@@ -144,7 +142,7 @@ fn other_file(start: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// The first line that is not blank, with those before it.
+/// Reads up to and including the first non-blank line.
 fn first_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut lines = Vec::new();
     let mut input = input.take(LINE_MAX);
@@ -152,7 +150,7 @@ fn first_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
     Ok(lines)
 }
 
-/// Hands the keys on, and counts them.
+/// Passes keys to the callback and counts them.
 struct Taker<'a, E> {
     take: &'a mut dyn FnMut(Exported) -> Result<(), Refusal<E>>,
     failed: Option<E>,
@@ -160,7 +158,6 @@ struct Taker<'a, E> {
 }
 
 impl<E> Taker<'_, E> {
-    /// The error is about the key.
     fn give(&mut self, key: Exported) -> Result<(), String> {
         self.summary.keys += 1;
         match (self.take)(key) {
@@ -176,11 +173,11 @@ impl<E> Taker<'_, E> {
 
 // --- one document
 
-/// What the first level of a document says about it.
+/// Facts collected from a document's top-level fields.
 #[derive(Debug, Default)]
 struct Seen {
     is_etcd: bool,
-    /// Keys that are members of the first level.
+    /// The number of top-level fields that are keys.
     members: u64,
     has_value: bool,
     /// How many keys etcd had, and whether it left some out.
@@ -263,7 +260,7 @@ fn decode<E: de::Error>(base64: &str) -> Result<Vec<u8>, E> {
     STANDARD.decode(base64).map_err(|error| E::custom(format!("no base64: {error}")))
 }
 
-/// A key of Consul. Its command and its API write the names differently.
+/// A Consul key. Its CLI and its HTTP API spell the field names differently.
 #[derive(Deserialize)]
 struct ConsulKey {
     #[serde(alias = "Key")]
@@ -285,8 +282,8 @@ struct EtcdKey {
     lease: Option<Value>,
 }
 
-/// A member of the first level: a key, or a part of what etcd answers. The types differ, so a key may
-/// have any name.
+/// A top-level field: either a key or part of an etcd response. The JSON type tells them apart, so
+/// a key may have any name.
 struct Member<'a, 'b, E> {
     name: String,
     taker: &'a mut Taker<'b, E>,
@@ -374,7 +371,7 @@ impl<'de, E> Visitor<'de> for Member<'_, '_, E> {
     }
 }
 
-/// A value that is not text, or ends by itself.
+/// The object form of a value, for binary data or a time to live.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GivenFields {
@@ -402,17 +399,17 @@ struct Line {
     content_type: Option<String>,
     ttl: Option<Ttl>,
     lease: Option<u64>,
-    /// A key has it. In a map of keys it would be a string.
+    /// Present on key lines. In a plain map of keys, this field would be a string.
     create_revision: Option<u64>,
-    /// Of an entry.
+    /// Set on log entry lines.
     index: Option<u64>,
-    /// Of the state: the last entry in it.
+    /// Set on the state line: the last applied entry.
     applied_index: Option<u64>,
-    /// Of the state: how many keys it has. Of the end: how many lines with keys there were.
+    /// On the state line, the number of keys. On the end line, the number of key lines.
     keys: Option<u64>,
-    /// Of the end.
+    /// Set on the end line.
     complete: Option<bool>,
-    /// The last line of a listing has it, and the number of lines before it.
+    /// Marks the last line of a listing, where `count` is the number of preceding lines.
     end: Option<IgnoredAny>,
     count: Option<u64>,
 }
@@ -426,7 +423,7 @@ impl Line {
         }
     }
 
-    /// A map of keys could have a key `type`.
+    /// Checks the value of `type`, because a plain map could have a key with that name.
     fn is_of_mmapd(&self) -> bool {
         let kinds = ["hard_state", "entry", "damaged", "state", "key", "end"];
         self.kind().is_some_and(|kind| kinds.contains(&kind))
@@ -447,13 +444,13 @@ impl Line {
         };
         let content_type = self.content_type.take().unwrap_or_default();
         let ttl = self.ttl.map(|Ttl(ttl)| ttl);
-        // A dump says when the lease would have ended.
+        // A dump records the lease's remaining time as `ttl`.
         let leased = self.lease.is_some() && ttl.is_none();
         Ok(Exported { key, value, content_type, ttl, leased })
     }
 }
 
-/// Finds out whether lines are a whole dump. Lines with keys alone are no dump, and all count.
+/// Checks that a dump is complete. Input with only key lines is not a dump and is always accepted.
 #[derive(Debug, Default)]
 struct DumpCheck {
     keys: u64,
@@ -475,9 +472,9 @@ impl DumpCheck {
         }
     }
 
-    /// Why the store would not have what the dumped one had.
+    /// Why importing this dump would not reproduce the original store.
     fn problem(&self) -> Option<String> {
-        // The last line counts the keys, whatever else is missing.
+        // If the end line is present, its key count decides.
         if let Some(end) = &self.end {
             let wanted = end.keys.or(end.count).unwrap_or_default();
             return if wanted != self.keys {

@@ -11,9 +11,9 @@ mod url;
 pub use units::{parse_duration, parse_size, show_duration, show_size};
 pub use url::node_url;
 
-/// The version of the program.
+/// The mmapd version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The commit that the program was built from, if the build set `MMAPD_COMMIT`.
+/// The commit that the binary was built from, if the build set `MMAPD_COMMIT`.
 pub const COMMIT: &str = match option_env!("MMAPD_COMMIT") {
     Some(commit) => commit,
     None => "unknown",

@@ -1,11 +1,11 @@
-//! Reads text that people and their programs saved: settings, tokens, certificates, JSON, commands.
+//! Decodes user-supplied text: config files, tokens, certificates, JSON and commands.
 //!
-//! All such text goes through this module. It drops byte-order marks, which some editors put at the
-//! start of a file, and which are then in the middle of files that were joined. It takes any line
-//! ends: LF, CRLF or CR. Text in another encoding than UTF-8 is an error that names the encoding,
-//! because a guess could store wrong characters.
+//! All such text goes through this module. It strips byte-order marks, which some editors put at
+//! the start of a file and which end up in the middle of concatenated files. It accepts LF, CRLF
+//! and CR line endings. Any encoding other than UTF-8 is an error that names the encoding, because
+//! guessing could store wrong characters.
 //!
-//! Values are bytes, not text. They never come here.
+//! Stored values are opaque bytes and never pass through this module.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,10 +16,10 @@ const MARK: char = '\u{feff}';
 /// How much is read at once.
 const PIECE: usize = 64 << 10;
 
-/// Why bytes are not text. It says what to do.
+/// Why the input is not UTF-8 text. The message suggests a fix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotText {
-    /// Two bytes for each character, as some Windows programs save "Unicode".
+    /// UTF-16, which some Windows programs call "Unicode".
     Utf16,
     /// A byte on this line is not UTF-8.
     Other {
@@ -72,7 +72,7 @@ fn lines_in(text: &[u8]) -> u64 {
 }
 
 /// The text without byte-order marks at the start of lines, and with LF in place of a lone CR.
-/// `is_start`: a line begins with it.
+/// `is_start`: `text` starts at the beginning of a line.
 fn plain(text: &str, is_start: bool) -> Cow<'_, str> {
     let text = if is_start { text.strip_prefix(MARK).unwrap_or(text) } else { text };
     let has_lone_cr = text.split('\r').skip(1).any(|rest| !rest.starts_with('\n'));
@@ -83,18 +83,18 @@ fn plain(text: &str, is_start: bool) -> Cow<'_, str> {
     Cow::Owned(lines.replace("\n\u{feff}", "\n"))
 }
 
-/// Like [`read_text`], for text that is too long to be in memory.
+/// A streaming version of [`read_text`].
 #[derive(Debug)]
 pub struct TextReader<R> {
     input: R,
-    /// Bytes that may be half a character or half a line end.
+    /// Undecoded input, which may end within a character or a CRLF.
     raw: Vec<u8>,
     text: Vec<u8>,
-    /// How much of `text` was taken.
+    /// Bytes of `text` already consumed.
     taken: usize,
     /// The number of line ends before `raw`.
     lines: u64,
-    /// A line begins with `raw`.
+    /// Whether `raw` starts at the beginning of a line.
     is_start: bool,
     is_first: bool,
     is_over: bool,
@@ -169,22 +169,23 @@ impl<R: Read> Read for TextReader<R> {
     }
 }
 
-/// What is wrong with the text, if that is why [`TextReader`] failed.
+/// Extracts the encoding error from an error of [`TextReader`], if it is one.
 #[must_use]
 pub fn not_text(error: &io::Error) -> Option<NotText> {
     error.get_ref()?.downcast_ref().copied()
 }
 
-/// A file in PEM as its parsers want it: without byte-order marks, and with no blanks around lines.
-/// Comments may be in any encoding.
+/// Normalizes a PEM file for parsing: strips byte-order marks and whitespace around lines. Comments
+/// may be in any encoding.
 ///
 /// # Errors
-/// What it is instead, and how to convert it.
+/// A message that names the file's actual format and how to convert it.
 pub fn read_pem(bytes: &[u8]) -> Result<String, &'static str> {
     if is_utf16(bytes) {
         return Err("is in UTF-16; save it as UTF-8");
     }
-    // A long sequence, or a short one that begins with a number, as small keys do.
+    // A DER SEQUENCE with a long-form length, or a short one that starts with an INTEGER, as small
+    // keys do.
     if matches!(bytes, [0x30, 0x81..=0x83, ..] | [0x30, _, 2, 1, ..]) {
         return Err("is in the binary form DER; convert it to PEM with openssl");
     }

@@ -1,5 +1,5 @@
 //! Durations and sizes as text, such as `"150ms"` and `"64MiB"`. The conversion is exact in both
-//! directions. Spellings with only one meaning are accepted.
+//! directions. Any unambiguous spelling is accepted.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,7 @@ const DURATIONS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 const SIZES: [(&str, u64); 5] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-/// Further units that people use for sizes.
+/// Size units that are accepted but never written.
 const OTHER_SIZES: [(&str, u64); 8] = [
     ("TB", 1_000_000_000_000),
     ("GB", 1_000_000_000),
@@ -29,7 +29,8 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     parse_exact_duration(text).or_else(|| parse(text, &[("", 1)]).map(Duration::from_secs))
 }
 
-/// Like [`parse_duration`], where a number alone could mean milliseconds too.
+/// Like [`parse_duration`], but requires a unit. For settings where a bare number could also mean
+/// milliseconds.
 fn parse_exact_duration(text: &str) -> Option<Duration> {
     parse(text, &DURATIONS).map(Duration::from_millis)
 }
@@ -76,9 +77,6 @@ pub mod duration {
     use super::{Deserializer, Duration, Serializer, Text, parse_duration, show_duration};
 
     /// Writes the duration as text.
-    ///
-    /// # Errors
-    /// Errors of the serializer.
     pub fn serialize<S: Serializer>(duration: &Duration, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_str(&show_duration(*duration))
     }
@@ -120,9 +118,6 @@ pub mod size {
     use super::{Deserializer, Serializer, Text, parse_size, show_size};
 
     /// Writes the size as text.
-    ///
-    /// # Errors
-    /// Errors of the serializer.
     pub fn serialize<S: Serializer>(bytes: &u64, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_str(&show_size(*bytes))
     }
@@ -142,7 +137,7 @@ pub mod size {
 
 struct Text<T> {
     read: fn(&str) -> Option<T>,
-    /// What a number without a unit means, if that is clear.
+    /// Converts a number without a unit, if that is unambiguous.
     number: Option<fn(u64) -> T>,
     wanted: &'static str,
 }

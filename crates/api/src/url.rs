@@ -1,7 +1,8 @@
-//! The URL of a node as people write it.
+//! Normalizes user-supplied node URLs.
 
-/// The whole URL: `localhost:3001` becomes `http://localhost:3001` if that is the `scheme`, and
-/// `:3001` is on this machine. What is no host with a port stays as it is.
+/// Expands an address to a full URL with the default `scheme`: `localhost:3001` becomes
+/// `http://localhost:3001`, and `:3001` means the loopback address. Text without a scheme or a port
+/// is not expanded.
 #[must_use]
 pub fn node_url(text: &str, scheme: &str) -> String {
     let text = text.trim().trim_end_matches('/');

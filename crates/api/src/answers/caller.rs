@@ -1,8 +1,8 @@
-//! Who the caller is.
+//! The caller's identity and permissions.
 
 use serde::{Deserialize, Serialize};
 
-/// The caller as this node knows it.
+/// The authenticated caller, as seen by this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
     "name": "ci", "expires_at": "2099-01-31T00:00:00.000Z",
@@ -13,11 +13,11 @@ pub struct CallerBody {
     pub name: Option<String>,
     /// When the token expires. `null`: never.
     pub expires_at: Option<String>,
-    /// What the caller may do.
+    /// The caller's permissions.
     pub rights: Vec<CallerRight>,
 }
 
-/// Some verbs for one key, or for the keys with a prefix.
+/// A permission: the verbs allowed on one key or on a key prefix.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct CallerRight {

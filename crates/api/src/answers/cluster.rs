@@ -47,37 +47,38 @@ pub struct StatusBody {
     pub keys: u64,
     /// Conditions that need an operator.
     pub alarms: Vec<String>,
-    /// The entries behind the alarm `entries-replaced`: they were committed, but a majority lost
-    /// them, and the cluster has replaced them.
+    /// The entries that caused the alarm `entries-replaced`: they were committed, but a majority
+    /// lost them, and the cluster has replaced them.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub replaced: Vec<Replaced>,
-    /// The version of the program.
+    /// The mmapd version.
     pub version: String,
-    /// The version of the rules for applying entries. It is the same on all nodes.
+    /// The feature version under which entries are applied. It is the same on all nodes.
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub rules: u8,
-    /// The newest version of the rules that this node announces. Its binary knows a newer one while
+    /// The newest feature version that this node announces. Its binary supports a newer one while
     /// `upgrade_held` is true.
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub knows_rules: u8,
-    /// Whether `cluster.hold_upgrade` keeps this node at the rules of the previous release.
+    /// Whether `cluster.hold_upgrade` keeps this node at the feature version of the previous
+    /// release.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub upgrade_held: bool,
-    /// The time since the program started.
+    /// The time since the process started.
     pub uptime_seconds: u64,
 }
 
-/// What each member says of itself.
+/// The status that each member reports.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"members": [], "missing": [3]})))]
 pub struct ClusterStatus {
-    /// The members that answered, in the order of their ids.
+    /// The members that responded, ordered by id.
     pub members: Vec<StatusBody>,
-    /// The ids of the others.
+    /// The ids of the members that did not respond.
     pub missing: Vec<u64>,
 }
 
@@ -85,7 +86,7 @@ pub struct ClusterStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Replaced {
-    /// The member. Its process has ended. Save its entries before you delete its data.
+    /// The member's id. Its process has exited. Save its entries before you delete its data.
     pub node: u64,
     /// The first replaced entry.
     pub first_index: u64,
@@ -98,13 +99,13 @@ pub struct Replaced {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// It orders the writes.
+    /// Orders the writes.
     Leader,
-    /// It votes, and copies the log of the leader.
+    /// Votes, and replicates the leader's log.
     Follower,
-    /// It asks for votes to become the leader.
+    /// Requests votes to become the leader.
     Candidate,
-    /// It copies the log of the leader but has no vote.
+    /// Replicates the leader's log but does not vote.
     Learner,
 }
 
@@ -121,22 +122,21 @@ pub enum Role {
 pub struct ClusterBody {
     /// The id of the cluster, in hexadecimal digits.
     pub cluster_id: String,
-    /// The node that answers.
+    /// The id of the responding node.
     pub node: u64,
     /// The term of the node.
     pub term: u64,
     /// The leader that this node knows.
     pub leader: Option<u64>,
-    /// A change of the members is in progress: decisions need majorities of the old and of the new
-    /// voters.
+    /// Whether a membership change is in progress. Decisions then need a quorum of both the old and
+    /// the new voters.
     pub changing: bool,
-    /// The version of the rules for applying entries. The next version takes effect once all
-    /// members know it.
+    /// The cluster's feature version. The next version takes effect once all members support it.
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub rules: u8,
-    /// The node whose knowledge of the members this is: the leader, or the node that answers if it
-    /// cannot ask the leader.
+    /// The node that supplied the member details: the leader, or the responding node if it cannot
+    /// reach the leader.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub told_by: u64,
@@ -156,8 +156,8 @@ pub struct Member {
     pub role: Role,
     /// Whether the member votes. If not, it only receives the log.
     pub voter: bool,
-    /// The incarnation of the member's data folder. Messages from another incarnation are ignored.
-    /// `null` until the member has sent a message.
+    /// The incarnation of the member's data directory. Messages from another incarnation are
+    /// ignored. `null` until the member has sent a message.
     pub incarnation: Option<String>,
     /// The last entry known to be on the member's disk. Only the leader knows it.
     pub match_index: Option<u64>,
@@ -167,17 +167,19 @@ pub struct Member {
     pub lag: Option<u64>,
     /// Milliseconds since the leader last heard from the member.
     pub last_contact_ms: Option<u64>,
-    /// Whether the member answers. `false` after an election time-out without an answer to the leader.
-    /// Without a leader, each node says it of those that it asks for votes. `null` if it is not known.
+    /// Whether the member is reachable. `false` if it has not responded to the leader within an
+    /// election timeout. Without a leader, a node reports this for the members whose votes it
+    /// requests. `null` if unknown.
     pub answers: Option<bool>,
-    /// The version of the member's program. `null` if the node that answers has no message from it;
-    /// the leader has messages from all members.
+    /// The member's mmapd version. `null` if the responding node has received no message from it;
+    /// the leader hears from all members.
     pub version: Option<String>,
-    /// The newest rules that the member's program knows, or `null` as for `version`. If they are
-    /// older than those of the cluster, the member gets no entries until its program is upgraded.
+    /// The newest feature version that the member supports, or `null` as for `version`. If it is
+    /// older than the cluster's, the member receives no entries until it is upgraded.
     pub knows_rules: Option<u8>,
-    /// What a learner waits for that is to vote: `log`, or `third-member`, because two voters would
-    /// be less available than one. `PATCH` gives it the vote at once. `null` for all others.
+    /// Why a learner's promotion is pending: `log` while it catches up, or `third-member` because
+    /// two voters would be less available than one. `PATCH` promotes it without waiting. `null` for
+    /// all other members.
     pub waits_for: Option<String>,
 }
 

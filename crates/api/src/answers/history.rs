@@ -1,4 +1,4 @@
-//! The past of a key, and of a range of keys.
+//! The history of a key or a key range.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,17 +41,18 @@ pub struct Past {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct PastChange {
-    /// What happened.
+    /// The type of change.
     #[serde(rename = "type")]
     pub kind: ChangeKind,
     /// The revision of the change.
     pub revision: u64,
-    /// Why it happened.
+    /// The cause of the change.
     pub reason: Reason,
-    /// When it happened, by the clock of a node. Absent if version 0.1.0 did it.
+    /// The wall-clock time of the change, according to one node. Absent for changes made by version
+    /// 0.1.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// The lease that the key was attached to with this write; in a delete, before it.
+    /// The key's lease after a write, or before a delete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
     /// `lease` as text, if it is 2^53 or more.
@@ -99,9 +100,9 @@ pub enum ChangeKind {
 pub enum Reason {
     /// A client requested it.
     Request,
-    /// The time to live of the key ended.
+    /// The key's time to live expired.
     Ttl,
-    /// The lease of the key ended.
+    /// The key's lease expired or was revoked.
     Lease,
 }
 
@@ -124,18 +125,19 @@ pub struct RevisionPage {
     pub oldest_revision: u64,
 }
 
-/// What one revision did to a range of keys.
+/// A summary of one revision's changes to a key range.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct PastRevision {
     /// The revision.
     pub revision: u64,
-    /// When it happened, by the clock of a node. Absent if version 0.1.0 did it.
+    /// The wall-clock time of the change, according to one node. Absent for changes made by version
+    /// 0.1.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// How many keys it wrote.
+    /// The number of keys written.
     pub puts: u64,
-    /// How many keys it deleted.
+    /// The number of keys deleted.
     pub deletes: u64,
     /// One of these keys, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -159,9 +161,9 @@ pub struct PastRevision {
 pub struct DiffPage {
     /// The first revision.
     pub from: u64,
-    /// The second revision. Give it as `to` for the next page.
+    /// The second revision. Pass it as `to` for the next page.
     pub to: u64,
-    /// The keys in order. A page may have none and still be followed by another.
+    /// The keys in order. A page can be empty even if more pages follow.
     pub items: Vec<Difference>,
     /// Whether there are more pages.
     pub more: bool,
@@ -169,7 +171,7 @@ pub struct DiffPage {
     pub next: Option<String>,
 }
 
-/// A key at two revisions. It exists at one of them at least.
+/// A key at two revisions. It exists in at least one of them.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Difference {
@@ -181,7 +183,7 @@ pub struct Difference {
     pub to: Option<Envelope>,
 }
 
-/// What is left of the history.
+/// The extent of the retained history.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"oldest_revision": 40})))]
 pub struct HistoryKept {

@@ -1,4 +1,4 @@
-//! Keys, and what was done to them.
+//! Keys and the results of key operations.
 
 use serde::{Deserialize, Serialize};
 
@@ -167,7 +167,7 @@ pub struct Group {
     pub keys: u64,
 }
 
-/// One line of a listing. The last line has `end` or `error`.
+/// One line of an NDJSON listing. The last line has `end` or `error`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(untagged)]
@@ -191,7 +191,8 @@ pub enum ListLine {
         /// The reason.
         error: Box<Problem>,
     },
-    // Read last: other lines would pass for a group too, because all of its fields may be absent.
+    // Must be the last variant: all its fields are optional, so any line would deserialize as a
+    // group.
     /// A group of keys with the same prefix, up to and including the delimiter.
     Group {
         /// The prefix, if it is UTF-8.

@@ -23,7 +23,7 @@ pub struct KeptAlive {
     pub leases: Vec<MaybeAlive>,
 }
 
-/// A lease that should be kept alive.
+/// The renewal result for one lease.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"id": 17, "ttl": "30s"})))]
 pub struct MaybeAlive {
@@ -32,11 +32,11 @@ pub struct MaybeAlive {
     /// `id` as text, if it is 2^53 or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id_text: Option<String>,
-    /// How long the lease lasts from now on. `null`: it has ended.
+    /// The lease's new time to live. `null` if it has expired or was revoked.
     pub ttl: Option<String>,
 }
 
-/// The result of ending a lease.
+/// The result of revoking a lease.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"deleted": 3, "revision": 44})))]
 pub struct LeaseEnded {

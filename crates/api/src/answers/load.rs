@@ -1,8 +1,8 @@
-//! The requests of the last hour.
+//! Request statistics for the last hour.
 
 use serde::{Deserialize, Serialize};
 
-/// The requests that nodes have answered, over time.
+/// Request counts and latencies over time.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
     "step_seconds": 10, "nodes": [1, 2], "missing": [3],
@@ -16,14 +16,14 @@ pub struct LoadBody {
     pub step_seconds: u64,
     /// The nodes whose requests are counted.
     pub nodes: Vec<u64>,
-    /// The nodes that were asked and gave no figures.
+    /// The nodes that were queried but returned no statistics.
     pub missing: Vec<u64>,
-    /// Oldest first. The last one ended less than a second ago. There are none for the time before
-    /// the nodes started.
+    /// The samples, oldest first. The newest ended less than a second ago. There are none from
+    /// before the nodes started.
     pub samples: Vec<LoadSample>,
 }
 
-/// The requests of one step.
+/// Request statistics for one interval.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct LoadSample {
@@ -31,7 +31,7 @@ pub struct LoadSample {
     pub reads: Latency,
     /// Requests with other methods.
     pub writes: Latency,
-    /// How many of both got the status 429, or 500 and above.
+    /// The number of reads and writes with status 429 or 5xx.
     pub errors: u64,
 }
 
@@ -43,10 +43,10 @@ pub struct Latency {
     pub count: u64,
     /// The median, estimated from the buckets. `null` without requests.
     pub p50_ms: Option<f64>,
-    /// The 99th percentile, in the same way.
+    /// The 99th percentile, estimated like the median.
     pub p99_ms: Option<f64>,
-    /// With `buckets`: how many took less than 24 microseconds, how many of the rest less than 32,
-    /// then 48, 64, 96, 128 and so on. The last bucket has all that is left.
+    /// With `buckets`: a non-cumulative latency histogram. The upper bounds are 24, 32, 48, 64, 96,
+    /// 128 microseconds and so on. The last bucket is unbounded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub buckets: Option<Vec<u32>>,
 }

@@ -25,14 +25,14 @@ pub struct LockHeld {
     pub lease_text: Option<String>,
     /// The description that the holder gave.
     pub owner: String,
-    /// How long the holder has had the lock. Absent in the answer that gives the lock, and if
-    /// version 0.1.0 gave it.
+    /// How long the lock has been held. Absent in the response that grants the lock, and for locks
+    /// granted by version 0.1.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_for: Option<String>,
     /// In a listing with `waiting`: the number of waiting clients; counting stops at 1000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<u64>,
-    /// In a listing with `waiting`: the first ten of them.
+    /// In a listing with `waiting`: the first ten waiting clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Vec<Waiter>>,
 }
@@ -43,7 +43,8 @@ pub struct LockHeld {
 pub struct Waiter {
     /// The revision at which the client joined the queue.
     pub ticket: u64,
-    /// The lease of the waiting client. Its place in the queue ends with it.
+    /// The waiting client's lease. The client leaves the queue when the lease expires or is
+    /// revoked.
     pub lease: u64,
     /// `lease` as text, if it is 2^53 or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,7 @@
-//! The JSON of answers. The service writes and describes it, and the client reads it.
+//! JSON response bodies. The service serializes and documents them, and the client parses them.
 //!
-//! The client has types of its own where it offers more than JSON does, such as bytes and durations.
-//! It makes them from these. Fields that version 0.1.0 did not send have a default.
+//! The client converts these to its own types where it offers richer values, such as bytes and
+//! durations. Fields that version 0.1.0 did not send have a default.
 
 mod batch;
 mod caller;

@@ -2,18 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a node offers to people and programs.
+/// The node's version and entry points.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
     "version": "0.3.0", "dashboard": "/ui", "docs": "/docs", "openapi": "/v1/openapi.json",
     "metrics": "/metrics", "keys": "/v1/keys"
 })))]
 pub struct Links {
-    /// The version of the program.
+    /// The mmapd version.
     pub version: String,
     /// The path of the dashboard.
     pub dashboard: String,
-    /// The path of a page that describes every route and lets people try it.
+    /// The path of the interactive API documentation.
     pub docs: String,
     /// The path of the OpenAPI document.
     pub openapi: String,
@@ -23,14 +23,14 @@ pub struct Links {
     pub keys: String,
 }
 
-/// The result of a compaction.
+/// The result of defragmenting the database file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = CompactionBody, example = json!({
     "before_bytes": 1_073_741_824, "after_bytes": 218_103_808, "live_bytes": 210_763_776,
     "duration_ms": 2140, "revision": 88_301
 })))]
 pub struct Compaction {
-    /// The size of the database file before.
+    /// The size of the old database file.
     pub before_bytes: u64,
     /// The size of the new file.
     pub after_bytes: u64,
@@ -46,11 +46,11 @@ pub struct Compaction {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = FindingBody))]
 pub struct Finding {
-    /// The damaged file.
+    /// The corrupt file.
     pub file: String,
-    /// The offset in the file at which the damage begins.
+    /// The offset in the file at which the corruption begins.
     pub offset: u64,
-    /// A description of the damage.
+    /// A description of the corruption.
     pub what: String,
 }
 
@@ -64,12 +64,12 @@ pub struct ScrubBody {
     pub log_bytes: u64,
     /// Bytes of the database that were read.
     pub db_bytes: u64,
-    /// Whether some of it may have come from the page cache, because the file system cannot read
-    /// past it. Damage on the disk may be hidden then.
+    /// Whether some data may have come from the page cache, because the file system does not
+    /// support direct I/O. Corruption on the disk may then go undetected.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub cached: bool,
-    /// All damage that was found.
+    /// All corruption that was found.
     pub findings: Vec<Finding>,
     /// The duration in milliseconds.
     pub duration_ms: u64,

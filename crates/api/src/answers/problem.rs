@@ -1,4 +1,4 @@
-//! Refusals (RFC 9457).
+//! Error responses (RFC 9457).
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ pub enum Outcome {
     Unknown,
 }
 
-/// The body of every refusal. Programs branch on `code`; `detail` is for people.
+/// The body of every error response. Programs should branch on `code`; `detail` is human-readable.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
     "type": "urn:mmapd:error:precondition-failed", "title": "Precondition failed", "status": 412,
@@ -33,15 +33,15 @@ pub struct Problem {
     pub title: Cow<'static, str>,
     /// The HTTP status.
     pub status: u16,
-    /// The name of the kind. It is part of the API and does not change.
+    /// The error code. It is a stable part of the API.
     pub code: Cow<'static, str>,
-    /// What happened in this case.
+    /// An explanation of this occurrence.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub detail: String,
     /// Whether the write happened.
     pub outcome: Outcome,
-    /// Whether the same request may succeed later without a change.
+    /// Whether retrying the unchanged request may succeed.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub retryable: bool,
@@ -52,13 +52,13 @@ pub struct Problem {
     /// The limit that was exceeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// The amount that was found.
+    /// The value that exceeded the limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub actual: Option<u64>,
     /// The key's `ETag` after a failed condition; absent if there is no such key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current_etag: Option<String>,
-    /// The oldest revision that is still known, if the request asked for an older one.
+    /// The oldest revision that is still retained, if the request asked for an older one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oldest_revision: Option<u64>,
 }

@@ -41,7 +41,7 @@ pub enum StepResult {
 pub struct StepDeleted {
     /// The number of deleted keys.
     pub deleted: u64,
-    /// The previous values, if they were requested. Only the first ones, if all would be too large.
+    /// The previous values, if requested. The list is truncated if the response would be too large.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev: Option<Vec<Envelope>>,
 }

@@ -28,7 +28,7 @@ pub struct WatchChange<'a> {
         "create_revision": 7, "mod_revision": 9, "version": 2, "lease": null}
 })))]
 pub struct WatchEvent<'a> {
-    /// What happened.
+    /// The type of change.
     #[serde(rename = "type")]
     pub kind: WatchKind,
     /// The key, if it is UTF-8.
@@ -85,9 +85,9 @@ pub enum WatchKind {
 pub enum WatchReason {
     /// A client requested it.
     Request,
-    /// The time to live of the key ended.
+    /// The key's time to live expired.
     Ttl,
-    /// The lease of the key ended.
+    /// The key's lease expired or was revoked.
     Lease,
 }
 
@@ -158,8 +158,8 @@ pub struct WatchDraining {
     pub revision: u64,
 }
 
-/// The data of an `event: lagged`: the next changes are no longer known. The client has to read the
-/// keys again.
+/// The data of an `event: lagged`: the next changes are no longer in the history. The client has to
+/// read the keys again.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"oldest_revision": 120})))]
 pub struct WatchLagged {

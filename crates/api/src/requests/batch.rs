@@ -42,7 +42,7 @@ pub struct BatchPut {
     /// The lease to attach the key to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
-    /// `*` if the key must exist, or the revisions of which it must have one.
+    /// `*` if the key must exist, or a list of revisions, one of which must match.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_match: Option<GivenTags>,
     /// `*` if the key must not exist, or revisions that it must not have.
@@ -61,7 +61,7 @@ pub struct BatchDelete {
     /// The key in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_b64: Option<String>,
-    /// `*` if the key must exist, or the revisions of which it must have one.
+    /// `*` if the key must exist, or a list of revisions, one of which must match.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_match: Option<GivenTags>,
     /// `*` if the key must not exist, or revisions that it must not have.

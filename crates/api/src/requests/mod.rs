@@ -46,7 +46,7 @@ impl From<Encoding> for ValueEncoding {
     }
 }
 
-/// In any letter case.
+/// Case-insensitive.
 impl<'de> Deserialize<'de> for ValueEncoding {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let given = String::deserialize(deserializer)?;
@@ -135,8 +135,8 @@ pub struct NewMember {
     /// The role of the node; `learner` by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<MemberRole>,
-    /// The incarnation of the node's data folder, sixteen hexadecimal digits. Absent: that of the
-    /// first node that answers with this id. `mmapd --join` sets it.
+    /// The incarnation of the node's data directory, sixteen hexadecimal digits. Defaults to that
+    /// of the first node that responds with this id. `mmapd --join` sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<String>,
 }
@@ -149,11 +149,11 @@ pub struct MemberPatch {
     /// The new role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<MemberRole>,
-    /// The new address. The node must answer there.
+    /// The new address. The node must be reachable there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// Takes the new address although the node does not answer there, because it is still off.
-    // Version 0.1.0 does not know it.
+    /// Accept the new address even if the node is not reachable there yet.
+    // Version 0.1.0 does not support this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
@@ -168,17 +168,17 @@ pub struct MemberPatch {
 pub struct MemberSet {
     /// The members. New voters must be learners already, and caught up.
     pub members: Vec<NewMember>,
-    /// Takes new addresses of voters although the nodes do not answer there.
+    /// Accept new addresses of voters even if the nodes are not reachable there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }
 
-/// Founders that are not waited for.
+/// Initial members to bootstrap without.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"without": [3]})))]
 #[serde(deny_unknown_fields)]
 pub struct LeftOut {
-    /// The ids of the founders, from the list of members. Each of them joins when it starts.
+    /// The ids of the absent initial members. Each of them joins when it starts.
     pub without: Vec<u64>,
 }
 
@@ -241,10 +241,10 @@ pub struct LockRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub ttl: Option<DurationText>,
-    /// Hold the lock as long as this lease.
+    /// Hold the lock under this existing lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<u64>,
-    /// A description of the holder, for people; at most 1024 bytes.
+    /// A human-readable description of the holder; at most 1024 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// How long to wait in the queue if another client holds the lock; at most

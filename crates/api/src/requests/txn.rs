@@ -48,7 +48,7 @@ pub struct TxnCompare {
     /// The first key in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_b64: Option<String>,
-    /// The end of the range, which is not part of it.
+    /// The exclusive end of the range.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
     /// The end of the range in base64.
@@ -220,13 +220,13 @@ pub struct DeleteStep {
     /// The first key in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_b64: Option<String>,
-    /// The end of the range, which is not part of it; together with `start`.
+    /// The exclusive end of the range; together with `start`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
     /// The end of the range in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_b64: Option<String>,
-    /// Return the previous values, as far as there is room.
+    /// Return the previous values, as many as fit in the response.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prev: bool,
 }
@@ -254,13 +254,14 @@ pub struct GetStep {
     /// The first key in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_b64: Option<String>,
-    /// The end of the range, which is not part of it.
+    /// The exclusive end of the range.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
     /// The end of the range in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_b64: Option<String>,
-    /// The most keys to return; at most `limits.list_items`, which is also the default.
+    /// The maximum number of keys to return; at most `limits.list_items`, which is also the
+    /// default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
 }
