@@ -29,7 +29,7 @@ pub enum Done {
         /// The revision of the change, or that of the store if the key did not exist.
         revision: u64,
     },
-    /// The write was refused. Its `outcome` says whether it may have been applied.
+    /// The write was rejected. Its `outcome` says whether it may have been applied.
     Refused(Box<Problem>),
 }
 
@@ -37,8 +37,8 @@ pub enum Done {
 #[derive(Debug)]
 pub struct BatchResult {
     /// The results of the first writes, in order. The service ends a batch early after a line that
-    /// it cannot parse, after an entry that is refused as a whole, and after an entry whose outcome
-    /// is unknown. The last result then contains the reason.
+    /// it cannot parse, after an entry that is rejected as a whole, and after an entry whose
+    /// outcome is unknown. The last result then contains the reason.
     pub done: Vec<Done>,
     /// How many writes were sent. If `broken` is `None`, those without a result were not applied.
     pub sent: usize,
@@ -65,7 +65,7 @@ pub struct Batch {
 
 impl Client {
     /// Starts a batch of independent writes, which are sent in one request. The client does not
-    /// retry it. You can repeat the batch, or the rest of it, if its conditions make that safe.
+    /// retry it. You can retry the batch, or the rest of it, if its conditions make that safe.
     ///
     /// ```no_run
     /// # async fn example(client: mmapd_client::Client) -> Result<(), mmapd_client::Error> {
@@ -96,7 +96,7 @@ pub enum If {
 }
 
 impl If {
-    /// The field of a line that says so.
+    /// The JSON field that expresses this condition.
     fn field(self) -> (&'static str, Value) {
         match self {
             Self::Absent => ("if_none_match", "*".into()),
@@ -132,7 +132,7 @@ impl Batch {
     }
 
     /// Adds a put of one key, with its time to live, lease and content type, or a delete of one
-    /// key. The service refuses operations that only transactions support.
+    /// key. The service rejects operations that only transactions support.
     #[must_use]
     pub fn op(mut self, op: &Op) -> Self {
         self.body.extend_from_slice(&serde_json::to_vec(op.json()).expect("plain data"));
@@ -160,10 +160,7 @@ impl Batch {
         self.op_if(&Op::delete(key), when)
     }
 
-    /// Sends the batch. This succeeds even if single writes are refused; see [`BatchResult`].
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Sends the batch. This succeeds even if individual writes are rejected; see [`BatchResult`].
     pub async fn send(self) -> Result<BatchResult, Error> {
         let mut call = Call::new(Method::POST, "/v1/batch", Kind::SendOnce);
         call.body = self.body.freeze();

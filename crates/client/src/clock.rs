@@ -1,4 +1,4 @@
-//! The time that leases are counted in.
+//! The clock for lease expiry.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 /// How late [`sleep_until`] may notice that the machine was suspended.
 const STEP: Duration = Duration::from_millis(250);
 
-/// The time since boot. Unlike `Instant`, it goes on while the machine is suspended, and so do the
-/// leases of the service.
+/// The time since boot. Unlike `Instant`, it advances while the machine is suspended, as the
+/// cluster's leases do.
 pub(super) fn now() -> Duration {
     let Timespec { tv_sec, tv_nsec } = clock_gettime(ClockId::Boottime);
     let (seconds, nanos) = (u64::try_from(tv_sec), u32::try_from(tv_nsec));
@@ -18,8 +18,8 @@ pub(super) fn now() -> Duration {
     now
 }
 
-/// Sleeps until [`now`] is `time`. The timers of the runtime stand still while the machine is
-/// suspended, so this sleeps in short steps.
+/// Sleeps until [`now`] is `time`. Tokio's timers stop while the machine is suspended, so this
+/// sleeps in short steps.
 pub(super) async fn sleep_until(time: Duration) {
     while let Some(left) = time.checked_sub(now()).filter(|left| !left.is_zero()) {
         tokio::time::sleep(left.min(STEP)).await;
@@ -33,7 +33,7 @@ pub(super) mod tests {
     use super::*;
 
     thread_local! {
-        /// How long the machine of this test was suspended.
+        /// Simulated time spent suspended, for tests.
         pub(crate) static SUSPENDED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     }
 }

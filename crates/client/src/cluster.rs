@@ -17,7 +17,7 @@ use api::requests::{
 };
 use api::show_duration;
 
-/// The status of the node that answered.
+/// The status of the responding node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "StatusBody")]
 pub struct Status {
@@ -51,13 +51,13 @@ pub struct Status {
     pub keys: u64,
     /// The names of active alarms.
     pub alarms: Vec<String>,
-    /// The version of its program.
+    /// The node's mmapd version.
     pub version: String,
-    /// The time since the program started.
+    /// The time since the process started.
     pub uptime_seconds: u64,
 }
 
-/// A member of the cluster, as seen by the node that answered.
+/// A member of the cluster, as seen by the responding node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "answers::Member")]
 pub struct Member {
@@ -67,7 +67,7 @@ pub struct Member {
     pub url: String,
     /// Its role.
     pub role: Role,
-    /// Does it have a vote?
+    /// Whether the member votes.
     pub voter: bool,
     /// The incarnation of its data directory, in hex.
     pub incarnation: Option<String>,
@@ -87,13 +87,13 @@ pub struct Member {
 pub struct Members {
     /// The cluster's id, in hex.
     pub cluster_id: String,
-    /// The node that answered.
+    /// The responding node.
     pub node: u64,
     /// The node's term.
     pub term: u64,
     /// The leader that the node knows.
     pub leader: Option<u64>,
-    /// Is a change of the members in progress?
+    /// Whether a membership change is in progress.
     pub changing: bool,
     /// The members, ordered by id.
     pub members: Vec<Member>,
@@ -107,7 +107,7 @@ pub struct Scrub {
     pub log_bytes: u64,
     /// How many bytes of the database were read.
     pub db_bytes: u64,
-    /// The damage that was found.
+    /// The corruption that was found.
     pub findings: Vec<Finding>,
     /// How long it took.
     pub duration_ms: u64,
@@ -200,27 +200,21 @@ impl From<LogBody> for LogFilter {
     }
 }
 
-/// How long reading or writing all files of a node may take.
+/// The timeout for operations that read or write all of a node's files.
 const WHOLE_FILES: Duration = Duration::from_hours(1);
 
 impl Client {
-    /// Returns the status of the node that answers.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Returns the status of the responding node.
     pub async fn status(&self) -> Result<Status, Error> {
         self.json(Call::of_node(Method::GET, "/v1/status", Kind::Read)).await
     }
 
-    /// Returns the members, as seen by the node that answers.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Returns the members, as seen by the responding node.
     pub async fn members(&self) -> Result<Members, Error> {
         self.json(Call::of_node(Method::GET, "/v1/cluster", Kind::Read)).await
     }
 
-    /// Lets the waiting nodes found a cluster without these late ones, which join when they arrive.
+    /// Bootstraps the cluster without these absent initial members, which join when they start.
     /// Returns all nodes that are left out.
     ///
     /// # Errors
@@ -242,20 +236,14 @@ impl Client {
     }
 
     /// Moves leadership to a node or, with `None`, to the voter with the most entries.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<Leader, Error> {
         let body = HandoverRequest { to };
-        // Without a target, a repeated request would move leadership again.
+        // Without a target, a retry would move leadership again.
         let kind = if to.is_some() { Kind::Repeatable } else { Kind::SendOnce };
         self.json(Call::of_node(Method::POST, "/v1/cluster/leader", kind).json(&body)).await
     }
 
     /// Adds a node as a learner. It becomes a voter once it has caught up.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn add_member(&self, id: u64, url: &str) -> Result<Members, Error> {
         let body = NewMember { id, url: url.to_owned(), ..NewMember::default() };
         let call = Call::of_node(Method::POST, "/v1/cluster/members", Kind::SendOnce);
@@ -263,9 +251,6 @@ impl Client {
     }
 
     /// Makes a member a voter or a learner.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn set_voter(&self, id: u64, voter: bool) -> Result<Members, Error> {
         let role = Some(if voter { MemberRole::Voter } else { MemberRole::Learner });
         self.patch(id, &MemberPatch { role, ..MemberPatch::default() }).await
@@ -274,16 +259,13 @@ impl Client {
     /// Changes the URL of a member.
     ///
     /// # Errors
-    /// See [`Error`]; `unprocessable` if the member votes and does not answer there.
+    /// See [`Error`]; `unprocessable` if the member is a voter and is not reachable at the URL.
     pub async fn set_url(&self, id: u64, url: &str) -> Result<Members, Error> {
         let url = Some(url.to_owned());
         self.patch(id, &MemberPatch { url, ..MemberPatch::default() }).await
     }
 
-    /// Changes the URL of a member that is still off, so that nobody can check the URL.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Changes a member's URL without checking that the member is reachable there.
     pub async fn force_url(&self, id: u64, url: &str) -> Result<Members, Error> {
         self.patch(id, &MemberPatch { role: None, url: Some(url.to_owned()), force: true }).await
     }
@@ -303,9 +285,6 @@ impl Client {
     }
 
     /// Replaces the voters by exactly these nodes, given by id and URL, in one step.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn set_members(&self, members: &[(u64, &str)]) -> Result<Members, Error> {
         let one = |&(id, url): &(u64, &str)| NewMember {
             id,
@@ -317,16 +296,16 @@ impl Client {
         self.json(call.json(&body)).await
     }
 
-    /// Compacts the database file of the node that answers.
+    /// Defragments the database file of the responding node.
     ///
     /// # Errors
-    /// See [`Error`]; `conflict` if a compaction is running.
+    /// See [`Error`]; `conflict` if a defragmentation is running.
     pub async fn compact(&self) -> Result<Compaction, Error> {
         let call = Call::of_node(Method::POST, "/v1/admin/compact", Kind::SendOnce);
         self.json(Call { wait: WHOLE_FILES, ..call }).await
     }
 
-    /// Checks all files of the node that answers, and repairs damage.
+    /// Checks all files of the responding node, and repairs corruption.
     ///
     /// # Errors
     /// See [`Error`]; `conflict` if a check is running.
@@ -335,15 +314,12 @@ impl Client {
         self.json(Call { wait: WHOLE_FILES, ..call }).await
     }
 
-    /// Returns the log filter of the node that answers.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Returns the log filter of the responding node.
     pub async fn log_filter(&self) -> Result<LogFilter, Error> {
         self.json(Call::of_node(Method::GET, "/v1/admin/log", Kind::Read)).await
     }
 
-    /// Changes the log filter of the node that answers, for example to
+    /// Changes the log filter of the responding node, for example to
     /// `mmapd=debug,mmapd_raft=trace`. The change lasts for the given time, or until the settings
     /// are reloaded.
     ///
@@ -373,13 +349,10 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn backup(&self) -> Result<Backup, Error> {
         let call = || Call::new(Method::GET, "/v1/backup", Kind::Read);
         let mut answer = self.stream(call()).await;
-        // Corruption is local to a node, so another one may have a backup.
+        // Corruption is local to a node, so another one may be able to serve the backup.
         for _ in 1..self.endpoint_count() {
             if matches!(&answer, Err(Error::Refused(problem)) if problem.code == "damaged") {
                 self.switch();

@@ -25,11 +25,11 @@ pub struct Problem {
     pub code: String,
     /// The HTTP status.
     pub status: u16,
-    /// A description of this error, for people.
+    /// A human-readable description of this error.
     pub detail: String,
     /// Was the write applied?
     pub outcome: Outcome,
-    /// Can the same request succeed later?
+    /// Whether a retry can succeed.
     pub retryable: bool,
     /// The id of the request in the logs of the service.
     pub request_id: String,
@@ -111,13 +111,13 @@ impl Problem {
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The service refused the request.
+    /// The service rejected the request.
     #[error("{} ({}): {}", .0.code, .0.status, .0.detail)]
     Refused(Box<Problem>),
     /// No node could be reached in any attempt. Nothing was changed.
     #[error("no node could be reached: {0}")]
     Unreachable(String),
-    /// The request was sent, and no node answered it. A write may have been applied.
+    /// The request was sent, and no response arrived. A write may have been applied.
     #[error("no node has answered: {0}")]
     Broken(String),
     /// The client cannot decode the response.
@@ -135,13 +135,13 @@ impl Error {
         if let Self::Refused(problem) = self { Some(problem) } else { None }
     }
 
-    /// Did the service answer with this `code`?
+    /// Whether the service responded with this error `code`.
     #[must_use]
     pub fn is(&self, code: &str) -> bool {
         self.problem().is_some_and(|problem| problem.code == code)
     }
 
-    /// Can the same request succeed if it is repeated?
+    /// Whether a retry can succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {

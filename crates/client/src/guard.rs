@@ -63,8 +63,8 @@ impl LockGuard {
         &self.lock
     }
 
-    /// Waits until the lease of the lock has ended, or may have ended because it could not be
-    /// renewed in time. With a lease of your own this waits forever.
+    /// Waits until the lease of the lock has expired or been revoked, or may have expired because
+    /// it could not be renewed in time. With a lease of your own this waits forever.
     pub async fn lost(&self) {
         match &self.session {
             Some(session) => session.lost().await,
@@ -74,9 +74,6 @@ impl LockGuard {
 
     /// Releases the lock. Returns whether it was still held. If so, it was held without
     /// interruption.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn release(mut self) -> Result<bool, Error> {
         let was_held = self.client.unlock(&self.lock).await?;
         self.is_released = true;
@@ -89,13 +86,13 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        // The end of a session releases its locks.
+        // Dropping the session revokes its lease, which releases the lock.
         if self.is_released || self.session.is_some() {
             return;
         }
         let (client, lock) = (self.client.clone(), self.lock.clone());
         self.client.give_back(format!("lock {}", lock.token), async move {
-            // If this fails, the lock ends with its lease.
+            // If this fails, the lock is released when its lease expires.
             drop(client.unlock(&lock).await);
         });
     }

@@ -72,8 +72,8 @@ pub struct History {
 pub struct DatedHistory {
     /// The page.
     pub history: History,
-    /// When each of its changes happened, as `2026-01-31T12:00:00Z` by the clock of a node. `None`:
-    /// version 0.1.0 did it.
+    /// The wall-clock time of each change according to one node, such as `2026-01-31T12:00:00Z`.
+    /// `None` for changes made by version 0.1.0.
     pub times: Vec<Option<String>>,
 }
 
@@ -127,9 +127,6 @@ impl Past {
     }
 
     /// Sends the request, and also returns when each change happened.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn dated(self) -> Result<DatedHistory, Error> {
         let past: answers::Past = self.client.json(self.call).await?;
         let times = past.items.iter().map(|change| change.at.clone()).collect();

@@ -87,11 +87,8 @@ impl Client {
 
     /// Waits until the revision of a key differs from `known`, but at most for `wait`, in whole
     /// seconds. Returns `None` if it did not change. Fails with `not-found` if the key does not
-    /// exist or is deleted meanwhile. The server may answer earlier, because `limits.max_timeout`
+    /// exist or is deleted meanwhile. The server may respond earlier, because `limits.max_timeout`
     /// limits the wait.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn changed(
         &self,
         key: impl AsRef<[u8]>,
@@ -143,9 +140,6 @@ impl Get {
     }
 
     /// Reads the metadata of the key without its value; `None`: the key does not exist.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn head(self) -> Result<Option<Meta>, Error> {
         let call = Call { method: Method::HEAD, ..self.call };
         let answer = none_if_missing(self.client.answer(call).await)?;
@@ -216,7 +210,8 @@ impl Raw {
         self
     }
 
-    /// Reads only the part if this revision last wrote the key, else the whole value.
+    /// Reads the requested part only if the key is still at this revision, and otherwise the whole
+    /// value (`If-Range`).
     #[must_use]
     pub fn if_still(mut self, revision: u64) -> Self {
         self.call = self.call.header("if-range", tag(revision));
@@ -244,7 +239,7 @@ impl IntoFuture for Raw {
 macro_rules! conditions {
     ($request:ident, $answer:ty) => {
         impl $request {
-            /// Writes only if this revision last wrote the key. Else the write fails with
+            /// Writes only if the key's `mod_revision` equals `revision`. Otherwise fails with
             /// `precondition-failed`.
             #[must_use]
             pub fn if_revision(mut self, revision: u64) -> Self {
@@ -252,14 +247,14 @@ macro_rules! conditions {
                 self
             }
 
-            /// Writes only if the key exists. Else the write fails with `precondition-failed`.
+            /// Writes only if the key exists. Otherwise the write fails with `precondition-failed`.
             #[must_use]
             pub fn if_exists(mut self) -> Self {
                 self.call = self.call.header("if-match", "*");
                 self
             }
 
-            /// Sets the idempotency key, so that another process can repeat this write.
+            /// Sets the idempotency key, so that another process can retry this write.
             #[must_use]
             pub fn idempotency_key(mut self, name: impl Into<String>) -> Self {
                 self.call = self.call.header("idempotency-key", name);
@@ -288,7 +283,7 @@ pub struct Put {
 conditions!(Put, Written);
 
 impl Put {
-    /// Writes only if the key does not exist. Else the write fails with `precondition-failed`.
+    /// Writes only if the key does not exist. Otherwise the write fails with `precondition-failed`.
     #[must_use]
     pub fn only_if_absent(mut self) -> Self {
         self.call = self.call.header("if-none-match", "*");
@@ -302,7 +297,7 @@ impl Put {
         self
     }
 
-    /// Deletes the key when this lease ends.
+    /// Deletes the key when this lease expires or is revoked.
     #[must_use]
     pub fn lease(mut self, id: u64) -> Self {
         self.call = self.call.number("lease", id);

@@ -20,7 +20,7 @@ use api::requests::{KeepAliveRequest, LeaseRequest};
 pub struct Lease {
     /// The lease's id.
     pub id: u64,
-    /// How long the lease lasts after each renewal; `None`: it has ended.
+    /// How long the lease lasts after each renewal; `None`: it has expired or was revoked.
     #[serde(serialize_with = "show::ttl")]
     pub ttl: Option<Duration>,
 }
@@ -115,9 +115,6 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
         self.json(grant(ttl, None)).await
     }
@@ -133,42 +130,33 @@ impl Client {
     /// Renews a lease.
     ///
     /// # Errors
-    /// See [`Error`]; `not-found` if the lease has ended.
+    /// See [`Error`]; `not-found` if the lease has expired or was revoked.
     pub async fn keep_alive(&self, id: u64) -> Result<Lease, Error> {
         self.json(keep_alive(id)).await
     }
 
-    /// Renews up to 1000 leases. In the result, `ttl` is `None` for leases that have ended.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Renews up to 1000 leases. In the result, `ttl` is `None` for leases that no longer exist.
     pub async fn keep_all_alive(&self, ids: &[u64]) -> Result<Vec<Lease>, Error> {
         let call = Call::new(Method::POST, "/v1/leases/keepalive", Kind::Repeatable);
         let kept: KeptAlive = self.json(call.json(&KeepAliveRequest { ids: ids.to_vec() })).await?;
         kept.leases.into_iter().map(Lease::try_from).collect()
     }
 
-    /// Ends a lease. This deletes its keys and releases its locks.
+    /// Revokes a lease. This deletes its keys and releases its locks.
     ///
     /// # Errors
-    /// See [`Error`]; `not-found` if the lease has ended.
+    /// See [`Error`]; `not-found` if the lease no longer exists.
     pub async fn revoke(&self, id: u64) -> Result<Deleted, Error> {
         self.json(Call::new(Method::DELETE, format!("/v1/leases/{id}"), Kind::Write)).await
     }
 
-    /// Returns the state of a lease with its keys; `None`: the lease has ended.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Returns the state of a lease with its keys; `None`: the lease no longer exists.
     pub async fn lease(&self, id: u64) -> Result<Option<LeaseInfo>, Error> {
         let path = format!("/v1/leases/{id}?keys=true");
         none_if_missing(self.json(Call::new(Method::GET, path, Kind::Read)).await)
     }
 
     /// Returns up to `limit` leases with ids above `after`.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn leases(&self, after: u64, limit: u64) -> Result<Leases, Error> {
         let call = Call::new(Method::GET, "/v1/leases", Kind::Read);
         self.json(call.number("after", after).number("limit", limit)).await

@@ -16,15 +16,15 @@
 //! **Retries.** The client sends a request to one node. If the node is unreachable or overloaded,
 //! or has no leader, the client tries the next one. By default each write has its own
 //! `Idempotency-Key`. The cluster applies a write with such a key only once, so the client can
-//! repeat it even if the outcome is unknown. It repeats a write without a key only if the write was
+//! retry it even if the outcome is unknown. It retries a write without a key only if the write was
 //! certainly not applied; [`Client::batch`] is such a write. Each error reports the [`Outcome`] of
 //! the write.
 //!
 //! **Consistency.** A watch continues on another node if its own fails, without gaps or duplicates.
 //! All pages of a listing show the same revision, whichever nodes they come from. A session renews
-//! a lease, and reports when the lease may have ended.
+//! a lease, and reports when the lease may have expired.
 //!
-//! The client knows only the nodes that you name. It does not discover others.
+//! The client contacts only the endpoints that you configure. It does not discover others.
 
 mod batch;
 mod body;

@@ -1,4 +1,4 @@
-//! Locks with fencing tokens. The service refuses writes with an old token.
+//! Locks with fencing tokens. The service rejects writes with a stale token.
 
 use std::time::Duration;
 
@@ -67,7 +67,8 @@ pub struct LockInfo {
 pub struct Waiter {
     /// The revision at which the client joined the queue.
     pub ticket: u64,
-    /// The lease of the waiting client. Its place in the queue ends with it.
+    /// The waiting client's lease. The client leaves the queue when the lease expires or is
+    /// revoked.
     pub lease: u64,
     /// The description that the client gave.
     pub owner: String,
@@ -115,7 +116,7 @@ pub struct LockOptions {
     pub lease: Option<u64>,
     /// How long to wait in the queue; at most `limits.max_timeout`. `None`: do not wait.
     pub wait: Option<Duration>,
-    /// A description of the owner, for people.
+    /// A human-readable description of the owner.
     pub owner: Option<String>,
 }
 
@@ -128,11 +129,11 @@ fn request(name: &[u8], how: &LockOptions) -> Call {
     Call { wait, ..call.json(&body) }
 }
 
-/// Gives back what a request for a lock has got, if its caller stops waiting. The service notices
-/// that by itself when the connection is closed, but a load balancer may keep it open.
+/// Releases the lock or queue position of a lock request whose future was dropped. The service does
+/// that itself when the connection closes, but a load balancer may keep the connection open.
 struct Cancelled<'a> {
     client: &'a Client,
-    /// The same request without a wait; `None`: the first one was answered.
+    /// The same request without waiting. `None` once the original request has completed.
     again: Option<Call>,
     place: String,
 }
@@ -142,7 +143,7 @@ impl Drop for Cancelled<'_> {
         let Some(again) = self.again.take() else { return };
         let client = self.client.clone();
         self.client.give_back(std::mem::take(&mut self.place), async move {
-            // Without an answer there is nothing more to do: the place ends with its lease.
+            // If this fails, the queue position is released when its lease expires.
             if let Ok(lock) = client.json::<Lock>(again).await {
                 drop(client.unlock(&lock).await);
             }
@@ -176,14 +177,16 @@ impl Client {
         let call = self.named(request(name.as_ref(), how));
         let place = format!("{} {:?}", call.path, how.lease);
         if how.lease.is_some() {
-            // A new request with the same lease gets the same place.
+            // A new request with the same lease gets the same queue position, so wait for any
+            // pending release of it.
             self.released_one(&place).await;
         }
-        // The service executes a repeated request only once. So this one returns the place or the
-        // lock of the first request, without a wait.
+        // The service deduplicates retries, so this request immediately returns the queue position
+        // or the lock of the original one.
         let now = LockOptions { wait: how.wait.map(|_| Duration::ZERO), ..how.clone() };
         let again = Call { headers: call.headers.clone(), ..request(name.as_ref(), &now) };
-        // Without an idempotency key or a lease, the service would take it for another request.
+        // Without an idempotency key or a lease, the service would treat the retry as a new
+        // request.
         let is_known = again.headers.iter().any(|(name, _)| *name == "idempotency-key");
         let again = (is_known || how.lease.is_some()).then_some(again);
         let mut cancelled = Cancelled { client: self, again, place };
@@ -194,9 +197,6 @@ impl Client {
 
     /// Releases a lock. Returns whether the lock was still held. If so, it was held without
     /// interruption, because each token is used only once.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn unlock(&self, lock: &Lock) -> Result<bool, Error> {
         let call = Call::new(Method::DELETE, path::of_lock(&lock.name), Kind::Write);
         let answer = none_if_missing(self.answer(call.number("token", lock.token)).await)?;
@@ -213,9 +213,6 @@ impl Client {
     }
 
     /// Returns the holder and the queue of a lock; `None`: the lock is free.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn lock_info(&self, name: impl AsRef<[u8]>) -> Result<Option<LockInfo>, Error> {
         none_if_missing(
             self.json(Call::new(Method::GET, path::of_lock(name.as_ref()), Kind::Read)).await,
@@ -223,9 +220,6 @@ impl Client {
     }
 
     /// Returns up to `limit` held locks with names above `after`.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn locks(&self, after: impl AsRef<[u8]>, limit: u64) -> Result<Locks, Error> {
         let mut call = Call::new(Method::GET, "/v1/locks", Kind::Read).number("limit", limit);
         if !after.as_ref().is_empty() {

@@ -1,8 +1,8 @@
-//! Looks up the addresses of hosts, apart from connecting to them.
+//! Resolves host names independently of connection attempts.
 //!
-//! With one dead name server, a look-up takes five seconds and more. No connection can wait that
-//! long. So each look-up runs on a thread of its own to its end, whoever still waits for it. If a
-//! newer answer takes too long or there is none, the last good addresses are used.
+//! With one dead name server, a lookup takes five seconds or more, which exceeds the connect
+//! timeout. Each lookup therefore runs to completion on its own thread, even if its callers give
+//! up. If a refresh is slow or fails, the last good addresses are used.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::sync::watch;
 
-/// How long a connection waits for a newer answer if an older one is known.
+/// How long a connection waits for a refresh when cached addresses exist.
 const REFRESH_MAX: Duration = Duration::from_millis(100);
 
-/// How long an answer counts as new.
+/// How long a result is used without a refresh.
 const FRESH: Duration = Duration::from_secs(1);
 
 /// The system's function for looking up a host.
 type Lookup = fn(&str) -> std::io::Result<Vec<IpAddr>>;
 
-/// The addresses of hosts by name, for programs that connect to nodes themselves. Clones share them.
+/// A caching resolver, for programs that connect to nodes themselves. Clones share the cache.
 #[derive(Clone, Debug)]
 pub struct Names {
     hosts: Arc<Mutex<BTreeMap<String, watch::Sender<Host>>>>,
@@ -29,15 +29,15 @@ pub struct Names {
     fresh: Duration,
 }
 
-/// What is known about one host.
+/// The cache entry for one host.
 #[derive(Clone, Debug, Default)]
 struct Host {
-    /// The addresses that were found last.
+    /// The result of the last successful lookup.
     good: Option<Vec<IpAddr>>,
     found_at: Option<Instant>,
-    /// Why the last look-up found nothing.
+    /// Why the last lookup failed.
     problem: Option<String>,
-    /// A look-up is under way.
+    /// A lookup is in progress.
     is_asked: bool,
 }
 
@@ -46,7 +46,7 @@ fn look_up(host: &str) -> std::io::Result<Vec<IpAddr>> {
 }
 
 impl Names {
-    /// What this process knows about hosts.
+    /// The process-wide resolver.
     #[must_use]
     pub fn shared() -> Self {
         static SHARED: LazyLock<Names> = LazyLock::new(|| Names::new(look_up, FRESH));
@@ -60,7 +60,7 @@ impl Names {
     /// The addresses of a host. The port is not part of them.
     ///
     /// # Errors
-    /// The host has never been found, and the name servers say why.
+    /// The lookup failed and no earlier result is cached.
     pub async fn addresses(&self, host: &str) -> std::io::Result<Vec<IpAddr>> {
         if let Ok(address) = host.trim_matches(['[', ']']).parse() {
             return Ok(vec![address]);
@@ -81,7 +81,7 @@ impl Names {
         })
     }
 
-    /// Begins a look-up, unless one is under way or has just ended.
+    /// Starts a lookup, unless one is in progress or the cached result is fresh.
     fn ask(&self, host: &str) -> std::io::Result<watch::Receiver<Host>> {
         let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
         let sender = hosts.entry(host.to_owned()).or_default();
@@ -91,7 +91,7 @@ impl Names {
         });
         if is_due {
             let (answers, host, lookup) = (sender.clone(), host.to_owned(), self.lookup);
-            // A thread of a runtime would keep the program from ending until the answer is there.
+            // A blocking task on the runtime would delay process exit until the lookup returns.
             let started = std::thread::Builder::new().name("names".into()).spawn(move || {
                 let found = lookup(&host);
                 answers.send_modify(|host| {

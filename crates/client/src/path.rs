@@ -1,4 +1,4 @@
-//! The paths of keys and locks, whose names are any bytes.
+//! URL paths for keys and locks, whose names are arbitrary bytes.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
@@ -22,8 +22,8 @@ pub(super) fn of_lock(name: &[u8]) -> String {
     with_name("/v1/locks/", "name", name)
 }
 
-/// The URL library resolves the parts `.` and `..` of a path, also if they are percent-encoded, and
-/// so would ask for another key. It does not touch the query, so a name with such parts goes there.
+/// The URL library normalizes `.` and `..` path segments even if they are percent-encoded, which
+/// would address a different key. Names with such segments therefore go in the query string.
 fn with_name(path: &str, parameter: &str, name: &[u8]) -> String {
     let has_dots = name.split(|byte| *byte == b'/').any(|part| part == b"." || part == b"..");
     let name = escape(name, true);

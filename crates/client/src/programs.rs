@@ -1,4 +1,4 @@
-//! The program versions of the members, and the progress of an upgrade.
+//! The members' versions and the progress of an upgrade.
 
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use super::error::Error;
 use super::transport::{Call, Client, Kind};
 use api::answers::{self, ClusterBody, Replaced, StatusBody};
 
-/// The status of a node with its program's version of the rules.
+/// A node's status with its feature versions.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "StatusBody")]
 #[non_exhaustive]
@@ -16,19 +16,17 @@ pub struct Running {
     /// The status.
     #[serde(flatten)]
     pub status: Status,
-    /// The version of the rules by which the node applies entries. It is 1 if the node does not
-    /// report it.
+    /// The feature version under which the node applies entries, or 1 if it reports none.
     pub rules: u8,
-    /// The newest version of the rules that its program knows. It is 1 if the node does not report
-    /// it.
+    /// The newest feature version that the node supports, or 1 if it reports none.
     pub knows_rules: u8,
-    /// Does `cluster.hold_upgrade` keep the node at the rules of the previous release?
+    /// Whether `cluster.hold_upgrade` keeps the node at the previous release's feature version.
     pub upgrade_held: bool,
     /// The entries that caused the alarm `entries-replaced`.
     pub replaced: Vec<Replaced>,
 }
 
-/// A member with its program, as seen by the node that answered.
+/// A member with its versions, as seen by the responding node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "answers::Member")]
 #[non_exhaustive]
@@ -36,37 +34,36 @@ pub struct Program {
     /// The member.
     #[serde(flatten)]
     pub member: Member,
-    /// Does it answer the leader? `None`: the node that answered does not know it.
+    /// Whether the leader can reach the member, if known.
     pub answers: Option<bool>,
-    /// The version of its program; `None`: the node that answered does not know it.
+    /// The member's mmapd version, if known.
     pub version: Option<String>,
-    /// The newest version of the rules that its program knows; `None`: the node that answered does
-    /// not know it.
+    /// The newest feature version that the member supports, if known.
     pub knows_rules: Option<u8>,
-    /// Does it hold the upgrade? Known only after [`Programs::hear`].
+    /// Whether the member is holding back the upgrade. Only set by [`Programs::hear`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub upgrade_held: bool,
 }
 
-/// All members with their programs, as seen by one node. The leader knows all of them.
+/// All members with their versions, as seen by one node. The leader knows all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(from = "ClusterBody")]
 #[non_exhaustive]
 pub struct Programs {
     /// The cluster's id, in hex.
     pub cluster_id: String,
-    /// The node that answered.
+    /// The responding node.
     pub node: u64,
     /// The node's term.
     pub term: u64,
     /// The leader that the node knows.
     pub leader: Option<u64>,
-    /// Is a change of the members in progress?
+    /// Whether a membership change is in progress.
     pub changing: bool,
-    /// The version of the rules by which the node applies entries.
+    /// The feature version under which the node applies entries.
     pub rules: u8,
-    /// The node whose knowledge of the members this is: the leader, or the node that answered if it
-    /// could not ask the leader. 0: version 0.1.0, which tells its own.
+    /// The node that supplied the member details: the leader, or the responding node if it could
+    /// not reach the leader. 0 for version 0.1.0, which always reports its own view.
     pub told_by: u64,
     /// The members, ordered by id.
     pub members: Vec<Program>,
@@ -107,13 +104,13 @@ impl From<ClusterBody> for Programs {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Upgrade {
-    /// The current version of the rules.
+    /// The current feature version.
     pub rules: u8,
-    /// The next version, if a member knows a newer one than the current.
+    /// The next feature version, if any member supports it.
     pub next: Option<u8>,
-    /// Members that have not reported that they know the next version.
+    /// Members that have not announced support for the next version.
     pub waits_for: Vec<u64>,
-    /// Members whose program does not know the current version. They receive no entries.
+    /// Members that do not support the current version. They receive no entries.
     pub outdated: Vec<u64>,
     /// Members that hold the upgrade until [`Client::finalize_upgrade`].
     pub held: Vec<u64>,
@@ -164,18 +161,12 @@ impl From<Members> for Programs {
 }
 
 impl Client {
-    /// Returns the status of the node that answers, with its version of the rules.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Returns the status of the responding node, with its feature versions.
     pub async fn running(&self) -> Result<Running, Error> {
         self.json(Call::of_node(Method::GET, "/v1/status", Kind::Read)).await
     }
 
-    /// Returns the members and their programs, as seen by the node that answers.
-    ///
-    /// # Errors
-    /// See [`Error`].
+    /// Returns the members and their versions, as seen by the responding node.
     pub async fn programs(&self) -> Result<Programs, Error> {
         self.json(Call::of_node(Method::GET, "/v1/cluster", Kind::Read)).await
     }

@@ -96,7 +96,7 @@ pub struct Erase {
 }
 
 impl Erase {
-    /// Sets the idempotency key, so that another process can repeat this write.
+    /// Sets the idempotency key, so that another process can retry this write.
     #[must_use]
     pub fn idempotency_key(mut self, name: impl Into<String>) -> Self {
         self.call = self.call.header("idempotency-key", name);
@@ -181,23 +181,17 @@ impl List {
     }
 
     /// Reads one page.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn page(&self) -> Result<Page, Error> {
         self.client.json(self.call.clone()).await
     }
 
     /// Counts the keys of the whole range.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn count(&self) -> Result<u64, Error> {
         let call = self.call.clone().query("count_only", "true");
         self.client.json::<Page>(call).await.map(|page| page.count)
     }
 
-    /// The listing of the page after this one; `None`: this was the last page.
+    /// The request for the page after `page`, or `None` if it was the last.
     #[must_use]
     pub fn after(&self, page: &Page) -> Option<Self> {
         let next = page.next.as_ref()?;
@@ -216,9 +210,6 @@ impl List {
     }
 
     /// Reads the whole listing from one response, as a stream.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn lines(&self) -> Result<Lines, Error> {
         let call = self.call.clone().header("accept", "application/x-ndjson");
         let answer = self.client.stream(call).await?;
@@ -226,9 +217,6 @@ impl List {
     }
 
     /// Reads the whole listing into memory.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn all(self) -> Result<Vec<Entry>, Error> {
         let (mut items, mut all) = (self.items(), Vec::new());
         while let Some(entry) = items.next().await? {

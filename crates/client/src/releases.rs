@@ -1,15 +1,15 @@
-//! What the client gives back in the background, because its owner was dropped.
+//! Background release of leases and locks whose owner was dropped.
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::transport::Client;
 
-/// The names of what is being given back.
+/// The names of the releases in progress.
 #[derive(Debug, Default)]
 pub(super) struct Releases(watch::Sender<Vec<String>>);
 
-/// Exists as long as something is being given back.
+/// Marks a release as in progress until it is dropped.
 #[derive(Debug)]
 pub(super) struct Release {
     client: Client,
@@ -27,20 +27,20 @@ impl Drop for Release {
 }
 
 impl Client {
-    /// Waits until the client has given back what dropped values held: sessions, guards of locks,
-    /// and cancelled requests for a lock. The client does so in the background. A program that ends
-    /// at once leaves it to the service, which waits until the leases expire.
+    /// Waits for the background cleanup of dropped sessions, lock guards and cancelled lock
+    /// requests. If the program exits without calling this, they may stay held until their leases
+    /// expire.
     pub async fn released(&self) {
         self.until(Vec::is_empty).await;
     }
 
-    /// Waits until `name` has been given back.
+    /// Waits until `name` has been released.
     pub(super) async fn released_one(&self, name: &String) {
         self.until(|all| !all.contains(name)).await;
     }
 
     async fn until(&self, done: impl FnMut(&Vec<String>) -> bool) {
-        // The sender is a part of this client, so it exists.
+        // Cannot fail, because this client owns the sender.
         let _ = self.releases().0.subscribe().wait_for(done).await;
     }
 

@@ -1,7 +1,7 @@
-//! Sessions: leases that a background task renews, and ends.
+//! Sessions: leases that a background task renews and finally revokes.
 //!
-//! The task creates the lease too. So it knows the lease even if the caller stops waiting for the
-//! session, and ends it.
+//! The task also creates the lease, so it can revoke the lease even if the caller is cancelled
+//! while the session is being created.
 
 use std::time::Duration;
 
@@ -30,9 +30,6 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// # Errors
-    /// See [`Error`].
-    ///
     /// # Panics
     /// Outside of a tokio runtime.
     pub async fn session(&self, ttl: Duration) -> Result<Session, Error> {
@@ -45,7 +42,7 @@ impl Client {
                     let (valid_until, until) = watch::channel(until);
                     let (end, ending) = oneshot::channel();
                     let session = Session { client: client.clone(), lease, until, end: Some(end) };
-                    // If nobody waits any more, this drops the session, which ends it.
+                    // If the caller was cancelled, this drops the session, which revokes the lease.
                     drop(sender.send(Ok(session)));
                     drop(creating);
                     keep(&client, lease, ttl, valid_until, ending).await;
@@ -61,7 +58,7 @@ impl Client {
 /// Creates a lease. Returns its id and until when it is valid.
 async fn create(client: &Client, ttl: Duration) -> Result<(u64, Duration), Error> {
     let attempt = Some(client.share_of(ttl));
-    // An earlier attempt may have created the lease, so the first one counts.
+    // Any attempt may have created the lease, so count its lifetime from the first one.
     let since = clock::now();
     let lease: Lease = client.json(Call { attempt, ..grant(ttl, None) }).await?;
     if clock::now() < since + ttl / 3 {
@@ -71,21 +68,21 @@ async fn create(client: &Client, ttl: Duration) -> Result<(u64, Duration), Error
     Ok((lease.id, renewed.asked + ttl))
 }
 
-/// How a session ends.
+/// A request to end the session.
 #[derive(Debug)]
 struct End {
-    /// Who waits for the end.
+    /// Receives the result of the revocation, if a caller is waiting for it.
     answer: Option<oneshot::Sender<Result<(), Error>>>,
     release: Release,
 }
 
-/// A lease that a background task renews. Call [`Session::end`] to end it, and to learn whether
-/// that worked. If you drop the session instead, the task ends the lease; see [`Client::released`].
+/// A lease that a background task renews. Call [`Session::end`] to revoke it and get the result. If
+/// you drop the session instead, the task revokes the lease; see [`Client::released`].
 #[derive(Debug)]
 pub struct Session {
     client: Client,
     lease: u64,
-    /// Until when the lease is valid, by [`clock::now`]. Zero: it may have ended.
+    /// When the lease expires, by [`clock::now`]. Zero if it may already be lost.
     until: watch::Receiver<Duration>,
     end: Option<oneshot::Sender<End>>,
 }
@@ -104,17 +101,18 @@ impl Session {
         clock::now() < *self.until.borrow()
     }
 
-    /// Waits until the lease has ended, or may have ended because it could not be renewed in time.
+    /// Waits until the lease has expired or been revoked, or may have expired because it could not
+    /// be renewed in time.
     pub async fn lost(&self) {
         let mut until = self.until.clone();
         // If the task has stopped, nobody renews the lease.
         let _ = until.wait_for(Duration::is_zero).await;
     }
 
-    /// Ends the lease. This deletes its keys and releases its locks.
+    /// Revokes the lease. This deletes its keys and releases its locks.
     ///
     /// # Errors
-    /// See [`Error`]. It is not an error if the lease has ended already.
+    /// See [`Error`]. It is not an error if the lease no longer exists.
     pub async fn end(mut self) -> Result<(), Error> {
         let (sender, answer) = oneshot::channel();
         self.send_end(Some(sender));
@@ -136,7 +134,7 @@ impl Drop for Session {
     }
 }
 
-/// Renews the lease until the session ends, and then ends the lease.
+/// Renews the lease until the session ends, and then revokes the lease.
 async fn keep(
     client: &Client,
     lease: u64,
@@ -151,17 +149,17 @@ async fn keep(
             ending.await
         }
     };
-    // A session sends its end, even if it is dropped.
+    // A session always sends `End`, even when it is dropped.
     let Ok(End { answer, release }) = end else { return };
     let ended = none_if_missing(client.revoke(lease).await).map(drop);
     if let Some(answer) = answer {
-        // Without a receiver, nobody wants to know.
+        // The caller may have stopped waiting.
         drop(answer.send(ended));
     }
     drop(release);
 }
 
-/// Renews a lease until it has ended, or may have ended.
+/// Renews a lease until it is gone or may have expired.
 async fn renew(client: &Client, lease: u64, ttl: Duration, valid_until: &watch::Sender<Duration>) {
     loop {
         let until = *valid_until.borrow();
@@ -178,7 +176,7 @@ async fn renew(client: &Client, lease: u64, ttl: Duration, valid_until: &watch::
         match answer {
             Ok(answer) => drop(valid_until.send_replace(answer.asked + ttl)),
             Err(error) if !error.is_retryable() => return,
-            // The client has retried until its own deadline. The lease lasts longer.
+            // The client's retry deadline has passed, but the lease is still valid, so keep trying.
             Err(_) => tokio::time::sleep(ttl / 20).await,
         }
     }

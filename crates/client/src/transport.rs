@@ -31,11 +31,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How much longer than the server the client waits. So the server times out first, and can report
 /// the outcome.
 const GRACE: Duration = Duration::from_secs(1);
-/// The header with which a node names itself.
+/// The response header that identifies the node.
 const NODE: &str = "mmapd-node";
-/// The code of the error that a node has no such route. It means a wrong endpoint.
+/// The error code for an unknown route, which indicates a wrong endpoint URL.
 const NO_ROUTE: &str = "no-route";
-/// The code of the error that another program answers, which does not know such requests.
+/// The error code for a response from a server that is not mmapd.
 const NO_NODE: &str = "no-node";
 /// The slowest transfer of a body that the client accepts, in bytes per second.
 const MIN_BYTES_PER_SECOND: u64 = 256 << 10;
@@ -74,8 +74,8 @@ pub fn tls_config(authorities: &[CertificateDer<'static>]) -> Result<ClientConfi
     Ok(tls)
 }
 
-/// What is wrong with the file of an authority. The parser's own messages quote the file, which may
-/// hold a key.
+/// Describes an error in a CA file. The parser's own messages quote the file, which may contain a
+/// private key.
 fn malformed(error: &pem::Error) -> &'static str {
     let is_torn = matches!(
         error,
@@ -140,7 +140,7 @@ impl Builder {
         self
     }
 
-    /// Sets how often a request may be sent, at least once. By default only [`Builder::deadline`]
+    /// Sets the maximum number of attempts, at least 1. By default only [`Builder::deadline`]
     /// limits the attempts.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
@@ -148,18 +148,17 @@ impl Builder {
         self
     }
 
-    /// Sets the first pause between attempts. The default is 50 ms. The pause doubles each time,
-    /// up to 2 s. Each pause is shortened by a random part, so that clients do not retry all at
-    /// once.
+    /// Sets the initial retry backoff. The default is 50 ms. It doubles with each retry, up to 2 s,
+    /// and is shortened by random jitter so that clients do not all retry at once.
     #[must_use]
     pub fn pause(mut self, pause: Duration) -> Self {
         self.pause = pause;
         self
     }
 
-    /// Sets how long a stream may deliver nothing. After that a watch continues on another node,
-    /// and any other streamed body fails. The default is 30 s. Keep the server's `watch.progress`
-    /// well below it.
+    /// Sets how long a stream may be idle. After that a watch continues on another node, and any
+    /// other streamed body fails. The default is 30 s. Keep the server's `watch.progress` well
+    /// below it.
     #[must_use]
     pub fn idle_timeout(mut self, idle_timeout: Duration) -> Self {
         self.idle_timeout = idle_timeout;
@@ -184,7 +183,7 @@ impl Builder {
     /// text adds none.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if `pem` holds no certificate, or a damaged one.
+    /// [`Error::Invalid`] if `pem` holds no certificate, or a corrupt one.
     pub fn authority(mut self, pem: &[u8]) -> Result<Self, Error> {
         if pem.is_empty() {
             return Ok(self);
@@ -251,7 +250,7 @@ impl Builder {
 #[derive(Debug)]
 struct Inner {
     http: reqwest::Client,
-    /// The node that answered last. The index in `endpoints` is this number modulo their count.
+    /// The current node. The index in `endpoints` is this number modulo their count.
     node: AtomicUsize,
     settings: Builder,
     releases: Releases,
@@ -264,16 +263,16 @@ pub struct Client {
     fence: Option<Arc<str>>,
 }
 
-/// May a request be repeated if its outcome is unknown?
+/// Whether a request is safe to retry when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It changes nothing, so it may.
+    /// Safe to retry, because it changes nothing.
     Read,
-    /// Repeating it has no further effect, so it may.
+    /// Safe to retry, because it is idempotent.
     Repeatable,
-    /// A write that accepts an idempotency key. With a key it may be repeated.
+    /// A write that is safe to retry if it has an idempotency key.
     Write,
-    /// A write that does not accept one.
+    /// A write that accepts no idempotency key.
     SendOnce,
 }
 
@@ -285,10 +284,10 @@ pub(super) struct Call {
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) body: Bytes,
     pub(super) kind: Kind,
-    /// How long the request asks the server to wait before it answers.
+    /// How long the server may wait before responding, as in a long poll.
     pub(super) wait: Duration,
-    /// How long one attempt may take, if that is less than [`Builder::timeout`]. The answer is of
-    /// no use later, and the next node gets the time that is left.
+    /// A per-attempt timeout below [`Builder::timeout`], for requests whose response is useless if
+    /// late. It leaves time to try the next node.
     pub(super) attempt: Option<Duration>,
     /// Does the route accept `timeout`?
     pub(super) timed: bool,
@@ -348,7 +347,7 @@ fn random_key() -> String {
     format!("{:016x}{:016x}", random(), random())
 }
 
-/// Shortens a pause to between half and all of it, at random.
+/// Scales a pause by a random factor between 0.5 and 1.
 fn jittered(pause: Duration) -> Duration {
     let parts = u32::try_from(512 + random() % 513).unwrap_or(1024);
     pause * parts / 1024
@@ -364,7 +363,7 @@ pub(super) struct Answer {
     pub(super) rest: Option<Body>,
     /// The node that sent it; see [`Client::switch_from`].
     pub(super) node: usize,
-    /// When it was asked, by [`clock::now`].
+    /// When the request was sent, by [`clock::now`].
     pub(super) asked: Duration,
 }
 
@@ -410,14 +409,14 @@ impl Client {
     }
 
     /// Returns a client whose writes happen only while `lock` is held with `token`. The service
-    /// refuses all others with `precondition-failed`, however late they arrive.
+    /// rejects all others with `precondition-failed`, however late they arrive.
     #[must_use]
     pub fn fenced(&self, lock: impl AsRef<[u8]>, token: u64) -> Self {
         let fence = fence(lock.as_ref(), token);
         Self { inner: Arc::clone(&self.inner), fence: Some(fence.into()) }
     }
 
-    /// The part of `time` that one attempt may take, so that each node can be asked within it.
+    /// Divides `time` among the endpoints, so that each can be tried once within it.
     pub(super) fn share_of(&self, time: Duration) -> Duration {
         time / u32::try_from(self.inner.settings.endpoints.len()).unwrap_or(u32::MAX)
     }
@@ -557,8 +556,8 @@ impl Client {
         call
     }
 
-    /// Waits until the host of the only node is found. A look-up may take longer than a connection,
-    /// and there is no other node to try meanwhile.
+    /// With a single endpoint, waits for its host name to resolve. The lookup may exceed the
+    /// connect timeout, and there is no other node to try meanwhile.
     async fn find_only_node(&self) -> Result<(), Error> {
         let settings = &self.inner.settings;
         let [url] = &settings.endpoints[..] else { return Ok(()) };
@@ -613,7 +612,7 @@ impl Client {
         if call.method == Method::HEAD
             && let Some(problem) = Problem::from_status(status.as_u16())
         {
-            // A proxy, or a path that no node has, says nothing about the key.
+            // A 404 from a proxy or for a wrong path does not mean that the key is missing.
             if status == StatusCode::NOT_FOUND && !headers.contains_key(NODE) {
                 return Err(Error::Unexpected(format!("{url} has no keys; correct its path")));
             }
@@ -643,8 +642,8 @@ fn failure(url: &str, error: &reqwest::Error) -> Error {
     let url = url_without_user(url);
     let cause = cause(error);
     let scheme = error.url().map(reqwest::Url::scheme).unwrap_or_default();
-    // These are the messages of the libraries for a first answer in the other protocol. Such a port
-    // has not understood the request.
+    // The libraries report these errors when the server speaks the other protocol. Such a server
+    // cannot have processed the request.
     let other = match scheme {
         "https" if cause.contains("InvalidContentType") => Some("http"),
         "http" if cause.contains("invalid HTTP version") => Some("https"),
@@ -677,15 +676,16 @@ pub(super) fn cause(error: &reqwest::Error) -> String {
 /// Converts an unsuccessful response into an error.
 fn refusal(url: &str, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Error {
     if let Ok(mut problem) = serde_json::from_slice::<Problem>(body) {
-        // Nodes have one code for both. It must not count as "there is no such key".
+        // Nodes use `not-found` for both missing keys and unknown routes. An unknown route must not
+        // be mistaken for a missing key.
         if problem.code == "not-found" && problem.detail.starts_with("there is no route ") {
             problem.code = NO_ROUTE.into();
             problem.detail =
                 format!("{url}: {}; correct the path of this endpoint", problem.detail);
         }
         let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-        // Other errors set no pause: if this node has no leader, another one may have. An
-        // overloaded node says when to return.
+        // Honour `Retry-After` only for overload. After other errors, such as a missing leader,
+        // another node may succeed immediately.
         if status == StatusCode::TOO_MANY_REQUESTS {
             problem.retry_after = Duration::from_secs(seconds.unwrap_or_default());
         }
@@ -713,7 +713,7 @@ fn refusal(url: &str, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> E
 fn keep_unknown_outcome(error: Error, unknown: bool) -> Error {
     match error {
         Error::Unreachable(why) if unknown => Error::Broken(why),
-        // A wrong endpoint knows nothing about what the others did.
+        // An error from a wrong endpoint says nothing about the earlier attempts.
         Error::Refused(mut problem)
             if unknown
                 && (problem.retryable || [NO_ROUTE, NO_NODE].contains(&problem.code.as_str())) =>

@@ -92,7 +92,7 @@ impl Compare {
     }
 }
 
-/// One step of a transaction. The service refuses a step with an option that does not apply to it.
+/// One step of a transaction. The service rejects a step with an option that does not apply to it.
 #[derive(Clone, Debug)]
 pub struct Op(Value);
 
@@ -181,13 +181,13 @@ impl Op {
         self.with("ttl", show_duration(ttl).into())
     }
 
-    /// For a put: deletes the key when this lease ends.
+    /// For a put: deletes the key when this lease expires or is revoked.
     #[must_use]
     pub fn on_lease(self, id: u64) -> Self {
         self.with("lease", id.into())
     }
 
-    /// For a put: deletes the key when the lease ends that an earlier step creates.
+    /// For a put: attaches the key to the lease that an earlier step creates.
     #[must_use]
     pub fn on_new_lease(self) -> Self {
         self.with("lease", "new".into())
@@ -220,7 +220,7 @@ pub enum OpResult {
     Put(Written),
     /// Keys were deleted.
     Delete {
-        /// How many.
+        /// The number of deleted keys.
         deleted: u64,
         /// The previous values, if they were requested.
         prev: Vec<Entry>,
@@ -229,7 +229,8 @@ pub enum OpResult {
     Get {
         /// The keys, in order.
         items: Vec<Entry>,
-        /// Was the result cut off? If it has no items, the first one was too large for the answer.
+        /// Whether the result was truncated. If it has no items, the first one was too large for
+        /// the response.
         more: bool,
     },
     /// A lease was created.
@@ -344,7 +345,7 @@ impl Txn {
         self
     }
 
-    /// Sets the idempotency key, so that another process can repeat this transaction.
+    /// Sets the idempotency key, so that another process can retry this transaction.
     #[must_use]
     pub fn idempotency_key(mut self, name: impl Into<String>) -> Self {
         self.call = self.call.header("idempotency-key", name);
@@ -352,9 +353,6 @@ impl Txn {
     }
 
     /// Sends the transaction. It is applied at most once.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub async fn commit(self) -> Result<TxnResult, Error> {
         let is_read = self.then.iter().chain(&self.otherwise).all(Op::is_read);
         let kind = if is_read { Kind::Read } else { Kind::Write };

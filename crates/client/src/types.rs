@@ -1,4 +1,4 @@
-//! Types for the answers of the service.
+//! Response types.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub enum Consistency {
     Linearizable,
     /// The same guarantee without a round trip to other nodes. It needs `raft.lease`.
     Lease,
-    /// The read returns the current state of the node that answers, which may be old.
+    /// The read returns the current state of the responding node, which may be stale.
     Stale,
 }
 

@@ -140,7 +140,7 @@ struct Stream {
 
 /// After this many connections in a row without a message, the watch fails.
 const FAILURES_MAX: u32 = 20;
-/// The pause before the second of these connections. Each further pause is longer by the same time.
+/// The reconnect delay grows by this much with each consecutive failure after the first.
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Watch {
