@@ -1,7 +1,7 @@
 //! `mmapctl bench`: measures the speed of a running cluster in phases, and counts the errors.
 //!
 //! The keys of a run share a prefix of their own. They are deleted at the end, even after Ctrl-C.
-//! Requests are not repeated, so every failure is counted.
+//! Requests are not retried, so every failure is counted.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -208,8 +208,8 @@ impl Phase {
                 Err(error) => error_name(&error),
             };
             *measured.errors.entry(failed).or_default() += 1;
-            // A node may refuse requests at once. Without this pause the loop would only count
-            // refusals.
+            // A node may reject requests instantly. Without this pause the loop would spin on
+            // errors.
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         measured

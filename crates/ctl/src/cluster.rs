@@ -63,9 +63,8 @@ impl Cluster {
     }
 }
 
-/// Prints the program versions of the members, and which members delay newer rules. It asks each
-/// member. For members that are unreachable from here it uses the answer of the leader, which knows
-/// all of them.
+/// Prints the members' versions and which members block the next feature version. Queries each
+/// member, and falls back to the leader's view for those that are unreachable from here.
 async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
     let node = |url: &str| {
         let client =
@@ -204,7 +203,7 @@ pub enum Member {
     },
 }
 
-/// What a node says if a member does not answer at its new address.
+/// The hint in a node's error message when a member is unreachable at its new address.
 const FORCE: &str = "repeat this with \"force\": true";
 
 fn member(text: &str) -> Result<(u64, String), String> {
@@ -265,10 +264,7 @@ impl Leader {
     }
 }
 
-/// Compacts the database file of the first endpoint.
-///
-/// # Errors
-/// See [`Failure`].
+/// Defragments the database file of the first endpoint.
 pub(super) async fn compact(common: &Common) -> Result<(), Failure> {
     let done = common.client()?.compact().await?;
     show::either(common.output, &done, || {
@@ -280,7 +276,7 @@ pub(super) async fn compact(common: &Common) -> Result<(), Failure> {
 /// Checks all files of the first endpoint.
 ///
 /// # Errors
-/// Exit code 1 if something is damaged.
+/// Exit code 1 if something is corrupt.
 pub(super) async fn scrub(common: &Common) -> Result<(), Failure> {
     let done = common.client()?.scrub().await.map_err(Failure::of_read)?;
     show::either(common.output, &done, || {
@@ -322,7 +318,7 @@ impl Log {
     }
 }
 
-/// The filter with its levels as nodes write them: `INFO` is `info`, and `warning` is `warn`.
+/// Normalizes the levels in a filter: `INFO` becomes `info`, and `warning` becomes `warn`.
 fn with_small_levels(filter: &str) -> String {
     let part = |part: &str| {
         let at = part.find('=').map_or(0, |at| at + 1);

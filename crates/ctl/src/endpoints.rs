@@ -13,20 +13,19 @@ use super::{Common, Failure, show};
 use api::parse_duration;
 use client::{Client, Error, url_without_user};
 
-/// How long to wait for the first endpoint to name its cluster.
+/// How long to wait for the first endpoint to report its cluster id.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
-/// The shortest time for the other endpoints. An unreachable one delays every command by this time.
+/// The minimum wait for the other endpoints. An unreachable one delays every command by this time.
 const OTHER_ANSWERS: Duration = Duration::from_millis(250);
-/// If the first answer was slow, the others may be slow too. So they get this many times as long as
-/// it took, if that is more.
+/// If the first response was slow, the others may be too. They get this multiple of its latency, if
+/// that exceeds the minimum.
 const SLOWER: u32 = 10;
 
-/// The endpoints of each cluster, as far as they answered.
+/// The responding endpoints, grouped by cluster id.
 #[derive(Debug, Default)]
 pub(super) struct Clusters(BTreeMap<String, Vec<String>>);
 
 impl Clusters {
-    /// Adds the answer of an endpoint.
     pub(super) fn add(&mut self, cluster: &str, endpoint: &str) {
         self.0.entry(cluster.to_owned()).or_default().push(endpoint.to_owned());
     }
@@ -59,12 +58,12 @@ impl Clusters {
     }
 }
 
-/// Refuses endpoints of different clusters. A command could otherwise read from one cluster and
-/// write to another. Endpoints that do not answer, or that do not show their status to the caller,
+/// Rejects endpoints of different clusters. A command could otherwise read from one cluster and
+/// write to another. Endpoints that do not respond, or that do not show their status to the caller,
 /// are ignored. A single endpoint needs no check.
 ///
-/// Returns the options with the endpoints that answered first. So a command does not begin with a
-/// node that hangs.
+/// Returns the options with the responsive endpoints listed first, so that a command does not start
+/// with a hung node.
 ///
 /// # Errors
 /// Exit code 2 if the clusters differ. See also [`Common::client`].
@@ -99,18 +98,12 @@ pub async fn check_same_cluster(common: &Common) -> Result<Common, Failure> {
 }
 
 /// Creates a client for each endpoint.
-///
-/// # Errors
-/// See [`Common::client`].
 pub(super) fn node_clients(common: &Common, timeout: Duration) -> Result<Vec<Client>, Failure> {
     common.endpoints.iter().map(|url| node_client(common, url, timeout)).collect()
 }
 
 /// Creates a client for one node. It does not retry, so its writes need no idempotency keys. Each key
 /// would cost every node a record.
-///
-/// # Errors
-/// See [`Common::client`].
 pub(super) fn node_client(
     common: &Common,
     url: &str,

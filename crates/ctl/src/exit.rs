@@ -80,29 +80,29 @@ impl Failure {
 
     /// The failure of a read. A read has no unknown outcome, so this never returns exit code 6.
     pub fn of_read(error: Error) -> Self {
-        // Repeating the request would return the same response.
+        // A retry would get the same response.
         let code = if matches!(error, Error::Unexpected(_)) { FAILURE } else { UNAVAILABLE };
         let failure = Self::from(error);
         if failure.code == UNKNOWN { Self { code, ..failure } } else { failure }
     }
 
-    /// The same failure with `to` in the place of `from`, where a node names its API and people need
-    /// an option of this program.
+    /// Replaces `from` with `to` in the message, to name a command-line option instead of an API
+    /// field.
     pub fn reworded(self, from: &str, to: &str) -> Self {
         Self { text: self.text.replace(from, to), ..self }
     }
 
-    /// The same failure, and what it is about.
+    /// Prefixes the message with its subject.
     pub(crate) fn about(self, what: &str) -> Self {
         Self { text: format!("{what}: {}", self.text), ..self }
     }
 
-    /// The same failure, and what else is to say.
+    /// Appends further detail to the message.
     pub(crate) fn more(self, what: &str) -> Self {
         Self { text: format!("{}; {what}", self.text), ..self }
     }
 
-    /// The same failure with some advice if no node could be reached.
+    /// Adds a hint if no node could be reached.
     pub(crate) fn with_advice(self, endpoints: &[String]) -> Self {
         if !self.is_unreachable {
             return self;

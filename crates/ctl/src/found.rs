@@ -1,4 +1,4 @@
-//! `mmapctl found`: founds a cluster while some of its first nodes are missing.
+//! `mmapctl found`: bootstraps a cluster while some initial members are absent.
 
 use clap::Args;
 
@@ -14,7 +14,7 @@ pub struct Found {
 }
 
 impl Found {
-    /// Sends the request. The node that answers informs the others.
+    /// Sends the request. The responding node informs the others.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let left = common.client()?.found_without(&self.without).await?;
         show::either(common.output, &left, || {

@@ -1,6 +1,6 @@
 //! `mmapctl lock run`: runs a command while it holds a lock.
 //!
-//! The lock is lost if its lease ends, or if another client releases it by its token. The guard
+//! The lock is lost if its lease expires, or if another client releases it by its token. The guard
 //! reports the first case. For the second one this program checks the lock regularly. In both cases
 //! it kills the command. If the lock is lost after the last check, releasing it at the end reveals
 //! that.
@@ -11,7 +11,7 @@
 //! programs. Then signals go to the command alone.
 //!
 //! Two cases are not covered: a process that leaves the group, and a SIGKILL of this program. The
-//! command then continues, but the service refuses the writes that carry its token.
+//! command then continues, but the service rejects the writes that carry its token.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal};
@@ -69,8 +69,8 @@ impl Run {
         let (guard, code) = match ended {
             Ok(ended) => ended,
             Err(failure) => {
-                // The guard is dropped, or the request for it. If the client cannot give the lock or
-                // the place in the queue back, the lease expires.
+                // The guard or the pending request has been dropped. If the client cannot release
+                // the lock or leave the queue, the lease expires.
                 let _ = tokio::time::timeout(self.ttl, client.released()).await;
                 return Err(failure);
             }
@@ -100,7 +100,7 @@ impl Run {
             tokio::select! {
                 status = job.child.wait() => break status.map_err(|error| job.wrong(&error))?,
                 signal = signals.next() => job.forward(signal),
-                // Another client may hold the lock now. The service refuses writes with the old
+                // Another client may hold the lock now. The service rejects writes with the old
                 // token.
                 () = guard.lost() => return Err(job.kill("may be").await),
                 () = &mut lost => return Err(job.kill("is").await),
@@ -133,7 +133,6 @@ fn exit_code(status: ExitStatus) -> u8 {
     u8::try_from(code).unwrap_or(1)
 }
 
-/// The running command.
 struct RunningCommand {
     child: Child,
     pid: Pid,

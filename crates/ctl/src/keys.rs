@@ -178,7 +178,7 @@ impl Put {
         let mut value = Vec::new();
         std::io::stdin().read_to_end(&mut value).map_err(wrong("standard input".into()))?;
         if value.is_empty() && self.value.is_none() {
-            // The variable behind the key may not be set.
+            // The value may be missing because a shell variable is unset.
             let why = "there is no value, and nothing came from standard input. Write '' behind the key \
                        to store an empty value";
             return Err(Failure::usage(why));

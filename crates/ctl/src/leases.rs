@@ -52,7 +52,6 @@ pub enum Lease {
 }
 
 impl Lease {
-    /// Runs the command.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let client = common.client()?;
         match self {
@@ -159,7 +158,6 @@ pub enum Lock {
 }
 
 impl Lock {
-    /// Runs the command.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let client = common.client()?;
         match self {
@@ -171,7 +169,8 @@ impl Lock {
                 let lock = tokio::select! {
                     lock = client.lock(name.as_bytes(), &how) => lock?,
                     signal = signals.next() => {
-                        // The next one in the queue must not wait until the lease expires.
+                        // Release now, so that the next waiter need not wait for the lease to
+                        // expire.
                         let _ = tokio::time::timeout(RELEASE, client.released()).await;
                         let code = u8::try_from(128 + signal.as_raw()).unwrap_or(1);
                         return Err(Failure::of_program(code, "ended while it waited"));

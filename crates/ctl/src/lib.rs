@@ -1,6 +1,7 @@
 //! The client commands of `mmapctl`, for people at a terminal and for scripts. The program
 //! `mmapctl` adds commands that work on local files.
 
+#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
 #![forbid(unsafe_code)]
 
 mod bench;
@@ -33,15 +34,16 @@ use client::{Builder, Client};
 pub use endpoints::check_same_cluster;
 pub use exit::{Failure, HELP, USAGE, program, set_program};
 
-/// The future of a command. The crate that polls an `async fn` compiles it, with all that it awaits.
-/// The box keeps that work here, where it runs beside the build of the service.
+/// A command's boxed future. An `async fn` is compiled in the crate that polls it, with everything
+/// it awaits. Boxing keeps that work in this crate, which builds in parallel with the server.
 pub type Running<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), Failure>> + 'a>>;
 
 /// The longest time for one attempt, if there are other nodes to try.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// When to give up, if the caller does not say it.
+/// The default for `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// When to give up if nobody can be reached. A person who has no server yet waits for the answer.
+/// The default timeout when no node is reachable. Short, so that a user without a running server
+/// gets the error quickly.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The output format.
@@ -87,11 +89,11 @@ pub struct Common {
 }
 
 impl Common {
-    /// The options as they are meant. People and files of variables leave byte-order marks, blanks
-    /// and line ends around them.
+    /// Normalizes the options. Pasted text and env files often add byte-order marks, spaces and
+    /// line endings.
     ///
     /// # Errors
-    /// There is no endpoint, or the token cannot be one.
+    /// There is no endpoint, or the token is malformed.
     pub fn settle(mut self) -> Result<Self, Failure> {
         self.cacert = match self.cacert.as_deref().map(|file| (file, file.to_str())) {
             Some((_, Some(file))) => Some(plain(file)?.into()),
@@ -103,7 +105,7 @@ impl Common {
             let why = "a token is one line without control characters; copy it again";
             return Err(Failure::usage(format!("--token or MMAPD_TOKEN: {why}")));
         }
-        // Nobody names an authority for http.
+        // A CA certificate implies https.
         let scheme = if self.cacert.is_some() { "https" } else { "http" };
         let mut endpoints = Vec::new();
         for url in &self.endpoints {
@@ -119,13 +121,13 @@ impl Common {
         Ok(self)
     }
 
-    /// The URL of a member as people write it. A cluster uses one scheme for all nodes.
+    /// Expands a user-supplied member URL with the endpoints' scheme, which all nodes of a cluster
+    /// share.
     pub(crate) fn member_url(&self, text: &str) -> String {
         let is_https = self.endpoints.iter().any(|url| url.starts_with("https://"));
         node_url(text, if is_https { "https" } else { "http" })
     }
 
-    /// When to give up.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(TIMEOUT)
     }
@@ -166,7 +168,7 @@ impl Common {
     }
 }
 
-/// The text of an option or a variable.
+/// Strips byte-order marks and surrounding whitespace from an option's value.
 fn plain(text: &str) -> Result<String, Failure> {
     let text = read_text(text.as_bytes()).map_err(|why| Failure::usage(why.to_string()))?;
     Ok(text.trim().to_owned())
@@ -255,16 +257,13 @@ impl Command {
             | Self::Bench(_)
             | Self::Debug(_) => true,
             Self::Torture(it) => it.asks_a_cluster(),
-            // It shows each endpoint separately, and reports several clusters itself.
+            // `status` shows each endpoint separately, and reports several clusters itself.
             Self::Status => false,
             Self::Found(_) | Self::Playground(_) | Self::Version => false,
         }
     }
 
     /// Runs the command.
-    ///
-    /// # Errors
-    /// See [`Failure`].
     pub fn run(self, common: &Common) -> Running<'_> {
         Box::pin(async {
             self.perform(common).await.map_err(|failure| failure.with_advice(&common.endpoints))
@@ -274,7 +273,7 @@ impl Command {
     async fn perform(self, common: &Common) -> Result<(), Failure> {
         let any =
             if self.needs_one_cluster() { &check_same_cluster(common).await? } else { common };
-        // Some commands are about the first endpoint. For the others any will do.
+        // Node-specific commands use the first endpoint. The others can use any.
         match self {
             Self::Get(it) => it.run(any).await,
             Self::Put(it) => it.run(any).await,

@@ -17,18 +17,18 @@ use api::exported::{Exported, ReadError, Refusal, Summary, read_exported};
 use api::text::not_text;
 use client::{Client, Done, Entry, Error, If, Op, OpResult, Outcome};
 
-/// Keys that are written together.
+/// Maximum keys in a batch.
 const BATCH: usize = 128;
-/// Bytes of values that are written together.
+/// Maximum value bytes in a batch.
 const BATCH_BYTES: usize = 1 << 20;
 /// The longest key that a node accepts.
 const KEY_MAX: usize = 4096;
-/// How many keys with other values are named.
+/// How many keys with conflicting values are listed by name.
 const NAMED: u64 = 10;
-/// The pause before a node that had no room for a batch is asked again.
+/// The delay before retrying a batch on an overloaded node.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What it reads, for `--help`.
+/// The supported formats, for `--help`.
 const HELP: &str = "\
 It reads what these commands write, and recognises it by itself:
 
@@ -62,7 +62,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Prints what happened to how many keys.
+    /// Loads the file and prints a summary.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let client = common.client()?;
         let name = self.file.display();
@@ -83,7 +83,8 @@ impl Load {
                     loader.counts.leased += 1;
                     return Ok(());
                 }
-                // Of a key that comes twice, the second is written after the first.
+                // A duplicate key starts a new batch, so that it is written after its first
+                // occurrence.
                 let is_full = batch.len() == BATCH || size + key.value.len() > BATCH_BYTES;
                 if is_full || batch.iter().any(|it: &Pending| it.key.key == key.key) {
                     size = 0;
@@ -117,7 +118,8 @@ impl Load {
         Ok(())
     }
 
-    /// The file, which is read twice. A copy if it can be read only once.
+    /// Opens the input, which is read twice. Input that cannot be reread is copied to a temporary
+    /// file.
     fn open(&self) -> io::Result<File> {
         let copied = |mut input: &mut dyn Read| {
             let mut copy = tempfile::tempfile()?;
@@ -132,7 +134,7 @@ impl Load {
         if file.metadata()?.is_file() { Ok(file) } else { copied(&mut file) }
     }
 
-    /// Reads the whole file, so that a wrong or incomplete one changes nothing.
+    /// Validates the whole file first, so that an invalid or incomplete one changes nothing.
     fn check(&self, file: &File) -> Result<Summary, Failure> {
         let read = read_exported(file, &mut |key| match key.key.len() {
             1..=KEY_MAX => Ok(()),
@@ -170,17 +172,17 @@ fn keys(count: u64) -> String {
     if count == 1 { "1 key".into() } else { format!("{count} keys") }
 }
 
-/// What happened to how many keys.
+/// The number of keys with each outcome.
 #[derive(Debug, Default, Serialize)]
 struct Counts {
     written: u64,
-    /// They had the same value.
+    /// Keys that already had the same value.
     unchanged: u64,
-    /// They have another value, and keep it.
+    /// Keys that keep a different existing value.
     differing: u64,
-    /// They were left out, because a lease or a session held them.
+    /// Keys that were skipped because they belonged to a lease or session.
     leased: u64,
-    /// They had flags of Consul.
+    /// Keys that had Consul flags.
     flagged: u64,
 }
 
@@ -200,24 +202,24 @@ impl Counts {
     }
 }
 
-/// A key that is not yet in the cluster for certain.
+/// A key whose write is not confirmed yet.
 struct Pending {
     key: Exported,
-    /// It was sent, and no answer says what became of it.
+    /// An earlier write of this key has an unknown outcome.
     was_sent: bool,
 }
 
 struct Loader<'a> {
     options: &'a Load,
     client: Client,
-    /// How long to try again when nothing can be written.
+    /// How long to keep retrying without progress.
     timeout: Duration,
     counts: Counts,
 }
 
 impl Loader<'_> {
-    /// Writes different keys. Each write has the condition that the key is as it was just read, so a
-    /// repetition does no harm, and nobody's new value is lost.
+    /// Writes distinct keys. Each write is conditional on the state that was just read, so retries
+    /// are safe and concurrent updates are not lost.
     async fn write(&mut self, mut left: Vec<Pending>) -> Result<(), Failure> {
         let mut last_success = Instant::now();
         while !left.is_empty() {
@@ -266,7 +268,7 @@ impl Loader<'_> {
                         last_success = Instant::now();
                         continue;
                     }
-                    // Somebody else has just written it.
+                    // Another client has just written the key.
                     Some(Done::Refused(problem)) if problem.code == "precondition-failed" => {}
                     Some(Done::Refused(problem)) => {
                         pending.was_sent |= problem.outcome == Outcome::Unknown;
@@ -295,14 +297,14 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// What the cluster has for these keys.
+    /// Reads the current entries of these keys.
     async fn read(&self, keys: &[Pending]) -> Result<Vec<Option<Entry>>, Error> {
         let names = keys.iter().map(|pending| &pending.key.key);
         let request = names.clone().fold(self.client.txn(), |txn, key| txn.then(Op::get(key)));
         let mut found = Vec::with_capacity(keys.len());
         for (result, key) in request.commit().await?.results.into_iter().zip(names) {
             found.push(match result {
-                // The answer had no room for it.
+                // The value did not fit in the response.
                 OpResult::Get { items, more: true } if items.is_empty() => {
                     self.client.get(key).await?
                 }

@@ -191,7 +191,7 @@ impl Playground {
         Ok(cluster)
     }
 
-    /// Refuses a directory that contains a cluster of another size. The data of each node contains
+    /// Rejects a directory that contains a cluster of another size. The data of each node contains
     /// the list of members. So the new nodes would not belong to the cluster, or the cluster would
     /// wait for missing ones.
     fn refuse_another_cluster(&self, dir: &Path) -> Result<(), Failure> {

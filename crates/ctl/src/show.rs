@@ -15,7 +15,7 @@ use api::{show_duration, show_size};
 /// Is standard output closed? It is global because a process has only one standard output.
 static GONE: AtomicBool = AtomicBool::new(false);
 
-/// Has the reader closed standard output? Commands without an end stop then.
+/// Whether the reader has closed standard output. Streaming commands stop then.
 pub fn gone() -> bool {
     GONE.load(Ordering::Relaxed)
 }
@@ -60,26 +60,17 @@ pub fn progress(steps: Option<u64>, template: &str, what: String) -> ProgressBar
 }
 
 /// Prints a line of text.
-///
-/// # Errors
-/// See [`bytes()`].
 pub fn line(text: &str) -> Result<(), Failure> {
     bytes(format!("{text}\n").as_bytes())
 }
 
 /// Prints a line of JSON.
-///
-/// # Errors
-/// See [`bytes()`].
 pub fn json(what: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string(what).map_err(|error| Failure::other(error.to_string()))?;
     line(&text)
 }
 
 /// Prints JSON or text, depending on the output format.
-///
-/// # Errors
-/// See [`bytes()`].
 pub fn either(
     output: Output,
     what: &impl Serialize,
@@ -141,9 +132,6 @@ pub fn duration(time: Option<Duration>) -> String {
 }
 
 /// Prints a table. On a terminal, its headings are bold.
-///
-/// # Errors
-/// See [`bytes()`].
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
     Table::new(head).rows(rows)
 }
@@ -167,9 +155,6 @@ impl Table {
     }
 
     /// Prints more rows. The first call prints the headings too.
-    ///
-    /// # Errors
-    /// See [`bytes()`].
     pub fn rows(&mut self, rows: &[Vec<String>]) -> Result<(), Failure> {
         bytes(self.lines(rows, colour()).as_bytes())
     }

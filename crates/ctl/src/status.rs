@@ -18,7 +18,7 @@ const HEAD: [&str; 13] = [
 /// members of their cluster.
 ///
 /// # Errors
-/// Exit code 5 if an endpoint does not answer; the others are printed anyway. Exit code 1 if they
+/// Exit code 5 if an endpoint does not respond; the others are printed anyway. Exit code 1 if they
 /// belong to different clusters.
 pub(super) async fn status(common: &Common) -> Result<(), Failure> {
     let mut asked = Vec::new();
@@ -57,7 +57,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
     if common.output != Output::Json {
         let mut head = HEAD.to_vec();
         if clusters.is_mixed() {
-            // Endpoints that did not answer come last.
+            // Unreachable endpoints come last.
             rows.sort_by_key(|(cluster, _)| (cluster.is_none(), cluster.clone()));
             head.insert(0, "CLUSTER");
             for (cluster, row) in &mut rows {
@@ -86,10 +86,10 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
     }
 }
 
-/// The rows of the members that are no endpoints. Their addresses may be reachable only for the
-/// nodes, so they count neither as endpoints nor for the exit code.
+/// Rows for the members that are not among the endpoints. Their addresses may be reachable only
+/// from other nodes, so they do not affect the exit code.
 async fn others(common: &Common, node: &Client, known: &[u64]) -> Vec<Vec<String>> {
-    // A token that may not read the members still shows the endpoints.
+    // Without permission to list the members, show only the endpoints.
     let Ok(all) = node.programs().await else { return Vec::new() };
     let is_endpoint = |url: &str| {
         let same = |it: &String| it.trim_end_matches('/') == url.trim_end_matches('/');
@@ -101,7 +101,7 @@ async fn others(common: &Common, node: &Client, known: &[u64]) -> Vec<Vec<String
         if known.contains(&member.id) || is_endpoint(&member.url) {
             continue;
         }
-        // Nobody waits for a member that is silent for the leader.
+        // Skip members that the leader reports as unreachable.
         let client = match program.answers {
             Some(false) => None,
             Some(true) | None => node_client(common, &member.url, STATUS_TIMEOUT).ok(),
@@ -128,7 +128,7 @@ async fn others(common: &Common, node: &Client, known: &[u64]) -> Vec<Vec<String
     rows
 }
 
-/// What the cluster knows of a member that does not answer here.
+/// The row for a member that is unreachable from here, from the cluster's view of it.
 fn from_afar(url: String, program: &Program) -> Vec<String> {
     let state = match program.answers {
         Some(false) => "silent".into(),

@@ -57,7 +57,7 @@ pub struct Torture {
 }
 
 impl Torture {
-    /// Does it need a cluster? It does not if it checks a file.
+    /// Whether a cluster is needed. Checking a saved history needs none.
     pub(super) fn asks_a_cluster(&self) -> bool {
         self.check.is_none()
     }

@@ -72,7 +72,8 @@ impl Txn {
         if self.check && !done.succeeded {
             return Err(Failure::precondition("a comparison does not hold"));
         }
-        // Whoever repeats a transaction because of its exit code must not write twice.
+        // Fail only if nothing was written, so that a script that retries on failure does not write
+        // twice.
         let only_reads = done.results.iter().all(|it| matches!(it, OpResult::Get { .. }));
         if only_reads && done.results.iter().any(is_too_large) {
             return Err(Failure::other("not all keys fit into one answer; read fewer at once"));
@@ -141,12 +142,12 @@ fn compare(words: &[&[u8]]) -> Result<Compare, String> {
     }
 }
 
-/// A word that is no key and no value.
+/// Decodes a keyword or option. Keys and values stay bytes.
 fn text(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(word)
 }
 
-/// A step. `verb` is in small letters.
+/// Parses a step. `verb` is lowercase.
 fn op(verb: &[u8], words: &[&[u8]]) -> Result<Op, String> {
     match (verb, words) {
         (b"put", [key, value, more @ ..]) => {
@@ -176,7 +177,7 @@ fn op(verb: &[u8], words: &[&[u8]]) -> Result<Op, String> {
     }
 }
 
-/// Did a read find something that the answer has no room for?
+/// Whether a read found a value that is too large for the response.
 fn is_too_large(result: &OpResult) -> bool {
     matches!(result, OpResult::Get { items, more: true } if items.is_empty())
 }

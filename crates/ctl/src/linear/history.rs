@@ -24,20 +24,9 @@ pub enum Expect {
 /// The request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Reads the key.
     Get,
-    /// Writes the key.
-    Put {
-        /// The new value.
-        value: Bytes,
-        /// The condition, if there is one.
-        expect: Option<Expect>,
-    },
-    /// Deletes the key.
-    Delete {
-        /// The condition, if there is one.
-        expect: Option<Expect>,
-    },
+    Put { value: Bytes, expect: Option<Expect> },
+    Delete { expect: Option<Expect> },
 }
 
 impl Action {
@@ -101,9 +90,7 @@ impl Outcome {
 pub struct Operation {
     /// The client. Only the report uses it.
     pub client: u64,
-    /// The request.
     pub action: Action,
-    /// The response.
     pub outcome: Outcome,
     /// A time before the request was sent.
     pub called: u64,
@@ -170,7 +157,6 @@ impl History {
         self.keys[id.key].1[id.op] = op;
     }
 
-    /// Is the history empty?
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()

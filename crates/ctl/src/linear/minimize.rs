@@ -8,7 +8,7 @@ use super::search::{Judgement, judge};
 /// Removes operations that the contradiction does not need.
 ///
 /// The rest must be a contradiction of its own, so not every operation may be removed. Removing a
-/// read or a refused write is always safe. Removing a write is safe only if no other operation
+/// read or a rejected write is always safe. Removing a write is safe only if no other operation
 /// depends on it: no client read its value or named it in a condition, and no response depends on
 /// whether the key existed. Ignoring a part of a response is always safe. So the function first
 /// tries to ignore conditions and existence, which makes more writes removable. The report shows

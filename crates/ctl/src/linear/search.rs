@@ -210,7 +210,7 @@ impl Search {
             .map(|(slot, op)| (slot, self.effect(op)))
     }
 
-    /// Lets all open reads and refused writes take effect that fit the current state.
+    /// Linearizes all open reads and rejected writes that are consistent with the current state.
     fn absorb(&self, config: Config) -> Config {
         let mask = self.pending(config).fold(config.mask, |mask, (slot, effect)| {
             let sees = match effect {

@@ -4,7 +4,6 @@ use std::fmt;
 
 use super::history::{Action, Bytes, Expect, Operation, Outcome};
 
-/// The result of the checker.
 #[derive(Debug, Default)]
 #[must_use = "a verdict that nobody reads proves nothing"]
 pub struct Verdict {
@@ -54,7 +53,6 @@ impl fmt::Display for Verdict {
 /// A key that is not linearizable.
 #[derive(Debug)]
 pub struct Violation {
-    /// The key.
     pub key: Bytes,
     /// A description of the contradiction.
     pub why: String,
