@@ -324,7 +324,7 @@ fn a_checkpoint_is_streamed_while_the_database_goes_on() {
     };
     batch(&mut db, &mut rng, &mut model, 1);
     checkpoint(&mut db);
-    let (pinned, want) = (db.pin().unwrap().unwrap(), model.clone());
+    let (pinned, want) = (db.pin().unwrap(), model.clone());
     let path = Path::new("/data/mmapd.db.new");
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut receiver = Receiver::create(shared, path, IDENTITY, MAP_MAX).unwrap();

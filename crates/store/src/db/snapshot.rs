@@ -63,14 +63,14 @@ impl Db {
     ///
     /// # Errors
     /// None today; the signature leaves room for them.
-    pub fn pin(&mut self) -> Result<Option<PinnedCheckpoint>, StoreError> {
+    pub fn pin(&mut self) -> Option<PinnedCheckpoint> {
         let meta = self.durable.meta.clone();
         if meta.state == DbState::default() {
-            return Ok(None);
+            return None;
         }
         let bitmap = Arc::clone(&self.durable.bitmap);
         let starts = streamed(&bitmap, 0).step_by(CHUNK_PAGES).collect();
-        Ok(Some(PinnedCheckpoint { map: Arc::clone(&self.map), meta, bitmap, starts }))
+        Some(PinnedCheckpoint { map: Arc::clone(&self.map), meta, bitmap, starts })
     }
 }
 

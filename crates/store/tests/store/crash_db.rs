@@ -231,7 +231,7 @@ fn workload(seed: u64) -> Run {
     let is_of_the_other =
         |step: &Step| matches!(step, Step::Possible(1000..) | Step::Durable(1000..));
     trace.lock().unwrap().retain(|step| !is_of_the_other(step));
-    let pinned = other.pin().unwrap().unwrap();
+    let pinned = other.pin().unwrap();
     let new = Path::new("/data/mmapd.db.new");
     let mut receiver = Receiver::create(Arc::clone(&disk), new, IDENTITY, MAP_MAX).unwrap();
     let mut n = 0;

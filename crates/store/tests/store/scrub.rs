@@ -87,7 +87,7 @@ impl Store {
     }
 
     fn scrub(&mut self) -> Scrub {
-        Scrub::new(self.log.reader(), self.db.pin().unwrap())
+        Scrub::new(self.log.reader(), self.db.pin())
     }
 
     fn findings(&mut self) -> Vec<Finding> {

@@ -492,13 +492,13 @@ fn a_pinned_checkpoint_is_streamed_as_it_was() {
     let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(None));
     let (mut rng, path) = (Rng::new(4), dir.path().join("mmapd.db"));
     let mut pair = Pair::new(Db::open(Arc::clone(&disk), options(&path), IDENTITY).unwrap());
-    assert!(pair.db.pin().unwrap().is_none());
+    assert!(pair.db.pin().is_none());
     for _ in 0..30 {
         pair.batch(&mut rng, 20);
     }
     pair.checkpoint();
     pair.checkpoint();
-    let (pinned, model) = (pair.db.pin().unwrap().unwrap(), pair.model.clone());
+    let (pinned, model) = (pair.db.pin().unwrap(), pair.model.clone());
     let new = dir.path().join("mmapd.db.new");
     let identity = Identity { node: NodeId(2), ..IDENTITY };
     let mut receiver = Receiver::create(Arc::clone(&disk), &new, identity, 64 << 20).unwrap();
