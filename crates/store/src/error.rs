@@ -9,10 +9,10 @@ use raft::types::Index;
 /// process must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The database has reached its quota. Writes fail, reads and deletes still work.
+    /// The database has used up its address space, or an import exceeds the quota.
     #[error("the database is full at {limit} bytes")]
     Full {
-        /// The quota in bytes.
+        /// The limit in bytes.
         limit: u64,
     },
     /// Bytes on disk contradict the format. They are never repaired silently.

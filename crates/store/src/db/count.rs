@@ -244,7 +244,6 @@ mod tests {
         let options = DbOptions {
             path: PathBuf::from("/data/db"),
             map_max: 64 << 20,
-            quota: u64::MAX,
             grow_step: 1 << 20,
             shrink: Shrink::default(),
         };

@@ -225,7 +225,6 @@ mod tests {
         DbOptions {
             path: PathBuf::from(path),
             map_max: 64 << 20,
-            quota: u64::MAX,
             grow_step: 64 << 10,
             shrink: Shrink::default(),
         }

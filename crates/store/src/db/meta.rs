@@ -255,7 +255,6 @@ mod tests {
         let options = DbOptions {
             path: path.to_owned(),
             map_max: 64 << 20,
-            quota: u64::MAX,
             grow_step: 1 << 20,
             shrink: Shrink::default(),
         };

@@ -104,8 +104,6 @@ pub struct DbOptions {
     /// Address space to reserve, which is also the maximum file size. Allow a few times the size of
     /// the live data.
     pub map_max: u64,
-    /// Bytes in use above which puts fail.
-    pub quota: u64,
     /// The file grows by multiples of this.
     pub grow_step: u64,
     /// When the file is truncated.

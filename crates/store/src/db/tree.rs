@@ -211,8 +211,6 @@ pub(crate) struct PageBatch {
     pub(crate) pool: Pool,
     /// Published pages and runs that the batch replaced: first page and length.
     pub(crate) freed: Vec<(u64, u64)>,
-    /// Number of pages in `freed`.
-    pub(crate) freed_pages: u64,
 }
 
 /// Changes a tree: reads pages from the snapshot `base` and writes them to the batch.
@@ -386,7 +384,6 @@ impl<B: PageSource> TreeWriter<'_, B> {
             self.space.untake(page, pages);
         } else {
             self.batch.freed.push((page, pages));
-            self.batch.freed_pages += pages;
         }
     }
 
@@ -416,7 +413,6 @@ impl<B: PageSource> TreeWriter<'_, B> {
         page::set_page(&mut copy, owned);
         self.batch.pages.insert(owned, copy);
         self.batch.freed.push((page, 1));
-        self.batch.freed_pages += 1;
         Ok(owned)
     }
 

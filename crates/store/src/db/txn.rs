@@ -211,19 +211,13 @@ impl Txn<'_> {
     /// Stores a value.
     ///
     /// # Errors
-    /// `Full` if the quota is reached: then nothing changed, and the batch can go on. `Full` if the
-    /// address space is used up, or `Corrupt`: then the batch cannot be committed.
+    /// `Full` if the address space is used up, or `Corrupt`. The batch cannot be committed then.
     ///
     /// # Panics
     /// If the key is empty or longer than [`KEY_MAX`], or the value longer than [`VALUE_MAX`].
     pub fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         assert!(!key.is_empty() && key.len() <= KEY_MAX, "the caller checks keys");
         assert!(value.len() <= VALUE_MAX, "the caller checks values");
-        let quota = self.db.options.quota;
-        let live = self.db.space.live_pages().saturating_sub(self.batch.freed_pages);
-        if live * PAGE as u64 + (key.len() + value.len()) as u64 > quota {
-            return Err(StoreError::Full { limit: quota });
-        }
         self.db.dirty_puts += u64::from(tree == Tree::Kv);
         self.change(tree, |work, root| work.put(root, key, value))
     }
@@ -305,7 +299,6 @@ impl Txn<'_> {
     pub fn roll_back(&mut self) {
         self.release_pages();
         self.batch.freed.clear();
-        self.batch.freed_pages = 0;
         (self.roots, self.state) = (self.db.current.roots, self.db.current.state.clone());
     }
 

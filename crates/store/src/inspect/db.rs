@@ -232,7 +232,6 @@ mod tests {
         let options = DbOptions {
             path: PathBuf::from(FILE),
             map_max: 64 << 20,
-            quota: u64::MAX,
             grow_step: 64 << 10,
             shrink: crate::Shrink::default(),
         };

@@ -19,7 +19,6 @@ pub fn empty_db_on(disk: Arc<dyn Disk>) -> Db {
     let options = DbOptions {
         path: "/d/db".into(),
         map_max: 64 << 20,
-        quota: 32 << 20,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };

@@ -77,7 +77,7 @@ impl Replay {
 
 fn options(path: PathBuf) -> DbOptions {
     let shrink = Shrink { least: 0, part: 8 };
-    DbOptions { path, map_max: MAP_MAX, quota: 8 << 20, grow_step: 64 << 10, shrink }
+    DbOptions { path, map_max: MAP_MAX, grow_step: 64 << 10, shrink }
 }
 
 fn batch(db: &mut Db, rng: &mut Rng, model: &mut Model, applied: u64) {

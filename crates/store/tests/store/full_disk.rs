@@ -65,7 +65,6 @@ fn open(disk: Arc<dyn Disk>) -> Db {
     let options = DbOptions {
         path: path(),
         map_max: 64 << 20,
-        quota: 64 << 20,
         grow_step: 256 << 10,
         shrink: Shrink::default(),
     };

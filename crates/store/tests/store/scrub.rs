@@ -39,7 +39,6 @@ fn open(sim: &SimDisk) -> (Log, Db) {
     let options = DbOptions {
         path: db_path(),
         map_max: 16 << 20,
-        quota: 12 << 20,
         grow_step: 64 << 10,
         shrink: Shrink::default(),
     };

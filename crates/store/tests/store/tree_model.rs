@@ -61,7 +61,6 @@ fn options(path: &Path) -> DbOptions {
     DbOptions {
         path: path.to_owned(),
         map_max: 64 << 20,
-        quota: 32 << 20,
         grow_step: 1 << 15,
         shrink: Shrink { least: 0, part: 8 },
     }
@@ -361,7 +360,6 @@ fn the_longest_keys_and_values_fit() {
     let dir = tempfile::tempdir().unwrap();
     let options = DbOptions {
         map_max: 1 << 30,
-        quota: 200 << 20,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
         path: dir.path().join("mmapd.db"),
@@ -450,10 +448,10 @@ fn prefetching_finds_the_short_values_also_of_the_batch() {
 }
 
 #[test]
-fn a_full_database_refuses_puts_and_goes_on() {
+fn full_map_rejects_the_batch_and_stays_usable() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(&dir.path().join("mmapd.db"));
-    options.quota = 1 << 20;
+    options.map_max = 1 << 20;
     let mut db = Db::open(Arc::new(LinuxDisk::new(None)), options, IDENTITY).unwrap();
     let mut txn = db.begin();
     let mut stored = 0_u32;
@@ -464,11 +462,9 @@ fn a_full_database_refuses_puts_and_goes_on() {
         }
     };
     assert!(matches!(refusal, StoreError::Full { limit: 1_048_576 }), "{refusal}");
-    txn.commit().unwrap();
+    assert!(matches!(txn.commit(), Err(StoreError::Invalid { .. })));
     let mut txn = db.begin();
-    for n in 0..stored {
-        assert!(txn.delete(Tree::Kv, &n.to_le_bytes()).unwrap());
-    }
+    assert_eq!(txn.entries(Tree::Kv), 0);
     txn.put(Tree::Kv, b"again", b"there is room").unwrap();
     txn.commit().unwrap();
     db.check().unwrap();
@@ -643,7 +639,6 @@ fn space_is_given_back() {
     let options = DbOptions {
         path: dir.path().join("mmapd.db"),
         map_max: 1 << 30,
-        quota: 1 << 30,
         grow_step: 1 << 20,
         shrink: Shrink { least: 4 << 20, part: 4 },
     };
