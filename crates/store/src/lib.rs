@@ -12,6 +12,13 @@ mod foreign_files;
 mod identity;
 pub mod inspect;
 pub mod log;
+
+// The crate `testing` links against the regular build of this crate, whose types differ from those
+// of the unit test build. Unit tests therefore compile its sources as a module.
+#[cfg(test)]
+extern crate self as store;
+#[cfg(test)]
+#[path = "../../testing/src/lib.rs"]
 pub mod testing;
 
 pub use c_runtime::{look_up_without_modules, share_c_arena, trim_heap};

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use mmapd_store::db::snapshot::Receiver;
 use mmapd_store::disk::Disk;
-use mmapd_store::testing::{Rng, SimDisk, Survival};
 use mmapd_store::{
     Db, DbOptions, Identity, Log, LogOptions, LogReader, Recovered, Shrink, Throttle, Tree,
     Unthrottled,
 };
 use raft::message::IoToken;
 use raft::types::{EntryKind, HardState, Index, LogId, NodeId, Term};
+use testing::{Rng, SimDisk, Survival};
 
 const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
 const MAP_MAX: u64 = if cfg!(miri) { 512 << 10 } else { 16 << 20 };

@@ -326,7 +326,8 @@ impl Memory {
     }
 
     /// Maps zeroed memory without a file.
-    pub(crate) fn anonymous(reserve: u64) -> io::Result<Self> {
+    #[doc(hidden)]
+    pub fn anonymous(reserve: u64) -> io::Result<Self> {
         let len = usize::try_from(reserve).map_err(io::Error::other)?;
         Ok(Self { raw: Raw::anonymous(len)?, anonymous: true })
     }
@@ -336,9 +337,12 @@ impl Memory {
     /// the region, so every write goes through them. The one exception is `db/promise.rs`. It
     /// writes the meta pages, which a [`PageMap`] never lends out.
     ///
+    /// Public only so that the simulated disk can implement [`Region::write_at`].
+    ///
     /// # Panics
     /// If the range is out of bounds, or if the memory belongs to a file.
-    pub(crate) fn store(&self, offset: u64, bytes: &[u8]) {
+    #[doc(hidden)]
+    pub fn store(&self, offset: u64, bytes: &[u8]) {
         let at = usize::try_from(offset).expect("offset fits memory");
         assert!(self.anonymous, "a file is written by pwrite");
         assert!(

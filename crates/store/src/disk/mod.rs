@@ -1,6 +1,6 @@
 //! File operations of the store: write at an offset, read through a map, make a range durable.
-//! There are two implementations: [`LinuxDisk`] here, and [`crate::testing::SimDisk`], which keeps
-//! files in memory and can lose, tear and refuse writes that were not synced.
+//! There are two implementations: [`LinuxDisk`] here, and `SimDisk` in `mmapd-testing`, which
+//! keeps files in memory and can lose, tear and refuse writes that were not synced.
 //!
 //! Both keep these rules. Bytes enter a file only through [`Region::write_at`]. They are readable
 //! in [`Region::memory`] when that call returns, and durable when a [`Region::sync`] of their range
@@ -35,7 +35,7 @@ use rustix::fs::{OFlags, StatxFlags};
 use super::error::{StoreError, is_no_space};
 use map::Memory;
 use owner::give_to_folder;
-use unreadable::read_around;
+pub use unreadable::read_around;
 
 /// What a file is for; the label of its metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -24,7 +24,7 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// All other errors of `read`.
-pub(crate) fn read_around(
+pub fn read_around(
     offset: u64,
     into: &mut [u8],
     read: impl Fn(u64, &mut [u8]) -> io::Result<()>,

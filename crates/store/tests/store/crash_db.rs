@@ -13,8 +13,8 @@ use raft::types::{Index, LogId, NodeId, Rules, Term};
 use store::db::snapshot::Receiver;
 use store::db::{Db, DbOptions, Tree};
 use store::disk::{Disk, FileKind, Region};
-use store::testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, Survival};
 use store::{Identity, Shrink, StoreError, Unthrottled};
+use testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, Survival};
 
 const PAGE: usize = 4096;
 const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };

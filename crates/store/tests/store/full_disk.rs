@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use raft::message::IoToken;
 use raft::types::{EntryKind, Index, LogId, NodeId, Term};
-use store::testing::SimDisk;
 use store::{
     Db, DbOptions, Disk, Identity, Log, LogOptions, Shrink, StoreError, Throttle, Tree,
     Unthrottled, is_no_space,
 };
+use testing::SimDisk;
 
 const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
 

@@ -10,8 +10,8 @@ use crate::QUICK;
 use raft::message::IoToken;
 use raft::types::{EntryKind, Index, LogId, NodeId, Term};
 use store::disk::{Disk, FileKind, LinuxDisk};
-use store::testing::{Rng, SimDisk};
 use store::{Db, DbOptions, Finding, Identity, Log, LogOptions, Scrub, Shrink, StoreError, Tree};
+use testing::{Rng, SimDisk};
 
 const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
 const PAGE: usize = 4096;

@@ -15,8 +15,8 @@ use store::db::compact::CompactJob;
 use store::db::snapshot::Receiver;
 use store::db::{CheckpointDone, CheckpointJob, Db, DbOptions, KEY_MAX, Snapshot, Tree, VALUE_MAX};
 use store::disk::{Disk, LinuxDisk};
-use store::testing::{Rng, SimDisk};
 use store::{Identity, Shrink, StoreError, Unthrottled, VALUE_INLINE};
+use testing::{Rng, SimDisk};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 

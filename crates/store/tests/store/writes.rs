@@ -10,8 +10,8 @@ use rustix::fs::{Advice, fadvise};
 use store::disk::LinuxDisk;
 use store::disk::map::PAGE;
 use store::disk::throttle::Unthrottled;
-use store::testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, empty_db_on};
 use store::{Db, Identity, Log, LogOptions, StoreError, Tree};
+use testing::{CarryOut, Hook, HookedDisk, Op, Rng, SimDisk, empty_db_on};
 
 const KEYS: u64 = 20_000;
 

@@ -23,10 +23,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::Rng;
-use crate::disk::map::Memory;
-use crate::disk::unreadable::read_around;
-use crate::disk::{Disk, FileKind, Region};
-use crate::error::StoreError;
+use store::disk::map::Memory;
+use store::disk::{Disk, FileKind, Region, read_around};
+use store::error::StoreError;
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
@@ -153,7 +152,7 @@ impl SimDisk {
         self.state().fail_at = Some(syncs);
     }
 
-    /// No file may grow beyond `file_limit` bytes from now on. `None`: no limit. A write beyond it writes
+    /// Limits each file to `file_limit` bytes. `None`: no limit. A write beyond it writes
     /// what fits, as a file system does.
     pub fn limit(&self, file_limit: Option<u64>) {
         self.state().file_limit = file_limit;
@@ -349,7 +348,7 @@ impl NameOp {
         let path = match self {
             Self::Create(path, _) | Self::Remove(path) | Self::Rename(path, ..) => path,
         };
-        crate::disk::parent(path) == dir
+        store::disk::parent(path) == dir
     }
 }
 
@@ -521,7 +520,7 @@ impl Disk for SimDisk {
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError> {
         let state = self.state();
-        let inside = state.names.keys().filter(|path| crate::disk::parent(path) == dir);
+        let inside = state.names.keys().filter(|path| store::disk::parent(path) == dir);
         Ok(inside
             .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()))
             .collect())
@@ -537,8 +536,8 @@ impl Disk for SimDisk {
             let missing = io::Error::from(io::ErrorKind::NotFound);
             return Err(StoreError::io("rename", from.display().to_string())(missing));
         };
-        let from_dir = crate::disk::parent(from);
-        if from_dir == crate::disk::parent(to) {
+        let from_dir = store::disk::parent(from);
+        if from_dir == store::disk::parent(to) {
             let op = NameOp::Rename(from.to_owned(), to.to_owned(), inode);
             op.apply(&mut state.names);
             state.pending.push(op);

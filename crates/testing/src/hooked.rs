@@ -6,9 +6,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::disk::map::Memory;
-use crate::disk::{Disk, FileKind, Region};
-use crate::error::StoreError;
+use store::disk::map::Memory;
+use store::disk::{Disk, FileKind, Region};
+use store::error::StoreError;
 
 /// A change of the disk. Each file has a number, which it keeps when it gets another name.
 #[derive(Clone, Debug, PartialEq, Eq)]

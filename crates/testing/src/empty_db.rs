@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft::types::NodeId;
 
 use super::SimDisk;
-use crate::{Db, DbOptions, Disk, Identity, Shrink};
+use store::{Db, DbOptions, Disk, Identity, Shrink};
 
 /// An empty database on a simulated disk of its own.
 #[must_use]

@@ -1,0 +1,15 @@
+//! Test support: a simulated disk that can lose power, a disk that intercepts each operation, an
+//! empty database and seeded random numbers.
+//!
+//! This is a dev-dependency and not a feature of the store, because a feature would make
+//! `cargo build` recompile the workspace after `cargo test`.
+
+mod empty_db;
+mod hooked;
+mod rng;
+mod sim_disk;
+
+pub use empty_db::{empty_db, empty_db_on};
+pub use hooked::{CarryOut, Hook, HookedDisk, Op};
+pub use rng::Rng;
+pub use sim_disk::{SimDisk, Survival};
