@@ -1,8 +1,9 @@
 //! One member of a cluster: the [`node`] that keeps log and database, and its connections to its
 //! [`peers`]. The crate `mmapd` serves it over HTTP.
 //!
-//! [`tasks`] and [`repoll`] are how both crates run their futures.
+//! [`tasks`] and [`repoll`] spawn and poll the futures of both crates.
 
+#![allow(missing_docs, reason = "an internal crate: a comment should say more than the name")]
 #![forbid(unsafe_code)]
 
 pub mod node;

@@ -1,8 +1,8 @@
 //! Polls connections at once when they are woken, because waking a thread costs more than most
 //! requests and packets.
 //!
-//! A connection and its handlers share one task, and wake each other for each body. tokio takes
-//! that for a yield: it queues the task, and wakes another thread to steal it. [`repolled`] avoids
+//! A connection and its handlers share one task, and wake each other for each body. tokio treats
+//! that as a yield: it queues the task, and wakes another thread to steal it. [`repolled`] avoids
 //! that. A `SharedTask` does the same for a connection that other threads give work to.
 
 use std::future::poll_fn;
@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// After so many polls in a row, other tasks have their turn.
+/// Consecutive polls before yielding to other tasks.
 const POLLS: u32 = 4;
 
 const ASLEEP: u8 = 0;
@@ -66,7 +66,7 @@ pub async fn repolled<T>(mut future: Pin<&mut (dyn Future<Output = T> + Send)>) 
 
 type Slot = Option<Pin<Box<dyn Future<Output = ()> + Send>>>;
 
-/// A future that any thread may poll after it has woken it. A task polls it for all other reasons.
+/// A future that the waking thread may poll inline. A background task handles all other wake-ups.
 #[derive(Default)]
 pub(crate) struct SharedTask {
     future: Mutex<Slot>,
@@ -81,7 +81,7 @@ impl SharedTask {
         self.poll(slot);
     }
 
-    /// The part of the task. It has no end.
+    /// The body of the background task. Never returns.
     pub(crate) async fn run(&self) {
         poll_fn(|context| {
             self.signal.task.register(context.waker());
@@ -91,7 +91,7 @@ impl SharedTask {
         .await
     }
 
-    /// Calls `wake`, and polls the future on this thread, unless the task is due to do that.
+    /// Calls `wake`, then polls the future inline unless the background task is already scheduled.
     pub(crate) fn poll_after<T>(&self, wake: impl FnOnce() -> T) -> T {
         let state = &self.signal.state;
         let slot = self.future.try_lock().ok().filter(|_| {

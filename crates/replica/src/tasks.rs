@@ -1,8 +1,7 @@
-//! Starts tasks, all as one type.
+//! Spawns type-erased tasks, to reduce compile time.
 //!
-//! tokio compiles its whole machinery anew for each type of task, up to four times. That was a
-//! tenth of the time to optimise the service. A box costs one allocation, and no request for a
-//! single key starts a task.
+//! tokio monomorphizes its task machinery up to four times per task type. Boxing costs one
+//! allocation, and no single-key request spawns a task.
 
 use std::any::Any;
 
@@ -26,7 +25,8 @@ pub fn spawn_on(
     start(runtime, task.boxed())
 }
 
-/// Like `tokio::task::spawn_blocking`: the work begins at once, and goes on if nobody awaits it.
+/// Like `tokio::task::spawn_blocking`: the work starts immediately and runs even if it is not
+/// awaited.
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> {

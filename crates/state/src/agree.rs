@@ -3,8 +3,8 @@
 //! Each pair of a tree implies other pairs that must exist. The check hashes the implied pairs and
 //! the existing ones and compares the sums. So it needs one pass, in any order, and little memory.
 //!
-//! Each event implies one other thing: the next event of its key, the key's record, or the note
-//! that the key was deleted. A second pass checks the jump of each event.
+//! Each event implies one other thing: the next event of its key, the key's record, or the key's
+//! tombstone. A second pass checks the jump of each event.
 //!
 //! The digest shows that a node stores the same as the other nodes. This check shows that they are
 //! not all wrong in the same way.
@@ -47,15 +47,15 @@ const KINDS: [(Kind, &str); 7] = [
 #[derive(Debug)]
 pub struct Indexes<'a> {
     snapshot: &'a Snapshot,
-    /// The first event that can be read. Those before it were removed, or wait for that.
+    /// The first readable event. Earlier ones are compacted, but may not be swept yet.
     first: EventId,
     /// For each [`Kind`]: the hashes of the existing pairs minus those of the expected ones.
     sums: [u128; KINDS.len()],
-    /// Leases that have keys but did not occur yet.
+    /// Leases that have attached keys but whose own pair has not been seen yet.
     leases: BTreeSet<u64>,
     history_bytes: u64,
     session_bytes: u64,
-    /// The size of the outcomes of each owner, until the pair occurs that has it.
+    /// The summed outcome sizes per owner. Removed when the matching usage pair is seen.
     usage: BTreeMap<Vec<u8>, u64>,
     /// The first pair that the state machine cannot have written.
     foreign: Option<String>,
@@ -167,12 +167,12 @@ impl<'a> Indexes<'a> {
     }
 
     fn deleted(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
-        // The note and the event are removed together, so the event must exist.
+        // The tombstone and its event are removed together, so the event must exist.
         self.add_expected_event(key, history::decode_event_id(value)?, history::Kind::Delete);
         Some(())
     }
 
-    /// Notes that an event must exist because something follows it.
+    /// Expects the event that a record, tombstone or later event refers to.
     fn add_expected_event(&mut self, key: &[u8], at: EventId, kind: history::Kind) {
         if at.0 > self.snapshot.state().compact_revision {
             self.add_expected(Kind::Events, Tree::History, key, &event_summary(at, kind));

@@ -1,5 +1,5 @@
 //! Alarms that operators raise to stop all growth of the database. Each names a member. The state
-//! machine only stores them: the nodes refuse the writes.
+//! machine only stores them: the nodes reject the writes.
 //!
 //! The tree `Meta` has one pair for all of them: `A`, and the ids in order (u64, little-endian).
 
@@ -39,9 +39,6 @@ impl State<'_, '_> {
 
 impl View {
     /// The members for which an operator has raised an alarm.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn alarms(&self) -> Result<Vec<u64>, StoreError> {
         self.snapshot.get(Tree::Meta, KEY).map(members)
     }

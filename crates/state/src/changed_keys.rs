@@ -11,22 +11,22 @@ use super::view::Range;
 use raft::types::Index;
 use store::StoreError;
 
-/// Roughly what a key takes in memory beside its bytes.
+/// Approximate memory overhead per key.
 const OVERHEAD: usize = 64;
 
-/// The keys of a range that changed after a revision. If they need too much memory, only the first
-/// ones are known, in the direction of the range. Pass it to all scans of one listing: then the
-/// history is read again only where the known keys end, or for another view.
+/// Caches the keys of a range that changed after a revision. If they exceed the memory limit, only
+/// the first ones in scan order are kept. Share it between all scans of a listing, so that the
+/// history is reread only past the cached keys or for another view.
 #[derive(Clone, Debug)]
 pub struct ChangedKeys {
     room: usize,
-    /// The last entry of the view, and the past revision. `None`: nothing was read.
+    /// The view's applied index and the past revision that the cache is valid for.
     of: Option<(Index, u64)>,
     keys: BTreeSet<Bytes>,
     has_more: bool,
 }
 
-/// For a scan that no client can hold up.
+/// A generous limit, for scans that a slow client cannot prolong.
 impl Default for ChangedKeys {
     fn default() -> Self {
         Self::with_room(4 << 20)
@@ -34,7 +34,7 @@ impl Default for ChangedKeys {
 }
 
 impl ChangedKeys {
-    /// Remembers keys in about `room` bytes.
+    /// Limits the cache to about `room` bytes.
     #[must_use]
     pub fn with_room(room: usize) -> Self {
         Self { room, of: None, keys: BTreeSet::new(), has_more: false }
@@ -42,7 +42,7 @@ impl ChangedKeys {
 
     /// The known keys of a range, in its direction.
     pub(super) fn within(&self, range: &Range) -> impl Iterator<Item = &[u8]> {
-        // One bound only, because a set panics if the start is behind the end.
+        // Use only one bound, because `BTreeSet::range` panics if start > end.
         let bounds = if range.reverse {
             (Bound::Unbounded, range.end.as_ref().map(Vec::as_slice))
         } else {
@@ -53,7 +53,7 @@ impl ChangedKeys {
         std::iter::from_fn(next).map(|key| &key[..]).take_while(|key| range.contains(key))
     }
 
-    /// Splits `range` where the known keys end. Reads the history if none of it is known.
+    /// Splits `range` where the cached keys end. Refills the cache if it covers none of the range.
     pub(super) fn split(
         &mut self,
         history: &History<'_>,
@@ -78,7 +78,7 @@ impl ChangedKeys {
         Ok((known, Some(rest)))
     }
 
-    /// The last known key, if there are more.
+    /// The last cached key, if the cache is incomplete.
     fn farthest(&self, range: &Range) -> Option<&Bytes> {
         let last = if range.reverse { self.keys.first() } else { self.keys.last() };
         last.filter(|_| self.has_more)
@@ -112,7 +112,7 @@ impl ChangedKeys {
     }
 }
 
-/// Does the range begin behind this key, in its direction?
+/// Whether the range starts after `key` in scan order.
 fn is_behind(key: &Bytes, range: &Range) -> bool {
     let first = if range.reverse { &range.end } else { &range.start };
     match first {

@@ -27,7 +27,7 @@ impl<'a> Input<'a> {
         Self { all, at: 0, depth: 1 }
     }
 
-    /// Parses a part of a transaction that is within another one.
+    /// Parses a nested transaction, enforcing the depth limit.
     pub(super) fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         self.depth += 1;
         let value = if self.depth <= NESTING_MAX { parse(self) } else { None };

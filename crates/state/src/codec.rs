@@ -1,4 +1,4 @@
-//! The encoding of commands in log entries. `code.rs` describes the format.
+//! The encoding of commands in log entries.
 
 use bytes::Bytes;
 
@@ -193,7 +193,7 @@ impl Code for Query {
     }
 }
 
-/// The kind of the command says whether the answer must be whole.
+/// `whole` is encoded in the command's tag.
 impl Code for Txn {
     fn put(&self, out: &mut Vec<u8>) {
         self.compares.put(out);
@@ -206,7 +206,7 @@ impl Code for Txn {
     }
 }
 
-/// Added to the kind of a step that writes.
+/// Flags in the tag of a put operation.
 const KEEP_VALUE: u8 = 16;
 const KEEP_LIFETIME: u8 = 32;
 
@@ -316,7 +316,8 @@ impl Code for Command {
                 conditions.put(out);
                 key.put(out);
                 put_bytes(content_type.as_bytes(), out);
-                // With its length, so that the buffer of a long value does not double for the end.
+                // Reserve for the length prefix too, so that the buffer of a large value is not
+                // doubled.
                 out.reserve(size_of::<u32>() + value.len());
                 value.put(out);
             }
@@ -456,8 +457,8 @@ impl Command {
     }
 }
 
-/// The first byte of an [`Idempotency`], a [`Fence`], the time of day or an owner. They stand before
-/// the command: time, owner, key, fence. Version 0.1.0 knows neither time nor owner.
+/// Tags of the optional fields that precede the command, in this order: wall-clock time, owner,
+/// [`Idempotency`], [`Fence`]. Version 0.1.0 supports neither time nor owner.
 const ONCE: u8 = 64;
 const FENCE: u8 = 65;
 const WALL: u8 = 66;

@@ -1,5 +1,4 @@
-//! The commands of the state machine and their results. `codec.rs` encodes the commands,
-//! `outcome.rs` the results.
+//! The commands of the state machine and their results. `codec/` encodes them.
 
 use std::ops::Bound;
 
@@ -21,26 +20,23 @@ pub const LOCK_NAME_MAX: usize = 512;
 pub const OWNER_MAX: usize = 1024;
 /// The longest time to live, in milliseconds: a hundred years.
 pub const TTL_MAX_MS: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
-/// Most keys that one command may delete, and most steps that it may have. A larger command would
-/// delay the node's heartbeats.
+/// Maximum number of keys that one command may delete, and most steps that it may have. A larger
+/// command would delay the node's heartbeats.
 pub const DELETE_MAX: u64 = 100_000;
-/// How many transactions can be within each other, including the outermost.
+/// Maximum nesting depth of transactions, including the outermost.
 pub const NESTING_MAX: usize = 32;
 
-/// A command with the circumstances under which it is applied.
+/// A command with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// When a node accepted the request, by its time of day, in milliseconds since 1970. It is only
-    /// shown. 0: unknown.
+    /// When a node accepted the request, in Unix milliseconds; 0 if unknown. Informational only.
     pub wall_ms: u64,
-    /// The owner of the caller's token; empty: it has none. `None`: the caller may change what
-    /// belongs to others.
+    /// The owner of the caller's token, empty if it has none. `None` bypasses ownership checks.
     pub owner: Option<Bytes>,
     /// Applies the command at most once, however often the request arrives.
     pub once: Option<Idempotency>,
     /// Applies the command only while this lock is held with this token.
     pub fence: Option<Fence>,
-    /// The command.
     pub command: Command,
 }
 
@@ -50,7 +46,7 @@ impl From<Command> for Request {
     }
 }
 
-/// The idempotency key of a request. A repeated request has the same one.
+/// The idempotency key of a request, which stays the same across retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Idempotency {
     /// 1 to [`ONCE_MAX`] bytes.
@@ -62,9 +58,7 @@ pub struct Idempotency {
 /// A lock that must be held, with the token that its holder received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
-    /// The name of the lock.
     pub name: Bytes,
-    /// The token.
     pub token: u64,
 }
 
@@ -110,10 +104,7 @@ pub enum Command {
         prev: bool,
     },
     /// Delete all keys of a range, at most [`DELETE_MAX`].
-    DeleteRange {
-        /// The range.
-        span: KeyRange,
-    },
+    DeleteRange { span: KeyRange },
     /// Change the time to live of a key. This creates no new version and no event.
     Touch {
         /// 1 to [`KEY_MAX`] bytes.
@@ -131,15 +122,9 @@ pub enum Command {
         ttl_ms: u64,
     },
     /// Renew leases.
-    KeepAlive {
-        /// The ids of the leases.
-        ids: Vec<u64>,
-    },
-    /// End a lease. This deletes its keys and releases its locks.
-    Revoke {
-        /// The id of the lease.
-        id: u64,
-    },
+    KeepAlive { ids: Vec<u64> },
+    /// Revoke a lease, deleting its keys and releasing its locks.
+    Revoke { id: u64 },
     /// Acquire a lock, or join its queue.
     Lock {
         /// 1 to [`LOCK_NAME_MAX`] bytes.
@@ -155,23 +140,23 @@ pub enum Command {
     },
     /// Release a lock, or leave its queue.
     Unlock {
-        /// The name of the lock.
         name: Bytes,
         /// The `ticket` or the `token` that [`Applied::Locked`] returned.
         ticket: u64,
     },
-    /// Several steps that happen together or not at all.
+    /// Apply several operations atomically.
     Txn(Txn),
     /// Independent writes, applied in order. No key occurs twice.
     Batch(Vec<Write>),
     /// Remove expired and surplus data. Only the leader proposes this.
     Sweep(Sweep),
-    /// Give up the changes up to and including a revision. The next sweeps remove them.
+    /// Compact the history up to and including a revision. Later sweeps reclaim the space.
     Compact {
         /// The oldest revision whose state can still be read afterwards.
         revision: u64,
     },
-    /// The same as etcd does it: the changes of the oldest readable revision stay, for watches.
+    /// Compact with etcd's semantics: the changes of the oldest readable revision remain for
+    /// watches.
     CompactBefore {
         /// The oldest revision whose state can still be read afterwards.
         revision: u64,
@@ -180,7 +165,7 @@ pub enum Command {
     Alarm {
         /// The member that the operator names.
         member: u64,
-        /// Raise it.
+        /// `true` raises the alarm, `false` clears it.
         raised: bool,
     },
 }
@@ -294,14 +279,13 @@ impl KeyRange {
 /// A transaction: if all comparisons hold it runs `then`, else `otherwise`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
-    /// The comparisons.
     pub compares: Vec<Compare>,
     /// The steps if all comparisons hold.
     pub then: Vec<Op>,
     /// The steps if a comparison does not hold.
     pub otherwise: Vec<Op>,
-    /// Refuse the transaction if its answer is too large, instead of leaving out values. Only that
-    /// of the outermost transaction counts.
+    /// Reject the transaction if its result is too large, instead of omitting values. Ignored in
+    /// nested transactions.
     pub whole: bool,
 }
 
@@ -335,13 +319,9 @@ pub enum Subject {
 /// How the stored value (left) must relate to the given one (right).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// Equal.
     Eq,
-    /// Not equal.
     Ne,
-    /// Less.
     Lt,
-    /// Greater.
     Gt,
 }
 
@@ -363,25 +343,21 @@ impl Relation {
 pub enum Op {
     /// Write a key. A transaction may write each key once.
     Put {
-        /// The key.
         key: Bytes,
-        /// What to write.
         content: Content,
-        /// What stays as it is, whatever `content` says.
+        /// The parts to preserve, overriding `content`.
         keep: Keep,
         /// Return the previous value.
         prev: bool,
     },
     /// Delete keys, but none that the transaction writes.
     Delete {
-        /// The range.
         span: KeyRange,
         /// Return the previous values.
         prev: bool,
     },
     /// Read keys.
     Get {
-        /// The range.
         span: KeyRange,
         /// The largest number of keys to return.
         limit: u64,
@@ -393,11 +369,11 @@ pub enum Op {
     },
     /// Read and count keys. The result is never cut off: see [`Applied::TooLarge`].
     Query(Box<Query>),
-    /// A transaction within this one.
+    /// A nested transaction.
     Txn(Txn),
 }
 
-/// The parts of a key that a write does not change. If there is one, the key must exist.
+/// The parts of a record that a put preserves. If any is set, the key must exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     /// The value and its content type.
@@ -418,7 +394,7 @@ impl Txn {
         if succeeded { &self.then } else { &self.otherwise }
     }
 
-    /// Is one of the steps like this, in any branch and at any depth?
+    /// Whether any operation, in any branch and at any depth, matches the predicate.
     fn any_step(&self, is: fn(&Op) -> bool) -> bool {
         let within = |op: &Op| matches!(op, Op::Txn(inner) if inner.any_step(is));
         self.then.iter().chain(&self.otherwise).any(|op| is(op) || within(op))
@@ -449,7 +425,7 @@ impl Txn {
         }
     }
 
-    /// Has it only parts that the first rules know?
+    /// Whether the transaction uses only features of the first rules.
     pub(super) fn is_plain(&self) -> bool {
         let is_plain =
             |it: &Compare| it.span.only_key().is_some() && !matches!(it.what, Subject::Lease(..));
@@ -468,17 +444,17 @@ impl Txn {
 pub struct Sweep {
     /// Remove keys and leases that have expired at the time of the entry.
     pub expire: bool,
-    /// Most events to keep in the history.
+    /// Maximum number of events to keep in the history.
     pub history_events: u64,
-    /// Most bytes of events to keep.
+    /// Maximum number of bytes of events to keep.
     pub history_bytes: u64,
-    /// The events from this revision on are too young to be removed for their number.
+    /// Events from this revision on are exempt from `history_events`.
     pub young: Option<u64>,
     /// How long to keep the outcomes of requests with an idempotency key, in milliseconds.
     pub once_ms: u64,
-    /// Most outcomes to keep.
+    /// Maximum number of outcomes to keep.
     pub once_count: u64,
-    /// Most bytes of outcomes to keep.
+    /// Maximum number of bytes of outcomes to keep.
     pub once_bytes: u64,
 }
 
@@ -504,8 +480,9 @@ impl Command {
         steps as u64
     }
 
-    /// The number of its comparisons and steps, if its work depends on how many keys there are.
-    /// `None`: it names single keys and defers no deletion, or it must not be rejected.
+    /// The number of comparisons and operations, if the command's cost depends on the number of
+    /// keys. `None` if it needs no budget: it touches single keys and defers no deletion, or must
+    /// not be rejected.
     pub(super) fn budgeted_parts(&self) -> Option<u64> {
         if let Self::DeleteRange { span } = self {
             return span.only_key().is_none().then_some(1);
@@ -520,7 +497,7 @@ impl Command {
         (has_range || deletes > 1).then_some(parts)
     }
 
-    /// The oldest rules that know this command.
+    /// The oldest rules that support this command.
     #[must_use]
     pub fn rules(&self) -> Rules {
         if let Self::CompactBefore { .. } = self {
@@ -532,7 +509,7 @@ impl Command {
         if is_newer { Rules(5) } else { Rules::FIRST }
     }
 
-    /// Can it make the database larger? A full database refuses only such commands.
+    /// Can it make the database larger? A full database rejects only such commands.
     #[must_use]
     pub fn grows(&self) -> bool {
         match self {
@@ -598,7 +575,6 @@ pub enum Applied {
     Put(Written),
     /// Keys were deleted.
     Deleted {
-        /// How many.
         deleted: u64,
         /// The revision of the change, or that of the store if no key existed.
         revision: u64,
@@ -669,13 +645,13 @@ pub enum Applied {
         /// Another sweep may find more.
         more: bool,
     },
-    /// The alarm is as the command says.
+    /// The alarm was raised or cleared.
     Alarmed {
-        /// It was not before.
+        /// Whether its state changed.
         changed: bool,
     },
     /// The transaction would read more than [`DELETE_MAX`] keys or exceed its budget of steps, or
-    /// its answer would have more than [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
+    /// its result would have more than [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
     TooLarge,
     /// The command would do too much work while earlier deletions are unfinished. Nothing changed,
     /// and it may be proposed again when they are finished.
@@ -688,15 +664,9 @@ pub enum Applied {
     /// The key does not exist. Nothing changed.
     NoKey,
     /// The lease does not exist. Nothing changed.
-    NoLease {
-        /// Its id.
-        id: u64,
-    },
+    NoLease { id: u64 },
     /// A lease with this id exists already. Nothing changed.
-    LeaseExists {
-        /// Its id.
-        id: u64,
-    },
+    LeaseExists { id: u64 },
     /// The ticket is neither the holder of the lock nor in its queue. Nothing changed.
     NoLock,
     /// The lock of the fence is not held with that token. Nothing changed.
@@ -715,7 +685,7 @@ pub enum Applied {
     Replayed(Box<Applied>),
     /// A stored outcome without the values that it had, because they were too long.
     WithoutValues(Box<Applied>),
-    /// This program cannot decode the entry, because a newer program wrote it. Nothing changed.
+    /// This binary cannot decode the entry, because a newer binary wrote it. Nothing changed.
     Unknown,
 }
 
@@ -733,14 +703,13 @@ pub struct Written {
     /// The time to live in milliseconds; 0: no expiry, or that of the lease.
     pub ttl_ms: u64,
     /// The previous value, if it was requested and the key existed. A transaction leaves it out if
-    /// its answer would become too large.
+    /// its result would become too large.
     pub prev: Option<OwnedRecord>,
 }
 
 /// The result of creating a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Granted {
-    /// Its id.
     pub id: u64,
     /// Its time to live in milliseconds.
     pub ttl_ms: u64,
@@ -753,7 +722,6 @@ pub enum OpResult {
     Put(Written),
     /// Keys were deleted.
     Deleted {
-        /// How many.
         deleted: u64,
         /// The previous values, if they were requested.
         prev: Vec<(Bytes, OwnedRecord)>,
@@ -769,7 +737,7 @@ pub enum OpResult {
     Granted(Granted),
     /// Keys were read and counted.
     Found(Found),
-    /// A transaction within this one was applied.
+    /// A nested transaction was applied.
     Txn {
         /// Did all its comparisons hold?
         succeeded: bool,

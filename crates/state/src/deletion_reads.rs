@@ -1,7 +1,7 @@
-//! Reads the keys without those that are deleted but not removed yet.
+//! Reads that hide keys whose deletion is deferred.
 //!
-//! A deleted range without newer keys is skipped with one seek. Elsewhere only a record tells
-//! whether it is deleted, so the cursor steps over each, and its [`Source`] charges for that.
+//! A deleted range without newer keys is skipped with one seek. Elsewhere the cursor must inspect
+//! each record, and its [`Source`] charges for that.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,11 +17,11 @@ use super::record::Record;
 use super::state::{as_slices, prefix_bounds};
 use store::{DbState, Snapshot, Steps, StoreError, Tree, Txn};
 
-/// So many ranges are compared with a key or a range in the time of one step.
+/// Range comparisons that cost as much as one step.
 const PARTS_PER_STEP: u64 = 8;
 /// The price of adding a range or a lease to a sorted map.
 const INSERT_STEPS: u64 = 4;
-/// In the place of a revision: every key is deleted.
+/// A sentinel revision for a segment in which every key is deleted.
 const ALL_DELETED: u64 = u64::MAX;
 
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -30,7 +30,7 @@ type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 pub(super) trait Source {
     fn db_state(&self) -> &DbState;
 
-    /// Charges for work beside the reads.
+    /// Charges for work other than reads.
     fn charge(&mut self, steps: u64) -> Result<(), StoreError>;
 
     fn count_pairs(&mut self, tree: Tree, bounds: Bounds<'_>) -> Result<u64, StoreError>;
@@ -44,7 +44,7 @@ pub(super) trait Source {
     ) -> Result<(), StoreError>;
 }
 
-/// A snapshot whose reads are charged as those of a batch are.
+/// A snapshot that charges for reads as a store transaction does.
 pub(super) struct Budgeted<'a> {
     pub(super) snapshot: &'a Snapshot,
     pub(super) steps: Steps,
@@ -126,8 +126,7 @@ fn count_attached(source: &mut impl Source, id: u64, range: &KeyRange) -> Result
     source.count_pairs(Tree::Meta, as_slices(&attached_bounds(id, range)))
 }
 
-/// Calls `visit` with each record of a range, deleted or not, until it returns `false`. The result
-/// says whether it never did.
+/// Visits each record of a range, deleted or not. Returns `false` if `visit` stopped the scan.
 fn visit_records<E: From<StoreError>>(
     source: &mut impl Source,
     range: &KeyRange,
@@ -180,13 +179,14 @@ impl Part {
         }
     }
 
-    /// Has it still to remove every key that it covers? Not if some keys are newer, or belong to an
-    /// earlier deletion.
+    /// Whether every key that this part covers is still its to remove. False if some keys are newer
+    /// or belong to an earlier deletion.
     pub(super) fn owns_all(&self, left: u64, source: &mut impl Source) -> Result<bool, StoreError> {
         Ok(self.count(source, &KeyRange::prefix(b""))? == left)
     }
 
-    /// How many of its `left` keys are within `range`. `None`: only their records tell.
+    /// How many of this part's `left` keys are in `range`. `None` if that requires reading the
+    /// records.
     fn left_in(
         &self,
         left: u64,
@@ -205,13 +205,13 @@ impl Part {
     }
 }
 
-/// A part of a range in which the records older than `deleted_at` are deleted; 0: none is.
+/// A subrange in which records older than `deleted_at` are deleted. 0 means that none are.
 pub(super) struct Segment {
     pub(super) range: KeyRange,
     deleted_at: u64,
 }
 
-/// Gives the keys of `range` the value `revision` in a map from the first key of each segment.
+/// Assigns `revision` to `range` in an interval map keyed by segment start.
 fn paint(starts: &mut BTreeMap<Bytes, u64>, range: &KeyRange, revision: u64) {
     let mut end = Bound::Unbounded;
     if let Some(key) = &range.end {
@@ -366,8 +366,8 @@ impl Deletions {
         Ok(count)
     }
 
-    /// The keys attached to a lease, without those of an earlier lease with the same id if their
-    /// number is known. Some may be deleted by a range.
+    /// An upper bound on a lease's keys, which may include keys in deleted ranges. Keys of earlier
+    /// leases with the same id are subtracted if they were counted.
     pub(super) fn lease_keys_at_most(
         &self,
         source: &mut impl Source,
@@ -446,8 +446,7 @@ impl Deletions {
         Ok(())
     }
 
-    /// The revisions after `revision` whose deletions are not finished, and why the keys that are
-    /// left were deleted.
+    /// The unfinished deletions after `revision`, with their remaining parts.
     pub(super) fn after(&self, revision: u64) -> impl Iterator<Item = (u64, Vec<Unfinished>)> {
         let first = self.0.partition_point(|deletion| deletion.revision <= revision);
         self.0.iter().enumerate().skip(first).map(|(nth, deletion)| {
@@ -500,8 +499,8 @@ impl Unfinished {
         Ok(count)
     }
 
-    /// Calls `visit` with each record within `range` that is still to be removed, in order, until it
-    /// returns `false`. The result says whether it never did.
+    /// Visits, in order, each record in `range` that awaits removal. Returns `false` if `visit`
+    /// stopped the scan.
     pub(super) fn visit(
         &self,
         deletions: &Deletions,

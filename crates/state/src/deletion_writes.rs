@@ -1,4 +1,4 @@
-//! Deletes ranges and leases, at once or by recording them, and removes their keys later.
+//! Deletes ranges and leases, either immediately or deferred to later sweeps.
 
 use std::ops::Bound;
 
@@ -15,8 +15,8 @@ use super::txn::Answers;
 use store::{StoreError, Tree};
 
 impl State<'_, '_> {
-    /// Deletes all keys of a range. Returns their number, and the records that fit the answer, if
-    /// there is one.
+    /// Deletes a range. Returns the number of keys and, if requested, the previous records that fit
+    /// in the response.
     pub(super) fn delete_keys(
         &mut self,
         range: &KeyRange,
@@ -50,7 +50,7 @@ impl State<'_, '_> {
         }
     }
 
-    /// Can this entry delete the range at once? Makes use of the room if so.
+    /// Whether the budget allows deleting the range immediately. If so, charges for it.
     fn has_room_for(&mut self, range: &KeyRange) -> Result<bool, StoreError> {
         let most = self.room.keys as u64;
         if range.only_key().is_none() && self.txn.count(Tree::Kv, range.bounds(), most + 1)? > most
@@ -71,7 +71,7 @@ impl State<'_, '_> {
         Ok(fits)
     }
 
-    /// Records that a range is deleted. The records in the answer are the first ones.
+    /// Defers the deletion of a range. Returns the key count and the first previous records.
     fn delete_later(
         &mut self,
         range: &KeyRange,
@@ -96,14 +96,14 @@ impl State<'_, '_> {
                 self.defer_range(segment.range, count)?;
             }
         }
-        // Otherwise earlier deletions have still to remove all of them.
+        // If `deleted` is 0, earlier deletions already cover all keys.
         if deleted > 0 && !self.is_bounded() {
             self.defer(Part::Range(range.clone()), deleted);
         }
         Ok((deleted, before))
     }
 
-    /// Records a range, as a part of the one before if they touch.
+    /// Defers a range, merging it with the previous one if they are adjacent.
     fn defer_range(&mut self, mut range: KeyRange, mut count: u64) -> Result<(), StoreError> {
         let revision = self.revision;
         let own = self.deletions.0.last_mut().filter(|last| last.revision == revision);
@@ -171,8 +171,8 @@ impl State<'_, '_> {
         Ok(())
     }
 
-    /// Ends a lease: deletes its keys and releases its locks. Returns the number of keys; `None`:
-    /// there is no such lease, or it has ended before.
+    /// Revokes a lease: deletes its keys and releases its locks. Returns the number of keys, or
+    /// `None` if the lease does not exist or is already revoked.
     pub(super) fn end(&mut self, id: u64) -> Result<Option<u64>, StoreError> {
         let lease = self.any_lease(id)?.filter(|_| !self.deletions.has_lease(id));
         let Some(lease) = lease else { return Ok(None) };
@@ -185,7 +185,7 @@ impl State<'_, '_> {
             self.defer(Part::Lease { id, next: None }, count);
             return Ok(Some(count));
         }
-        // A lease always ends, so the budget limits only how well its keys are counted.
+        // Revocation must not fail, so the budget only limits the accuracy of the key count.
         let deletions = &self.deletions;
         let counted = self.txn.within(self.limits.steps, |txn| deletions.count_lease(txn, id));
         let (left, deleted) = match counted {
@@ -216,7 +216,7 @@ impl State<'_, '_> {
         Ok(true)
     }
 
-    /// Removes a key that was deleted before.
+    /// Physically removes a key whose deletion was deferred.
     pub(super) fn remove_deleted(
         &mut self,
         (nth, part): Place,
@@ -236,8 +236,8 @@ impl State<'_, '_> {
         self.erase_at(at, wall_ms, key, current, reason)
     }
 
-    /// Removes keys of the unfinished deletions, the oldest first, as far as there is room. Returns
-    /// whether there are more.
+    /// Continues the deferred deletions, oldest first, within the budget. Returns whether work
+    /// remains.
     pub(super) fn continue_deletions(&mut self) -> Result<bool, StoreError> {
         while let Some(nth) = self.deletions.0.iter().position(|it| !it.parts.is_empty()) {
             let finished = match self.deletions.0[nth].parts[0].0.clone() {
@@ -285,8 +285,8 @@ impl State<'_, '_> {
         Ok(fits)
     }
 
-    /// Removes keys and claims that an ended lease has left, from the pair `next` on. Returns where
-    /// to continue, unless none is left.
+    /// Removes a revoked lease's remaining keys and claims, starting at `next`. Returns where to
+    /// resume, or `None` when done.
     fn remove_remains(&mut self, id: u64, mut next: Bytes) -> Result<Option<Bytes>, StoreError> {
         for (prefix, is_key) in [(attached_prefix(id), true), (lease_locks_prefix(id), false)] {
             let mut bounds = prefix_bounds(&prefix);

@@ -1,4 +1,4 @@
-//! Deletions that take more than one entry.
+//! Deferred deletions.
 //!
 //! One entry may delete millions of keys, and no other client may wait for that. So an entry
 //! deletes only a few keys at once ([`Room`]). Beyond that it records which range or which lease
@@ -8,10 +8,10 @@
 //!
 //! A record belongs to the first deletion that covers it and is newer than it. Its event gets the
 //! revision of that deletion, whenever it is written, and a number from [`LATE`] on. So all keys
-//! are deleted at one revision, also for those who read the history.
+//! are deleted at one revision, even for readers of the history.
 //!
 //! The tree `Meta` has a pair for each entry with such deletions: `D` and the revision. The value,
-//! little-endian: how many keys are removed (u32), the time of day of the entry in milliseconds
+//! little-endian: how many keys are removed (u32), the wall-clock time of the entry in milliseconds
 //! (u64), and for each range and lease
 //!
 //! | bytes | field | meaning |
@@ -35,7 +35,7 @@ use store::{Snapshot, StoreError, Tree, Txn};
 
 /// The number of the first event that a later entry writes for a revision.
 pub(super) const LATE: u32 = 1 << 31;
-/// How many keys are looked at in one go.
+/// Keys to read per scan.
 pub(super) const PIECE: usize = 64;
 /// The number of keys of a lease, if counting them would have exceeded the budget of its entry.
 pub(super) const UNCOUNTED: u64 = u64::MAX;
@@ -53,8 +53,8 @@ impl Room {
         Self { keys: limits.delete_keys, bytes: limits.delete_bytes, is_unused: true }
     }
 
-    /// Makes use of the room for a record with this length. `false`: it is used up. One record
-    /// always fits.
+    /// Charges for a record of `len` bytes, or returns `false` if it exceeds the budget. The first
+    /// record always fits.
     pub(super) fn take(&mut self, len: usize) -> bool {
         let fits = self.keys > 0 && (len <= self.bytes || self.is_unused);
         if fits {
@@ -73,14 +73,14 @@ impl Room {
 /// What a deletion covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Part {
-    /// The keys of a range that were not looked at yet.
+    /// The part of a range that sweeps have not visited yet.
     Range(KeyRange),
     /// The keys and locks of a lease.
     Lease {
         id: u64,
-        /// From rules 6 on, a new lease may take the id at once. So sweeps step over the pairs of
-        /// the new lease in the tree `Meta`, and continue at this one. `None`: the old lease keeps
-        /// its id and its locks until its last key is removed.
+        /// The `Meta` key at which sweeps resume. From rules 6 on, a new lease may reuse the id
+        /// immediately, so sweeps must skip its pairs. `None` under older rules, where the old
+        /// lease keeps its id and locks until its last key is removed.
         next: Option<Bytes>,
     },
 }
@@ -109,7 +109,7 @@ pub(super) struct Deletion {
     pub(super) removed: u32,
     /// What is deleted, and how many keys of it are left.
     pub(super) parts: Vec<(Part, u64)>,
-    /// Its value in the tree; `None`: the entry is being applied.
+    /// The stored encoding. `None` while the entry that created the deletion is being applied.
     pub(super) stored: Option<Bytes>,
 }
 
@@ -185,7 +185,7 @@ pub(super) fn is_deletion(stored_key: &[u8], stored: &[u8]) -> bool {
     Deletion::decode(stored_key, stored).is_some()
 }
 
-/// The place of a range or lease in [`Deletions`].
+/// The index of a deletion in [`Deletions`], and of a part within it.
 pub(super) type Place = (usize, usize);
 
 /// All unfinished deletions, in the order of their revisions. [`Tree::Kv`] still has keys that
@@ -194,15 +194,10 @@ pub(super) type Place = (usize, usize);
 pub struct Deletions(pub(super) Vec<Deletion>);
 
 impl Deletions {
-    /// Reads those of a batch.
     pub(super) fn read(txn: &mut Txn<'_>) -> Result<Self, StoreError> {
         if txn.state().deletions == 0 { Ok(Self::default()) } else { Self::all(txn) }
     }
 
-    /// Reads those of a snapshot.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn of(snapshot: &Snapshot) -> Result<Self, StoreError> {
         if snapshot.state().deletions == 0 {
             return Ok(Self::default());
@@ -224,7 +219,7 @@ impl Deletions {
         self.0.is_empty()
     }
 
-    /// The deletion that has still to remove this record.
+    /// The deferred deletion that covers this record.
     pub(super) fn find(&self, key: &[u8], record: &Record<'_>) -> Option<Place> {
         let first = self.0.partition_point(|deletion| deletion.revision <= record.mod_revision);
         let newer = self.0.iter().enumerate().skip(first);
@@ -234,7 +229,7 @@ impl Deletions {
         })
     }
 
-    /// The revision at which this record was deleted, if a deletion has still to remove it.
+    /// The revision of the deferred deletion that covers this record.
     #[must_use]
     pub fn deleted_at(&self, key: &[u8], record: &Record<'_>) -> Option<u64> {
         self.find(key, record).map(|place| self.revision(place))
@@ -244,7 +239,7 @@ impl Deletions {
         self.0[nth].revision
     }
 
-    /// The time of day of the deletion at this revision; 0: unknown.
+    /// The wall-clock time of the deletion at this revision; 0: unknown.
     pub(super) fn wall_ms(&self, revision: u64) -> u64 {
         let found = self.0.iter().find(|deletion| deletion.revision == revision);
         found.map_or(0, |deletion| deletion.wall_ms)
@@ -269,12 +264,12 @@ impl Deletions {
         self.0.first().is_some_and(|first| first.revision <= revision)
     }
 
-    /// Has the entry at this revision left a deletion to later entries?
+    /// Whether the entry at `revision` deferred a deletion.
     pub(super) fn has_at(&self, revision: u64) -> bool {
         self.0.last().is_some_and(|last| last.revision == revision)
     }
 
-    /// Has a deletion still to remove keys of a lease with this id?
+    /// Whether keys of a lease with this id await removal.
     pub(super) fn has_keys_of(&self, lease: u64) -> bool {
         self.parts().any(|(_, part, _)| matches!(part, Part::Lease { id, .. } if *id == lease))
     }

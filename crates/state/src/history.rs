@@ -60,12 +60,9 @@ const TIMED: u8 = 16;
 /// of the same piece.
 const PIECE: usize = 64;
 
-/// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The key was written.
     Put,
-    /// The key was deleted.
     Delete,
 }
 
@@ -74,24 +71,21 @@ pub enum Kind {
 pub enum Reason {
     /// A client requested it.
     Request,
-    /// The key's time to live was over.
+    /// The key's TTL expired.
     Ttl,
-    /// The key's lease ended.
+    /// The key's lease expired or was revoked.
     Lease,
 }
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The revision of the change.
     pub revision: u64,
     /// Whether the key was written or deleted.
     pub kind: Kind,
-    /// The cause.
     pub reason: Reason,
-    /// When it happened, by the time of day of a node, in milliseconds since 1970; 0: unknown.
+    /// The wall-clock time of the change in Unix milliseconds; 0 if unknown.
     pub wall_ms: u64,
-    /// The key.
     pub key: Bytes,
     /// The new record; `None`: the key was deleted.
     pub record: Option<OwnedRecord>,
@@ -114,20 +108,19 @@ impl Change {
     }
 }
 
-/// An error: the history no longer contains this revision.
+/// The requested revision has been compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gone {
     /// The oldest revision that can still be read. The changes after it are in the history.
     pub oldest: u64,
 }
 
-/// How far the changes were read. A position within a revision that is being deleted by later
-/// entries is valid in one snapshot only.
+/// A cursor in the history. Inside a deferred deletion, it is only valid for one snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangePosition {
     /// All events before this one were read.
     next: EventId,
-    /// The last change that was read of those that are not in the history yet.
+    /// The last change read from a deferred deletion, whose events are not in the history yet.
     unfinished: Option<UnfinishedPosition>,
 }
 
@@ -158,7 +151,7 @@ impl ChangePosition {
         self.next.1 > 0 || self.unfinished.is_some()
     }
 
-    /// Can the next changes be read from one view only?
+    /// Whether reading must continue in the same view.
     #[must_use]
     pub fn needs_its_view(&self) -> bool {
         self.unfinished.is_some()
@@ -175,17 +168,15 @@ impl ChangePosition {
     }
 }
 
-/// When to stop reading changes: after so many events of any key, or once the changes take so many
-/// bytes. There are limits for a stop between two revisions, and for one within a revision.
+/// Limits on a read of changes: events examined, of any key, and bytes returned.
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeBudget {
-    /// Events and bytes.
+    /// The events and bytes after which to stop at the next revision boundary.
     pub between: (usize, usize),
-    /// Events and bytes.
+    /// The events and bytes after which to stop even inside a revision.
     pub within: (usize, usize),
 }
 
-/// The changes that were read.
 struct Found {
     changes: Vec<Change>,
     looked: usize,
@@ -313,7 +304,6 @@ pub(super) enum Before<'a> {
     Moved {
         /// The event that wrote it.
         written_at: EventId,
-        /// Its length.
         len: u32,
     },
 }
@@ -337,7 +327,7 @@ impl Before<'_> {
 pub(super) struct Event<'a> {
     pub(super) kind: Kind,
     pub(super) reason: Reason,
-    /// When a delete happened, by the time of day; 0: unknown, or not a delete.
+    /// When a delete happened, by the wall-clock time; 0: unknown, or not a delete.
     pub(super) wall_ms: u64,
     pub(super) key: &'a [u8],
     pub(super) link: Link,
@@ -573,7 +563,8 @@ impl<'a> History<'a> {
         })
     }
 
-    /// Reads the changes after `from` whose keys are `wanted`, in order, until the budget is used up.
+    /// Reads the changes after `from` whose keys are `wanted`, in order, until the budget is used
+    /// up.
     pub(super) fn read(
         &self,
         from: &ChangePosition,
@@ -595,7 +586,7 @@ impl<'a> History<'a> {
             let next = piece.iter().zip(after).map(Some).chain(is_end.then_some(None));
             for event in next {
                 let revision = event.as_ref().map_or(u64::MAX, |((at, _), _)| at.0);
-                // What is still to be removed was deleted by an entry before this event.
+                // Deferred deletions of earlier revisions come before this event.
                 while let Some(deletion) = unfinished.next_if(|(at, _)| *at < revision) {
                     if !self.unfinished(&deletion, &wanted, budget, &mut found)? {
                         return Ok((found.changes, found.at));

@@ -1,8 +1,8 @@
-//! The outcomes of requests with an idempotency key. If a client repeats a request, it gets the
+//! The outcomes of requests with an idempotency key. If a client retries a request, it gets the
 //! first outcome, and the command is not applied again. This also works after a crash or a change
 //! of the leader.
 //!
-//! Each owner of tokens has idempotency keys of its own: see [`scoped`].
+//! Idempotency keys are scoped by token owner: see [`scoped`].
 //!
 //! | bytes | field |
 //! |---|---|
@@ -29,9 +29,8 @@ const USAGE: u8 = 2;
 /// Longer outcomes are stored without values, so that a few of them do not displace all others.
 const OUTCOME_MAX: usize = 64 << 10;
 
-/// The stored form of an idempotency key: after the caller's owner and a zero, which is in neither.
-/// Callers that may change what belongs to others have plain ones, and so had everybody by the first
-/// rules.
+/// The stored form of an idempotency key: the owner, a zero byte, and the key. Neither contains a
+/// zero. Keys are unscoped for callers that bypass ownership checks, and under the first rules.
 pub(super) fn scoped(owner: Option<&Bytes>, key: &Bytes) -> Bytes {
     match owner {
         Some(owner) => tree_key(&[owner, &[0], key]).into(),
@@ -78,8 +77,8 @@ fn number(stored: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*stored.get(at..)?.first_chunk()?))
 }
 
-/// Removes all values from an outcome that is too large to store. A repeated request then gets all
-/// numbers, but no values that were read or replaced.
+/// Removes all values from an outcome that is too large to store. A retry then gets all numbers,
+/// but no values that were read or replaced.
 fn strip_values(outcome: &Applied) -> Applied {
     let mut outcome = outcome.clone();
     if let Applied::Put(written) = &mut outcome {
@@ -105,11 +104,10 @@ fn strip_result(result: &mut OpResult) {
     }
 }
 
-/// Outcomes of one owner, in the order in which they are forgotten.
+/// One owner's outcomes, in eviction order.
 struct Queue {
     /// The common prefix of their order keys.
     prefix: Vec<u8>,
-    /// Their size.
     bytes: u64,
 }
 
@@ -126,7 +124,7 @@ impl State<'_, '_> {
         if stored.as_deref().is_some_and(|stored| !is_same(stored)) {
             return Ok(Some(Applied::OtherRequest));
         }
-        // The first request may have come before owners had keys of their own.
+        // The original request may predate the scoping of keys by owner.
         if stored.is_none() && self.owner.is_some() {
             let plain = self.txn.get(Tree::Session, &outcome_key(&idempotency.key))?;
             stored = plain.filter(|stored| is_same(stored));
@@ -178,9 +176,9 @@ impl State<'_, '_> {
         }
     }
 
-    /// Removes outcomes older than `before_ms`, and others until there are no more than `count` of
-    /// them and they take no more than `bytes`: each time the oldest one of the owner whose outcomes
-    /// take the most. Removes at most `budget`, and returns whether there may be more to remove.
+    /// Evicts outcomes older than `before_ms`. Then, while `count` or `bytes` is exceeded, evicts
+    /// the oldest outcome of the owner that uses the most space. Removes at most `budget`, and
+    /// returns whether more may remain.
     pub(super) fn forget_outcomes(
         &mut self,
         before_ms: u64,

@@ -1,7 +1,8 @@
-//! Leases. A lease ends when no client renews it in time. Its keys and locks end with it.
+//! Leases. A lease expires unless it is renewed in time, which deletes its keys and releases its
+//! locks.
 //!
 //! A lease belongs to the owner of the token that created it. For other owners it does not exist:
-//! they can neither renew nor end it, nor attach keys and locks to it. A lease without an owner
+//! they can neither renew nor revoke it, nor attach keys and locks to it. A lease without an owner
 //! belongs to everyone.
 
 use bytes::Bytes;
@@ -15,8 +16,8 @@ use store::{StoreError, Tree};
 /// The expiry of a lease that has ended before rules 6 but still has keys to delete.
 pub(super) const ENDING: u64 = 0;
 
-/// The ids among which a new lease gets the first free one, unless a client chooses the id. Only
-/// clients that chose the revision of a later entry make the others necessary.
+/// Candidate ids for a server-generated lease, which takes the first free one. The fallbacks are
+/// needed only if a client has chosen this revision as its lease id.
 pub(super) fn drawn_ids(revision: u64) -> [u64; 8] {
     let other = |nth: u64| {
         let bytes = [revision.to_le_bytes(), nth.to_le_bytes()];
@@ -25,7 +26,6 @@ pub(super) fn drawn_ids(revision: u64) -> [u64; 8] {
     std::array::from_fn(|nth| if nth == 0 { revision } else { other(nth as u64) })
 }
 
-/// The state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// How long it lasts after its last renewal, in milliseconds.
@@ -42,7 +42,7 @@ impl Lease {
         tree_key(&[&self.ttl_ms.to_le_bytes(), &self.expiry_ms.to_le_bytes(), &self.owner])
     }
 
-    /// Does it exist for this caller? See [`super::Request::owner`].
+    /// Whether the lease is visible to this caller. See [`super::Request::owner`].
     #[must_use]
     pub fn belongs_to(&self, owner: Option<&Bytes>) -> bool {
         self.owner.is_empty() || owner.is_none_or(|owner| *owner == self.owner)
@@ -100,7 +100,7 @@ impl State<'_, '_> {
         drawn_ids(revision).into_iter().take(count)
     }
 
-    /// The id for a new lease of this entry; `None`: clients have leases with all of them.
+    /// Picks the id for a new lease. Returns `None` if all candidates are taken.
     pub(super) fn draw_lease_id(&mut self) -> Result<Option<u64>, StoreError> {
         for id in self.lease_ids(self.revision) {
             if self.any_lease(id)?.is_none() {
@@ -184,7 +184,8 @@ impl State<'_, '_> {
         let (found, mut deleted) = (keys.len(), 0);
         for (stored_key, _) in keys {
             let key = stored_key.get(prefix.len()..).unwrap_or_default();
-            // A key that was deleted before is removed by this, and it does not belong to the lease.
+            // `current` removes a key whose deletion was deferred. Such a key does not count for
+            // the lease.
             let Some(current) = self.current(key)? else { continue };
             self.erase(key, &current, Reason::Lease)?;
             deleted += 1;

@@ -14,6 +14,7 @@
 //!
 //! Authorization and timeouts belong to the HTTP layer, not here.
 
+#![allow(missing_docs, reason = "an internal crate: a comment should say more than the name")]
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
 
 mod agree;
@@ -81,8 +82,8 @@ use state::{Current, State};
 use store::{Entry, PREFETCH_KEYS, StoreError, Tree};
 
 /// Applies one committed entry to the state, inside the batch `txn`. Returns what the command did,
-/// if the entry is a command. Entries change the state in no other way. An entry that may have to be
-/// rolled back publishes the entries before it.
+/// if the entry is a command. Entries change the state in no other way. An entry that may have to
+/// be rolled back publishes the entries before it.
 ///
 /// # Errors
 /// Errors of the store. All are fatal: a replica that cannot apply an entry must stop.
@@ -166,7 +167,7 @@ fn apply_command(
     limits: &Limits,
 ) -> Result<Applied, StoreError> {
     let rules = txn.state().rules;
-    // An older program cannot decode what needs newer rules, and all nodes must decide alike.
+    // An older binary cannot decode a command that needs newer rules, and all nodes must agree.
     let request = request.filter(|it| it.command.rules() <= rules);
     let Some(request) = request else { return Ok(Applied::Unknown) };
     let Some(parts) = request.command.budgeted_parts().filter(|_| rules >= rules::BOUNDED) else {
@@ -325,7 +326,7 @@ impl State<'_, '_> {
         }
     }
 
-    /// Returns a refusal if a key is to be attached to a lease that does not exist.
+    /// Returns a rejection if a key is to be attached to a lease that does not exist.
     fn check_lease(&mut self, lifetime: Lifetime) -> Result<Option<Applied>, StoreError> {
         match lifetime {
             Lifetime::Lease(id) if self.lease(id)?.is_none() => Ok(Some(Applied::NoLease { id })),
@@ -336,7 +337,7 @@ impl State<'_, '_> {
     }
 }
 
-/// Returns a refusal if the conditions do not hold.
+/// Returns a rejection if the conditions do not hold.
 fn refused(
     key: &[u8],
     current: Option<&Current>,
@@ -349,7 +350,7 @@ fn refused(
 
 /// The contribution of one pair to the digest of the whole database. The digest is a sum, so the
 /// cost of updating it does not depend on the size of the database. A record that moved to
-/// [`Tree::Replaced`] keeps its contribution, so nobody has to read it for that.
+/// [`Tree::Replaced`] keeps its contribution, so the move need not read it.
 #[must_use]
 pub fn digest(tree: Tree, key: &[u8], stored: &[u8]) -> u128 {
     let (tree, key) = if tree == Tree::Replaced {
@@ -358,7 +359,7 @@ pub fn digest(tree: Tree, key: &[u8], stored: &[u8]) -> u128 {
         (tree, key)
     };
     let parts = [&[tree as u8][..], &(key.len() as u64).to_le_bytes(), key, stored];
-    // Both ways have the same result. For a short pair, a copy costs less than a hasher.
+    // Both paths give the same hash. For a short pair, copying is cheaper than a streaming hasher.
     if stored.len() <= store::VALUE_INLINE {
         return xxh3_128(&parts.concat());
     }

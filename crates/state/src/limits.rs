@@ -1,7 +1,7 @@
 //! How much work one log entry does before it leaves the rest to later entries, or is rejected.
 
-/// The limits determine the stored state, so all nodes of a cluster must use the same ones. They are
-/// a value only so that tests and the simulator reach them with a few keys.
+/// The limits determine the stored state, so all nodes of a cluster must use the same ones. They
+/// are a value only so that tests and the simulator reach them with a few keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Keys that one entry deletes. A larger deletion is deferred: see `deletions.rs`.
@@ -20,7 +20,8 @@ pub struct Limits {
     pub steps_per_part: u64,
     /// With this many unfinished ranges and leases, another large range has to wait.
     pub unfinished: u64,
-    /// With this many, a write no longer splits the deleted range that it falls into.
+    /// With this many unfinished parts, a write no longer splits the deleted range that contains
+    /// its key.
     pub split_unfinished: u64,
 }
 

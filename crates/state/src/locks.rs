@@ -1,5 +1,5 @@
 //! Locks with a queue and with fencing tokens. A client may be paused while its lock passes to
-//! another client. So its writes carry the token of the lock, and the state machine refuses them if
+//! another client. So its writes carry the token of the lock, and the state machine rejects them if
 //! the token is no longer current.
 //!
 //! In the tree `Meta`:
@@ -19,7 +19,7 @@ use super::state::{State, tree_key};
 use raft::types::Rules;
 use store::{StoreError, Tree};
 
-/// Marks a claim that has a time. No owner begins so, because UTF-8 has no such byte.
+/// Marks a claim with a timestamp. The byte is invalid in UTF-8, so no owner starts with it.
 const TIMED: u8 = 0xff;
 
 /// The holder of a lock, or a client in its queue.
@@ -33,8 +33,8 @@ pub struct Claim {
     pub lease: u64,
     /// A description of the client, for people.
     pub owner: String,
-    /// Since when the client holds the lock, or else waits for it, by the replicated clock. `None`:
-    /// that began before rules 4.
+    /// The replicated time at which the client acquired the lock or joined the queue. `None` for
+    /// claims from before rules 4.
     pub since_ms: Option<u64>,
 }
 
@@ -97,7 +97,7 @@ impl State<'_, '_> {
         Claim::decode(&bytes).map(Some).ok_or_else(|| corrupt("lock"))
     }
 
-    /// The holder of a lock. If a sweep has still to release it, that happens now.
+    /// The holder of a lock, after releasing any claims of revoked leases.
     fn holder(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {
         loop {
             match self.claim(&lock_key(name))? {
@@ -165,8 +165,8 @@ impl State<'_, '_> {
             return Ok(Applied::Held { token: held.token });
         }
         let ticket = self.revision;
-        // `unlock` ends a lease whose id was drawn for the ticket. So that id must not be one that
-        // the client has chosen.
+        // `unlock` revokes a lease whose id was generated from the ticket, so a client-chosen id
+        // must not collide with those.
         if self.lease_ids(ticket).any(|id| id == lease) {
             return Ok(Applied::LeaseExists { id: ticket });
         }

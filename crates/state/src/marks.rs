@@ -1,5 +1,5 @@
-//! Numbers that only grow, from rules 6 on. Each is a pair in the tree `Meta`, with a key of one byte
-//! and a u64, little-endian. A missing pair means 0.
+//! High-water marks, from rules 6 on. Each is a pair in the tree `Meta`, with a key of one byte and
+//! a u64, little-endian. A missing pair means 0.
 
 use super::state::State;
 use super::view::View;
@@ -40,17 +40,11 @@ impl View {
     }
 
     /// The oldest revision whose state clients may read.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn oldest_revision(&self) -> Result<u64, StoreError> {
         Ok(self.mark(Mark::OldestRevision)?.max(self.compact_revision()))
     }
 
     /// The highest id that a member has, or has had since rules 6 began.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn highest_member_id(&self) -> Result<u64, StoreError> {
         Ok(self.mark(Mark::RemovedMember)?.max(highest_member(&self.snapshot.state().membership)))
     }

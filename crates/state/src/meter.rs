@@ -1,27 +1,27 @@
-//! Limits what a read may cost. A read that costs more is refused, never cut off.
+//! Limits the cost of a read. A read over the limit is rejected, never truncated.
 
 use super::record::Record;
 use store::StoreError;
 
-/// A record counts as one more key for each of so many bytes.
+/// Value bytes that cost as much as one more key.
 const BYTES_OF_A_KEY: usize = 1024;
 
 /// What a read has cost so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
-    /// The keys that it looked at. Those with long values count several times.
+    /// Keys examined, weighted by value size.
     pub keys: u64,
-    /// Roughly the memory that its answer takes.
+    /// Approximate memory of the result.
     pub bytes: usize,
 }
 
-/// Why a read has no answer.
+/// Why a read was aborted.
 #[derive(Debug, thiserror::Error)]
 pub enum Stopped {
     /// The [`Meter`] did not allow more.
     #[error("the read costs too much")]
     TooCostly,
-    /// An error of the store, such as a damaged page.
+    /// An error of the store, such as a corrupt page.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -39,24 +39,18 @@ impl std::fmt::Debug for Meter<'_> {
 }
 
 impl<'a> Meter<'a> {
-    /// `allows` is asked each time the cost grows.
+    /// `allows` is called whenever the cost grows.
     pub fn new(allows: &'a mut dyn FnMut(Cost) -> bool) -> Self {
         Self { cost: Cost::default(), allows }
     }
 
-    /// Counts a key that was looked at.
-    ///
-    /// # Errors
-    /// `TooCostly`.
+    /// Charges for an examined key.
     pub fn look(&mut self, record: &Record<'_>) -> Result<(), Stopped> {
         self.cost.keys += 1 + (record.value.len() / BYTES_OF_A_KEY) as u64;
         self.hold(0)
     }
 
-    /// Counts bytes of the answer.
-    ///
-    /// # Errors
-    /// `TooCostly`.
+    /// Charges for bytes of the result.
     pub fn hold(&mut self, bytes: usize) -> Result<(), Stopped> {
         self.cost.bytes += bytes;
         if (self.allows)(self.cost) { Ok(()) } else { Err(Stopped::TooCostly) }

@@ -1,5 +1,5 @@
 //! The encoding of results. Nodes send them to each other, and the database stores them for
-//! repeated requests.
+//! idempotent retries.
 
 use bytes::Bytes;
 
@@ -89,7 +89,6 @@ impl Code for OpResult {
 const DEPTH_MAX: usize = 3;
 
 impl Applied {
-    /// Encodes the result.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(64);

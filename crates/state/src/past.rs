@@ -1,5 +1,5 @@
-//! Questions about the past of a range of keys. Each reads the events of the history once, so its
-//! cost does not depend on the number of keys.
+//! Historical queries over key ranges. Each reads the events of the history once, so its cost does
+//! not depend on the number of keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,7 +16,6 @@ use store::{StoreError, Tree};
 /// What one revision did to a range of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevisionSummary {
-    /// The revision.
     pub revision: u64,
     /// See [`Change::wall_ms`](super::Change::wall_ms).
     pub wall_ms: u64,
@@ -31,9 +30,6 @@ pub struct RevisionSummary {
 impl View {
     /// The number of keys in each range after `revision`. The ranges are in order and do not
     /// overlap. The caller has checked the revision with [`View::kept`].
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn counts_at(&self, ranges: &[KeyRange], revision: u64) -> Result<Vec<u64>, StoreError> {
         if ranges.is_empty() {
             return Ok(Vec::new());
@@ -61,9 +57,6 @@ impl View {
 
     /// The first `most` keys of a range that were written or deleted after the revision `from`, up
     /// to and including `to`. The caller has checked `from` with [`View::kept`].
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn changed_between(
         &self,
         range: &KeyRange,
@@ -106,11 +99,8 @@ impl View {
         Ok(keys)
     }
 
-    /// The revisions after `from`, up to and including `to`, that changed a range: the oldest `most`
-    /// in order, or the newest in `reverse` order.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
+    /// The revisions after `from`, up to and including `to`, that changed a range: the oldest
+    /// `most` in order, or the newest in `reverse` order.
     pub fn revisions(
         &self,
         range: &KeyRange,

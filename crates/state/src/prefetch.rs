@@ -1,5 +1,5 @@
-//! Reads ahead what the next writes will read. A write of a random key spends most of its time
-//! waiting for memory, and several writes can wait at the same time. Nothing here changes the state.
+//! Prefetches the pages that upcoming writes will read. A random write mostly waits for cache
+//! misses, and prefetching overlaps those waits. Nothing here changes the state.
 
 use std::convert::Infallible;
 
@@ -8,11 +8,11 @@ use super::history::{Event, NOWHERE, event_key};
 use super::record::Record;
 use store::{Tree, Txn};
 
-/// The pages of fewer keys stay in the cache, and so do their newest events.
+/// Below this many keys, their pages and newest events fit in the CPU cache.
 const CACHED_KEYS: u64 = if cfg!(test) { 1 } else { 2000 };
 
 impl Command {
-    /// The first key that it probably writes. A batch prefetches its own keys.
+    /// The first key that the command is likely to write. A batch prefetches its own keys.
     pub(super) fn likely_key(&self) -> Option<&[u8]> {
         if let Self::Put { key, .. } | Self::Delete { key, .. } = self {
             Some(key)

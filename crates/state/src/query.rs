@@ -13,26 +13,24 @@ use super::view::{Range, View};
 /// Which keys to read, and in which order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    /// The range.
     pub span: KeyRange,
     /// The most keys to return; 0: only count.
     pub limit: u64,
-    /// What to sort by. Keys that are equal in it stay in ascending order.
+    /// The sort field. Ties stay in ascending key order.
     pub order: Order,
     /// The largest first.
     pub descending: bool,
     /// Leave out the values.
     pub keys_only: bool,
-    /// Only keys that one of these revisions created.
+    /// A filter on the create revision.
     pub created: RangeInclusive<u64>,
-    /// Only keys that one of these revisions wrote last.
+    /// A filter on the modification revision.
     pub modified: RangeInclusive<u64>,
 }
 
 /// What a [`Query`] sorts by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// The key.
     Key,
     /// The number of writes since its creation.
     Version,
@@ -45,7 +43,7 @@ pub enum Order {
 }
 
 impl Order {
-    /// In the order of their numbers in the log.
+    /// Indexed by the encoded value.
     pub(super) const ALL: [Self; 5] =
         [Self::Key, Self::Version, Self::CreateRevision, Self::ModRevision, Self::Value];
 }
@@ -82,11 +80,11 @@ pub(super) fn weight(key: &[u8], value_len: usize) -> usize {
     128 + key.len() + value_len
 }
 
-/// Picks the result of a query from the keys of its range. It holds twice the limit at most.
+/// Collects a query's result from a scan, holding at most twice the limit in memory.
 pub(super) struct Picker<'a> {
     query: &'a Query,
     limit: usize,
-    /// The keys come in the order of the result.
+    /// The scan order is already the result order.
     is_sorted: bool,
     found: Found,
 }
@@ -160,16 +158,13 @@ impl<'a> Picker<'a> {
 impl View {
     /// Answers a query from the state after `revision`. The caller has checked the revision with
     /// [`View::kept`].
-    ///
-    /// # Errors
-    /// See [`Stopped`].
     pub fn query(
         &self,
         query: &Query,
         revision: u64,
         meter: &mut Meter<'_>,
     ) -> Result<Found, Stopped> {
-        // A range may have no key to charge for, although counting it takes time.
+        // Check the meter even if no key gets charged, because counting also takes time.
         meter.hold(0)?;
         let reverse = query.order == Order::Key && query.descending;
         let (mut picker, mut count) = (Picker::new(query, reverse), 0);

@@ -2,7 +2,7 @@
 
 use super::command::KeyRange;
 
-/// The ranges are in order, and none touches the next.
+/// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
 pub(super) struct RangeSet(Vec<KeyRange>);
 

@@ -39,12 +39,11 @@ pub struct Record<'a> {
     pub lease: u64,
     /// When it expires, in milliseconds of the replicated clock; 0: never.
     pub expiry_ms: u64,
-    /// When it was last written, by the time of day of the node that accepted the request, in
+    /// When it was last written, by the wall-clock time of the node that accepted the request, in
     /// milliseconds since 1970; 0: unknown.
     pub wall_ms: u64,
     /// The content type from the last write; empty: none.
     pub content_type: &'a str,
-    /// The value.
     pub value: &'a [u8],
 }
 
@@ -133,28 +132,18 @@ impl<'a> Record<'a> {
 /// A [`Record`] that owns its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedRecord {
-    /// See [`Record::create_revision`].
     pub create_revision: u64,
-    /// See [`Record::mod_revision`].
     pub mod_revision: u64,
-    /// See [`Record::nth`].
     pub nth: u32,
-    /// See [`Record::version`].
     pub version: u64,
-    /// See [`Record::lease`].
     pub lease: u64,
-    /// See [`Record::expiry_ms`].
     pub expiry_ms: u64,
-    /// See [`Record::wall_ms`].
     pub wall_ms: u64,
-    /// See [`Record::content_type`].
     pub content_type: String,
-    /// See [`Record::value`].
     pub value: bytes::Bytes,
 }
 
 impl OwnedRecord {
-    /// Borrows it as a [`Record`].
     #[must_use]
     pub fn as_record(&self) -> Record<'_> {
         Record {

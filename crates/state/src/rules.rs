@@ -1,7 +1,7 @@
 //! The versions of the rules of the state machine, and the state that nodes compare.
 //!
 //! A node applies an entry by the rules in the state that it finds ([`DbState::rules`]). So a
-//! program must keep old rules as long as a log or a cluster may need them. To change a rule:
+//! binary must keep old rules as long as a log or a cluster may need them. To change a rule:
 //!
 //! 1. If [`RULES`] has been released, make it [`PREVIOUS_RULES`] and raise it. Describe the change
 //!    in the table below.
@@ -13,8 +13,8 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.2.0 | nodes also compare the state outside of the trees |
-//! | 3 | 0.2.0 | large deletions take several entries (`deletions.rs`), long values move to the history, and records have the time of day |
-//! | 4 | 0.2.0 | the holder of a lock and the clients in its queue have the time since when |
+//! | 3 | 0.2.0 | large deletions take several entries (`deletions.rs`), long values move to the history, and records have the wall-clock time |
+//! | 4 | 0.2.0 | the holder of a lock and the clients in its queue have a timestamp |
 //! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
 //! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once; the numbers of `marks.rs` |
 
@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::Xxh3;
 use raft::types::Rules;
 use store::DbState;
 
-/// The newest rules that this program knows.
+/// The newest rules that this binary knows.
 pub const RULES: Rules = Rules(6);
 
 /// The newest rules of the previous release. A node that holds an upgrade announces these.
@@ -32,7 +32,7 @@ pub const PREVIOUS_RULES: Rules = Rules(5);
 /// The first rules by which the work of every entry is bounded.
 pub(super) const BOUNDED: Rules = Rules(6);
 
-/// A hash of everything that all nodes have in common after the same entry.
+/// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]
 pub fn fingerprint(state: &DbState) -> u128 {
     if state.rules < Rules(2) {

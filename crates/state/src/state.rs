@@ -60,8 +60,8 @@ pub(super) struct State<'t, 'd> {
     pub(super) limits: &'t Limits,
 }
 
-/// The current record of a key. Of a long value, which has pages of its own, only the part before
-/// the value is here.
+/// A key's current record. If the value is large enough to have its own pages, only the metadata is
+/// loaded.
 pub(super) struct Current {
     bytes: Vec<u8>,
     /// The length of the whole record.
@@ -172,8 +172,8 @@ impl<'t, 'd> State<'t, 'd> {
         self.txn.collect(tree, as_slices(&prefix_bounds(prefix)), most)
     }
 
-    /// The current record of a key. If an unfinished deletion has still to remove the key, it does
-    /// so now.
+    /// A key's current record. If a deferred deletion covers the key, removes it now and returns
+    /// `None`.
     pub(super) fn current(&mut self, key: &[u8]) -> Result<Option<Current>, StoreError> {
         let Some(current) = self.unfiltered(key)? else { return Ok(None) };
         let place = self.deletions.find(key, &current.record(key)?);
@@ -182,7 +182,7 @@ impl<'t, 'd> State<'t, 'd> {
         Ok(None)
     }
 
-    /// The current record of a key, even if an unfinished deletion has still to remove the key.
+    /// A key's stored record, ignoring deferred deletions.
     pub(super) fn unfiltered(&mut self, key: &[u8]) -> Result<Option<Current>, StoreError> {
         let splits = self.defers();
         let current = self.txn.with_value(Tree::Kv, key, |bytes| {
@@ -265,7 +265,7 @@ impl<'t, 'd> State<'t, 'd> {
                 self.undelete(key)?.map_or(Before::Nothing, Before::Deleted)
             }
         };
-        // The record has the time.
+        // A put's timestamp is in its record, not its event.
         self.event(at, 0, (Kind::Put, Reason::Request), key, before_event)?;
         self.events += 1;
         let ttl_ms = match content.lifetime {
@@ -296,8 +296,7 @@ impl<'t, 'd> State<'t, 'd> {
         self.erase_at(at, self.wall_ms, key, current, reason)
     }
 
-    /// Deletes a key. Its event gets the id `at`. If the history has been removed up to there, it
-    /// gets none.
+    /// Deletes a key and records the event at `at`, unless that revision is already compacted.
     pub(super) fn erase_at(
         &mut self,
         at: EventId,
@@ -378,8 +377,7 @@ impl<'t, 'd> State<'t, 'd> {
         Ok(())
     }
 
-    /// Removes the note that a key was deleted. Returns the delete event if it is still in the
-    /// history.
+    /// Removes a key's tombstone. Returns its delete event if that is still in the history.
     fn undelete(&mut self, key: &[u8]) -> Result<Option<EventId>, StoreError> {
         if self.txn.entries(Tree::Deleted) == 0 {
             return Ok(None);

@@ -19,7 +19,7 @@ impl State<'_, '_> {
     /// Applies [`Command::Sweep`](super::Command::Sweep).
     pub(super) fn sweep(&mut self, sweep: &Sweep) -> Result<Applied, StoreError> {
         let mut more = self.continue_deletions()?;
-        // Otherwise keys would not expire while many others are being removed.
+        // Expiry gets its own budget, so that large deletions cannot starve it.
         self.room = Room::new(self.limits);
         more |= sweep.expire && if self.defers() { self.expire_some()? } else { self.expire()? };
         more |= self.trim_history(sweep)?;
@@ -40,7 +40,7 @@ impl State<'_, '_> {
         Applied::Tidied { more: true }
     }
 
-    /// Deletes what has expired, as far as there is room. Returns whether there is more.
+    /// Deletes expired keys and leases within the budget. Returns whether more remain.
     fn expire_some(&mut self) -> Result<bool, StoreError> {
         let end = self.now_ms.saturating_add(1).to_be_bytes();
         let bounds = (Bound::Unbounded, Bound::Excluded(&end[..]));
@@ -64,7 +64,8 @@ impl State<'_, '_> {
                     if !self.deletions.has_lease(id) {
                         self.end(id)?.ok_or_else(|| corrupt("expiry"))?;
                     }
-                    // Ending a large lease takes no room, but it may take a whole budget of steps.
+                    // Expiring a large lease uses no delete budget, but may use a whole budget of
+                    // steps.
                     if self.is_bounded() && self.deletions.has_at(self.revision) {
                         return Ok(true);
                     }
@@ -75,7 +76,7 @@ impl State<'_, '_> {
         Ok(more)
     }
 
-    /// Deletes what has expired, by the first rules.
+    /// Deletes expired keys and leases under rules 1 and 2.
     fn expire(&mut self) -> Result<bool, StoreError> {
         let end = self.now_ms.saturating_add(1).to_be_bytes();
         let bounds = (Bound::Unbounded, Bound::Excluded(&end[..]));
@@ -148,7 +149,8 @@ impl State<'_, '_> {
     }
 }
 
-/// The oldest of so many `events` has to go if its revision is below this one.
+/// The revision below which the oldest event must be dropped, given the history's number of
+/// `events`.
 fn surplus_end(state: &DbState, events: u64, sweep: &Sweep) -> u64 {
     if state.history_bytes > sweep.history_bytes {
         return u64::MAX;
@@ -175,21 +177,14 @@ impl View {
     }
 
     /// Have sweeps removed all changes up to and including this revision?
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn is_swept(&self, revision: u64) -> Result<bool, StoreError> {
         let is_given_up = self.compact_revision() >= revision;
         Ok(is_given_up && !has_event_before(&self.snapshot, revision + 1)?)
     }
 }
 
-/// Does the leader have a reason to propose a sweep at `now_ms`? The limits have some slack, so
-/// that not every write causes a sweep. Outcomes that are only too old are no reason: the next
-/// sweep removes them.
-///
-/// # Errors
-/// [`StoreError::Corrupt`].
+/// Whether the leader should propose a sweep at `now_ms`. The limits have slack, so that not every
+/// write causes one. Expired outcomes alone do not trigger a sweep; the next one removes them.
 pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, StoreError> {
     let slack = |limit: u64| limit.saturating_add(limit / 16);
     let state = snapshot.state();

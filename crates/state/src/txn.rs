@@ -20,7 +20,7 @@ use store::{StoreError, Tree};
 
 /// Roughly the most bytes of keys and values that a transaction returns.
 pub const ANSWER_MAX: usize = 8 << 20;
-/// The same for answers that must be whole. The longest value fits.
+/// The limit for results that must not be truncated. The largest value fits.
 pub const WHOLE_MAX: usize = 2 * ANSWER_MAX;
 
 /// Does the comparison hold for this record of its key?
@@ -54,7 +54,7 @@ impl Answers {
         Self { room: if txn.whole { usize::MAX } else { ANSWER_MAX } }
     }
 
-    /// Makes room for a record of this length.
+    /// Charges for a record and returns whether it fits.
     pub(super) fn fits(&mut self, key: &[u8], record_len: usize) -> bool {
         let weight = key.len() + record_len + 16;
         // The first record always fits.
@@ -105,12 +105,12 @@ impl<S: Source> Keys<'_, S> {
     }
 }
 
-/// The way through a transaction and those within it.
+/// The execution path through a transaction and its nested transactions.
 #[derive(Default)]
 struct Plan<'a> {
-    /// The steps that run, in order, without those that are transactions.
+    /// The operations to run, with nested transactions flattened.
     steps: Vec<&'a Op>,
-    /// Whether the comparisons hold, for each transaction on the way.
+    /// The branch taken by each transaction on the path.
     branches: Vec<bool>,
 }
 
@@ -169,7 +169,7 @@ impl<'d> State<'_, 'd> {
     }
 
     fn try_transact(&mut self, txn: &Txn) -> Result<Applied, Stopped> {
-        // The first rules refuse nothing for what it reads.
+        // The first rules have no read limit, so plain transactions are exempt.
         let is_plain = txn.is_plain();
         let mut allows = |it: Cost| is_plain || it.keys <= DELETE_MAX && it.bytes <= WHOLE_MAX;
         let (mut plan, mut meter) = (Plan::default(), Meter::new(&mut allows));
@@ -198,7 +198,7 @@ impl<'d> State<'_, 'd> {
         Ok(len)
     }
 
-    /// Returns a refusal if one of the steps is not possible.
+    /// Returns a rejection if one of the steps is not possible.
     fn refuse(&mut self, ops: &[&Op]) -> Result<Option<Applied>, Stopped> {
         let (mut deleted, mut granted, mut kept) = (0, false, 0);
         for op in ops {
@@ -238,8 +238,8 @@ impl<'d> State<'_, 'd> {
         Ok(None)
     }
 
-    /// Charges at least what the results will cost that are not cut off. A step finds some of the
-    /// keys that earlier steps write, and the first ones of those that they leave alone.
+    /// Charges in advance an upper bound for the results that cannot be truncated. An operation may
+    /// see any key that earlier operations write, plus the first keys that they leave unchanged.
     fn measure(&mut self, ops: &[&Op], whole: bool, meter: &mut Meter<'_>) -> Result<(), Stopped> {
         let query = |op: &Op| match op {
             Op::Query(query) => Some(Query::clone(query)),
@@ -291,7 +291,8 @@ impl<'d> State<'_, 'd> {
             }
             Op::Get { span, limit } => self.keys().get(span, *limit, answers)?,
             Op::Query(query) => {
-                // It was measured, and the earlier steps cannot be undone.
+                // `measure` has already charged for this query, and earlier operations cannot be
+                // undone.
                 let mut allows = |_| true;
                 let (mut picker, meter) = (Picker::new(query, false), &mut Meter::new(&mut allows));
                 self.keys().visit(&query.span, |key, record| picker.offer(key, record, meter))?;
@@ -307,9 +308,6 @@ impl<'d> State<'_, 'd> {
 }
 
 /// Runs a read-only transaction on a snapshot. It needs no log entry.
-///
-/// # Errors
-/// See [`Stopped`].
 ///
 /// # Panics
 /// If the transaction writes. The caller checks that.

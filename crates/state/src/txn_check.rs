@@ -1,4 +1,4 @@
-//! The rules for transactions that do not depend on the state.
+//! Validation of transactions that does not depend on the state.
 
 use std::collections::BTreeSet;
 
@@ -13,18 +13,17 @@ pub enum BadTxn {
     /// A key occurs twice. A revision can contain only one write of a key.
     #[error("key \"{}\" is written or deleted twice", .0.escape_ascii())]
     Twice(Bytes),
-    /// The transaction creates more than one lease, or one within it creates any.
+    /// The transaction grants more than one lease, or a nested transaction grants any.
     #[error("a transaction makes one lease at most")]
     TwoLeases,
     /// A key uses the new lease before a step that creates one.
     #[error("there is no lease step before the put that names the new lease")]
     NoLease,
-    /// More than [`NESTING_MAX`] transactions are within each other.
     #[error("at most {NESTING_MAX} transactions can be within each other")]
     TooDeep,
 }
 
-/// What some steps may change.
+/// The keys and ranges that a list of operations may change.
 #[derive(Default)]
 struct Changes<'a> {
     written: BTreeSet<&'a Bytes>,

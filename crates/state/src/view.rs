@@ -29,9 +29,7 @@ pub struct View {
 /// A range of keys with a direction.
 #[derive(Clone, Debug)]
 pub struct Range {
-    /// The lower bound.
     pub start: Bound<Vec<u8>>,
-    /// The upper bound.
     pub end: Bound<Vec<u8>>,
     /// Read from the upper bound down.
     pub reverse: bool,
@@ -40,9 +38,7 @@ pub struct Range {
 /// A key with its record.
 #[derive(Clone, Debug)]
 pub struct Item<'a> {
-    /// The key.
     pub key: &'a [u8],
-    /// Its record.
     pub record: Record<'a>,
 }
 
@@ -96,7 +92,6 @@ impl Range {
 /// A lease with the number of its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
-    /// Its id.
     pub id: u64,
     /// Its time to live and its expiry.
     pub lease: Lease,
@@ -120,7 +115,6 @@ pub fn keys(snapshot: &Snapshot) -> u64 {
 }
 
 impl View {
-    /// Reads the state in `snapshot`.
     #[must_use]
     pub fn new(snapshot: Arc<Snapshot>) -> Self {
         let time_ms = snapshot.state().time_ms;
@@ -151,28 +145,24 @@ impl View {
         self.snapshot.state().digest
     }
 
-    /// Do all members know the time of day and the owner in requests ([`super::Request`])?
+    /// Whether the active rules support `wall_ms` and `owner` in a [`super::Request`].
     #[must_use]
     pub fn takes_time_and_owner(&self) -> bool {
         self.snapshot.state().rules >= Rules(3)
     }
 
-    /// The rules that all members know.
+    /// The active rules.
     #[must_use]
     pub fn rules(&self) -> Rules {
         self.snapshot.state().rules
     }
 
-    /// The number of keys.
     #[must_use]
     pub fn keys(&self) -> u64 {
         keys(&self.snapshot)
     }
 
     /// Returns the record of a key, borrowed from the memory map.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn get(&self, key: &[u8]) -> Result<Option<Record<'_>>, StoreError> {
         let Some(bytes) = self.snapshot.get(Tree::Kv, key)? else { return Ok(None) };
         let record = super::decode(key, bytes)?;
@@ -182,9 +172,6 @@ impl View {
 
     /// Returns the value of a key without a copy, if it is long enough to have pages of its own.
     /// The result keeps the pages of the snapshot in use.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn held(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let Some(held) = Snapshot::hold(&self.snapshot, Tree::Kv, key)? else { return Ok(None) };
         let stored = Bytes::from_owner(held);
@@ -193,9 +180,6 @@ impl View {
     }
 
     /// Calls `visit` with each item of `range` in order until it returns `false`.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn scan(
         &self,
         range: &Range,
@@ -236,9 +220,6 @@ impl View {
     }
 
     /// The number of keys in a range. Reads no values.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn count(&self, range: &KeyRange) -> Result<u64, StoreError> {
         Deletions::of(&self.snapshot)?.count(&mut Budgeted::unlimited(&self.snapshot), range)
     }
@@ -273,9 +254,6 @@ impl View {
 
     /// Returns the record of a key as it was after `revision`. The caller has checked the revision
     /// with [`View::kept`].
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<Record<'_>>, StoreError> {
         if revision >= self.revision() {
             return self.get(key);
@@ -285,9 +263,6 @@ impl View {
 
     /// Like [`View::scan`], with the records as they were after `revision`. The caller has checked
     /// the revision with [`View::kept`]. All scans of one listing share `changed`.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn scan_at(
         &self,
         range: &Range,
@@ -309,8 +284,9 @@ impl View {
         Ok(())
     }
 
-    /// Calls `visit` with each item of `range` as it was after `revision`, until it returns `false`.
-    /// `changed` has the keys that changed since, in order. Returns whether `visit` never did.
+    /// Calls `visit` with each item of `range` as it was after `revision`, until it returns
+    /// `false`. `changed` has the keys that changed since, in order. Returns `false` if `visit`
+    /// stopped the scan.
     fn scan_changed<'k>(
         &self,
         history: &History<'_>,
@@ -360,9 +336,6 @@ impl View {
     /// Returns the changes after `revision`, in order. It stops after `events` changes, or once
     /// they take `bytes`, but never within a revision. The caller has checked the revision with
     /// [`View::kept`].
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn changes(
         &self,
         revision: u64,
@@ -376,9 +349,6 @@ impl View {
     /// Returns the changes after `from` whose keys are `wanted`, in order, and the position up to
     /// which the result is complete. The caller has checked the revision of `from` with
     /// [`View::kept`], and the position with [`View::continues`].
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn changes_of(
         &self,
         from: &ChangePosition,
@@ -396,9 +366,6 @@ impl View {
 
     /// Returns the changes of a key before the revision `before`, newest first, and whether there
     /// are more. It stops after `most` changes, or once they take `bytes`.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn history(
         &self,
         key: &[u8],
@@ -409,10 +376,6 @@ impl View {
         History::new(&self.snapshot)?.of(key, before, (most, bytes))
     }
 
-    /// Returns a lease.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn lease(&self, id: u64) -> Result<Option<LeaseView>, StoreError> {
         let deletions = Deletions::of(&self.snapshot)?;
         let stored = self.snapshot.get(Tree::Meta, &leases::lease_key(id))?;
@@ -428,9 +391,6 @@ impl View {
     }
 
     /// Returns up to `most` leases of the caller with ids above `after`, in the order of their ids.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn leases(
         &self,
         after: u64,
@@ -467,18 +427,12 @@ impl View {
     }
 
     /// Calls `visit` with each key of a lease until it returns `false`.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn lease_keys(&self, id: u64, visit: impl FnMut(&[u8]) -> bool) -> Result<(), StoreError> {
         let source = &mut Budgeted::unlimited(&self.snapshot);
         Deletions::of(&self.snapshot)?.visit_lease(source, id, visit)
     }
 
     /// Returns a lock that is held, with up to `most` clients of its queue.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn lock(&self, name: &[u8], most: usize) -> Result<Option<LockView>, StoreError> {
         let claim = |bytes: &[u8]| Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"));
         let held = self.snapshot.get(Tree::Meta, &locks::lock_key(name))?;
@@ -499,9 +453,6 @@ impl View {
 
     /// Finds the claim with this ticket: the holder of the lock, or a client in its queue, whose
     /// token is 0.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn claim(&self, name: &[u8], ticket: u64) -> Result<Option<Claim>, StoreError> {
         for stored_key in [locks::lock_key(name), locks::waiting_key(name, ticket)] {
             let Some(bytes) = self.snapshot.get(Tree::Meta, &stored_key)? else { continue };
@@ -515,9 +466,6 @@ impl View {
     }
 
     /// Returns the first `most` held locks whose names are in a range.
-    ///
-    /// # Errors
-    /// Errors of the store, such as damaged pages.
     pub fn locks(&self, names: &KeyRange, most: usize) -> Result<Vec<(Bytes, Claim)>, StoreError> {
         let low = locks::lock_key(&names.start);
         let end = prefix_bounds(b"l").1;

@@ -1,8 +1,8 @@
-//! States whose history the watches have not read yet, although newer states have dropped it.
+//! Retains snapshots whose history the watches have not read yet and newer snapshots have dropped.
 //!
-//! A follower may apply a write, a compaction and its sweep within a millisecond. The task that reads
-//! changes for the watches would never see the write. So the core leaves its state here before it
-//! applies an entry that may trim the history.
+//! A follower may apply a write, a compaction and its sweep within a millisecond, so the task that
+//! reads changes for the watches could miss the write. The core therefore saves a snapshot here
+//! before it applies an entry that may trim the history.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,7 +30,6 @@ impl Backlog {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does anybody read changes?
     pub(super) fn has_reader(&self) -> bool {
         self.unread().is_some()
     }
@@ -45,7 +44,7 @@ impl Backlog {
         }
     }
 
-    /// Notes up to which revision the changes were read. `None`: there are no watches.
+    /// Records the revision up to which changes were read. `None` means that there are no watches.
     pub(super) fn set_position(&self, position: Option<u64>) {
         let mut unread = self.unread();
         let Some(position) = position else { return *unread = None };

@@ -14,7 +14,7 @@
 //! | 8 | chunks | the number of chunks |
 //! | 4 | crc | CRC-32C of everything before it |
 //!
-//! A backup from etcd's `Snapshot` has a database of etcd before it. It goes on with [`padding`] and
+//! A backup from etcd's `Snapshot` is preceded by an etcd database, and followed by [`padding`] and
 //! the SHA-256 of everything before that.
 //!
 //! There are no incremental backups.
@@ -35,7 +35,7 @@ const VERSION: u16 = 1;
 const HEAD: usize = 10;
 /// Bytes of a description before the membership.
 const FIXED: usize = 64;
-/// Pages that are verified with each chunk. It has as many.
+/// Pages to verify per chunk, which equals the number of pages in a chunk.
 const CHECKED_PAGES: u64 = 64;
 /// The longest description that is accepted.
 const DESCRIPTION_MAX: usize = 64 << 10;
@@ -47,7 +47,6 @@ pub struct Description {
     pub cluster: u128,
     /// The last entry in the backup.
     pub applied: LogId,
-    /// The revision of the state.
     pub revision: u64,
     /// The digest over all keys.
     pub digest: u128,
@@ -69,7 +68,6 @@ impl Description {
         }
     }
 
-    /// Does it describe this state?
     #[must_use]
     pub fn fits(&self, state: &DbState) -> bool {
         *self == Self::of(self.cluster, state)
@@ -149,7 +147,6 @@ impl Backup {
         self.pinned.check_some(&mut self.check, pages)
     }
 
-    /// Describes the state in the backup.
     #[must_use]
     pub fn description(&self) -> &Description {
         &self.description
@@ -165,7 +162,8 @@ impl Backup {
     /// The next bytes of the file; `None` after the last ones. Blocks on the disk.
     ///
     /// # Errors
-    /// `Corrupt` if the database is damaged: a backup with its damage could not be restored. `Io`.
+    /// `Corrupt` if the database is corrupt: a backup with its corruption could not be restored.
+    /// `Io`.
     pub fn piece(&mut self) -> Result<Option<Bytes>, StoreError> {
         let mut out = BytesMut::new();
         self.next = match self.next {
@@ -214,15 +212,9 @@ fn length(len: usize) -> u32 {
 /// Why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It is not a backup, or it is damaged or incomplete.
+    /// It is not a backup, or it is corrupt or incomplete.
     #[error("at byte {at}: {why}")]
-    Damaged {
-        /// Where in the file.
-        at: u64,
-        /// What is wrong there.
-        why: String,
-    },
-    /// Reading failed.
+    Damaged { at: u64, why: String },
     #[error("it cannot be read: {0}")]
     Read(io::Error),
 }
@@ -236,15 +228,12 @@ pub struct BackupReader<R> {
     crc: u32,
     at: u64,
     chunks: u64,
-    /// Of all that was read, if it began with a database of etcd.
+    /// Running hash of the input. Only set if the file starts with an etcd database.
     hash: Option<Sha256>,
 }
 
 impl<R: Read> BackupReader<R> {
     /// Reads everything before the first chunk.
-    ///
-    /// # Errors
-    /// See [`BackupError`].
     pub fn open(mut input: R) -> Result<Self, BackupError> {
         let mut at = 0;
         let mut head = vec![0; HEAD];
@@ -285,7 +274,6 @@ impl<R: Read> BackupReader<R> {
         Ok(Self { input, description, crc: crc32c::crc32c(&head), at, chunks: 0, hash })
     }
 
-    /// The description at the start of the file.
     pub fn description(&self) -> &Description {
         &self.description
     }
@@ -297,9 +285,6 @@ impl<R: Read> BackupReader<R> {
 
     /// Reads the next chunk into `chunk`. Returns `false` if there is none and the file is
     /// complete. The content of a chunk is not checked here.
-    ///
-    /// # Errors
-    /// See [`BackupError`].
     pub fn next(&mut self, chunk: &mut Vec<u8>) -> Result<bool, BackupError> {
         let start = self.at;
         let mut len = [0; 4];
@@ -351,7 +336,7 @@ impl<R: Read> BackupReader<R> {
     }
 }
 
-/// Reads the rest of a database of etcd, and returns the hash of all of it.
+/// Skips the rest of the leading etcd database and returns the hash of the entire database.
 fn skip_database(input: &mut impl Read, at: &mut u64) -> Result<Sha256, BackupError> {
     let mut start = [0; bolt::META_END];
     start[..HEAD].copy_from_slice(&bolt::START);

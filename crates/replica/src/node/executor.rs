@@ -2,9 +2,9 @@
 //!
 //! The node is one state machine behind a mutex. Waking a dedicated thread cost more than handling
 //! most requests. So the thread that submits a task runs the node itself if no other thread is
-//! running it (flat combining). A command is then in the log and on its way to the followers without
-//! a context switch, and a single node answers a read at once. If another thread is running the
-//! node, the task stays in the inbox and that thread looks for it before it leaves.
+//! running it (flat combining). A command is then in the log and on its way to the followers
+//! without a context switch, and a single node answers a read at once. If another thread is running
+//! the node, the task stays in the inbox and that thread looks for it before it leaves.
 //!
 //! A caller runs one short step. The node's own thread does what takes longer, keeps the time, and
 //! wakes when a caller leaves work or brings its next deadline forward.
@@ -12,9 +12,10 @@
 //! No task is missed. A caller sets `left` before it tries the lock, and the thread that runs the
 //! node reads `left` after it has released the lock. So at least one of the two sees the other.
 //!
-//! While the disk of a leader is busy, commands need no step of their own: the step that handles the
-//! finished sync writes all of them as one batch. The same holds for reads while a round of
-//! heartbeats is under way. Such tasks wait in the inbox and wake no thread. This is group commit.
+//! While the disk of a leader is busy, commands need no step of their own: the step that handles
+//! the finished sync writes all of them as one batch. The same holds for reads while a round of
+//! heartbeats is in progress. Such tasks wait in the inbox and wake no thread. This is group
+//! commit.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -48,7 +49,6 @@ pub(super) enum Runner {
 /// What is left to do after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remaining {
-    /// Nothing.
     Nothing,
     /// New tasks arrived.
     Tasks,
@@ -64,7 +64,6 @@ pub(super) trait Runnable {
     fn run(&mut self, runner: Runner) -> Remaining;
     /// Which tasks may wait for a later step: [`COMMANDS`], [`READS`].
     fn batching(&self) -> u8;
-    /// Are there tasks in the inbox?
     fn has_tasks(&self) -> bool;
     /// Why it ended; `None` while it runs. After the end no step is run.
     fn ended(&mut self) -> Option<Ended>;
@@ -94,16 +93,13 @@ impl<T> Clone for Inbox<T> {
     }
 }
 
-/// Why a task was refused.
+/// Why a task was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SubmitError {
-    /// The inbox is full.
     Full,
-    /// The node has stopped.
     Stopped,
 }
 
-/// The node has stopped.
 #[derive(Debug)]
 pub(super) struct Stopped;
 
@@ -147,8 +143,8 @@ impl<T: Runnable> Inbox<T> {
     /// the runtime first, so that one step handles the tasks of all requests that are ready. The
     /// yield costs some thousand instructions. A step, a sync or a round of heartbeats costs more.
     ///
-    /// A request that is dropped while it yields runs no step. No client waits for its task then, and
-    /// the next step finds it, after a tick at the latest.
+    /// A request that is dropped while it yields runs no step. No client waits for its task then,
+    /// and the next step finds it, after a tick at the latest.
     pub(super) async fn submit(&self, task: Task) -> Result<(), SubmitError> {
         let batch = batch_of(&task);
         self.put(task)?;

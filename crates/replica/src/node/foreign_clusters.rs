@@ -5,9 +5,9 @@
 //! or reuses an address. Clients that know both clusters then read old data from one and new data
 //! from the other. So both sides raise an alarm.
 //!
-//! A node that founded its cluster alone may itself be in the wrong place, because its volume was
-//! not mounted and no other node was up to object. If an authenticated node takes it for a member
-//! of another cluster, it stops serving clients until its settings name its cluster (`cluster.id`).
+//! A node that bootstrapped alone may have done so by mistake, because its volume was not mounted
+//! and no other node was up to object. If an authenticated node addresses it as a member of another
+//! cluster, it stops serving clients until its settings name its cluster (`cluster.id`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -33,7 +33,7 @@ pub(super) struct ForeignClusters {
 }
 
 impl ForeignClusters {
-    /// Includes what was noted before this start, unless the settings have named the cluster since.
+    /// Restores the isolation from its marker file, unless `cluster.id` has been set since.
     pub(super) fn new(config: &Config) -> Result<Self, StoreError> {
         let (disk, path) = (LinuxDisk::new(None), note(config, "claimed"));
         let isolated = read_note(&disk, &path)?.is_some();
@@ -44,7 +44,7 @@ impl ForeignClusters {
         Ok(Self { config: config.clone(), last: Mutex::default(), isolated })
     }
 
-    /// Notes that a node of `cluster` sent a packet, or answered at the address of a member.
+    /// Records that a node of `cluster` sent a packet, or answered at the address of a member.
     pub(super) fn note_foreign(&self, cluster: u128) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|last| last.elapsed() > ALARM) {
@@ -57,8 +57,7 @@ impl ForeignClusters {
         *last = Some(Instant::now());
     }
 
-    /// Notes that another node takes this one, which has no other members, for a member of
-    /// `cluster`.
+    /// Isolates this single-node cluster, because a peer addresses it as a member of `cluster`.
     pub(super) fn note_claim(&self, cluster: u128) {
         let Config { cluster: settings, access, .. } = &self.config;
         let is_told = !settings.id.is_empty() || !settings.peers.is_empty();

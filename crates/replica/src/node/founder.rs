@@ -1,4 +1,4 @@
-//! What a founder tells the other founders, and the note of it beside the database.
+//! The state that initial members exchange during bootstrap, and its marker file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,26 +13,25 @@ use store::StoreError;
 use store::disk::note::{read_note, write_note};
 use store::disk::{LinuxDisk, beside};
 
-/// What a founder tells the other founders.
+/// The bootstrap state of one initial member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
-    /// Its node id.
     pub id: u64,
-    /// The incarnation of its data folder.
+    /// The incarnation of its data directory.
     #[serde(rename = "life")]
     pub incarnation: u64,
     /// The name of the cluster, from its settings.
     pub name: String,
     /// The members, from its settings.
     pub members: BTreeMap<u64, String>,
-    /// Founders that an operator has left out.
+    /// Initial members that an operator has excluded.
     pub without: BTreeSet<u64>,
-    /// The incarnations of all founders that it knows about, including its own.
+    /// The known incarnations of the initial members, including this one.
     #[serde(rename = "lives")]
     pub incarnations: BTreeMap<u64, u64>,
     /// The backup that its data comes from, if any.
     pub restored: Option<Source>,
-    /// It has founded the cluster, so this is its final message.
+    /// Bootstrap is complete, so this state is final.
     pub founded: bool,
 }
 
@@ -43,24 +42,21 @@ pub struct Source {
     pub backup: String,
     /// The revision in the backup.
     pub revision: u64,
-    /// The earliest first revision that this founder accepts; after the founding, the first
-    /// revision of the cluster.
+    /// The lowest starting revision that this member accepts. After bootstrap, the cluster's
+    /// starting revision.
     pub first: u64,
-    /// Whether the files were rewritten for the founded cluster.
+    /// Whether the files have been rewritten for the new cluster.
     #[serde(default)]
     pub settled: bool,
 }
 
-/// The path of a note that must exist before there is data.
+/// The path of a marker file beside the database.
 pub(super) fn note(config: &Config, name: &str) -> PathBuf {
     beside(&config.storage.db, name)
 }
 
 impl Founder {
-    /// Reads the note; `None` if this node founds no cluster, or has not begun to.
-    ///
-    /// # Errors
-    /// `Io`, `Corrupt`.
+    /// Reads the marker file. Returns `None` if this node has not started a bootstrap.
     pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
         let path = note(config, "founder");
         let Some(bytes) = read_note(&LinuxDisk::new(None), &path)? else { return Ok(None) };
@@ -72,16 +68,13 @@ impl Founder {
         })
     }
 
-    /// Writes the note. It is durable when this returns.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Writes and syncs the marker file.
     pub fn save(&self, config: &Config) -> Result<(), StoreError> {
         let bytes = serde_json::to_vec(self).expect("it is plain data");
         write_note(&LinuxDisk::new(None), &note(config, "founder"), &bytes)
     }
 
-    /// A founder with the members of the settings and a new incarnation.
+    /// Starts with the configured members and a new incarnation.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         let (id, incarnation) = (config.node.id, chance());
@@ -96,10 +89,10 @@ impl Founder {
         }
     }
 
-    /// The founded cluster, and this node's place in it.
+    /// The new cluster's id and membership.
     ///
     /// # Panics
-    /// If the cluster is not founded yet.
+    /// If bootstrap is not complete.
     #[must_use]
     pub fn place(&self) -> Joined {
         assert!(self.founded, "the id of a cluster names all of its founders");

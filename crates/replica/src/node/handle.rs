@@ -1,6 +1,6 @@
-//! The interface of a running node for the HTTP service. Every question goes to the core as a task
-//! and comes back through a channel. Clients of a follower are served here too: their writes are
-//! forwarded to the leader once, and their reads wait for a read index.
+//! The interface of a running node to the service layer. Each request goes to the core as a task,
+//! and its result returns through a channel. A follower forwards writes to the leader, and its
+//! reads wait for a read index.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,23 +42,19 @@ pub enum Consistency {
     /// The same guarantee without a round trip while the leader's lease is valid. That relies on
     /// clocks (thesis 6.4.1).
     Lease,
-    /// Reads this replica as it is.
+    /// Reads the local state, which may be out of date.
     Stale,
 }
 
 /// Why a write was not confirmed. Only after [`WriteError::Unknown`] may it have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// No node leads, or this node cannot reach the leader.
     #[error("the cluster has no leader that this node can reach")]
     NoLeader,
-    /// This node is shutting down.
     #[error("this node is shutting down")]
     Draining,
-    /// This node serves no clients.
     #[error(transparent)]
     Unavailable(Unavailable),
-    /// Too many writes are waiting.
     #[error("too many writes are in flight")]
     Overloaded,
     /// The database has reached its quota.
@@ -81,39 +77,31 @@ pub enum WriteError {
 /// Why a read was not served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No node leads, or this node cannot reach the leader.
     #[error("the cluster has no leader that this node can reach")]
     NoLeader,
-    /// This node is shutting down.
     #[error("this node is shutting down")]
     Draining,
-    /// This node serves no clients.
     #[error(transparent)]
     Unavailable(Unavailable),
-    /// Too many reads are waiting.
     #[error("too many reads are in flight")]
     Overloaded,
-    /// The read was not confirmed before the deadline.
     #[error("the read was not confirmed in time")]
     TimedOut,
-    /// This node's database was damaged and is being rebuilt.
     #[error("this node's database was damaged and is being made anew")]
     Rebuilding,
 }
 
-/// Why the database was not compacted. It is unchanged.
+/// Why a defragmentation failed. The database is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactError {
-    /// The node refused, with a reason.
     Refused(NotCompacted),
     /// The node is stopping or has stopped.
     Stopping,
 }
 
-/// Why there is no backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupRefused {
-    /// This node's database was damaged and is being rebuilt.
+    /// This node's database was corrupt and is being rebuilt.
     Rebuilding,
     /// The node is stopping or has stopped.
     Stopping,
@@ -123,12 +111,11 @@ pub enum BackupRefused {
 
 /// Largest body of `POST /v1/raft/propose`: a command with the longest key and value.
 pub const FORWARDED_MAX: u64 = wire::FRAMES_MAX as u64;
-/// How often a request that found no leader tries again if no new leader shows up before.
+/// Retry interval while there is no leader. A leader change ends the wait early.
 const LEADER_POLL: Duration = Duration::from_millis(50);
 
-/// How long a node that led waits after the next leader is known here. The new leader announces
-/// itself to all nodes at once, but some may hear it later, or may still have commands under way to
-/// this node.
+/// How long a former leader keeps serving after it learns of its successor. Other nodes may learn
+/// of it later, or still have commands in flight to this node.
 const LEADER_SPREAD: Duration = Duration::from_millis(100);
 
 /// The leader's disk is full. Version 0.1.0 takes it for a quota, of which nothing is in use, and
@@ -154,21 +141,21 @@ pub(super) struct Shared {
     pub(super) us: Address,
     pub(super) inbox: Inbox,
     pub(super) status: watch::Receiver<Arc<Status>>,
-    /// The term of the status. Each answer names it, and a read takes no lock for that.
+    /// A copy of the status's term, so that every response can include it without taking a lock.
     pub(super) term: Arc<AtomicU64>,
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) published: Published,
-    /// The newest entry that readers find applied.
+    /// The last applied index that is visible to readers.
     pub(super) applied: watch::Receiver<u64>,
-    /// The newest revision that a leader sent along with an answer. This replica may be behind it.
+    /// The highest revision in a leader's response. This replica may be behind it.
     pub(super) leader_revision: AtomicU64,
     pub(super) peers: Peers,
     pub(super) foreign_clusters: Arc<ForeignClusters>,
-    /// What this node answers other founders of its cluster.
+    /// The final bootstrap state, served to initial members that start late.
     pub(super) founder: Option<Founder>,
     /// Becomes `true` when the node begins to shut down.
     pub(super) draining: watch::Sender<bool>,
-    /// The streams of clients have to end.
+    /// Becomes `true` when client streams must end.
     pub(super) released: watch::Sender<bool>,
     pub(super) quota: u64,
     /// Where received snapshots are written.
@@ -203,7 +190,7 @@ impl Handle {
         Self { shared: Arc::clone(&self.shared), trace: Some(trace) }
     }
 
-    /// Does this node serve no clients because it may be in the wrong place?
+    /// Whether this node rejects all requests because another cluster claims it as a member.
     #[must_use]
     pub fn is_claimed(&self) -> bool {
         self.shared.foreign_clusters.is_isolated()
@@ -215,19 +202,18 @@ impl Handle {
         format!("{:032x}", self.shared.us.cluster)
     }
 
-    /// The cluster's id where only 64 bits fit.
+    /// The upper 64 bits of the cluster id.
     #[must_use]
     pub fn short_cluster_id(&self) -> u64 {
         u64::try_from(self.shared.us.cluster >> 64).unwrap_or_default()
     }
 
-    /// The current term of this node.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.shared.term.load(Ordering::Relaxed)
     }
 
-    /// What this node and the other founders of its cluster agreed on.
+    /// The state that the initial members agreed on at bootstrap.
     #[must_use]
     pub fn founder(&self) -> Option<Founder> {
         self.shared.founder.clone()
@@ -287,7 +273,7 @@ impl Handle {
         let payload = request.encode();
         let grows = request.command.grows();
         let renewed = self.renewed_by(&request);
-        // A long value is in memory once, not twice, while the others write it.
+        // Free the request, so that a large value is in memory only once during replication.
         drop(request);
         let deadline = Instant::now() + timeout;
         let mut status = self.shared.status.clone();
@@ -308,7 +294,7 @@ impl Handle {
                     leader.filter(|leader| *leader != self.shared.us.node)
                 }
                 Proposed::Overloaded => return Err(WriteError::Overloaded),
-                // A renewal may be applied twice.
+                // Renewals are safe to retry.
                 Proposed::Unknown if renewed.is_some() => {
                     *is_uncertain = true;
                     None
@@ -383,13 +369,10 @@ impl Handle {
         self.stale_view().revision().max(self.shared.leader_revision.load(Ordering::Relaxed))
     }
 
-    /// Refuses writes that grow the database, if it has reached its quota. While an operator's
+    /// Rejects writes that grow the database, if it has reached its quota. While an operator's
     /// alarm is raised, the quota is 0.
-    ///
-    /// # Errors
-    /// `Full`.
     pub fn within_quota(&self) -> Result<(), WriteError> {
-        // The history does not count: it has limits of its own, and a delete must make room at
+        // The history does not count: it has limits of its own, and a delete must make space at
         // once.
         let view = self.stale_view();
         let actual = self.shared.status.borrow().db_live_bytes.saturating_sub(view.past_bytes());
@@ -398,8 +381,8 @@ impl Handle {
         if actual >= limit { Err(WriteError::Full { limit, actual }) } else { Ok(()) }
     }
 
-    /// Refuses what the disk of this node has no room for, if this node has to lead. While it asks
-    /// another node to take over, the request waits, so that it does not use up the last room.
+    /// Rejects a write if the leader's disk is full. During a leadership transfer the write waits
+    /// instead, so that it does not use up the remaining space.
     async fn wait_for_room(
         &self,
         grows: bool,
@@ -415,8 +398,8 @@ impl Handle {
         Ok(())
     }
 
-    /// Has the disk of this node room for a command, if this node leads? A full follower forwards
-    /// everything: the leader may have room.
+    /// Whether there is disk space for a command. Always true on a follower, which forwards the
+    /// command to a leader that may have space.
     fn has_room(&self, grows: bool, only_renews: bool) -> bool {
         let pace = &self.shared.pace;
         if only_renews || !pace.no_space() {
@@ -431,8 +414,7 @@ impl Handle {
         !refuses || status.role != RoleName::Leader
     }
 
-    /// Proposes a command to this node, without forwarding it. If it only renews leases, and this
-    /// node leads, it becomes a part of one entry with others.
+    /// Proposes a command locally. On the leader, lease renewals are batched into a shared entry.
     async fn propose_or_renew(
         &self,
         payload: Bytes,
@@ -467,9 +449,6 @@ impl Handle {
     }
 
     /// The state to read from. While no node leads, a linearizable read waits until `timeout`.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
     pub async fn view(
         &self,
         consistency: Consistency,
@@ -509,8 +488,8 @@ impl Handle {
         }
     }
 
-    /// Lets each thread of the node that runs its steps call `chore` once, unless the node is
-    /// overloaded or has stopped.
+    /// Runs `chore` once on each thread that steps the node, unless the node is overloaded or
+    /// stopped.
     pub fn run_on_each_thread(&self, chore: fn()) {
         drop(self.shared.inbox.try_send(Task::Chore(chore)));
     }
@@ -521,7 +500,7 @@ impl Handle {
         self.until(timeout, |view| view.applied().0 >= revision).await
     }
 
-    /// Waits until this replica is like this. Returns `false` if that takes longer than `timeout`.
+    /// Waits until `predicate` holds for the local state. Returns `false` on timeout.
     pub async fn until(&self, timeout: Duration, is: impl Fn(&View) -> bool) -> bool {
         let (deadline, mut applied) = (Instant::now() + timeout, self.applied());
         while !is(&self.stale_view()) {
@@ -532,13 +511,13 @@ impl Handle {
         true
     }
 
-    /// Follows the index of the newest applied entry.
+    /// Subscribes to the last applied index.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.shared.applied.clone()
     }
 
-    /// This replica as it is, without waiting.
+    /// The local state, without waiting for a read index.
     #[must_use]
     pub fn stale_view(&self) -> View {
         View::new(self.shared.published.snapshot()).at(self.shared.time_ms.load(Ordering::Relaxed))
@@ -550,13 +529,11 @@ impl Handle {
         self.shared.published.written_bytes()
     }
 
-    /// The newest status of the node.
     #[must_use]
     pub fn status(&self) -> Arc<Status> {
         Arc::clone(&self.shared.status.borrow()).now()
     }
 
-    /// This node's id.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.shared.us.node.0
@@ -570,10 +547,7 @@ impl Handle {
         status.members.iter().find(|member| member.id == leader).map(|member| member.url.clone())
     }
 
-    /// Compacts this node's database, and waits until that is done.
-    ///
-    /// # Errors
-    /// See [`CompactError`].
+    /// Defragments this node's database and waits for the result.
     pub async fn compact(&self) -> Result<Compacted, CompactError> {
         let (waiter, answer) = Waiter::new(Waiter::Compaction);
         let task = Task::Event(Event::Compact(waiter));
@@ -581,7 +555,7 @@ impl Handle {
         let mut stopping = self.shared.stopping.subscribe();
         let answer = tokio::select! {
             answer = answer => answer,
-            // A node that stops ends the compaction instead of waiting for it.
+            // Shutdown aborts the defragmentation.
             _ = stopping.wait_for(|stopping| *stopping) => return Err(CompactError::Stopping),
         };
         match answer {
@@ -590,10 +564,7 @@ impl Handle {
         }
     }
 
-    /// Reads the whole disk and verifies all checksums. Damage is repaired if possible.
-    ///
-    /// # Errors
-    /// See [`ScrubError`].
+    /// Reads the whole disk and verifies all checksums. Corruption is repaired if possible.
     pub async fn scrub(&self) -> Result<Scrubbed, ScrubError> {
         if self.shared.scrubbing.swap(true, Ordering::AcqRel) {
             return Err(ScrubError::Busy);
@@ -608,9 +579,6 @@ impl Handle {
     }
 
     /// A backup of everything that this replica has applied by now.
-    ///
-    /// # Errors
-    /// See [`BackupRefused`].
     pub async fn backup(&self) -> Result<Backup, BackupRefused> {
         let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
         let upto = self.stale_view().applied();
@@ -633,10 +601,7 @@ impl Handle {
         }
     }
 
-    /// The state of this replica, for a reader that takes long.
-    ///
-    /// # Errors
-    /// `Rebuilding`, `Draining`.
+    /// A snapshot of the local state for a long-running reader.
     pub async fn freeze(&self) -> Result<Frozen, ReadError> {
         let (reply, frozen) = oneshot::channel();
         self.shared.inbox.send(Task::Freeze(reply)).await.map_err(|_| ReadError::Draining)?;
@@ -664,7 +629,7 @@ impl Handle {
         *self.shared.unavailable.borrow()
     }
 
-    /// Follows [`Handle::unavailable`].
+    /// Subscribes to [`Handle::unavailable`].
     #[must_use]
     pub fn availability(&self) -> watch::Receiver<Option<Unavailable>> {
         self.shared.unavailable.clone()
@@ -690,7 +655,6 @@ impl Handle {
         drop(stopping.wait_for(|stopping| *stopping).await);
     }
 
-    /// Is this node shutting down?
     #[must_use]
     pub fn is_draining(&self) -> bool {
         *self.shared.draining.borrow()
@@ -728,7 +692,6 @@ impl Handle {
         self.release_clients();
     }
 
-    /// Ends the streams of clients.
     fn release_clients(&self) {
         self.shared.changes.end();
         self.shared.released.send_replace(true);
@@ -746,7 +709,7 @@ impl Handle {
             let another = status.role != RoleName::Leader && (!led || status.leader.is_some());
             another || alone(status)
         });
-        // If the transfer fails, the protocol gives it up, and the others elect a leader.
+        // If the transfer fails, Raft aborts it and the other nodes elect a leader.
         let outcome = tokio::time::timeout(Duration::from_secs(2), handed_over).await;
         if led && outcome.is_ok_and(|status| status.is_ok_and(|status| !alone(&status))) {
             tokio::time::sleep(LEADER_SPREAD).await;
@@ -776,10 +739,10 @@ pub enum PeerError {
     /// The body is not a valid message: 400.
     #[error("{0}")]
     Malformed(String),
-    /// A snapshot arrived damaged: 422.
+    /// A snapshot arrived corrupt: 422.
     #[error("{0}")]
     Damaged(String),
-    /// The disk of this node has no room for a snapshot: 507.
+    /// The disk of this node has no space for a snapshot: 507.
     #[error("the disk of this node has no room for the snapshot")]
     NoRoom,
     /// The node cannot do it now, for the given reason: 503.
@@ -790,9 +753,6 @@ pub enum PeerError {
 impl Handle {
     /// Handles `POST /v1/raft/propose`, a command that a follower forwarded, and returns the
     /// encoded reply. It is never forwarded again.
-    ///
-    /// # Errors
-    /// See [`PeerError`].
     pub async fn peer_propose(&self, body: Bytes) -> Result<Bytes, PeerError> {
         let (payload, timeout) =
             peers::decode_forwarded(self.shared.us, body).ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! Moves leadership on request of an operator.
+//! Leadership transfers requested by an operator.
 
 use std::time::Duration;
 
@@ -14,22 +14,17 @@ use raft::types::NodeId;
 /// Why leadership did not move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverError {
-    /// The leader refused.
     Refused(NotHandedOver),
     /// No node leads, or this node cannot reach the leader.
     NoLeader,
-    /// The transfer began, but this node did not become leader in time.
+    /// The transfer started, but its target did not become leader in time.
     TooLate(NodeId),
-    /// This node is shutting down.
     Draining,
 }
 
 impl Handle {
-    /// Moves leadership from this node to `to`, or to the voter that is most caught up. Returns which
-    /// node is to lead.
-    ///
-    /// # Errors
-    /// See [`HandoverError`].
+    /// Moves leadership from this node to `to`, or to the voter that is most caught up. Returns
+    /// which node is to lead.
     pub async fn hand_over(
         &self,
         to: Option<NodeId>,
@@ -47,9 +42,6 @@ impl Handle {
     }
 
     /// Waits until this node knows that `heir` leads.
-    ///
-    /// # Errors
-    /// `TooLate`, `Draining`.
     pub async fn wait_until_leads(
         &self,
         heir: NodeId,
@@ -66,9 +58,6 @@ impl Handle {
 
     /// Handles `POST /v1/raft/handover` and returns the encoded reply. Followers of version 0.1.0
     /// forward requests there.
-    ///
-    /// # Errors
-    /// See [`PeerError`].
     pub async fn peer_handover(&self, body: Bytes) -> Result<Bytes, PeerError> {
         let (wish, timeout) = peers::decode_forwarded(self.shared.us, body).ok_or_else(|| {
             PeerError::Misdirected("not a request forwarded to this node of this cluster".into())

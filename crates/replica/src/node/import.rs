@@ -3,7 +3,7 @@
 //! It runs a real node: a [`Core`] without peers leads, and every key is a proposal that is written
 //! to the log, synced, applied and checkpointed like any other. The files are made beside the
 //! configured ones, and renamed when everything is durable: the database first and `hard.state`
-//! last. A node that starts in between finds files that do not belong together, and refuses them.
+//! last. A node that starts in between finds files that do not belong together, and rejects them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,12 +27,11 @@ const BATCH: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
 /// The directory, inside that of the log, in which the new log is made.
 const DRAFT: &str = "importing";
-/// All such names, including that of a restore. They do not count as data.
+/// The temporary directories of import and restore. They do not count as data.
 const DRAFTS: [&str; 2] = [DRAFT, "restoring"];
-/// Ticks after which the import gives up waiting for something that needs only a few.
+/// A generous bound on ticks for conditions that normally need only a few.
 const TICKS_MAX: u64 = 1_000_000;
 
-/// A store that is being made.
 #[derive(Debug)]
 pub struct Importer {
     core: Core<()>,
@@ -48,7 +47,7 @@ pub struct Importer {
     _locks: Locks,
 }
 
-/// Where the files are made, and where they go.
+/// Temporary and final paths of a new node's files.
 #[derive(Clone, Debug)]
 pub(super) struct DraftFiles {
     db: PathBuf,
@@ -57,14 +56,12 @@ pub(super) struct DraftFiles {
     pub(super) draft_log: PathBuf,
 }
 
-/// The result of an import.
 #[derive(Clone, Copy, Debug)]
 pub struct Imported {
     /// Number of keys in the store.
     pub keys: u64,
     /// How many keys came more than once.
     pub repeated: u64,
-    /// Its revision.
     pub revision: u64,
     /// Length of the database file.
     pub bytes: u64,
@@ -103,7 +100,7 @@ impl DraftFiles {
         }
     }
 
-    /// Makes the folder of the draft log, and removes what an earlier attempt left in it.
+    /// Makes the directory of the draft log, and removes what an earlier attempt left in it.
     pub(super) fn empty_log(&self, disk: &dyn Disk) -> Result<(), StoreError> {
         disk.make_dir(&self.draft_log)?;
         for name in disk.list(&self.draft_log)? {
@@ -133,8 +130,8 @@ impl DraftFiles {
     }
 }
 
-/// Whether a file with this name, in the directory of the log, is a part of a store. Locks and drafts
-/// are left by commands that made none.
+/// Whether this entry of the log directory belongs to a store. Lock files and temporary directories
+/// may be left by failed commands.
 pub(super) fn is_data(name: &str) -> bool {
     name != "LOCK" && !DRAFTS.contains(&name)
 }
@@ -185,11 +182,11 @@ impl Importer {
         Ok(importer)
     }
 
-    /// Stores a key that ends after `ttl`, if there is one. A later value for the same key replaces
-    /// it.
+    /// Stores a key that expires after `ttl`, if there is one. A later value for the same key
+    /// replaces it.
     ///
     /// # Errors
-    /// `Limit` if the node would refuse the key or the value; those of the store.
+    /// `Limit` if the node would reject the key or the value; those of the store.
     pub fn put(
         &mut self,
         key: &[u8],
@@ -289,9 +286,6 @@ impl Importer {
     }
 
     /// Makes everything durable and renames the files to their final names.
-    ///
-    /// # Errors
-    /// Those of the store.
     pub fn finish(mut self) -> Result<Imported, StoreError> {
         self.flush()?;
         self.tick_until(|core| core.is_idle() && core.db().dirty_bytes() == 0)?;

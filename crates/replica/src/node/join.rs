@@ -1,6 +1,6 @@
 //! What a node learned when it joined a cluster: its own identity and the addresses of the members.
 //! It is kept beside the database and written before any other file. So after a crash, a node has
-//! either not joined or knows its cluster. It never takes itself for a new cluster.
+//! either not joined or knows its cluster. It never bootstraps a new cluster by mistake.
 
 use std::path::Path;
 
@@ -11,10 +11,9 @@ use store::StoreError;
 use store::disk::note::{read_note, write_note};
 use store::disk::{LinuxDisk, beside};
 
-/// The cluster that this node joined, and its place in it.
+/// The cluster that this node joined, and its identity there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// The cluster's id.
     pub cluster: u128,
     /// The incarnation that this node sent when it joined.
     pub incarnation: u64,
@@ -23,10 +22,7 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Reads the note; `None` if this node has not joined a cluster.
-    ///
-    /// # Errors
-    /// `Io`, `Corrupt`.
+    /// Reads the marker file. Returns `None` if this node has not joined a cluster.
     pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
         let path = beside(&config.storage.db, "joined");
         let Some(bytes) = read_note(&LinuxDisk::new(None), &path)? else { return Ok(None) };
@@ -38,10 +34,7 @@ impl Joined {
         })
     }
 
-    /// Writes the note beside the database `db`. It is durable when this returns.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Writes and syncs the marker file beside the database `db`.
     pub fn save(&self, db: &Path) -> Result<(), StoreError> {
         write_note(&LinuxDisk::new(None), &beside(db, "joined"), &self.encode())
     }

@@ -1,10 +1,10 @@
 //! Notices that the leader's process has ended. The kernel closes the connections of a dead process
-//! at once, so its followers need not wait for their election time-out.
+//! at once, so its followers need not wait for their election timeout.
 //!
 //! A connection may also end because a network device dropped it while the leader still works. So
 //! the end of a stream alone proves nothing. The protocol is notified only if the leader's address
 //! refuses connections. If the whole machine is down or cut off, there is no such refusal, and the
-//! election time-out decides.
+//! election timeout decides.
 
 use std::time::Duration;
 

@@ -40,7 +40,8 @@ pub(super) fn corrupt(
     Ok(found)
 }
 
-/// Can this marker be rebuilt? `has_place`: the other files name the node's cluster and its members.
+/// Can this marker be rebuilt? `has_place`: the other files name the node's cluster and its
+/// members.
 pub(super) fn can_rebuild(disk: &dyn Disk, db: &Path, name: &str, has_place: bool) -> bool {
     match name {
         "joined" => has_place,

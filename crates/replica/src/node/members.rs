@@ -22,10 +22,7 @@ pub enum RelayError {
 }
 
 impl Handle {
-    /// Forwards an operator's request to another node and returns its answer.
-    ///
-    /// # Errors
-    /// See [`RelayError`].
+    /// Forwards an operator's request to another node and returns its response.
     pub async fn relay(
         &self,
         to: NodeId,
@@ -47,11 +44,8 @@ impl Handle {
         wait_for_leader(&mut self.shared.status.clone(), deadline).await;
     }
 
-    /// Waits until the status has each change of members that was acknowledged before. The status
-    /// may be some ticks older than the state.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
+    /// Waits until the status reflects all acknowledged membership changes. The status can lag the
+    /// state by a few ticks.
     pub async fn wait_for_members(&self, timeout: Duration) -> Result<(), ReadError> {
         let (deadline, mut status) = (Instant::now() + timeout, self.shared.status.clone());
         let applied = self.view(Consistency::Linearizable, timeout).await?.applied().0;
@@ -61,11 +55,8 @@ impl Handle {
         }
     }
 
-    /// Checks that each voter that gets a new address answers there. With a wrong one it would not
-    /// count for majorities any more. If the change leaves too few, it cannot even be taken back.
-    ///
-    /// # Errors
-    /// `Refused`: another node answers there, or none.
+    /// Checks that every voter whose address changes responds at the new one. A voter with a wrong
+    /// address cannot contribute to a quorum, and without a quorum the change cannot be reverted.
     pub async fn check_addresses(&self, change: &MemberChange) -> Result<(), NotChanged> {
         let members = self.shared.status.borrow().members.clone();
         for (id, url) in change.addresses() {
@@ -98,7 +89,7 @@ impl Handle {
             match self.change_once(change.clone(), deadline).await {
                 Ok(index) => break index,
                 Err(NotChanged::Unchanged) => return Ok(()),
-                // Both conditions end by themselves.
+                // Both conditions are transient.
                 Err(NotChanged::Busy(_) | NotChanged::NotLeader(None))
                     if wait_for_leader(&mut status, deadline).await => {}
                 Err(why) => return Err(why),

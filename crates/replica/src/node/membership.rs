@@ -9,18 +9,16 @@ pub enum MemberChange {
     /// Adds a node. It receives the log from now on. If `promote` is set, it votes once it has
     /// caught up.
     Add {
-        /// The node's id. It is new, or that of a learner whose data folder was made anew.
+        /// The node's id. It is new, or that of a learner whose data directory was made anew.
         id: NodeId,
-        /// The node's address.
         url: String,
-        /// The incarnation of its data folder; `None` stands for the first one that answers.
+        /// The incarnation of its data directory; `None` stands for the first one that answers.
         incarnation: Option<u64>,
-        /// Whether it becomes a voter by itself.
+        /// Whether to promote the node automatically once it has caught up.
         promote: bool,
     },
     /// Changes whether a member votes, or its address.
     Set {
-        /// The member's id.
         id: NodeId,
         /// `true` if it votes; `None` leaves that unchanged.
         voter: Option<bool>,
@@ -28,10 +26,7 @@ pub enum MemberChange {
         url: Option<String>,
     },
     /// Removes a node from the cluster.
-    Remove {
-        /// The node's id.
-        id: NodeId,
-    },
+    Remove { id: NodeId },
     /// Makes the cluster consist of exactly these members, in one step. New nodes have to be
     /// learners first.
     Replace {
@@ -43,13 +38,12 @@ pub enum MemberChange {
 /// Why the membership was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotChanged {
-    /// This node does not lead. The leader, if this node knows one.
+    /// Not the leader. Contains the leader's id, if known.
     #[error("this node does not lead")]
     NotLeader(Option<NodeId>),
-    /// Something else is under way and will end by itself.
+    /// A transient condition, such as another change in progress.
     #[error("{0}")]
     Busy(&'static str),
-    /// There is no member with this id.
     #[error("{0} is not a member")]
     NoSuchMember(NodeId),
     /// The request contradicts the membership.
@@ -66,7 +60,6 @@ pub enum NotChanged {
     /// The change may have happened, or may still happen.
     #[error("the change was proposed and not confirmed: {0}")]
     Unknown(&'static str),
-    /// The membership is already as requested.
     #[error("it is that way already")]
     Unchanged,
 }
@@ -166,8 +159,8 @@ fn add(
         if is_same_life && target.addresses.get(&id).is_some_and(|known| known == url) {
             return Err(NotChanged::Unchanged);
         }
-        // The others founded the cluster without this voter, and now it arrives. It has never
-        // voted, so its incarnation can simply be added.
+        // This voter was excluded from the bootstrap and is joining now. It has never voted, so its
+        // incarnation can simply be added.
         if let Some(incarnation) = incarnation.filter(|_| !target.incarnations.contains_key(&id)) {
             target.incarnations.insert(id, incarnation);
             target.addresses.insert(id, url.to_owned());

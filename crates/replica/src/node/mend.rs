@@ -1,10 +1,9 @@
-//! What happens when every node has lost its database.
+//! Salvages a database when every node's copy is corrupt.
 //!
-//! A node gives up a damaged database, because the others have it as well. If they have lost theirs
-//! too, nobody can send a snapshot. But disks fail in different places. So a node that gets no
-//! database for a while makes one from its own damaged file and from what the files of the others
-//! still have. The digest tells whether the result is the state after the last entry of its file.
-//! The log has all later entries.
+//! A node quarantines a corrupt database and waits for a snapshot. If all nodes have done so, none
+//! can send one. But disks fail in different places, so after a while the node builds a database
+//! from its own quarantined file and the readable parts of its peers' files. The digest verifies
+//! that the result is the state at the file's last entry. The log has all later entries.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -29,26 +28,23 @@ use store::inspect::{DbInspector, Findings};
 use store::{DbOptions, DbState, Identity, StoreError};
 use wire::Address;
 
-/// How often a node looks whether it is still without a database.
+/// Interval for checking whether the node still lacks a database.
 const LOOK: Duration = Duration::from_secs(2);
-/// How many looks in a row must find nothing new. A leader with a database sends it sooner.
+/// Consecutive checks without progress before salvaging. A healthy leader sends a snapshot sooner.
 const PATIENCE: u32 = 5;
-/// The longest pause after an attempt that failed, in looks.
+/// Maximum backoff after a failed attempt, in checks.
 const PAUSE_MAX: u32 = 300;
 /// Bytes of keys and values that are sent as one piece.
 const PIECE: usize = 64 << 10;
 /// Pieces that are read ahead of the connection.
 const READ_AHEAD: usize = 4;
 
-/// Pieces of an answer to a peer.
+/// The chunks of a response to a peer.
 pub(crate) type KeyPieces = mpsc::Receiver<std::io::Result<Bytes>>;
 
 impl Handle {
-    /// Handles `POST /v1/raft/keys`: returns what the damaged database that this node gave up still
-    /// has of a range of keys.
-    ///
-    /// # Errors
-    /// See [`PeerError`].
+    /// Handles `POST /v1/raft/keys`: streams the readable keys of a range from the quarantined
+    /// database.
     pub fn peer_keys(&self, body: Bytes) -> Result<KeyPieces, PeerError> {
         let (wanted, _) = decode_forwarded(self.shared.us, body).ok_or_else(|| {
             PeerError::Misdirected("not a question to this node of this cluster".into())
@@ -75,12 +71,12 @@ impl Handle {
             }
             send(piece)
         });
-        // It goes on. The receiver sees a failure by the missing end.
+        // The task keeps running. The receiver detects a failure by the missing end marker.
         drop(reading);
         Ok(pieces)
     }
 
-    /// Makes a database from damaged ones whenever this node has none and gets none.
+    /// Salvages the database whenever a rebuild makes no progress.
     pub(super) async fn mend_when_needed(self, options: DbOptions) {
         let mut stopping = self.shared.stopping.subscribe();
         let (mut since, mut applied, mut pause) = (0, 0, PATIENCE);
@@ -139,8 +135,8 @@ impl Handle {
     }
 }
 
-/// Makes the database. `None`: there is no damaged one, or the log does not have all entries that
-/// follow it, because the file is from long ago.
+/// Builds the database. Returns `None` if there is no quarantined file, or if the log does not
+/// continue from it.
 fn make(
     mend: Mend,
     damaged: &Path,

@@ -1,4 +1,4 @@
-//! What goes into [`super::core::Core`] and what comes out: events, and the actions they lead to.
+//! The inputs and outputs of [`super::core::Core`]: events and actions.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub enum Event<W> {
     Tick,
     /// A peer sent this packet.
     Packet(Packet),
-    /// A member announces its address. The number is the incarnation of its data folder.
+    /// A member announces its address. The number is the incarnation of its data directory.
     Located(NodeId, u64, String),
     /// A member reports that this node does not belong to the cluster.
     Disowned,
@@ -46,12 +46,11 @@ pub enum Event<W> {
     Synced(Synced),
     /// A [`CheckpointJob`] is done.
     Checkpointed(Box<CheckpointDone>),
-    /// A [`CheckpointJob`] ended without a result: the disk was full until the node had to stop.
+    /// A [`CheckpointJob`] was aborted, because the disk was still full at shutdown.
     CheckpointGivenUp,
     /// A [`SpareJob`] is done.
     SpareMade(SpareDone),
-    /// An operator asks for a compaction of the database, which writes it to a new file without
-    /// holes.
+    /// An operator requests a defragmentation.
     Compact(W),
     /// A [`CompactionJob`] is done.
     Compacted(CompactionDone),
@@ -64,17 +63,17 @@ pub enum Event<W> {
     /// The transfer of a snapshot to this peer has ended. If the peer installed it, the second
     /// field is the last entry in it.
     SnapshotSent(NodeId, Option<LogId>),
-    /// This peer refused a snapshot, for example because its disk is full.
+    /// This peer rejected a snapshot, for example because its disk is full.
     SnapshotRefused(NodeId),
-    /// A [`CheckpointJob`] found the database damaged.
+    /// A [`CheckpointJob`] found the database corrupt.
     CheckpointFailed(StoreError),
-    /// The scrubber asks for what it has to read.
+    /// The scrubber requests the files for its next pass.
     ScrubWanted,
-    /// The scrubber found this damage.
+    /// The scrubber found this corruption.
     Damaged(Finding),
     /// The scrubber has finished one pass.
     Scrubbed {
-        /// It read everything and found no damage.
+        /// It read everything and found no corruption.
         clean: bool,
     },
     /// A client asks to move leadership to this voter, or to the one that is most caught up.
@@ -92,9 +91,7 @@ pub struct Arrived<W> {
     pub waiter: W,
     /// The leader that sent it.
     pub from: NodeId,
-    /// Its term.
     pub term: Term,
-    /// What the snapshot holds.
     pub meta: SnapshotMeta,
     /// The chain value of its last entry.
     pub chain: u64,
@@ -102,7 +99,7 @@ pub struct Arrived<W> {
     pub path: PathBuf,
 }
 
-/// How a request ended.
+/// The core's response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The command was applied here.
@@ -118,7 +115,7 @@ pub enum Answer {
     Readable,
     /// The read could not be confirmed. The leader, if this node knows one.
     NotReadable(Option<NodeId>),
-    /// The last entry of the installed snapshot; `None` if the snapshot was refused as stale.
+    /// The last entry of the installed snapshot; `None` if the snapshot was rejected as stale.
     Installed(Option<LogId>),
     /// The entry that changed the membership, or why it was not changed.
     Changed(Result<Index, NotChanged>),
@@ -131,9 +128,7 @@ pub enum Answer {
 /// A packet to send. The frames are slices of the mapped log, so they are sent without a copy.
 #[derive(Clone, Debug)]
 pub struct Outgoing {
-    /// The receiver.
     pub to: NodeId,
-    /// The connection to use.
     pub way: Way,
     /// The encoded packet without its frames.
     pub head: Vec<u8>,
@@ -144,11 +139,9 @@ pub struct Outgoing {
 /// A snapshot to send.
 #[derive(Debug)]
 pub struct Shipment {
-    /// The receiver.
     pub to: NodeId,
     /// The sender's term.
     pub term: Term,
-    /// What the snapshot contains.
     pub meta: SnapshotMeta,
     /// The checkpoint that its chunks are read from.
     pub pinned: PinnedCheckpoint,
@@ -167,7 +160,6 @@ pub enum Garbage {
 /// thread, because the core has already done everything whose order matters.
 #[derive(Debug)]
 pub struct Actions<W> {
-    /// Packets to send.
     pub packets: Vec<Outgoing>,
     /// A job to run. Its result comes back as [`Event::Synced`].
     pub sync: Option<SyncJob>,
@@ -177,14 +169,12 @@ pub struct Actions<W> {
     pub spare: Option<SpareJob>,
     /// A job to run. Its result comes back as [`Event::Compacted`].
     pub compaction: Option<CompactionJob>,
-    /// A job to run. Each damage that it finds comes back as [`Event::Damaged`], and its end as
+    /// A job to run. Each finding comes back as [`Event::Damaged`], and its end as
     /// [`Event::Scrubbed`].
     pub scrub: Option<Scrub>,
-    /// Objects to drop.
     pub garbage: Vec<Garbage>,
     /// Answers to send to waiting clients.
     pub answers: Vec<(W, Answer)>,
-    /// Snapshots to send.
     pub snapshots: Vec<Shipment>,
     /// There is more to apply: run another step soon, with or without events.
     pub again: bool,
@@ -201,19 +191,18 @@ pub struct Measured {
     pub commit_latency_us: Vec<u64>,
     /// Microseconds from a heartbeat to its reply, by peer.
     pub round_trips_us: Vec<(NodeId, u64)>,
-    /// Members that are silent from now on (`true`), and those that are not missed any more.
+    /// Members that became unreachable (`true`) or are no longer considered so (`false`).
     pub silence: Vec<(NodeId, bool)>,
-    /// Entries applied.
     pub applied: u64,
     /// Whether a snapshot was installed.
     pub installed: bool,
-    /// Damaged entries of the log that were repaired.
+    /// Corrupt entries of the log that were repaired.
     pub repaired: u64,
     /// Comparisons that found a peer with a different state.
     pub digest_mismatches: u64,
-    /// Why a damaged database was moved away, for each one.
+    /// The reason for each database that was quarantined.
     pub lost_databases: Vec<String>,
-    /// How long the compaction took whose file has now replaced the database.
+    /// The duration of a defragmentation that finished in this step.
     pub compaction_us: Option<u64>,
 }
 
@@ -277,10 +266,10 @@ pub(crate) enum Task {
     /// A backup needs a checkpoint that contains this entry. The reply is `None` if there is none
     /// yet.
     Backup(Index, oneshot::Sender<Option<PinnedCheckpoint>>),
-    /// A long reader needs the newest state.
+    /// A long-running reader needs a snapshot.
     Freeze(oneshot::Sender<Option<Frozen>>),
-    /// Something that each thread of the node has to do for itself.
+    /// A callback to run once on each node thread.
     Chore(fn()),
-    /// Finish what is running and end.
+    /// Finish the running jobs and stop.
     Stop,
 }

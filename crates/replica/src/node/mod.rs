@@ -1,7 +1,15 @@
-//! The node: protocol, log and database, and the [`Handle`] that the HTTP service uses.
+//! The node: Raft, log and database, and the [`Handle`] that the service layer uses.
 //!
-//! `core` makes all decisions and knows nothing about threads, `threads` runs it, and [`open()`]
-//! makes the files consistent before either starts. Start reading at `core/mod.rs`.
+//! | module | role |
+//! |---|---|
+//! | `handle` | async requests from clients and peers |
+//! | `runtime` | threads, ticks and metrics around the core |
+//! | `core` | all decisions, deterministic and without threads; start reading here |
+//! | `watch` | delivers applied changes to watches |
+//! | `bootstrap` | creates or joins a cluster before the first start |
+//! | `offline` | tools for the files of a stopped node |
+//!
+//! [`open()`] makes the files consistent before the core starts.
 
 mod backlog;
 pub mod backup;
@@ -107,9 +115,6 @@ pub struct Node {
 
 impl Node {
     /// Opens the files of a node and starts it. Call it inside a tokio runtime.
-    ///
-    /// # Errors
-    /// Those of the store.
     pub fn start(config: &Config, metrics: &'static Metrics) -> Result<Self, StoreError> {
         name_faults();
         let observer = Arc::new(FileObserver(metrics));
@@ -220,13 +225,12 @@ impl Node {
         Ok(Self { handle, thread, fatal, _locks: locks })
     }
 
-    /// The handle for the HTTP service.
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Waits until the node cannot go on. Then the process must end at once.
+    /// Waits for a fatal error, after which the process must exit immediately.
     pub async fn failed(&mut self) -> Fatal {
         match self.fatal.recv().await {
             Some(fatal) => fatal,
@@ -254,7 +258,7 @@ impl Node {
     }
 }
 
-/// Reports at intervals how much of the mapped files is in memory. The question may be slow, so it
+/// Periodically records the resident size of the mapped files. The system call may be slow, so it
 /// runs on a blocking thread.
 fn report_resident_bytes(
     runtime: &tokio::runtime::Handle,

@@ -9,7 +9,7 @@
 //! | a pending install, and an older database | crash before the rename | drop the pending install |
 //! | the database is ahead of the log, or on another branch | the log lost durable entries | continue after the database, and note the loss (amnesia) |
 //! | the log begins after the database | the database lost durable entries | wait for a snapshot |
-//! | the database is damaged | | move it away, which leads to one of the cases above |
+//! | the database is corrupt | | move it away, which leads to one of the cases above |
 //!
 //! The last three need other nodes that have what was lost. A single node refuses to start in these
 //! cases, unless its log still reaches back to the first entry.
@@ -41,15 +41,12 @@ pub struct OpenOptions {
     /// The members of a new cluster.
     pub members: BTreeMap<NodeId, String>,
     /// The members that a running cluster sent when this node joined it; `None` if this node
-    /// founded its cluster.
+    /// bootstrapped its cluster.
     pub joined: Option<Membership>,
-    /// Settings of the log.
     pub log: LogOptions,
-    /// Settings of the database.
     pub db: DbOptions,
-    /// Settings of the protocol.
     pub raft: Config,
-    /// The newest rules that this program knows. The simulator also runs older programs.
+    /// The newest rules that this binary knows. The simulator also runs older binaries.
     pub rules: Rules,
 }
 
@@ -60,20 +57,17 @@ pub struct Parts {
     pub us: Address,
     /// The protocol with its restored state.
     pub raft: Raft,
-    /// The log.
     pub log: Log,
-    /// The database.
     pub db: Db,
-    /// The disk with both of them.
     pub disk: Arc<dyn Disk>,
-    /// What was wrong with the database, if it was damaged and is being rebuilt.
+    /// What was wrong with the database, if it was corrupt and is being rebuilt.
     pub lost: Option<String>,
 }
 
 /// Opens the files of a node.
 ///
 /// # Errors
-/// Those of the store. `Foreign`: the files belong to another node. `Corrupt`: they are damaged, or
+/// Those of the store. `Foreign`: the files belong to another node. `Corrupt`: they are corrupt, or
 /// log and database contradict each other.
 pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recovered), StoreError> {
     let OpenOptions { fresh, members, joined, log, db, mut raft, rules } = options;
@@ -113,7 +107,7 @@ pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recover
         .map(|(index, payload)| Some((*index, wire::decode_membership(payload).ok()?)))
         .collect::<Option<Vec<_>>>()
         .ok_or_else(|| corrupt(&log_dir, "holds a configuration that cannot be read"))?;
-    // Damaged entries must be fetched from other nodes before anything from them on counts as
+    // Corrupt entries must be fetched from other nodes before anything from them on counts as
     // committed.
     let whole = recovered.damaged.first().map_or(recovered.last.index, |(first, _)| first.prev());
     let Identity { cluster, node, incarnation } = recovered.identity;
@@ -136,8 +130,8 @@ pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recover
 
 /// The members as of some entry, and the index of that entry. Normally the database names them. A
 /// new database, made in place of a lost one, does not. Then they come from the log if it reaches
-/// back to the first entry, and otherwise from the note beside term and vote. The founders in the
-/// settings may have been replaced long ago.
+/// back to the first entry, and otherwise from the hard state. The initial members in the settings
+/// may have been replaced long ago.
 fn base_members(
     log: &Log,
     recovered: &Recovered,
@@ -153,7 +147,7 @@ fn base_members(
     }
 }
 
-/// Refuses files that need newer rules than this program knows. It would compute another state from
+/// Rejects files that need newer rules than this binary knows. It would compute another state from
 /// the same entries.
 pub(super) fn refuse_newer(
     asked: Rules,
@@ -167,7 +161,7 @@ pub(super) fn refuse_newer(
     Err(StoreError::Outdated { what: what.to_string(), why })
 }
 
-/// Opens the database. A damaged one is moved away if its content is available elsewhere: on other
+/// Opens the database. A corrupt one is moved away if its content is available elsewhere: on other
 /// nodes, or in a log that reaches back to the first entry.
 fn open_db(
     disk: &Arc<dyn Disk>,

@@ -14,7 +14,7 @@ use super::open::{OpenOptions, node_ids};
 use super::random::{chance, draw_cluster};
 use settings::Config;
 
-/// How long the log keeps entries for a member that gets a snapshot and does not answer.
+/// How long the log retains entries for an unresponsive snapshot receiver.
 const SHIPMENT_PATIENCE: Duration = Duration::from_mins(5);
 
 /// Bytes of changes in memory after which a checkpoint of a small store is due.
@@ -82,7 +82,7 @@ pub(super) fn db_options(config: &Config) -> DbOptions {
     }
 }
 
-/// On a full disk the database file grows into the reserve, and must leave room there for the log.
+/// On a full disk the database file grows into the reserve, and must leave space there for the log.
 pub(super) fn grow_step_within(reserve: &Reserve) -> u64 {
     reserve.bytes().map_or(DB_GROW, |bytes| (bytes / 2).min(DB_GROW))
 }

@@ -1,5 +1,4 @@
-//! Handles the packets that peers send to the `/v1/raft/*` routes. `snapshot_place.rs` handles their
-//! snapshots.
+//! Handles the packets that peers send to `/v1/raft/*`. Snapshots are in `snapshot_receiver.rs`.
 
 use std::pin::pin;
 
@@ -41,9 +40,6 @@ impl Handle {
     /// Handles `POST /v1/raft/append`, a stream of packets (appends, heartbeats and their replies).
     /// It lasts until the peer ends it or this node stops. An idle peer sends nothing, so only the
     /// kernel's probes end the stream of a machine that is gone. Nothing waits for that.
-    ///
-    /// # Errors
-    /// See [`PeerError`].
     pub async fn peer_stream(
         &self,
         mut body: BodyDataStream,
@@ -64,7 +60,7 @@ impl Handle {
                     return Err(PeerError::Malformed("it ended within a packet".into()));
                 }
                 None => {
-                    // A process that dies does not end its streams.
+                    // The stream ended cleanly, so the peer has not crashed.
                     probe.from = None;
                     return Ok(());
                 }
@@ -73,8 +69,7 @@ impl Handle {
             buffer.extend_from_slice(&chunk);
             while let Some(packet) = self.decode(&mut buffer)? {
                 probe.from = Some(packet.from);
-                // The headers of the request count only after a packet was addressed to this
-                // cluster and this node.
+                // Trust the request headers only after a packet addressed to this cluster and node.
                 if let Some(sender) = sender.take() {
                     self.note_sender(&packet, sender).await?;
                 }
@@ -86,9 +81,6 @@ impl Handle {
     /// Handles `POST /v1/raft/vote`, one message of an election. Returns `true` if the cluster does
     /// not know the sender. The message is handled all the same, because the sender may know a
     /// newer membership.
-    ///
-    /// # Errors
-    /// See [`PeerError`].
     pub async fn peer_vote(&self, body: Bytes, sender: Sender) -> Result<bool, PeerError> {
         let mut buffer = BytesMut::from(&body[..]);
         let packet = self
@@ -120,8 +112,8 @@ impl Handle {
         Ok(is_unknown_sender)
     }
 
-    /// Takes one packet from the buffer. A packet for another cluster shows that its sender takes
-    /// this node for a member of that cluster.
+    /// Decodes one packet. A packet for another cluster means that its sender considers this node a
+    /// member of that cluster.
     fn decode(&self, buffer: &mut BytesMut) -> Result<Option<wire::Packet>, WireError> {
         let us = self.shared.us;
         let decoded = wire::decode(us, buffer);
@@ -137,7 +129,7 @@ impl Handle {
         decoded
     }
 
-    /// Notes what a peer says about itself: its version and its address.
+    /// Records what a peer says about itself: its version and its address.
     async fn note_sender(&self, packet: &wire::Packet, sender: Sender) -> Result<(), PeerError> {
         let (from, incarnation, url) = (packet.from, packet.incarnation, sender.url.clone());
         self.shared.peers.learn(from, sender);

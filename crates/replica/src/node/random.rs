@@ -1,6 +1,6 @@
-//! The node's only source of randomness, for the ids of clusters, data folders and leases.
+//! The node's only source of randomness, for the ids of clusters, data directories and leases.
 
-/// A random id for a cluster that one node founds alone.
+/// A random id for a cluster that one node bootstraps alone.
 pub(super) fn draw_cluster() -> u128 {
     u128::from(chance()) << 64 | u128::from(chance())
 }

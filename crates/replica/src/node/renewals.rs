@@ -1,8 +1,8 @@
 //! Collects renewals of leases, so that the log gets one entry for many of them.
 //!
-//! The leader writes a renewal at once. Those that arrive while that entry is in flight share the next
-//! one, which names each lease once. Each client is answered when the entry with its renewal was
-//! applied. So no renewal is lost with the leader.
+//! The leader writes a renewal at once. Those that arrive while that entry is in flight share the
+//! next one, which names each lease once. Each client is answered when the entry with its renewal
+//! was applied. So no renewal is lost with the leader.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ use crate::tasks;
 use raft::types::NodeId;
 use state::{Applied, Command, Request};
 
-/// Most leases in one entry.
+/// Maximum number of leases in one entry.
 pub const RENEWALS_MAX: usize = 4096;
 
 /// The leases that one entry renews for several requests.
@@ -35,7 +35,6 @@ impl RenewalBatch {
         fits
     }
 
-    /// The command of the entry.
     #[must_use]
     pub fn command(&self) -> Command {
         Command::KeepAlive { ids: self.0.iter().copied().collect() }
@@ -52,7 +51,6 @@ impl RenewalBatch {
     }
 }
 
-/// The outcome of a proposal on this node.
 type Outcome = Result<Proposed, WriteError>;
 
 /// Renewals that wait for the next entry.
@@ -62,7 +60,7 @@ pub(super) struct Renewals(Mutex<Queue>);
 #[derive(Debug, Default)]
 struct Queue {
     waiting: VecDeque<Renewal>,
-    /// A task is writing renewals, and will look here again.
+    /// A task is proposing renewals and will check the queue again.
     is_served: bool,
 }
 
@@ -98,8 +96,8 @@ impl Renewals {
 const NO_LEASE: u64 = 0;
 
 impl Handle {
-    /// The leases to renew, if the request does nothing else. The entry has no owner, so leases of
-    /// others are left out here.
+    /// The leases to renew, if the request is a plain renewal. A batched entry has no owner, so
+    /// leases of other owners are masked here.
     pub(super) fn renewed_by(&self, request: &Request) -> Option<Vec<u64>> {
         let Request { once: None, fence: None, command: Command::KeepAlive { ids }, owner, .. } =
             request
@@ -115,7 +113,7 @@ impl Handle {
     pub(super) async fn renew(&self, ids: Vec<u64>, deadline: Instant) -> Outcome {
         let (reply, outcome) = oneshot::channel();
         if self.shared.renewals.add(Renewal { ids, deadline, reply }) {
-            // A task of its own, because the client may close the connection.
+            // Use a separate task, because this future is dropped if the client disconnects.
             tasks::spawn(self.clone().write_renewals());
         }
         match timeout_at(deadline, outcome).await {
@@ -144,8 +142,8 @@ impl Handle {
         }
     }
 
-    /// Waits for a forwarded renewal. `None`: its outcome is unknown, or another node leads by now. It
-    /// may be applied twice, so the caller sends it again.
+    /// Waits for a forwarded renewal. Returns `None` if its outcome is unknown or the leader has
+    /// changed. Renewals are safe to apply twice, so the caller retries.
     pub(super) async fn unless_lost(
         &self,
         forward: impl Future<Output = Result<Reply, ForwardError>>,

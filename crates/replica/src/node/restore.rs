@@ -8,8 +8,8 @@
 //! can represent these numbers exactly.
 //!
 //! Nodes that are restored for one cluster agree on its id and beginning when they first start, as
-//! founders do (`founding/restored.rs`). The files that are made here can be used by a single node
-//! as they are.
+//! in any bootstrap (`bootstrap/restored.rs`). The files that are made here can be used by a single
+//! node as they are.
 //!
 //! As for an import, everything is made beside the configured files, and renamed when all of it is
 //! durable: the database first and `hard.state` last.
@@ -37,7 +37,6 @@ use store::{
 /// The name of the files until they are complete.
 const DRAFT: &str = "restoring";
 
-/// The result of a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct Restored {
     /// Number of keys in the store.
@@ -55,7 +54,6 @@ pub struct Restored {
 /// Why nothing was restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The backup cannot be read.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The backup does not fit these settings.
@@ -80,7 +78,7 @@ pub fn leftovers(config: &Config) -> (PathBuf, PathBuf) {
     (files.draft_log, files.draft_db)
 }
 
-/// Where the new cluster begins.
+/// The identity and initial log position of the new cluster.
 pub(super) struct Beginning {
     pub(super) identity: Identity,
     pub(super) base: LogId,
@@ -120,8 +118,8 @@ pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored,
     let was = reader.description().revision;
     let keys = rebase(&disk, db, &beginning)?;
     make_log(&disk, log, &beginning)?;
-    // The note must exist before the data. Without it, the data would look like that of a running
-    // cluster.
+    // The marker file must exist before the data. Without it, the data would look like that of a
+    // running cluster.
     founder(config, reader.description(), &beginning).save(config)?;
     files.publish(&*disk)?;
     Ok(Restored {
@@ -135,9 +133,6 @@ pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored,
 
 /// Checks everything about a backup that [`restore`] checks, by writing its database to the file
 /// `scratch`. The caller removes that file.
-///
-/// # Errors
-/// See [`RestoreError`].
 pub fn verify(
     reader: &mut BackupReader<impl Read>,
     scratch: &Path,
@@ -150,7 +145,7 @@ pub fn verify(
     rebase(&disk, options, &beginning).map(drop).map_err(|error| its_fault(reader.at(), error))
 }
 
-/// What the node tells the others when it first starts.
+/// The bootstrap state for the node's first start.
 fn founder(config: &Config, old: &Description, beginning: &Beginning) -> Founder {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     hash.update(&old.cluster.to_le_bytes());
@@ -230,7 +225,7 @@ fn receive(
     Ok(())
 }
 
-/// Attributes damage that is found while the database is made to the backup.
+/// Reports corruption found during the restore as an error in the backup.
 fn its_fault(at: u64, error: StoreError) -> RestoreError {
     match error {
         StoreError::Corrupt { what, why, .. } => {

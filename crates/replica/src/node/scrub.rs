@@ -30,9 +30,9 @@ pub struct Scrubbed {
     pub log_bytes: u64,
     /// Bytes of the database that were read.
     pub db_bytes: u64,
-    /// Some of it may have come from the page cache, because the file system cannot read past it.
+    /// Some data may have come from the page cache, because the file system cannot bypass it.
     pub cached: bool,
-    /// Everything that contradicts its checksum.
+    /// All checksum mismatches.
     pub findings: Vec<Finding>,
 }
 
@@ -41,9 +41,8 @@ pub struct Scrubbed {
 pub enum ScrubError {
     /// Another pass is running.
     Busy,
-    /// The disk could not be read, for another reason than damaged data.
+    /// The disk could not be read, for another reason than corrupt data.
     Failed(String),
-    /// The node is stopping.
     Stopping,
 }
 
@@ -56,7 +55,6 @@ pub(super) enum ScrubRequest {
     Run(ScrubReply),
     /// Read these files.
     Read(Box<Scrub>),
-    /// End the thread.
     End,
 }
 

@@ -1,8 +1,9 @@
-//! Receives snapshots from leaders, in one file, so one at a time.
+//! Receives snapshots from leaders, one at a time, because they share one file.
 //!
-//! A sender can vanish without a word, when its machine loses power or its process hangs. Then the
-//! next leader has to send its own snapshot, and perhaps nothing can be written before this node has
-//! it. So a transfer ends if nothing arrives for a while, and at once for a leader of a newer term.
+//! A sender can disappear without closing its connection, after a power loss or a hang. The next
+//! leader must then send its own snapshot, and may lack a quorum until this node has it. So a
+//! transfer is aborted after an idle timeout, or immediately when a leader with a newer term starts
+//! one.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,16 +28,15 @@ use store::{DbState, Throttle};
 
 /// Chunks of a snapshot that wait for the disk.
 const AHEAD: usize = 4;
-/// How long a sender may send nothing. It sends again what is missing then.
+/// Idle timeout of a transfer. The sender then resumes with the missing chunks.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// How long a transfer that was told to end may take for it. The disk may be busy with a chunk.
+/// How long an aborted transfer may take to release the file. It may still be writing a chunk.
 const YIELD_MAX: Duration = Duration::from_secs(5);
 
-/// The place for received snapshots.
 #[derive(Debug)]
 pub(super) struct SnapshotPlace {
     file: Arc<tokio::sync::Mutex<SnapshotFile>>,
-    /// The last transfer that had the file.
+    /// The last transfer that locked the file.
     last: Mutex<Option<Transfer>>,
 }
 
@@ -44,12 +44,11 @@ pub(super) struct SnapshotPlace {
 #[derive(Debug)]
 struct SnapshotFile {
     path: PathBuf,
-    /// What had arrived when the connection broke.
+    /// The partial snapshot of an interrupted transfer.
     kept: Option<Incoming>,
-    /// The disk had no room for the last snapshot. A sender that lost the connection before it read
-    /// this answer asks again.
+    /// The last snapshot ran out of disk space. Kept for a sender that lost the connection before
+    /// reading that response.
     is_full: bool,
-    /// The pace at which it is written.
     pace: Arc<dyn Throttle>,
 }
 
@@ -61,14 +60,14 @@ struct Transfer {
 }
 
 impl SnapshotPlace {
-    /// A place for one snapshot at a time, in the file `path`.
     pub(super) fn new(path: PathBuf, pace: &Arc<DiskPace>) -> Self {
         let pace = Arc::new(ReceivePace(Arc::clone(pace)));
         let file = SnapshotFile { path, kept: None, is_full: false, pace };
         Self { file: Arc::new(tokio::sync::Mutex::new(file)), last: Mutex::default() }
     }
 
-    /// Locks the file. If another transfer has it and `supersedes` says so, that transfer ends.
+    /// Locks the file. Aborts the transfer that holds it if `supersedes` returns `true` for its
+    /// header.
     async fn lock(
         &self,
         supersedes: impl Fn(&SnapshotHead) -> bool,
@@ -90,12 +89,11 @@ impl SnapshotPlace {
         timeout(YIELD_MAX, Arc::clone(&self.file).lock_owned()).await.map_err(|_| busy())
     }
 
-    /// Is a snapshot under way?
     pub(super) fn is_receiving(&self) -> bool {
         self.file.try_lock().is_err()
     }
 
-    /// Notes who has the file now. The receiver says when the transfer has to end.
+    /// Registers the transfer that holds the file, and returns its abort signal.
     fn begin(&self, head: SnapshotHead) -> watch::Receiver<bool> {
         let (end, ended) = watch::channel(false);
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(Transfer { head, end });
@@ -106,9 +104,6 @@ impl SnapshotPlace {
 impl Handle {
     /// Handles `POST /v1/raft/snapshot`: a whole snapshot or, with `resume`, the missing rest of
     /// one whose connection broke. Returns the last entry in it once it is installed.
-    ///
-    /// # Errors
-    /// See [`PeerError`].
     pub async fn peer_snapshot(
         &self,
         mut body: BodyDataStream,
@@ -143,7 +138,7 @@ impl Handle {
                     if file.is_full {
                         this.shared.pace.snapshot(false);
                     }
-                    // The log needs the room that is left.
+                    // Free the space for the log.
                     discard(&*this.shared.disk, &file.path).map_err(IncomingError::Store)?;
                     return Err(why);
                 }
@@ -160,13 +155,10 @@ impl Handle {
 
     /// Handles `POST /v1/raft/snapshot?ask=true`: returns how many chunks this node has kept of the
     /// snapshot with this header.
-    ///
-    /// # Errors
-    /// See [`PeerError`].
     pub async fn peer_snapshot_kept(&self, head: &[u8]) -> Result<Bytes, PeerError> {
         let us = self.shared.us;
         let asked = split_head(us, &mut BytesMut::from(head))?;
-        // Who asks has lost the connection, which may still look open from here.
+        // The sender has lost its connection, although it may still look open on this side.
         let file = self.shared.snapshots.lock(|same| Some(same) == asked.as_ref()).await?;
         if file.is_full {
             return Err(PeerError::NoRoom);
@@ -175,7 +167,7 @@ impl Handle {
         Ok(Bytes::copy_from_slice(&kept.to_le_bytes()))
     }
 
-    /// Waits until the node has installed a database, or does not want it.
+    /// Waits until the core has installed or rejected a database.
     pub(super) async fn install(
         &self,
         (from, term, meta, state, path): (NodeId, Term, SnapshotMeta, DbState, PathBuf),

@@ -25,7 +25,6 @@ pub enum RoleName {
     Follower,
     /// Campaigns for leadership, or asks whether it should.
     Candidate,
-    /// Leads the cluster.
     Leader,
     /// Receives the log and does not vote.
     Learner,
@@ -45,9 +44,7 @@ impl From<RoleName> for api::answers::Role {
 /// One member, as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MemberStatus {
-    /// Its id.
     pub id: u64,
-    /// Its address.
     pub url: String,
     /// Whether it votes. Learners do not.
     pub voter: bool,
@@ -55,7 +52,7 @@ pub struct MemberStatus {
     pub leader: bool,
     /// Whether it is this node.
     pub is_self: bool,
-    /// The incarnation of its data folder in hexadecimal; `None` if not known yet.
+    /// The incarnation of its data directory in hexadecimal; `None` if not known yet.
     pub incarnation: Option<String>,
     /// The last entry known to be on its disk. Only the leader knows it.
     pub match_index: Option<u64>,
@@ -65,11 +62,11 @@ pub struct MemberStatus {
     pub lag: Option<u64>,
     /// Milliseconds since its last message; `None` if not known.
     pub last_contact_ms: Option<u64>,
-    /// The version of its program; `None` before its first message to this node.
+    /// The version of its binary; `None` before its first message to this node.
     pub version: Option<String>,
-    /// The newest rules that its program knows; `None` before its first message to this node.
+    /// The newest rules that its binary knows; `None` before its first message to this node.
     pub knows_rules: Option<u8>,
-    /// What it waits for before it gets its vote.
+    /// What blocks its promotion to voter.
     pub waits_for: Option<WaitsFor>,
 }
 
@@ -77,19 +74,16 @@ pub struct MemberStatus {
 /// is activity, and every few ticks otherwise.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
-    /// This node's id.
     pub id: u64,
     /// The cluster's id in hexadecimal.
     pub cluster_id: String,
-    /// Its role.
     pub role: RoleName,
-    /// Its term.
     pub term: u64,
     /// The node that it voted for in that term.
     pub voted_for: Option<u64>,
     /// The leader, if this node knows one.
     pub leader: Option<u64>,
-    /// Since when it knows none.
+    /// Since when this node has known no leader.
     pub leaderless_since: Option<Instant>,
     /// Last entry known to be committed.
     pub commit_index: u64,
@@ -109,13 +103,12 @@ pub struct Status {
     pub db_live_bytes: u64,
     /// Keys stored.
     pub keys: u64,
-    /// Problems that an operator should know: `no-space`, `disk-damage` and so on.
     pub alarms: Vec<String>,
     /// Whether it knows a leader and applies what is committed soon enough to serve clients.
     pub caught_up: bool,
     /// Milliseconds since it started.
     pub uptime_ms: u64,
-    /// Whether a change of the membership is between its two steps.
+    /// Whether the cluster is in a joint configuration.
     pub joint: bool,
     /// The rules that apply to the next entry.
     pub rules: u8,
@@ -123,17 +116,16 @@ pub struct Status {
     pub upgrade_held: bool,
     /// Committed entries that the cluster has replaced, by the member that still has them.
     pub replaced: Vec<super::messages::Replaced>,
-    /// All members.
     pub members: Vec<MemberStatus>,
-    /// Members that this node should hear, and does not.
+    /// Members that this node cannot reach.
     pub silent: Vec<u64>,
     /// When this status was made.
     made_at: Option<Instant>,
 }
 
 impl Status {
-    /// The status as it is now. While a node applies one entry, it makes no new status. So if the
-    /// last one is old, applying has fallen behind.
+    /// Adds the apply-lag alarm to a stale status. The node publishes no status while it applies an
+    /// entry, so a stale one means that applying has fallen behind.
     pub(super) fn now(self: Arc<Self>) -> Arc<Self> {
         let is_old = self.made_at.is_some_and(|made_at| made_at.elapsed() >= APPLY_LAG_MAX);
         let alarm = "apply-lag".to_owned();
@@ -359,7 +351,6 @@ impl MetricsRecorder {
         }
     }
 
-    /// Records how long a checkpoint took.
     pub(super) fn checkpoint(&self, micros: u64) {
         self.metrics.db_checkpoint_duration.record(Duration::from_micros(micros).as_secs_f64());
     }
@@ -376,7 +367,6 @@ impl MetricsRecorder {
         &self.metrics.snapshots.resumes
     }
 
-    /// Makes a new status.
     pub(super) fn status<W>(&self, core: &Core<W>, peers: &Peers, now_us: u64) -> Status {
         let raft = core.raft();
         let snapshot = core.published().snapshot();

@@ -5,15 +5,15 @@
 //! | `node` | the long steps of the core, and what callers leave to it | callers have requests to serve |
 //! | `sync` | runs sync jobs, one at a time | a slow disk must not delay heartbeats |
 //! | `checkpoint` | runs checkpoint jobs | they take longer than a sync |
-//! | `compact` | makes spare segments, compacts the database, drops large objects | checkpoints must go on meanwhile, or memory would fill |
-//! | `scrub` | reads the disk for damage | it takes hours |
+//! | `compact` | makes spare segments, defragments the database, drops large objects | checkpoints must go on meanwhile, or memory would fill |
+//! | `scrub` | reads the disk for corruption | it takes hours |
 //! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
 //! | `clients` | connections of clients | |
 //!
 //! Any thread that submits a task may run a step of the node (see `executor.rs`), but only one
 //! thread at a time. A step takes the tasks from the inbox, passes them to the core and starts the
 //! actions that the core returns. It waits for none of them. The inbox is bounded: when it is full,
-//! requests of clients are refused and the streams of peers wait.
+//! requests of clients are rejected and the streams of peers wait.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,10 +46,9 @@ const STEP_TASKS: usize = 1024;
 /// them.
 const CALLER_APPLIES: u64 = 64;
 
-/// Why a node cannot go on. The process must end without acknowledging anything else.
+/// A fatal error. The process must exit without acknowledging anything else.
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
-    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A thread of the node found a broken invariant.
@@ -101,7 +100,7 @@ pub(super) struct Context {
     pub(super) status: watch::Sender<Arc<Status>>,
     pub(super) term: Arc<AtomicU64>,
     pub(super) unavailable: watch::Sender<Option<Unavailable>>,
-    /// The newest entry that readers find applied.
+    /// The last applied index that is visible to readers.
     pub(super) applied: watch::Sender<u64>,
     pub(super) peers: Peers,
     pub(super) runtime: tokio::runtime::Handle,
@@ -115,7 +114,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// Starts a scrub at once, because a peer found damage in data from this node's disk.
+    /// Starts a scrub at once, because a peer found corruption in data from this node's disk.
     fn request_scrub(scrubs: &std_mpsc::Sender<ScrubRequest>, scrubbing: &AtomicBool) {
         if !scrubbing.swap(true, Ordering::AcqRel) {
             let (unused, _) = tokio::sync::oneshot::channel();
@@ -164,7 +163,6 @@ pub(super) fn start(
     })
 }
 
-/// What a worker thread is given.
 enum Work<J> {
     Job(J),
     /// See [`Task::Chore`].
@@ -174,7 +172,7 @@ enum Work<J> {
 /// The sending end of a worker's queue.
 type Worker<J> = std_mpsc::Sender<Work<J>>;
 
-/// A queue for a worker. Its receiving end yields the jobs, and calls the chores between them.
+/// Creates a worker's queue. The iterator yields jobs and runs thread hooks between them.
 fn queue<J>() -> (Worker<J>, impl Iterator<Item = J>) {
     let (worker, queue) = std_mpsc::channel();
     let jobs = queue.into_iter().filter_map(|work| match work {
@@ -219,7 +217,7 @@ fn spawn_checkpoint(
             let done = match job.run_paced(&pace) {
                 Ok(done) => done
                     .map_or(Event::CheckpointGivenUp, |done| Event::Checkpointed(Box::new(done))),
-                // Damage is not fatal here: the core can rebuild the database from other nodes.
+                // Corruption is not fatal here: the core can rebuild the database from other nodes.
                 Err(error @ StoreError::Corrupt { .. }) => Event::CheckpointFailed(error),
                 Err(error) => return Err(error),
             };
@@ -275,7 +273,7 @@ pub(super) struct NodeLoop {
     checkpoints: Worker<CheckpointJob>,
     checkpoint_pace: Arc<CheckpointPace>,
     compactions: Worker<BackgroundJob>,
-    /// A chore that the node's own thread has still to call.
+    /// A hook that the node thread has yet to run.
     chore: Option<fn()>,
     /// The members that packets can go to, and their addresses.
     members: BTreeMap<NodeId, String>,
@@ -411,7 +409,7 @@ impl NodeLoop {
         Ok(remaining)
     }
 
-    /// Tells the other threads whether the log has room, and whether this node leads without any.
+    /// Publishes the log's disk space state to the other threads.
     fn note_room(&self) {
         let pace = &self.context.pace;
         pace.spare(!self.core.log().lacks_spare());
@@ -422,9 +420,9 @@ impl NodeLoop {
     /// Passes the tasks of one step to the core, in this order:
     ///
     /// 1. Messages of peers, so that after a pause of this process the core sees the leader's
-    ///    heartbeats before its election time-out expires.
-    /// 2. The last tick. If several ticks have elapsed, the others are known to lead to nothing, so
-    ///    they come before everything else.
+    ///    heartbeats before its election timeout expires.
+    /// 2. The last tick. If several ticks have elapsed, the others are known to be no-ops, so they
+    ///    come before everything else.
     /// 3. Requests of clients, all proposals as one batch.
     ///
     /// Returns whether the node must stop.

@@ -1,8 +1,7 @@
-//! How checkpoints and compactions leave time for the log's syncs, and how they wait when the disk
-//! is full.
+//! Throttles checkpoints and defragmentation in favour of log syncs, and handles a full disk.
 //!
-//! A file keeps some room for that time (`store::Reserve`). Whoever finds the disk full gives it
-//! up. From then on clients may only write what takes no room, until the file can be made again.
+//! A reserve file (`store::Reserve`) sets space aside. The first writer that finds the disk full
+//! releases it. Writes that need more space are then rejected until the reserve can be recreated.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -16,22 +15,23 @@ use store::{Reserve, Throttle};
 
 /// How long the log counts as busy after a sync.
 const BUSY: Duration = Duration::from_millis(100);
-/// A job writes so many times the bytes of the log's last batch between two syncs of its own. Short
-/// batches mean that clients do not queue, so they would notice a long sync. Long ones mean a high
-/// load or a slow disk, and then fewer syncs matter more.
+/// A background job syncs after this multiple of the log's last batch size. Small batches mean that
+/// clients are not queueing and would notice a long sync. Large batches mean high load or a slow
+/// disk, where fewer syncs matter more.
 const BATCHES: u64 = 64;
 /// The fewest bytes between two syncs.
 const SYNC_EVERY_MIN: u64 = SYNC_EVERY / 4;
-/// The longest rest.
+/// Maximum pause between the writes of a background job.
 const REST_MAX: Duration = Duration::from_millis(100);
 /// How often a writer tries again when the disk is full.
 const RETRY: Duration = Duration::from_millis(500);
-/// How often the node looks whether the disk has room for the reserve again.
+/// Interval between attempts to recreate the reserve.
 const LOOK: Duration = Duration::from_secs(1);
-/// A database file with 1/`FREE_PART` of free pages takes new keys although it cannot grow.
+/// A database file that cannot grow still accepts new keys while 1/`FREE_PART` of its pages are
+/// free.
 const FREE_PART: u64 = 4;
 
-/// What the threads of a node know about each other's use of the disk.
+/// Disk activity and free space, shared by the node's threads.
 #[derive(Debug)]
 pub(super) struct DiskPace {
     start: Instant,
@@ -41,16 +41,16 @@ pub(super) struct DiskPace {
     log_synced_bytes: AtomicU64,
     /// A checkpoint is waiting for disk space.
     no_space: AtomicBool,
-    /// There was no room to prepare the next segment of the log.
+    /// There was no space to prepare the next segment of the log.
     no_spare: AtomicBool,
-    /// There was no room for a snapshot that the leader sent.
+    /// There was no space for a snapshot that the leader sent.
     no_snapshot: AtomicBool,
-    /// There was no room to continue the log at all.
+    /// There was no space to continue the log at all.
     no_segment: AtomicBool,
     reserve: Option<Reserve>,
-    /// The reserve occupies its room.
+    /// The reserve file is allocated.
     has_reserve: AtomicBool,
-    /// The reserve was given up, or there was no room for it.
+    /// The reserve was released or could not be allocated.
     no_reserve: AtomicBool,
     /// This node leads although its disk is full, because no other node can take over.
     must_lead: AtomicBool,
@@ -77,7 +77,7 @@ impl DiskPace {
         }
     }
 
-    /// Notes that so many bytes of the log were synced just now.
+    /// Records a completed log sync.
     pub(super) fn log_synced(&self, bytes: u64) {
         self.log_synced_bytes.store(bytes, Ordering::Relaxed);
         let us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -96,7 +96,7 @@ impl DiskPace {
         all.iter().any(|lacks| lacks.load(Ordering::Relaxed))
     }
 
-    /// Notes whether there was room for a snapshot, or that none is needed any more.
+    /// Records whether there was space for a snapshot, or that none is needed any more.
     pub(super) fn snapshot(&self, has_room: bool) {
         note(
             &self.no_snapshot,
@@ -106,31 +106,31 @@ impl DiskPace {
         );
     }
 
-    /// Does something wait for room although the reserve is used up? Then not even a deletion can
+    /// Whether a writer is blocked even though the reserve is used up. Then not even a deletion can
     /// be made durable.
     pub(super) fn is_exhausted(&self) -> bool {
         self.no_space.load(Ordering::Relaxed) || self.no_segment.load(Ordering::Relaxed)
     }
 
-    /// Must this node refuse writes that need room? `size` and `live` are the bytes of the database
-    /// file and those in use: free pages in the file are as good as room on the disk.
+    /// Whether to reject writes that need space. `size` and `live` are the database file's total
+    /// and used bytes, because its free pages count as free space.
     pub(super) fn refuses_growth(&self, size: u64, live: u64) -> bool {
         let has_pages = size.saturating_sub(live) >= size / FREE_PART;
         let lacks_pages = self.no_reserve.load(Ordering::Relaxed) && !has_pages;
         lacks_pages || self.no_spare.load(Ordering::Relaxed) || self.is_exhausted()
     }
 
-    /// Does this node lead although its disk is full? Until then another node may take over.
+    /// Whether this node remains leader with a full disk. While false, another node may still take
+    /// over.
     pub(super) fn must_lead(&self) -> bool {
         self.must_lead.load(Ordering::Relaxed)
     }
 
-    /// Notes whether this node has to lead although its disk is full.
     pub(super) fn lead_although_full(&self, must: bool) {
         self.must_lead.store(must, Ordering::Relaxed);
     }
 
-    /// Notes whether the log found room to continue. If not, it gets that of the reserve.
+    /// Records whether the log had space to continue. If not, releases the reserve.
     pub(super) fn segment(&self, is_made: bool) {
         note(
             &self.no_segment,
@@ -143,7 +143,7 @@ impl DiskPace {
         }
     }
 
-    /// Keeps the reserve, and makes it again when there is room. It runs until the node stops.
+    /// Recreates the reserve whenever it is missing and there is space. Runs until shutdown.
     pub(super) async fn keep_reserve(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
         let mut due = tokio::time::interval(LOOK);
         loop {
@@ -162,7 +162,7 @@ impl DiskPace {
 
     fn hold_reserve(&self) {
         let Some(reserve) = &self.reserve else { return };
-        // A checkpoint or the log that waits needs the room more.
+        // A blocked checkpoint or log write takes priority.
         let is_held = !self.is_exhausted()
             && reserve.hold().unwrap_or_else(|error| {
                 telemetry::log!(WARN, %error, "no room can be reserved for a full disk");
@@ -172,8 +172,8 @@ impl DiskPace {
         note(&self.no_reserve, is_held, "the disk has room again", "the disk is nearly full");
     }
 
-    /// Notes whether there was room for the next segment of the log. Without it, the log continues
-    /// in the open segment, and then in the room of the reserve.
+    /// Records whether there was space for the next segment of the log. Without it, the log
+    /// continues in the open segment, and then in the space of the reserve.
     pub(super) fn spare(&self, is_made: bool) {
         note(
             &self.no_spare,
@@ -183,13 +183,13 @@ impl DiskPace {
         );
     }
 
-    /// Ends all rests and waits, because the node stops.
+    /// Interrupts all sleeps for shutdown.
     pub(super) fn end(&self) {
         *self.ending.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.ended.notify_all();
     }
 
-    /// Sleeps, but not longer than the node runs. Returns `false` if the node stops.
+    /// Sleeps for `time`. Returns `false` early on shutdown.
     pub(super) fn sleep(&self, time: Duration) -> bool {
         let ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
         let slept = self.ended.wait_timeout_while(ending, time, |ending| !*ending);
@@ -197,7 +197,7 @@ impl DiskPace {
     }
 }
 
-/// Notes whether there is room for something. Only a change is logged.
+/// Updates an out-of-space flag and logs transitions.
 fn note(lacks: &AtomicBool, has_room: bool, again: &str, full: &str) {
     if lacks.swap(!has_room, Ordering::Relaxed) == has_room {
         if has_room {
@@ -208,7 +208,7 @@ fn note(lacks: &AtomicBool, has_room: bool, again: &str, full: &str) {
     }
 }
 
-/// Bytes between two syncs of a job, beside batches of the log with so many bytes.
+/// Bytes a background job writes between syncs, scaled to the log's batch size.
 fn piece_beside(batch: u64) -> u64 {
     let piece = batch.saturating_mul(BATCHES).clamp(SYNC_EVERY_MIN, SYNC_EVERY);
     piece - piece % SYNC_EVERY_MIN
@@ -232,7 +232,7 @@ impl Throttle for DiskPace {
 
     fn use_reserve(&self) -> bool {
         self.has_reserve.store(false, Ordering::Relaxed);
-        // Also if this process has not looked yet: an earlier one may have left it.
+        // Try even if this process has not allocated the reserve: an earlier one may have left it.
         let given_up = self.reserve.as_ref().map_or(Ok(false), Reserve::give_up);
         let given_up = given_up.unwrap_or_else(|error| {
             telemetry::log!(ERROR, %error, "the reserved room cannot be used");
@@ -266,8 +266,7 @@ impl Throttle for DiskPace {
     }
 }
 
-/// The pace of checkpoints. When clients will soon wait for one, its rests and short turns help
-/// nobody.
+/// Throttles checkpoints, unless one is so late that clients will soon block on it.
 #[derive(Debug)]
 pub(super) struct CheckpointPace {
     disk: Arc<DiskPace>,
@@ -280,7 +279,6 @@ impl CheckpointPace {
         Self { disk, is_late: AtomicBool::new(false) }
     }
 
-    /// Notes whether the running checkpoint is late.
     pub(super) fn set_late(&self, is_late: bool) {
         self.is_late.store(is_late, Ordering::Relaxed);
     }
@@ -318,9 +316,9 @@ impl Throttle for CheckpointPace {
     }
 }
 
-/// The pace at which a received snapshot is written. This node's log is idle meanwhile, but other
-/// programs may use the same disk, and a snapshot is less urgent than a write. On a full disk it
-/// gives up at once: the sender gets an error and tries again.
+/// Throttles the writing of a received snapshot. This node's log is idle meanwhile, but other
+/// processes may share the disk, and a snapshot is less urgent than a write. On a full disk the
+/// transfer fails immediately and the sender retries.
 #[derive(Debug)]
 pub(super) struct ReceivePace(pub(super) Arc<DiskPace>);
 
@@ -329,7 +327,7 @@ impl Throttle for ReceivePace {
         self.0.sleep(took.min(REST_MAX));
     }
 
-    /// Smaller pieces would leave the cluster without this copy for longer.
+    /// More frequent syncs would delay this replica's recovery.
     fn sync_every(&self) -> u64 {
         SYNC_EVERY
     }

@@ -1,13 +1,13 @@
 //! Decides how many ticks, the units of logical time, each step passes to the core.
 //!
-//! While a node is busy, its own thread wakes for every tick. While it is idle, most ticks would
-//! lead to nothing ([`super::core::Core::quiet_ticks`]). Waking a thread for each of them would
-//! cost more than everything else that an idle node does. So these ticks are passed together with
-//! the next one that matters, or with the tasks of a caller.
+//! While a node is busy, its own thread wakes for every tick. While it is idle, most ticks are
+//! no-ops ([`super::core::Core::quiet_ticks`]). Waking a thread for each of them would cost more
+//! than everything else that an idle node does. So these ticks are passed together with the next
+//! one that matters, or with the tasks of a caller.
 //!
 //! After a pause of the process (it was stopped, or the machine was busy), only the ticks that were
 //! planned are passed, however much time has elapsed. Other nodes may have sent messages in the
-//! meantime, and the core must see them before its time-outs expire.
+//! meantime, and the core must see them before its timeouts expire.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ pub(super) struct Ticks {
     unit: Duration,
     /// When the last tick that was passed was due.
     last: Instant,
-    /// How many of the next ticks may wait for the one after them.
+    /// How many upcoming ticks can be deferred and delivered with the following one.
     quiet: u32,
     /// When the node's own thread plans to wake.
     planned: Instant,
@@ -43,7 +43,7 @@ pub(super) struct Ticks {
 }
 
 impl Ticks {
-    /// The first tick is due at once: with it, a node that is alone begins to lead.
+    /// The first tick is due immediately, so that a single node becomes leader without delay.
     pub(super) fn new(unit: Duration, now: Instant) -> Self {
         Self {
             unit,
@@ -56,8 +56,8 @@ impl Ticks {
         }
     }
 
-    /// Returns how many ticks the step that begins now has to pass. All but the last were planned
-    /// to lead to nothing, so they can safely come before the messages of peers.
+    /// The number of ticks to deliver in this step. All but the last are known no-ops, so they can
+    /// safely precede the messages from peers.
     pub(super) fn take_elapsed(&mut self, now: Instant, runner: Runner) -> u32 {
         let elapsed = now.saturating_duration_since(self.last).as_nanos() / self.unit.as_nanos();
         if elapsed == 0 || (runner != Runner::NodeThread && self.quiet == 0) {
@@ -72,7 +72,7 @@ impl Ticks {
         passed
     }
 
-    /// Notes that a task arrived. Heartbeats, which are all that an idle cluster sends, are no
+    /// Records that a task arrived. Heartbeats, which are all that an idle cluster sends, are no
     /// activity.
     pub(super) fn note_task(&mut self, task: &Task) {
         let is_heartbeat = |packet: &Packet| match &packet.content {
@@ -87,7 +87,7 @@ impl Ticks {
         }
     }
 
-    /// Notes that something happened, so the node is not idle.
+    /// Records that something happened, so the node is not idle.
     pub(super) fn note_activity(&mut self) {
         self.calm = 0;
         self.status_outdated = true;
@@ -104,8 +104,8 @@ impl Ticks {
     }
 
     /// Plans the next wake-up at the end of a step, where `quiet` returns how many of the next
-    /// ticks would lead to nothing. Returns whether the node's own thread must be woken because it
-    /// has to run a step earlier than it planned.
+    /// ticks are no-ops. Returns whether the node's own thread must be woken because it has to run
+    /// a step earlier than it planned.
     pub(super) fn plan(&mut self, runner: Runner, quiet: impl FnOnce() -> u32) -> bool {
         let is_idle = self.calm >= CALM_TICKS;
         self.quiet = if is_idle { quiet().min(STATUS_TICKS - 1) } else { 0 };

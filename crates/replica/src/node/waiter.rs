@@ -1,5 +1,4 @@
-//! Who waits for an answer of the node. Each question has a type of answer of its own, so that
-//! nobody has to make sense of an answer to another one.
+//! Tasks for the node's inbox, and the typed channels that return their results.
 
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
@@ -31,12 +30,12 @@ pub(crate) enum Readable {
     No,
 }
 
-/// Gets the answer to one question.
+/// The response channel of one request.
 #[derive(Debug)]
 pub(crate) enum Waiter {
     Command(Sender<Proposed>),
     Read(Sender<Readable>),
-    /// The last entry of the installed snapshot; `None` if it was refused as stale.
+    /// The last entry of the installed snapshot; `None` if it was rejected as stale.
     Snapshot(Sender<Option<LogId>>),
     Change(Sender<Result<Index, NotChanged>>),
     Compaction(Sender<Result<Compacted, NotCompacted>>),
@@ -44,13 +43,13 @@ pub(crate) enum Waiter {
 }
 
 impl Waiter {
-    /// A question, and where its answer arrives.
+    /// Creates a waiter of the given variant, and its receiver.
     pub(crate) fn new<T>(question: fn(Sender<T>) -> Self) -> (Self, Receiver<T>) {
         let (sender, answer) = oneshot::channel();
         (question(sender), answer)
     }
 
-    /// Passes the answer on. The client may have disconnected.
+    /// Sends the response. The client may have disconnected.
     pub(crate) fn answer(self, answer: Answer) {
         match (self, answer) {
             (Self::Command(to), Answer::Written(applied)) => {
@@ -65,7 +64,7 @@ impl Waiter {
             (Self::Read(to), Answer::NotReadable(_)) => drop(to.send(Readable::No)),
             (Self::Snapshot(to), Answer::Installed(last)) => drop(to.send(last)),
             (Self::Change(to), Answer::Changed(outcome)) => drop(to.send(outcome)),
-            // A change of the members is an entry, which can get lost like that of a command.
+            // A membership change is a log entry, so it can be lost like a command.
             (Self::Change(to), Answer::NotLeader(leader)) => {
                 drop(to.send(Err(NotChanged::NotLeader(leader))));
             }
@@ -74,7 +73,7 @@ impl Waiter {
             }
             (Self::Compaction(to), Answer::Compacted(outcome)) => drop(to.send(outcome)),
             (Self::Handover(to), Answer::HandingOver(outcome)) => drop(to.send(outcome)),
-            // Whoever waits learns that nobody answers.
+            // Dropping the sender wakes the caller with an error.
             (waiter, answer) => {
                 telemetry::log!(ERROR, ?waiter, ?answer, "the node answered another question");
                 debug_assert!(false, "each answer is to its question");

@@ -100,7 +100,7 @@ impl Connection {
         }
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, connector.call(uri)).await??;
         let (sender, connection) = handshake(stream).await?;
-        // The request reports its errors.
+        // Connection errors surface through the request.
         self.task.replace(async { drop(connection.await) });
         Ok(sender)
     }

@@ -13,21 +13,20 @@ use credentials::tls::{Material, Tls};
 use raft::types::NodeId;
 use settings::Config;
 
-/// How long connecting may take. A look-up of the host goes on after that, and the next attempt has
-/// its answer.
+/// A DNS lookup continues after this timeout, so the next attempt can use its result.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a connection may be idle before TCP probes the peer, for example while the peer
 /// installs a snapshot. Also how long sent bytes may stay unacknowledged before the connection is
 /// closed. The kernel's own limit is much longer, and would delay the recovery from a network
 /// partition.
 pub(super) const TCP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Probes without an answer that close a connection.
+/// Unanswered keepalive probes after which a connection is closed.
 pub(super) const TCP_RETRIES: u32 = 2;
 /// A connection that was idle for longer is not used again, because the peer may be closing it.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A pool is dropped at most this often, so that an overloaded peer does not get a handshake for each
-/// request.
+/// A pool is dropped at most this often, so that an overloaded peer does not get a handshake for
+/// each request.
 const POOL_LIFE_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of connections between nodes.
@@ -45,7 +44,7 @@ fn builder() -> reqwest::ClientBuilder {
         .pool_idle_timeout(IDLE_TIMEOUT)
 }
 
-/// The settings of TLS for these certificates, and whether connections without it are forbidden.
+/// The TLS configuration for these certificates, and whether TLS is required.
 pub(super) fn tls_of(material: Option<&Material>) -> (rustls::ClientConfig, bool) {
     match material {
         // Client certificates and node credentials must not go to a server without TLS, unless the
@@ -113,7 +112,8 @@ impl Dialer {
         Self { cached: own.unwrap_or_else(|_| Arc::clone(&self.cached)), ..self.clone() }
     }
 
-    /// Later requests get new connections, and so look up the host again. Those under way go on.
+    /// Drops the pool, so that later requests reconnect and resolve the host again. Requests in
+    /// flight are unaffected.
     pub(super) fn forget_connections(&self) {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if cached.made_at.elapsed() >= POOL_LIFE_MIN
@@ -123,8 +123,8 @@ impl Dialer {
         }
     }
 
-    /// A request to a peer. Its URL may be from before TLS was turned on or off, so the scheme follows
-    /// this node's certificates. With `tls.also_plain` both schemes work.
+    /// A request to a peer. Its URL may be from before TLS was turned on or off, so the scheme
+    /// follows this node's certificates. With `tls.also_plain` both schemes work.
     pub(super) fn request(&self, method: Method, url: impl AsRef<str>) -> RequestBuilder {
         let url = url.as_ref();
         let url = match self.certificates.now() {
@@ -167,7 +167,7 @@ impl Dialer {
 pub(super) fn describe(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-    // These are the messages of the libraries for a response in the other protocol.
+    // rustls and hyper report these when only one side uses TLS.
     if cause.contains("InvalidContentType") {
         "it does not use TLS, but this node does: restart it with TLS, or set tls.also_plain here \
          until all nodes have certificates"

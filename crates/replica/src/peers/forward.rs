@@ -1,7 +1,7 @@
 //! Forwards commands from a follower to the leader, and returns the leader's reply.
 //!
-//! A forwarded command is never forwarded again, so there are no loops. A node that does not lead
-//! says so, and the node that the client uses decides what to do next.
+//! A forwarded command is never forwarded again, so there are no loops. A node that is not the
+//! leader rejects it, and the forwarding node decides whether to retry.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -25,7 +25,6 @@ const HEADER: usize = 16 + 8 + 8;
 /// The leader's state after it applied a command. The state of the follower may be older.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The store's revision.
     pub revision: u64,
     /// The replicated clock in milliseconds.
     pub time_ms: u64,
@@ -60,16 +59,14 @@ pub enum ForwardError {
 /// The response to a relayed request.
 #[derive(Clone, Debug)]
 pub struct Relayed {
-    /// The HTTP status.
     pub status: u16,
-    /// The content type of the body.
     pub content_type: String,
-    /// The body.
     pub body: Bytes,
 }
 
 impl Relayed {
-    /// Does the node say that it does not lead, or not any more? Then it did nothing.
+    /// Whether the node rejected the request because it is not the leader or is draining. The
+    /// request then had no effect.
     #[must_use]
     pub fn is_from_follower(&self) -> bool {
         let kinds = ["urn:mmapd:error:no-leader", "urn:mmapd:error:draining"];
@@ -124,7 +121,7 @@ pub(super) fn addressed(us: Address, to: NodeId, timeout: Duration, content: &[u
     body.freeze()
 }
 
-/// What a node says when it refuses a request.
+/// The relevant fields of a node's error response.
 #[derive(Deserialize)]
 struct Refusal<'a> {
     #[serde(borrow, rename = "type")]
@@ -133,13 +130,13 @@ struct Refusal<'a> {
     outcome: Cow<'a, str>,
 }
 
-/// `None`: it comes from something else, such as a proxy between nodes.
+/// Returns `None` if the body is not from a node, for example from a proxy.
 fn refusal(body: &[u8]) -> Option<Refusal<'_>> {
     serde_json::from_slice(body).ok()
 }
 
-/// Does this refusal come from a node that did nothing? A proxy may answer 503 after it has passed
-/// the command on.
+/// Whether a node confirms that the command was not applied. The status is not enough, because a
+/// proxy may return 503 after forwarding the command.
 fn says_not_applied(body: &[u8]) -> bool {
     refusal(body).is_some_and(|it| it.outcome == "not_applied")
 }

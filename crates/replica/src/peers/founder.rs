@@ -1,4 +1,4 @@
-//! Asks the other founders of a cluster for their state.
+//! Fetches the bootstrap state of the other initial members.
 
 use std::time::Duration;
 
@@ -8,25 +8,23 @@ use serde::de::DeserializeOwned;
 use super::Dialer;
 use settings::Config;
 
-/// The route with the state of a founder.
 const FOUNDER_ROUTE: &str = "/v1/raft/founder";
-/// How long a founder may take to answer. The caller tries again later.
+/// Request timeout. The caller retries.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// A header that only nodes with a cluster send.
 const NODE: &str = "mmapd-node";
 
-/// Asks other founders.
 #[derive(Clone, Debug)]
 pub struct FounderAsker(Dialer);
 
-/// The answer of a founder.
+/// The result of polling an initial member.
 #[derive(Clone, Debug)]
 pub enum Asked<T> {
-    /// There is no useful answer, for this reason.
+    /// No usable response, with the reason.
     Nothing(String),
-    /// The state of the founder.
+    /// The member's bootstrap state.
     Told(T),
-    /// The node serves already, and did not found its cluster with others.
+    /// The node is already serving and has no bootstrap state.
     Serves,
 }
 
@@ -39,9 +37,9 @@ impl FounderAsker {
         Dialer::new(config).map(Self)
     }
 
-    /// Asks the founder at `url`.
+    /// Fetches the bootstrap state from `url`.
     pub async fn ask<T: DeserializeOwned>(&self, url: &str) -> Asked<T> {
-        // The name may have led to another node so far.
+        // The host name may have resolved to another node before.
         self.0.forget_connections();
         let request = self.0.request(Method::GET, format!("{url}{FOUNDER_ROUTE}"));
         let response = match request.timeout(TIMEOUT).send().await {

@@ -1,5 +1,5 @@
-//! How followers of version 0.1.0 ask the leader to transfer leadership, and its reply. Later ones
-//! relay the whole request of the operator.
+//! The encoding of leadership transfer requests from 0.1.0 followers. Later versions relay the
+//! operator's HTTP request instead.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

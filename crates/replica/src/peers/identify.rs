@@ -1,4 +1,4 @@
-//! Asks the node at an address who it is.
+//! Verifies the identity of the node at an address.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use raft::types::NodeId;
 
 /// How long the node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest accepted answer. Anything may be at a mistyped address.
+/// Maximum response size. A mistyped address may lead to any server.
 const BODY_MAX: usize = 64 << 10;
 
 /// The part of `/v1/status` that names a node.
@@ -21,7 +21,8 @@ struct Status {
     cluster_id: String,
 }
 
-/// Checks that node `id` of `cluster` answers at `url`. The error says who or what is there.
+/// Checks that node `id` of `cluster` responds at `url`. The error describes what responded
+/// instead.
 pub(super) async fn check(
     client: &Dialer,
     url: &str,

@@ -17,17 +17,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The body of `POST /v1/cluster/members`.
 #[derive(Clone, Debug, Serialize)]
 pub struct JoinRequest {
-    /// The id of the new node.
     pub id: u64,
-    /// The address of the new node.
     pub url: String,
     /// `voter`, which takes effect once the node is caught up, or `learner`.
     pub role: &'static str,
-    /// The incarnation of its data folder, in hexadecimal.
+    /// The incarnation of its data directory, in hexadecimal.
     pub incarnation: String,
 }
 
-/// The cluster refuses this node, and will do so until the configuration changes.
+/// The cluster rejects this node, and will do so until the configuration changes.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct JoinError(String);
@@ -115,7 +113,7 @@ impl Cluster {
         let mut membership = Membership::default();
         let mut addresses = BTreeMap::new();
         for Member { id, url, voter } in self.members {
-            // A founder that joins late is a voter already.
+            // An initial member that joins late is already a voter.
             let list = if voter { &mut membership.voters } else { &mut membership.learners };
             if voter || id == us {
                 list.push(NodeId(id));

@@ -1,8 +1,8 @@
 //! One lane to one peer: a queue, and the connection that sends its packets.
 //!
-//! A connection can hang although both nodes work, for example in a proxy between them. Who only
-//! sends does not notice that. So a stream ends after some seconds, the peer answers that it has read
-//! all of it, and the next stream begins. Without that answer the lane takes a new connection.
+//! A connection can hang although both nodes work, for example in a proxy between them. A one-way
+//! sender cannot detect that. So each stream ends after a few seconds, the peer's response confirms
+//! that it read everything, and the next stream starts. Without that response the lane reconnects.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -39,14 +39,14 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// for the peer's response, so a stream lasts [`STREAM_ROUND_TRIPS`] of them within these bounds.
 const STREAM_TIME: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
 const STREAM_ROUND_TRIPS: u32 = 100;
-/// How long the peer may take to answer the end of a stream, and the connection to take a packet,
-/// beside the time for the bytes that may still be under way.
+/// Timeout for the response to a finished stream, and for the connection to accept a packet. The
+/// estimated transfer time of the bytes in flight is added.
 const HANG_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a lane looks whether its connection hangs.
+/// Interval between checks for a hung connection.
 const HANG_POLL: Duration = Duration::from_millis(500);
 /// The most bytes that the buffers of a connection hold.
 const UNDER_WAY_MAX: u64 = 8 << 20;
-/// Bytes a second of the slowest network, and of the one that a lane assumes at first.
+/// The minimum and the initial bandwidth estimate, in bytes/s.
 const RATE: (u64, u64) = (128 << 10, 32 << 20);
 /// After this many failures in a row, the stream tries another URL once.
 const ALTERNATE_EVERY: usize = 4;
@@ -61,7 +61,8 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Writes a short packet at once if the connection has room. `false`: the queue is full.
+    /// Queues a packet, and writes a small one immediately if possible. Returns `false` if the
+    /// queue is full.
     pub(super) fn push(&self, packet: PacketParts) -> bool {
         let is_short = packet.len() == 1;
         let push = || self.packets.try_send(packet).is_ok();
@@ -74,8 +75,8 @@ pub(super) struct Link {
     peer: NodeId,
     /// For requests on behalf of clients.
     pub(super) requests: Dialer,
-    /// For messages of elections. Its connections are its own, because the runtime that opens a
-    /// connection also serves it, and a runtime with work for clients would delay them.
+    /// A separate pool for election messages. A connection is driven by the runtime that opened it,
+    /// and the client runtime could delay them.
     votes: Dialer,
     /// The errors since the peer last responded, the newest last. Each is logged once.
     errors: Mutex<Vec<String>>,
@@ -127,13 +128,13 @@ fn rejection(status: StatusCode) -> String {
     }
 }
 
-/// What a lane has learned about its network.
+/// A lane's latency and bandwidth estimates.
 #[derive(Clone, Copy, Debug)]
 struct Network {
     /// The shortest wait for the response to the end of a stream.
     round_trip: Option<Duration>,
-    /// Bytes a second. No sender can tell a slow network from a connection that hangs, so this falls
-    /// when a connection is dropped with bytes under way, and rises when they arrive quickly.
+    /// Estimated bytes/s. A sender cannot tell a slow network from a hung connection, so this falls
+    /// when a connection is dropped with bytes in flight, and rises when they arrive quickly.
     rate: u64,
 }
 
@@ -164,7 +165,7 @@ impl Network {
 #[derive(Clone)]
 pub(super) struct Lane {
     pub(super) peer: NodeId,
-    /// The URL of the peer, followed by others where it may be.
+    /// The peer's URL, followed by fallbacks.
     pub(super) urls: Vec<String>,
     pub(super) cluster: u128,
     pub(super) link: Arc<Link>,
@@ -178,7 +179,7 @@ impl Lane {
         request.header(super::SENDER_URL, &self.sender_url).header(super::SENDER_VERSION, VERSION)
     }
 
-    /// Reports it if a node of another cluster refused the request.
+    /// Reports it if a node of another cluster rejected the request.
     fn report_other_cluster(&self, headers: &HeaderMap) {
         let cluster = headers.get(super::CLUSTER).and_then(|id| id.to_str().ok());
         let cluster = cluster.and_then(|id| u128::from_str_radix(id, 16).ok());
@@ -290,8 +291,8 @@ impl Lane {
     }
 }
 
-/// Returns when the peer does not answer the end of a stream, or when the connection takes no packet
-/// although there is one. The result is the number of bytes that it took.
+/// Resolves when the connection hangs: the response to a finished stream is overdue, or a pending
+/// packet is not accepted. Returns the bytes sent so far.
 async fn hangs(shared: &Mutex<Stream>, network: Network) -> u64 {
     loop {
         tokio::time::sleep(HANG_POLL).await;
@@ -308,8 +309,8 @@ async fn hangs(shared: &Mutex<Stream>, network: Network) -> u64 {
     }
 }
 
-/// Takes the queue back after a request, with the packet for the next one. The request is finished when this is called, so no other
-/// task holds the lock for long. `None`: the lane has ended.
+/// Takes the queue back after a request, with the packet for the next one. The request is finished
+/// when this is called, so no other task holds the lock for long. `None`: the lane has ended.
 fn reclaim(
     shared: &Mutex<Stream>,
 ) -> Option<(mpsc::Receiver<PacketParts>, Option<PacketParts>, Progress)> {
@@ -324,15 +325,14 @@ fn reclaim(
     ))
 }
 
-/// How far a stream has got.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     begun_at: Instant,
-    /// When the connection last took a part of a packet.
+    /// When the connection last accepted data.
     taken_at: Option<Instant>,
     /// When the stream ended because of its age.
     ended_at: Option<Instant>,
-    /// What the connection took.
+    /// Bytes that the connection has accepted.
     bytes: u64,
 }
 

@@ -1,6 +1,6 @@
-//! Keys that a damaged database still has, for a node whose own database has lost them.
+//! Fetches the readable keys of a peer's quarantined database, for a salvage.
 //!
-//! The request names a tree and a range of keys. The answer is a stream of items:
+//! The request names a tree and a range of keys. The response is a stream of items:
 //!
 //! | bytes | field | meaning |
 //! |---|---|---|
@@ -22,7 +22,7 @@ use store::db::{KEY_MAX, VALUE_MAX};
 use store::{StoreError, Tree};
 use wire::Address;
 
-/// How long a peer may send nothing. It may have to read damaged places of its disk.
+/// Idle timeout. It is long because the peer may be reading bad sectors.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const UNBOUNDED: u32 = u32::MAX;
 const HEAD: usize = 9;
@@ -30,11 +30,10 @@ const HEAD: usize = 9;
 /// A range of keys that a peer asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The tree.
     pub tree: Tree,
     /// The first key.
     pub low: Bytes,
-    /// The key behind the last one; `None`: there is none.
+    /// The exclusive upper bound, if any.
     pub high: Option<Bytes>,
 }
 
@@ -69,7 +68,7 @@ fn length(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("keys and values are shorter")
 }
 
-/// Appends one item of an answer. `None`: the end.
+/// Appends one response item, or the end marker for `None`.
 pub fn encode_found(found: Option<Found<'_>>, out: &mut BytesMut) {
     let (kind, first, second) = match found {
         None => (0, &b""[..], Some(&b""[..])),
@@ -83,7 +82,7 @@ pub fn encode_found(found: Option<Found<'_>>, out: &mut BytesMut) {
     out.extend_from_slice(second.unwrap_or_default());
 }
 
-/// An item of an answer.
+/// Why parsing of a response stopped.
 enum Item {
     Incomplete,
     End,
@@ -113,7 +112,7 @@ fn take_items(buffer: &mut BytesMut, take: Take<'_>) -> Result<Item, StoreError>
     Ok(Item::Incomplete)
 }
 
-/// The damaged database of a peer. Reading blocks, so it needs a thread that may wait.
+/// A peer's quarantined database. Reads block, so use it on a blocking thread.
 #[derive(Debug)]
 pub struct RemoteKeys {
     client: Dialer,
@@ -124,7 +123,6 @@ pub struct RemoteKeys {
 }
 
 impl Peers {
-    /// What the damaged database of a peer still has.
     #[must_use]
     pub fn remote_keys(&self, to: NodeId) -> Option<RemoteKeys> {
         let url = format!("{}/v1/raft/keys", self.url(to)?);

@@ -3,15 +3,14 @@
 //!
 //! Each pair of nodes has two requests at a time to `POST /v1/raft/append` in each direction: one
 //! for heartbeats and responses (the control lane) and one for log entries (the bulk lane). The
-//! body of each is a stream of packets that lasts for seconds. This keeps their order, and a message
-//! costs one write. Messages of elections are single requests, and so are
-//! snapshots.
+//! body of each is a stream of packets that lasts for seconds. This keeps their order, and a
+//! message costs one write. Messages of elections are single requests, and so are snapshots.
 //!
 //! Queues are bounded. A full queue means that the peer is slow or gone. Then the packet is dropped
 //! and the loss reported to the protocol, so a dead peer costs no memory.
 //!
-//! When the wrong node responds or a peer makes no progress, all pooled connections to that peer are
-//! dropped, so that the next request looks up its host again.
+//! When the wrong node responds or a peer makes no progress, all pooled connections to that peer
+//! are dropped, so that the next request looks up its host again.
 //!
 //! Packets are never retried. If a connection breaks, its queue is dropped, and the protocol sends
 //! again what is still needed.
@@ -59,8 +58,8 @@ const CONTROL_QUEUE: usize = 1024;
 const BULK_QUEUE: usize = 256;
 /// Election messages that can wait for one peer.
 const VOTE_QUEUE: usize = 32;
-/// Up to this many bytes, frames are copied into the buffer of their head, and the thread that has
-/// such a packet writes it.
+/// Frames up to this size are copied into the header's buffer, and the sending thread writes the
+/// packet itself.
 const COPY_MAX: usize = 128 << 10;
 /// The parts of one packet, in order.
 type PacketParts = Vec<Bytes>;
@@ -95,7 +94,7 @@ struct Inner {
     /// The addresses of members from the settings. Those that the cluster has recorded take
     /// precedence.
     listed: BTreeMap<NodeId, String>,
-    /// The program version that each peer sent last.
+    /// The mmapd version that each peer sent last.
     versions: RwLock<BTreeMap<NodeId, String>>,
 }
 
@@ -127,15 +126,13 @@ impl std::fmt::Debug for Peers {
 /// Header on the streams of peers: the address of the sender.
 pub const SENDER_URL: &str = "mmapd-sender-url";
 
-/// Header on the streams of peers: the version of the sender's program.
+/// Header on the streams of peers: the version of the sender's binary.
 pub const SENDER_VERSION: &str = "mmapd-sender-version";
 
-/// What a peer says about itself in headers.
+/// A peer's self-reported address and version.
 #[derive(Clone, Debug)]
 pub struct Sender {
-    /// The address of the peer.
     pub url: Option<String>,
-    /// The version of the peer's program.
     pub version: String,
 }
 
@@ -143,7 +140,7 @@ pub struct Sender {
 /// another incarnation of it.
 pub const STRANGER: &str = "mmapd-stranger";
 
-/// Header on the refusal of a misdirected packet: the cluster of the node that refuses.
+/// Header on the rejection of a misdirected packet: the cluster of the node that rejects.
 pub const CLUSTER: &str = "mmapd-cluster";
 
 /// Header on relayed requests, which must not be relayed again.
@@ -229,7 +226,7 @@ impl Peers {
         versions.insert(id, version);
     }
 
-    /// The program version that a peer sent last.
+    /// The mmapd version that a peer sent last.
     #[must_use]
     pub fn version(&self, id: NodeId) -> Option<String> {
         self.inner.versions.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
@@ -250,7 +247,6 @@ impl Peers {
         }
     }
 
-    /// The address of a peer.
     #[must_use]
     pub fn url(&self, id: NodeId) -> Option<String> {
         self.peer(id).map(|peer| peer.url.clone())
@@ -279,9 +275,6 @@ impl Peers {
     }
 
     /// Forwards a command to the leader, on behalf of a client's request, and returns the reply.
-    ///
-    /// # Errors
-    /// See [`ForwardError`].
     pub async fn forward(
         &self,
         leader: NodeId,
@@ -295,9 +288,6 @@ impl Peers {
     }
 
     /// Relays an operator's request to another node, at the same path, and returns the response.
-    ///
-    /// # Errors
-    /// See [`ForwardError`].
     pub async fn relay(
         &self,
         to: NodeId,

@@ -24,9 +24,9 @@ use wire::Address;
 
 /// Chunks that are read ahead of the connection.
 const READ_AHEAD: usize = 2;
-/// How many attempts in a row may bring no new chunk, before the snapshot is given up.
+/// Consecutive attempts without progress after which a transfer is aborted.
 const ATTEMPTS: u32 = 5;
-/// The pause before the first of these attempts. Each further pause is twice as long.
+/// The initial backoff, which doubles with each attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Largest accepted chunk.
 const CHUNK_MAX: usize = 32 << 20;
@@ -38,15 +38,14 @@ const META_MAX: usize = 64 << 10;
 pub enum Shipped {
     /// The peer installed the snapshot, which ends with this entry.
     Installed(LogId),
-    /// The peer found damage in the snapshot, so the database of this node must be damaged.
+    /// The peer found corruption in the snapshot, so the database of this node must be corrupt.
     Damaged,
-    /// The peer does not want the snapshot or has no room for it.
+    /// The peer does not want the snapshot or has no space for it.
     Refused,
     /// The snapshot did not arrive.
     Lost,
 }
 
-/// The result of one request.
 enum Sent {
     Answered(Bytes),
     Refused(StatusCode),
@@ -172,7 +171,7 @@ pub enum IncomingError {
     /// The stream has the wrong format or ended early.
     #[error("not a whole snapshot: {0}")]
     Malformed(String),
-    /// The format is right, but a checksum is not: the sender's file is damaged.
+    /// The format is right, but a checksum is not: the sender's file is corrupt.
     #[error("the snapshot is damaged: {0}")]
     Damaged(String),
     /// The disk of this node failed, which is fatal.
@@ -192,7 +191,6 @@ pub struct Incoming {
     /// The stream was restarted, and its header has not arrived yet.
     resumed: bool,
     receiver: Option<Receiver>,
-    /// Limits the speed of writing.
     pace: Arc<dyn Throttle>,
 }
 
@@ -233,9 +231,6 @@ impl Incoming {
     }
 
     /// Receives the next bytes. This blocks on the disk.
-    ///
-    /// # Errors
-    /// See [`IncomingError`].
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), IncomingError> {
         self.buffer.extend_from_slice(bytes);
         if (self.head.is_none() || self.resumed) && !self.take_head()? {
@@ -282,9 +277,6 @@ impl Incoming {
 
     /// Verifies the whole snapshot and makes it durable. Returns the sender, its term, the
     /// description, the state of the database and its path.
-    ///
-    /// # Errors
-    /// See [`IncomingError`].
     pub fn finish(self) -> Result<(NodeId, Term, SnapshotMeta, DbState, PathBuf), IncomingError> {
         let (Some((from, term, meta)), Some(receiver)) = (self.head, self.receiver) else {
             return Err(IncomingError::Malformed("it ended before its first chunk".into()));
@@ -329,7 +321,7 @@ pub fn split_head(
     Ok(Some((envelope.from, envelope.term, meta)))
 }
 
-/// Damage in received data is an error of the sender. All other errors are those of this node.
+/// Attributes corruption in received data to the sender, and all other errors to this node.
 fn damaged(error: StoreError) -> IncomingError {
     match error {
         StoreError::Corrupt { .. } | StoreError::Foreign { .. } | StoreError::Outdated { .. } => {

@@ -17,23 +17,22 @@ pub(super) fn unreadable(index: Index) -> StoreError {
     }
 }
 
-/// Limits for the bytes in memory while a checkpoint is written, in thirds of those that make one
-/// due.
+/// Memory limits while a checkpoint is being written, in thirds of the dirty-byte threshold.
 #[derive(Clone, Copy)]
 struct Thirds {
     changed: u64,
-    /// With the pages that were replaced but that a reader pins.
+    /// The limit including replaced pages that readers still pin.
     with_pinned: u64,
 }
 
-/// From here on entries wait. The reserve is there because a checkpoint spends time on checksums,
-/// and maybe on making room in the file, before it writes the first page.
+/// At this limit, applying pauses. It leaves headroom because a checkpoint computes checksums, and
+/// may have to grow the file, before it writes its first page.
 const AHEAD: Thirds = Thirds { changed: 5, with_pinned: 15 };
-/// From here on the checkpoint is late.
+/// At this limit, the checkpoint is late and is no longer throttled.
 const LATE: Thirds = Thirds { changed: 4, with_pinned: 12 };
 
 impl<W> Core<W> {
-    /// Applies what is committed and durable here, and answers the clients that wait for it.
+    /// Applies entries that are committed and locally durable, and responds to their clients.
     pub(super) fn apply(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let end = Index(self.applied.0 + APPLY_MAX);
         while self.can_apply() && self.applied < end {
@@ -77,8 +76,8 @@ impl<W> Core<W> {
         Ok(())
     }
 
-    /// Ends the next batch before an entry that trims the history. If it begins with one, the
-    /// watches get the state before it.
+    /// Ends the next batch before any entry that trims the history. If the batch starts with such
+    /// an entry, saves the current snapshot for the watches first.
     fn keep_unread_changes(&self, upto: Index) -> Index {
         if !self.backlog.has_reader() {
             return upto;
@@ -101,11 +100,10 @@ impl<W> Core<W> {
             && self.damaged_ahead() != Some(self.applied.next())
     }
 
-    /// Must entries wait for the running checkpoint? Until a checkpoint ends, new changes stay in
-    /// memory beside the pages that it has not written yet and the pages that a slow
-    /// reader pins. So before that becomes too much, committed entries wait in the log. The
-    /// limit that includes pinned pages is higher, because the end of the checkpoint does not free
-    /// them.
+    /// Whether applying must wait for the running checkpoint. Until it finishes, memory holds new
+    /// changes, its unwritten pages, and pages pinned by slow readers. To bound that, committed
+    /// entries wait in the log. The limit that includes pinned pages is higher, because finishing
+    /// the checkpoint does not free them.
     fn is_ahead_of_the_disk(&self) -> bool {
         self.has_reached(AHEAD)
     }

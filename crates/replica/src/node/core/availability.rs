@@ -1,10 +1,11 @@
-//! A node that cannot serve lets its clients go, so that they use another one.
+//! A node that cannot serve fails its pending requests, so that clients retry on another node.
 //!
-//! *A removed member* gets no more entries. It keeps running, and serves again when it is added again.
+//! *A removed member* gets no more entries. It keeps running, and serves again when it is added
+//! again.
 //!
 //! *A stalled disk* makes a leader step down (`raft::health`), with requests in progress. An entry
-//! that the others have committed is applied here only when the disk returns, so its result is
-//! computed ahead of that. An entry that was never written has reached no other node, so its request
+//! that the others have committed is applied here only when the disk recovers, so its result is
+//! computed in advance. An entry that was never written has reached no other node, so its request
 //! can go to the next leader.
 
 use super::Core;
@@ -16,10 +17,9 @@ use state::Applied;
 /// A sync that takes this long means that the disk is stalled, and not just slow.
 const STALL_US: u64 = 3_000_000;
 
-/// Why a node serves no clients, although its cluster may.
+/// Why a node rejects all client requests, even if its cluster is healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
-    /// It is not a member.
     #[error(
         "this node was removed from the cluster, or its data directory is not the one that the \
          cluster knows; use another node. To add it again, see \"Add a removed member again\" in \
@@ -32,11 +32,10 @@ pub enum Unavailable {
 }
 
 impl<W> Core<W> {
-    /// Why this node serves no clients now.
     #[must_use]
     pub fn unavailable(&self) -> Option<Unavailable> {
         let patience = u64::from(self.options.active_ticks);
-        // A member that is behind may not know a new one. An election corrects that.
+        // A lagging peer may wrongly report a new member as removed, so allow time for an election.
         if self.ticks - self.member_at_tick > patience / 2 {
             return Some(Unavailable::Removed);
         }
@@ -58,7 +57,7 @@ impl<W> Core<W> {
             && self.raft.most_caught_up().is_some()
     }
 
-    /// Answers the requests that need not wait for this node. Runs at every tick.
+    /// Completes or fails requests that would otherwise block on this node. Runs at every tick.
     pub(super) fn check_availability(&mut self, actions: &mut Actions<W>) {
         if self.raft.leader().is_some() || self.is_member() {
             self.member_at_tick = self.ticks;
@@ -90,7 +89,8 @@ impl<W> Core<W> {
                 break;
             };
             match state::apply(&mut txn, &entry, &self.options.limits) {
-                // A rollback has discarded the earlier entries too. An error shows again later.
+                // A rollback also discards the earlier entries. An error recurs when the entry is
+                // really applied.
                 Ok(Some(Applied::Postponed | Applied::TooLarge)) | Err(_) => break,
                 Ok(outcome) => outcomes.push((entry.id, outcome)),
             }
@@ -101,8 +101,8 @@ impl<W> Core<W> {
         }
     }
 
-    /// Rejects the proposals that a new leader's entries replace from `first` on before they were
-    /// written.
+    /// Rejects proposals from `first` on that a new leader replaced before they were written to the
+    /// log.
     pub(super) fn release_unwritten(&mut self, first: Index, actions: &mut Actions<W>) {
         while let Some(gone) =
             self.proposals.pop_back_if(|it| !it.is_written && it.id.index >= first)

@@ -1,43 +1,40 @@
 //! The replicated clock. Leases, times to live and the window for idempotency keys follow it.
 //!
-//! It counts the time in which the cluster has served clients, and knows nothing of the time of
-//! day. So wrong clocks, paused machines and outages end no lease:
+//! It counts the time in which the cluster has served clients, and is independent of wall-clock
+//! time. So wrong clocks, paused machines and outages do not expire leases:
 //!
-//! * It advances while a majority answers the leader's heartbeats, by at most one election time-out
+//! * It advances while a majority answers the leader's heartbeats, by at most one election timeout
 //!   a step.
 //! * It stands still without a leader, and for one step after a new one has begun to serve. If it
-//!   has run for [`GRACE_EVERY_US`] since the last time, it pauses for [`GRACE_US`] instead. So clients
-//!   that could reach nobody have time to renew their leases, and frequent elections do not stop it.
-//! * Heartbeats and entries carry it to the followers. So the next leader goes on where the last one
-//!   stopped.
+//!   has run for [`GRACE_EVERY_US`] since the last long pause, it pauses for [`GRACE_US`] instead.
+//!   So clients that could not reach the cluster have time to renew their leases, and frequent
+//!   elections do not stop it.
+//! * Heartbeats and entries carry it to the followers. So the next leader continues where the last
+//!   one stopped.
 //!
-//! The time of an entry may be ahead of that by one step. If the entry is never committed, the clock
-//! of its leader may stay ahead by that much. A new leader waits at least as long.
+//! The time of an entry may be ahead of that by one step. If the entry is never committed, the
+//! clock of its leader may stay ahead by that much. A new leader waits at least as long.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft::types::Term;
 
-/// How long the clock stands still after a new leader has begun to serve, in microseconds. It is as
-/// long as one step at least.
+/// How long the clock pauses after a new leader starts serving. The pause lasts at least one step.
 const GRACE_US: u64 = 2_000_000;
 /// How long the clock has to run between two such pauses.
 const GRACE_EVERY_US: u64 = 10_000_000;
 
-/// See the module.
 #[derive(Debug)]
 pub(super) struct ReplicatedClock {
     /// The time that was counted, in microseconds.
     counted_us: u64,
-    /// The term that this node leads, and until when it has counted, in microseconds of its own
-    /// clock.
+    /// The term that this node leads, and the local monotonic time up to which it has counted.
     leading: Option<(Term, u64)>,
     /// The newest term in which this node has seen a leader, and how long that leader pauses.
     pause: Option<(Term, u64)>,
     /// The counted time at the last long pause that this node has seen since its start.
     grace_at_us: Option<u64>,
-    /// The longest step.
     step_max_us: u64,
     /// The counted time in milliseconds, for readers.
     published: Arc<AtomicU64>,
@@ -62,7 +59,6 @@ impl ReplicatedClock {
         Arc::clone(&self.published)
     }
 
-    /// The counted time in milliseconds.
     pub(super) fn counted_ms(&self) -> u64 {
         self.counted_us / 1000
     }
@@ -72,14 +68,14 @@ impl ReplicatedClock {
         self.leading.is_some_and(|(_, until_us)| until_us <= now_us)
     }
 
-    /// Notes a time that another leader has counted.
+    /// Advances the clock to a time received from another leader.
     pub(super) fn hear(&mut self, time_ms: u64) {
         self.counted_us = self.counted_us.max(time_ms.saturating_mul(1000));
         self.publish();
     }
 
-    /// Notes that this term has a leader, and returns how long it pauses the clock. Followers do so
-    /// too, so that each knows the last long pause when it leads.
+    /// Records that this term has a leader, and returns how long it pauses the clock. Followers do
+    /// so too, so that each knows the last long pause when it leads.
     pub(super) fn note_leader(&mut self, term: Term) -> u64 {
         if let Some((_, pause_us)) = self.pause.filter(|(known, _)| *known == term) {
             return pause_us;
@@ -93,8 +89,8 @@ impl ReplicatedClock {
         self.pause.insert((term, pause_us)).1
     }
 
-    /// Counts the time until `served_until_us`, when a majority was certainly there. `None`: this
-    /// node does not lead.
+    /// Advances the clock up to `served_until_us`, the last time a quorum was known to be
+    /// reachable. `None` means that this node is not the leader.
     pub(super) fn count(&mut self, term: Term, served_until_us: Option<u64>) {
         let Some(served_us) = served_until_us else {
             self.leading = None;
@@ -111,7 +107,7 @@ impl ReplicatedClock {
     }
 
     /// The time for an entry of this leader, in milliseconds. The time since the last step counts
-    /// too: if the entry is committed, a majority was there.
+    /// too: if the entry is committed, a quorum was reachable.
     pub(super) fn for_entry(&self, now_us: u64) -> u64 {
         let since_us = self.leading.map_or(0, |(_, until_us)| now_us.saturating_sub(until_us));
         self.counted_us.saturating_add(since_us.min(self.step_max_us)) / 1000

@@ -1,11 +1,11 @@
-//! Compaction of the database: a new file is written beside the old one while entries are still
-//! being applied, and then replaces it.
+//! Defragmentation: a new file is written beside the old one while entries are still being applied,
+//! and then replaces it.
 //!
 //! The job copies the newest snapshot, applies to the copy what this node has applied meanwhile,
-//! and returns the copy when little is missing. The node applies the rest, a few entries in each
-//! step. When both databases have the same state, including digest and chain, the copy replaces the
-//! database. Until then the log keeps everything after the snapshot; afterwards it keeps, as
-//! always, everything after the last checkpoint but one.
+//! and returns the copy when it has nearly caught up. The node applies the rest, a few entries in
+//! each step. When both databases have the same state, including digest and chain, the copy
+//! replaces the database. Until then the log keeps everything after the snapshot; afterwards it
+//! keeps, as always, everything after the last checkpoint but one.
 //!
 //! When the node stops, the job ends at its next piece. After a crash, the next start removes the
 //! unfinished file.
@@ -27,10 +27,9 @@ use store::{Db, StoreError};
 /// it applies twice as many to the copy instead.
 const SWAP_SLICE: u64 = 128;
 
-/// The running compaction.
 #[derive(Debug)]
 pub(super) struct Compacting<W> {
-    /// `None` if the compaction repairs damage on the disk.
+    /// `None` if the node started the defragmentation itself to repair on-disk corruption.
     waiter: Option<W>,
     since_us: u64,
     /// The log has to keep the entries after this one.
@@ -40,14 +39,14 @@ pub(super) struct Compacting<W> {
     /// The generation of the copied database. If another file has replaced that database, the copy
     /// is useless.
     generation: u64,
-    /// The scrubber found damage in the database, so the copy may contain it.
+    /// The scrubber found corruption in the database, so the copy may contain it.
     distrusted: bool,
     /// The copy, once the job has returned it.
     copy: Option<Box<Db>>,
     path: PathBuf,
 }
 
-/// Answers the client that waits for the compaction, if there is one.
+/// Responds to the client that requested the defragmentation, if any.
 fn answer<W>(
     waiter: Option<W>,
     outcome: Result<Compacted, NotCompacted>,
@@ -57,7 +56,7 @@ fn answer<W>(
 }
 
 impl<W> Core<W> {
-    /// Starts a compaction, unless one is running.
+    /// Starts a defragmentation unless one is running.
     pub(super) fn begin_compaction(&mut self, waiter: Option<W>, actions: &mut Actions<W>) {
         if self.compacting.is_some() {
             return answer(waiter, Err(NotCompacted::Busy), actions);
@@ -110,7 +109,7 @@ impl<W> Core<W> {
         }
     }
 
-    /// Notes that the copy may contain damage, so that it does not replace the database.
+    /// Records that the copy may contain corruption, so that it does not replace the database.
     pub(super) fn distrust_copy(&mut self) {
         if let Some(compacting) = &mut self.compacting {
             compacting.distrusted = true;
@@ -127,7 +126,6 @@ impl<W> Core<W> {
         self.compacting.as_ref().is_some_and(|compacting| compacting.copy.is_some())
     }
 
-    /// Is the job running?
     pub(super) fn is_copying(&self) -> bool {
         self.compacting.as_ref().is_some_and(|compacting| compacting.copy.is_none())
     }
@@ -141,7 +139,7 @@ impl<W> Core<W> {
 
     /// Applies some missing entries to the copy, and replaces the database with it when nothing is
     /// missing. The copy also catches up while a checkpoint keeps the database in place. Otherwise
-    /// the entries of those seconds would be too many for one step.
+    /// the backlog would grow too large for one step.
     pub(super) fn swap_compacted(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         if !self.is_swapping() || self.arrived.is_some() {
             return Ok(());

@@ -1,8 +1,7 @@
-//! Applies entries to a database in batches, and compacts a database.
+//! Applies entries in batches, and runs the background part of a defragmentation.
 //!
-//! The compaction job writes the database to a new file beside the old one. It copies the newest
-//! snapshot, and applies to the copy what this node has applied meanwhile. `compact.rs` starts
-//! the job and replaces the database with the copy.
+//! The job copies the newest snapshot to a new file, then applies to the copy the entries that the
+//! node has applied meanwhile. `defrag.rs` starts the job and swaps the files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,8 +20,8 @@ pub(crate) const APPLY_MAX: u64 = 2048;
 pub(crate) const APPLY_BATCH: u64 = 512;
 /// Entries that may be left for the step that replaces the database.
 const LEFT_TO_SWAP: u64 = 64;
-/// How many last batches the job applies to get that close. If entries arrive as fast as the job
-/// applies them, more batches would not help.
+/// Maximum number of catch-up batches to get within [`LEFT_TO_SWAP`]. If entries arrive as fast as
+/// the job applies them, more batches would not help.
 const LAST_BATCHES: u32 = 16;
 
 /// The result of each command, by entry.
@@ -45,7 +44,7 @@ pub(crate) fn apply_batch(
     Ok(Some(entries.iter().map(|entry| entry.id).zip(outcomes).collect()))
 }
 
-/// The result of a compaction.
+/// The result of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compacted {
     /// Size of the old file.
@@ -58,24 +57,22 @@ pub struct Compacted {
     pub revision: u64,
 }
 
-/// Why the database was not compacted.
+/// Why a defragmentation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotCompacted {
-    /// Another compaction is running.
+    /// Another defragmentation is running.
     Busy,
-    /// The disk has no room for a second file.
     NoSpace,
     /// The copy became useless, for example because a snapshot was installed meanwhile.
     Superseded,
-    /// The database is damaged, with a description.
+    /// The database is corrupt, with a description.
     Damaged(String),
     /// The new file contained another state. That is a bug, so the file was discarded.
     Differs,
-    /// The node stops.
     Ended,
 }
 
-/// A compaction, to be run on a thread of its own.
+/// The part of a defragmentation that runs on a background thread.
 #[derive(Debug)]
 pub struct CompactionJob {
     pub(crate) copying: CompactJob,
@@ -86,7 +83,6 @@ pub struct CompactionJob {
     pub(crate) limits: Limits,
 }
 
-/// The result of a [`CompactionJob`].
 #[derive(Debug)]
 pub struct CompactionDone {
     pub(crate) copy: Result<Box<Db>, NotCompacted>,

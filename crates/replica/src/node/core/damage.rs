@@ -1,11 +1,11 @@
-//! What a node does about damage that the scrubber has found on its disk.
+//! Repairs on-disk corruption found by the scrubber.
 //!
 //! * *Log entries*: an entry that memory still has intact is written again. Other entries are
 //!   fetched from the peers, as after a start.
-//! * *The database*: it is written again from memory. If memory is damaged as well, the database is
+//! * *The database*: it is written again from memory. If memory is corrupt as well, the database is
 //!   rebuilt from the peers.
 //! * *A meta page*: the other meta page is intact, and the next checkpoint but one overwrites the
-//!   damaged one.
+//!   corrupt one.
 
 use super::Core;
 use super::health::bad_database;
@@ -14,14 +14,13 @@ use raft::types::Index;
 use store::{Finding, Scrub, StoreError};
 
 impl<W> Core<W> {
-    /// Hands out what one pass of the scrubber has to read.
+    /// Gives the scrubber the log and a pinned checkpoint to verify.
     pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.health.scrubbed = self.db.generation();
         actions.scrub = Some(Scrub::new(self.reader.clone(), self.db.pin()?));
         Ok(())
     }
 
-    /// Decides what to do about one finding of the scrubber.
     pub(super) fn handle_finding(&mut self, finding: &Finding) {
         self.health.disk_damage = true;
         match finding {
@@ -50,8 +49,7 @@ impl<W> Core<W> {
         }
     }
 
-    /// Handles a compaction that failed to write the database again, because memory is damaged as
-    /// well.
+    /// Handles a failed rewrite of the database: the copy in memory is corrupt too.
     pub(super) fn cannot_rewrite(
         &mut self,
         why: String,
@@ -64,8 +62,8 @@ impl<W> Core<W> {
         self.rebuild_database(bad_database("page", why), actions)
     }
 
-    /// Writes the entries again that are damaged on the disk and intact in memory. They are marked
-    /// as damaged and repaired in one step, so that a leader does not step down because of them.
+    /// Writes the entries again that are corrupt on the disk and intact in memory. They are marked
+    /// as corrupt and repaired in one step, so that a leader does not step down because of them.
     pub(super) fn rewrite_damaged_entries(
         &mut self,
         actions: &mut Actions<W>,

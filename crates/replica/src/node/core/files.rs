@@ -1,5 +1,4 @@
-//! Everything that happens to the files besides appending: checkpoints, compaction of the log, and
-//! snapshots that are sent and received.
+//! Checkpoints, log truncation, and sending and installing snapshots.
 
 use super::Core;
 use crate::node::messages::{Actions, Answer, Arrived, Shipment};
@@ -84,9 +83,6 @@ impl<W> Core<W> {
 
     /// Pins the last durable checkpoint if it contains entry `upto`. Otherwise it returns `None`,
     /// and a new checkpoint is made soon.
-    ///
-    /// # Errors
-    /// Those of the store.
     pub fn pin_for_backup(&mut self, upto: Index) -> Result<Option<PinnedCheckpoint>, StoreError> {
         if self.db.durable().index < upto || self.is_rebuilding() {
             self.checkpoint_wanted = true;
@@ -100,7 +96,7 @@ impl<W> Core<W> {
         (!self.is_rebuilding()).then(|| self.db.freeze())
     }
 
-    /// Drops log segments that neither a restart needs nor, within limits, a follower.
+    /// Drops log segments that are not needed for a restart or, within limits, by a follower.
     pub(super) fn compact(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let retained = if self.is_disk_full() { 0 } else { self.options.log_retain_bytes };
         if self.log.size_bytes() <= retained {
@@ -161,7 +157,7 @@ impl<W> Core<W> {
             return self.restore_state(Arrived { waiter, from, term, meta, chain, path }, actions);
         }
         if from == self.us.node {
-            // This node has made it itself, and has got another one meanwhile.
+            // This node salvaged the database itself, but has received a snapshot meanwhile.
             self.disk.remove(&path)?;
             actions.answers.push((waiter, Answer::Installed(None)));
             return Ok(());

@@ -1,30 +1,27 @@
-//! What a node does while its disk is full, so that it goes on to serve.
+//! Keeps a node serving while its disk is full.
 //!
-//! * A leader offers its place to the voter that is most caught up, once. Its disk may have room.
-//! * The log gives up all entries that no restart needs. Followers that lack them get a snapshot.
-//! * If the log cannot continue, what is staged waits. Nothing of it was acknowledged.
+//! * A leader tries once to transfer leadership to the most caught-up voter, which may have space.
+//! * The log drops all entries that a restart does not need. Lagging followers get a snapshot.
+//! * If the log cannot grow, staged entries wait. None of them has been acknowledged.
 
 use super::Core;
 use crate::node::messages::Actions;
 use raft::message::Input;
 use store::StoreError;
 
-/// Ticks between two attempts to find room.
+/// Ticks between retries on a full disk.
 const RETRY_TICKS: u64 = 40;
 
-/// What the core knows about the room on its disk.
 #[derive(Debug, Default)]
 pub(super) struct Room {
-    /// The disk is full.
     is_full: bool,
-    /// The tick of the offer to the other voters, since the disk is full.
+    /// The tick of the leadership transfer that was attempted after the disk filled up.
     offered_at: Option<u64>,
-    /// The log has no room for what is staged, and tries again at this tick.
+    /// Set if the last log write ran out of space: the tick at which to retry.
     write_at: Option<u64>,
 }
 
 impl<W> Core<W> {
-    /// Notes whether the disk is full.
     pub fn set_full(&mut self, is_full: bool) {
         self.room.is_full = is_full;
         if !is_full {
@@ -32,14 +29,13 @@ impl<W> Core<W> {
         }
     }
 
-    /// Is the disk full, and did nobody else take over the lead?
+    /// Whether this node is still the leader with a full disk, because no other node took over.
     pub fn must_lead_although_full(&self) -> bool {
         let patience = u64::from(self.options.active_ticks);
         let offered = self.room.offered_at.is_some_and(|at| self.ticks >= at + patience);
         self.room.is_full && self.raft.is_leader() && (offered || self.others().is_empty())
     }
 
-    /// Does the log wait for room?
     pub fn log_waits_for_room(&self) -> bool {
         self.room.write_at.is_some()
     }
@@ -58,7 +54,7 @@ impl<W> Core<W> {
         }
         if self.ticks.is_multiple_of(RETRY_TICKS) {
             self.compact(actions)?;
-            // Nobody may write, so no write asks for the next segment.
+            // A write normally requests the next segment, but writes are being rejected.
             if actions.spare.is_none() {
                 actions.spare = self.log.spare_wanted();
             }
@@ -79,7 +75,6 @@ impl<W> Core<W> {
         self.room.write_at.is_none_or(|at| self.ticks >= at)
     }
 
-    /// Notes whether the log had room for the last write.
     pub(super) fn found_room(&mut self, found: bool) {
         self.room.write_at = (!found).then_some(self.ticks + RETRY_TICKS);
     }

@@ -1,4 +1,4 @@
-//! Moves leadership on request: whether that is possible, and to which voter.
+//! Validates a requested leadership transfer and chooses its target.
 
 use super::Core;
 use crate::node::messages::{Actions, Answer};
@@ -8,13 +8,13 @@ use raft::progress::ReplicationState;
 use raft::types::NodeId;
 use store::StoreError;
 
-/// A voter that lacks more entries than this can hardly catch up within an election time-out, and
+/// A voter that lacks more entries than this can hardly catch up within an election timeout, and
 /// writes have to wait meanwhile.
 const BEHIND_MAX: u64 = 1024;
 
 impl<W> Core<W> {
-    /// Begins to move leadership, and answers to which voter, or why not. Whether the transfer
-    /// succeeds shows in who leads next.
+    /// Starts a leadership transfer and responds with its target. The caller learns whether it
+    /// succeeded by watching who becomes leader.
     pub(super) fn hand_over(
         &mut self,
         to: Option<NodeId>,
@@ -31,7 +31,6 @@ impl<W> Core<W> {
         Ok(())
     }
 
-    /// The voter that leadership can move to.
     fn successor(&self, to: Option<NodeId>) -> Result<NodeId, NotHandedOver> {
         if !self.raft.is_leader() {
             return Err(NotHandedOver::NotLeader(self.raft.leader()));
@@ -59,7 +58,7 @@ impl<W> Core<W> {
             return Err(NotHandedOver::Silent(to));
         }
         // A new leader does not know yet which entries its followers have. While it probes a
-        // follower, it assumes the most.
+        // follower, it optimistically uses the probe position.
         let (holds, reachable) = match progress.flow {
             ReplicationState::Replicate { .. } => (progress.matched, true),
             ReplicationState::Probe { .. } => (progress.next.prev(), true),

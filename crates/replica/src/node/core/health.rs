@@ -1,18 +1,18 @@
-//! How a node finds out about its own damage, and what it does about it.
+//! Detects and repairs local corruption.
 //!
-//! * *Damaged log entries*: the node still knows their indexes and terms, and requests their frames
-//!   from one peer after the other. The chain of checksums proves the frames, so any peer will do.
-//!   Until then the protocol knows about the damage: the node acknowledges and applies nothing from
-//!   the first damaged entry on, and does not lead.
+//! * *Corrupt log entries*: the node still knows their indexes and terms, and requests their frames
+//!   from one peer after the other. The chain of checksums verifies the frames, so any peer will
+//!   do. Until then the protocol knows about the corruption: the node acknowledges and applies
+//!   nothing from the first corrupt entry on, and does not lead.
 //! * *A lost database*: the file is moved away, and the state is rebuilt. If the log reaches back
 //!   to the first entry, it is rebuilt from there, and otherwise from a snapshot of the leader.
 //!   Meanwhile the node appends and votes, because its log is intact, but it answers no reads.
 //! * *A different state*: at regular indexes all nodes send each other the digest of their state. A
-//!   node that finds a majority with one other digest gives up its database.
+//!   node that finds a majority with one other digest quarantines its database.
 //!
 //! A single node has no peer to ask, so there a store error ends the process.
 //!
-//! A node that applies entries more slowly than the cluster commits them is not damaged, but its
+//! A node that applies entries more slowly than the cluster commits them is not corrupt, but its
 //! clients wait. So that is an alarm too.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,35 +31,34 @@ use wire::Maintenance;
 
 /// Ticks between two requests for frames.
 const ASK_TICKS: u64 = 10;
-/// Requests to each peer without a useful answer, after which the peers are assumed to have
-/// compacted the entries.
+/// Failed requests per peer after which the peers are assumed to have truncated the entries.
 const ASK_ROUNDS: usize = 3;
 /// Ticks between two requests for a whole database.
 const ASK_STATE_TICKS: u64 = 80;
 /// How many digests are remembered. A peer may be that many digests behind or ahead.
 const DIGESTS_MAX: usize = 16;
 
-/// By how much the times of day of two nodes may differ. Heartbeats take a part of it.
+/// Tolerated wall-clock skew between two nodes, including the latency of heartbeats.
 const CLOCK_DIFFERENCE_MAX_MS: u64 = 5000;
 
-/// What is damaged, and what is being done about it.
+/// Known corruption and the progress of its repair.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     /// The database ends before the first readable entry of the log, so only a snapshot helps.
     pub(super) stateless: bool,
     /// The database is being rebuilt. Readers wait until it has applied this entry.
     pub(super) rebuild_to: Option<Index>,
-    /// The health that the protocol knows.
+    /// The health last reported to Raft.
     reported: NodeHealth,
     /// Frames from a peer that wait until the log can be written.
     frames: Option<Bytes>,
-    /// The last scrub found damage.
+    /// The last scrub found corruption.
     pub(super) disk_damage: bool,
     /// The generation of the database that the scrubber reads. Findings in another one are ignored.
     pub(super) scrubbed: u64,
-    /// Entries that are damaged on the disk and intact in memory. They are written again.
+    /// Entries that are corrupt on the disk and intact in memory. They are written again.
     pub(super) rewrite: BTreeSet<Index>,
-    /// The database has to be written again as soon as no compaction is running.
+    /// The database must be rewritten as soon as no defragmentation is running.
     pub(super) rewrite_db: bool,
     /// The tick of the last request for frames.
     asked_at: u64,
@@ -70,9 +69,9 @@ pub(super) struct Health {
     fruitless_requests: usize,
     /// Digests by entry and node.
     digests: BTreeMap<Index, BTreeMap<NodeId, u128>>,
-    /// The entry after which a peer has another digest, without a majority for either.
+    /// The index at which digests differ without a quorum for either.
     disputed: Option<Index>,
-    /// A committed entry that was not applied at this time, in microseconds.
+    /// A committed entry, and a time in microseconds at which it was still unapplied.
     unapplied: Option<(Index, u64)>,
 }
 
@@ -82,7 +81,7 @@ impl Health {
     }
 }
 
-/// The error that says why a database is given up.
+/// The reason for quarantining a database, as an error.
 pub(super) fn bad_database(what: &'static str, why: String) -> StoreError {
     StoreError::Corrupt { file: "the database".into(), what, offset: 0, why }
 }
@@ -96,7 +95,7 @@ enum DigestComparison {
 }
 
 impl<W> Core<W> {
-    /// What an operator should know, as one word for each problem.
+    /// The alarms that the core currently raises.
     pub fn alarms(&self) -> Vec<&'static str> {
         let alarms = [
             ("log-damaged", self.log.damaged().is_some()),
@@ -116,22 +115,21 @@ impl<W> Core<W> {
         alarms.into_iter().filter(|(_, raised)| *raised).map(|(name, _)| name).collect()
     }
 
-    /// Do this node and its leader disagree about the time of day?
+    /// Do this node and its leader disagree about the wall-clock time?
     fn clock_differs(&self) -> bool {
         !self.raft.is_leader() && self.leader_ahead_ms.unsigned_abs() > CLOCK_DIFFERENCE_MAX_MS
     }
 
-    /// How long a committed entry has been waiting to be applied, at least.
+    /// A lower bound on how long the oldest unapplied committed entry has been waiting.
     pub fn apply_lag(&self) -> Duration {
         let waits = self.health.unapplied.filter(|(index, _)| *index > self.applied);
         let since_us = waits.map_or(self.now.mono_us, |(_, since_us)| since_us);
         Duration::from_micros(self.now.mono_us.saturating_sub(since_us))
     }
 
-    /// How many of the next ticks would send nothing and decide nothing if nothing else happened
-    /// before them. Other work that waits for a tick, such as a periodic checkpoint or the expiry
-    /// of a key, can wait that long. The result is 0 if any work is under way or anything is
-    /// damaged.
+    /// How many upcoming ticks would be no-ops if no other event arrives. Other tick-driven work,
+    /// such as periodic checkpoints and key expiry, tolerates that delay. Returns 0 while any work
+    /// is in progress or anything is corrupt.
     pub fn quiet_ticks(&self) -> u32 {
         let is_busy = self.syncing
             || self.checkpointing
@@ -139,7 +137,7 @@ impl<W> Core<W> {
             || self.arrived.is_some()
             || self.can_apply()
             || self.next_rules().is_some();
-        // The node does nothing about clocks.
+        // Clock skew needs no repair work.
         let is_ill = self.health.stateless
             || self.health.rewrite_db
             || self.alarms().iter().any(|alarm| *alarm != "clock-differs");
@@ -178,7 +176,7 @@ impl<W> Core<W> {
     }
 
     /// Reports repaired configurations to the protocol. When this node started, the protocol read
-    /// the configurations in the log, except those in damaged entries. It must know them before
+    /// the configurations in the log, except those in corrupt entries. It must know them before
     /// this node may lead again.
     fn report_repaired_configs(
         &mut self,
@@ -199,7 +197,7 @@ impl<W> Core<W> {
         Ok(())
     }
 
-    /// Is the entry that the database needs next compacted or damaged?
+    /// Whether the next entry to apply is truncated or corrupt.
     fn lacks_entries(&self) -> bool {
         let next = self.db.state().applied.index.next();
         self.log.first() > next || self.damaged_ahead() == Some(next)
@@ -265,9 +263,9 @@ impl<W> Core<W> {
                 ));
             }
         }
-        // If no peer has the next entry any more, all of them have applied and compacted it, so a
-        // snapshot contains it. `self.commit` stops before damaged entries, so the
-        // commit index of the protocol is used here.
+        // If no peer has the next entry any more, all of them have applied and truncated it, so a
+        // snapshot contains it. `self.commit` stops before corrupt entries, so the commit index of
+        // the protocol is used here.
         let is_stuck = self.applied < self.raft.commit() && self.lacks_entries();
         if is_stuck && self.health.fruitless_requests >= ASK_ROUNDS * self.others().len() {
             self.health.stateless = true;
@@ -286,7 +284,7 @@ impl<W> Core<W> {
         }
     }
 
-    /// Handles a message of a peer about its files or those of this node.
+    /// Handles a peer message that is not part of Raft: repairs, digests and upgrade notices.
     pub(super) fn receive_maintenance(
         &mut self,
         from: NodeId,
@@ -360,7 +358,7 @@ impl<W> Core<W> {
         Outgoing { to, way, head, frames }
     }
 
-    /// Moves the database away and begins to rebuild it, because it is damaged or differs from that
+    /// Moves the database away and begins to rebuild it, because it is corrupt or differs from that
     /// of a majority.
     ///
     /// # Errors

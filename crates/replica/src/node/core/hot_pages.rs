@@ -35,7 +35,7 @@ impl HotPages {
         db.dirty_bytes() < self.limit && puts.is_some_and(|puts| PUTS.contains(&puts))
     }
 
-    /// Notes that no checkpoint begins now, although one would if not for hot pages.
+    /// Records that no checkpoint begins now, although one would if not for hot pages.
     pub(super) fn wait(&mut self) {
         self.is_waiting = true;
     }

@@ -1,16 +1,17 @@
-//! Who belongs to the cluster: the changes that operators ask for, the incarnations of the members,
-//! and their addresses.
+//! Membership changes, and the incarnations and addresses of members.
 //!
-//! A data folder has an *incarnation*, a random number drawn when the folder was made. Every packet
-//! carries the incarnation of its sender. When the leader first receives packets from a member, it
-//! records the member's incarnation in the configuration. From then on, the answers of any other
-//! incarnation do not count, because a wiped node has forgotten its votes and its acknowledgements.
-//! Its requests are still answered, and whether it may lead is decided by the logs of the others.
+//! A data directory has an *incarnation*, a random number drawn when the directory was made. Every
+//! packet carries the incarnation of its sender. When the leader first receives packets from a
+//! member, it records the member's incarnation in the configuration. From then on, responses from
+//! any other incarnation are ignored, because a wiped node has forgotten its votes and its
+//! acknowledgements. Its requests are still answered, and whether it may lead is decided by the
+//! logs of the others.
 //!
 //! Each member announces its own address, and no other, at the start of each stream. If the cluster
 //! has stored another address, nodes use the announced one, and the leader stores it. An address
-//! that an operator stores later counts until the member announces a new one. But the leader is always
-//! where it says: a follower that lacks entries receives the configurations with its earlier addresses.
+//! that an operator stores later applies until the member announces a new one. The leader's
+//! announced address always wins, because a lagging follower replays configurations that contain
+//! the leader's old addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +27,7 @@ use wire::{Content, Maintenance, Packet};
 const RECORD_TICKS: u64 = 200;
 /// Ticks after which a node that gets no entries may be notified again.
 const NOTIFY_TICKS: u64 = 40;
-/// How many ticks an alarm lasts after an answer from an incarnation that the cluster does not
-/// know.
+/// How long the alarm lasts after a packet from an unknown incarnation.
 const ALARM_TICKS: u64 = 5 * NOTIFY_TICKS;
 
 /// Which incarnations of the members sent packets.
@@ -42,7 +42,7 @@ pub(super) struct Incarnations {
     foreign: BTreeMap<NodeId, (u64, u64)>,
     /// The last address that each member announced.
     announced: BTreeMap<NodeId, Announced>,
-    /// Nodes that were notified lately why they get no entries.
+    /// Nodes that were recently told why they receive no entries.
     pub(super) notified: BTreeSet<NodeId>,
     /// A member reported that this node does not belong to the cluster, and no leader has sent
     /// anything since.
@@ -75,7 +75,8 @@ impl<W> Core<W> {
                 current.incarnations.entry(*id).or_insert(*latest);
             }
         }
-        // A node that was founded alone has not stored its own yet. Another node must not take its id.
+        // A node that bootstrapped alone has not stored its incarnation yet. Store it now, so that
+        // no other node can take its id.
         if current.members().contains(&self.us.node) {
             current.incarnations.entry(self.us.node).or_insert(self.us.incarnation);
         }
@@ -109,14 +110,14 @@ impl<W> Core<W> {
         Ok(outcome.map_err(NotChanged::from))
     }
 
-    /// Notes the members of the applied state in the log's file of term and vote. If the database
-    /// is lost, the log may no longer contain the entry that names them.
+    /// Saves the applied membership with the hard state. If the database is lost, the log may no
+    /// longer contain the configuration entry.
     pub(super) fn note_members(&mut self) -> Result<(), StoreError> {
         let state = self.db.state();
         self.log.note_members(state.applied, &state.membership)
     }
 
-    /// Decides whether a packet counts, and notes the incarnation of its sender.
+    /// Records the sender's incarnation and returns whether to process the packet.
     pub(super) fn accepts_sender(&mut self, packet: &Packet, actions: &mut Actions<W>) -> bool {
         let (from, incarnation) = (packet.from, packet.incarnation);
         let membership = self.raft.membership();
@@ -191,8 +192,8 @@ impl<W> Core<W> {
 
     /// Sends this node's address to the other members if it has moved and no leader reaches it.
     /// Peers cannot connect to its old address. The address goes out with each new stream, so an
-    /// empty message is enough. A learner starts no elections, so it learns from the response to the
-    /// same message that it was removed.
+    /// empty message is enough. A learner starts no elections, so it learns from the response to
+    /// the same message that it was removed.
     pub(super) fn announce_address(&mut self, actions: &mut Actions<W>) {
         let us = self.us.node;
         let stored = self.raft.membership().addresses.get(&us).map(String::as_str);
@@ -208,13 +209,13 @@ impl<W> Core<W> {
         }
     }
 
-    /// Notes a report that this node does not belong to the cluster. It only raises an alarm,
+    /// Records a report that this node does not belong to the cluster. It only raises an alarm,
     /// because the reporting member may be behind.
     pub(super) fn disowned(&mut self) {
         self.incarnations.is_disowned = true;
     }
 
-    /// Notes the address that a member, perhaps this node, announces.
+    /// Records the address that a member, perhaps this node, announces.
     pub fn locate(&mut self, id: NodeId, incarnation: u64, url: String) {
         let membership = self.raft.membership();
         if !membership.members().contains(&id) || !membership.knows(id, incarnation) {
@@ -242,7 +243,7 @@ impl<W> Core<W> {
         }
     }
 
-    /// Has the leader store incarnations and addresses of members that are known but not stored.
+    /// On the leader, proposes any known incarnations and addresses that the configuration lacks.
     /// Runs at every tick.
     pub(super) fn record_members(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         if self.ticks.is_multiple_of(NOTIFY_TICKS) {
@@ -273,13 +274,13 @@ impl<W> Core<W> {
         let all_known = members.iter().all(|id| target.incarnations.contains_key(id));
         let is_due = has_moved || all_known || self.ticks.is_multiple_of(RECORD_TICKS);
         if (has_moved || target.incarnations != membership.incarnations) && is_due {
-            // If the protocol refuses it now, the next tick tries again.
+            // If the protocol rejects it now, the next tick tries again.
             drop(self.reconfigure(target, actions)?);
         }
         Ok(())
     }
 
-    /// Do packets come in the name of a member from another data folder?
+    /// Whether a node with a member's id but another incarnation has sent packets recently.
     pub(super) fn has_foreign_member(&self) -> bool {
         self.incarnations.foreign.keys().any(|id| self.is_foreign(*id, ALARM_TICKS))
     }

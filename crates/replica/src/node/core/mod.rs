@@ -19,15 +19,15 @@
 //!
 //! # Why it is safe
 //!
-//! * The protocol keeps back every message until the term and the vote that it depends on are
+//! * The protocol withholds every message until the term and the vote that it depends on are
 //!   durable, and every acknowledgement until its entries are. So sending messages at once promises
 //!   nothing that a crash could undo.
 //! * The leader counts its own copy of an entry only when the sync job has returned. So an entry
 //!   that was sent early is not committed early.
 //! * A client is answered only after its entry was applied, which is after it was committed.
 //!
-//! Nothing here waits. Work that takes long leaves as a job in the actions, and its result comes
-//! back as an event.
+//! Nothing here blocks. Slow work is returned as a job in the actions, and its result comes back as
+//! an event.
 
 mod apply;
 mod availability;
@@ -80,10 +80,9 @@ use store::log::frame::Verified;
 use store::{Db, Disk, Log, LogReader, Published, StoreError};
 use wire::Address;
 
-/// Ticks between two attempts to make a spare segment when the disk has no room for it.
+/// Ticks between two attempts to make a spare segment when the disk has no space for it.
 const SPARE_TICKS: u64 = 400;
 
-/// Settings of the core.
 #[derive(Clone, Debug)]
 pub struct CoreOptions {
     /// Largest number of bytes of entries in one message.
@@ -98,13 +97,14 @@ pub struct CoreOptions {
     pub checkpoint_ticks: u64,
     /// Ticks without an answer after which the log no longer keeps entries for a follower.
     pub active_ticks: u32,
-    /// The same for members that get a snapshot. Another one would take much longer.
+    /// Like `active_ticks`, for a follower that is receiving a snapshot, which is expensive to
+    /// resend.
     pub shipment_ticks: u32,
-    /// The longest step of the replicated clock, in microseconds: the election time-out.
+    /// The longest step of the replicated clock, in microseconds: the election timeout.
     pub clock_step_us: u64,
     /// Ticks without a write after which a mark is written to the log. The mark proves that the
-    /// last write was durable. Without it, damage to that write looks like a torn write, which may
-    /// be cut off.
+    /// last write was durable. Without it, corruption of that write looks like a torn write, which
+    /// may be cut off.
     pub mark_ticks: u64,
     /// Bytes of log that are kept for slow followers although checkpoints cover them.
     pub log_retain_bytes: u64,
@@ -112,7 +112,7 @@ pub struct CoreOptions {
     pub digest_entries: u64,
     /// What the leader removes: expired keys, old history, old idempotency records.
     pub tidy: Sweep,
-    /// Younger changes are not removed for their number.
+    /// Changes younger than this are exempt from the limit on the number of events.
     pub history_age_us: u64,
     /// How much one entry deletes. All nodes of a cluster must have the same limits.
     pub limits: Limits,
@@ -133,7 +133,7 @@ struct Proposal<W> {
 pub struct Core<W> {
     /// Its `rules` are those that this node announces.
     us: Address,
-    /// The newest rules that this program knows.
+    /// The newest rules that this binary knows.
     program_rules: Rules,
     hold: Option<rules::Hold>,
     backlog: Arc<Backlog>,
@@ -156,18 +156,16 @@ pub struct Core<W> {
     io: IoToken,
     syncing: bool,
     checkpointing: bool,
-    /// A checkpoint gave up because the disk was full and the node had to stop. No other one
-    /// begins.
+    /// Set when a checkpoint was aborted.
     checkpoints_ended: bool,
     compacting: Option<compact::Compacting<W>>,
     /// The last entry that is committed and durable here.
     commit: Index,
     applied: Index,
-    /// Entries that the protocol wants sent to followers, but that are not written yet or do not
-    /// fit into the follower's window.
+    /// Replication orders whose entries are not written yet or do not fit in the follower's window.
     orders: Vec<Replicate>,
     windows: window::Windows,
-    /// When the heartbeat was sent that a peer has not answered yet.
+    /// The send time of each peer's unacknowledged heartbeat.
     heartbeats: BTreeMap<NodeId, u64>,
     /// In ascending order of their indexes.
     proposals: VecDeque<Proposal<W>>,
@@ -184,11 +182,11 @@ pub struct Core<W> {
     /// A checkpoint is due whatever has changed, for example because a peer or a backup needs a
     /// newer one.
     checkpoint_wanted: bool,
-    /// No spare segment is made before this tick, because the disk had no room for the last one.
+    /// No spare segment is made before this tick, because the disk had no space for the last one.
     spare_at_tick: u64,
     room: full_disk::Room,
     clock: ReplicatedClock,
-    /// By how much the leader's time of day was ahead of this node's at its last heartbeat.
+    /// By how much the leader's wall-clock time was ahead of this node's at its last heartbeat.
     leader_ahead_ms: i64,
     /// The time of the newest entry, staged or written.
     time_ms: u64,
@@ -198,13 +196,13 @@ pub struct Core<W> {
     /// The newest rules that each member knows.
     member_rules: rules::MemberRules,
     sweep_state: sweep::SweepState,
-    /// The files say that this node may lack entries that it has acknowledged.
+    /// The hard state records that this node may have lost acknowledged entries.
     amnesia_noted: bool,
     shipments: Shipments,
     silence: Silence,
     /// Members whose committed entries were replaced.
     reports: replaced::Reports,
-    /// Set when committed entries of this node were replaced, so that it has to end.
+    /// Set when committed entries of this node were replaced, so the process must exit.
     ending: Option<replaced::Ending>,
 }
 
@@ -280,17 +278,14 @@ impl<W> Core<W> {
         self.now = now;
     }
 
-    /// The protocol, for inspection.
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// The log, for inspection.
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// The database, for inspection.
     pub fn db(&self) -> &Db {
         &self.db
     }
@@ -300,7 +295,6 @@ impl<W> Core<W> {
         self.db.published()
     }
 
-    /// The last applied entry.
     pub fn applied(&self) -> Index {
         self.applied
     }
@@ -310,7 +304,7 @@ impl<W> Core<W> {
         self.clock.published()
     }
 
-    /// Where this node leaves the states that watches still need.
+    /// Retains the snapshots that watches still need.
     pub(super) fn backlog(&self) -> Arc<Backlog> {
         Arc::clone(&self.backlog)
     }
@@ -320,7 +314,7 @@ impl<W> Core<W> {
         self.applied >= self.raft.commit() && !self.is_rebuilding()
     }
 
-    /// Is the database being rebuilt after damage or loss?
+    /// Is the database being rebuilt after corruption or loss?
     pub fn is_rebuilding(&self) -> bool {
         self.health.rebuild_to.is_some()
     }
@@ -550,7 +544,7 @@ impl<W> Core<W> {
         Ok(())
     }
 
-    /// Proposes an entry that no client waits for. Returns `None` if the protocol refuses it now.
+    /// Proposes an entry that no client waits for. Returns `None` if the protocol rejects it now.
     fn propose_own(
         &mut self,
         kind: EntryKind,
@@ -670,7 +664,7 @@ impl<W> Core<W> {
                 let before = self.reader.entry(append.first.prev());
                 self.time_ms = self.time_ms.max(before.map_or(0, |entry| entry.time_ms));
                 if self.time_ms == 0 {
-                    // A new cluster. Any time would do, but people read this one more easily.
+                    // A new cluster. Any start value works, but wall-clock time is easier to read.
                     self.time_ms = self.now.wall_ms;
                 }
                 self.clock.hear(self.time_ms);
@@ -732,7 +726,7 @@ impl<W> Core<W> {
             let took = self.now.mono_us.saturating_sub(sent);
             actions.measured.round_trips_us.push((envelope.from, took));
         }
-        // An append with damaged frames is dropped here, before it reaches the log.
+        // An append with corrupt frames is dropped here, before it reaches the log.
         let Ok(frames) = Verified::new(&frames) else { return Ok(()) };
         let term = envelope.term;
         if let Message::Append { prev, entries, .. } = &mut envelope.message {
@@ -745,8 +739,8 @@ impl<W> Core<W> {
                 return Ok(());
             }
         }
-        // A leader of version 0.1.0 leaves out one message, which can be derived from its
-        // heartbeats, unless they are for the data folder that was here before.
+        // A 0.1.0 leader does not send `Acknowledged`. Derive it from the heartbeat, unless that
+        // was meant for a previous incarnation of this node.
         if rules == Rules::FIRST
             && self.raft.membership().knows(self.us.node, self.us.incarnation)
             && let Some(unsaid) = self.raft.unsaid(&envelope)
@@ -758,8 +752,8 @@ impl<W> Core<W> {
 
     /// Checks a received append against the committed entries of this log. A leader has every entry
     /// that was ever committed, unless a majority lost entries that it had acknowledged, because
-    /// its disks were set back or emptied. Then this log may be the last one with those entries, so
-    /// it must not be cut.
+    /// its disks were rolled back or wiped. Then this log may be the last one with those entries,
+    /// so it must not be truncated.
     ///
     /// Returns the first committed entry that the leader has replaced, and the last committed
     /// entry.
@@ -782,11 +776,7 @@ impl<W> Core<W> {
         other.map(|(first, _)| (first, commit))
     }
 
-    /// Notes in the files that this node was stopped on purpose. Call it last, when no job is
-    /// running.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// Records a clean shutdown. Call it last, when no job is running.
     pub fn stop(&mut self) -> Result<(), StoreError> {
         if self.log.has_staged() {
             return Ok(()); // the disk is full; it was never acknowledged

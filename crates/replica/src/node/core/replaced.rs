@@ -1,10 +1,10 @@
 //! Committed entries that a majority lost, and that one node still has.
 //!
-//! That node must not follow the others, which have replaced the entries. So it ends and keeps its
+//! That node must not follow the others, which have replaced the entries. So it exits and keeps its
 //! files (`StoreError::Replaced`). An operator may look at any node, so the node notifies the
 //! others first, and does nothing else for about a second. Each of them raises an alarm, which
-//! names the node and the entries, and notes them in a file beside its database. The alarm ends
-//! when an operator has removed the member or given it another data folder.
+//! names the node and the entries, and records them in a marker file beside its database. The alarm
+//! ends when an operator has removed the member or given it another data directory.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,11 @@ use wire::Maintenance;
 const ENDING_TICKS: u64 = 40;
 /// Ticks between two notices. They are repeated because a connection may only just have been made.
 const REPEAT_TICKS: u64 = 10;
-/// The suffix of the note's file name.
+/// The suffix of the marker file.
 const NOTE: &str = "replaced";
 
-/// What members reported about their entries, with the incarnation of the data folder that contains
-/// them, if the cluster knew it.
+/// What members reported about their entries, with the incarnation of the data directory that
+/// contains them, if the cluster knew it.
 #[derive(Debug, Default)]
 pub(super) struct Reports(BTreeMap<NodeId, (Option<u64>, Replaced)>);
 
@@ -36,7 +36,7 @@ pub(super) struct Ending {
 }
 
 impl Reports {
-    /// Reads the note that an earlier process has written.
+    /// Loads the reports from the marker file.
     pub(super) fn load(disk: &dyn Disk, db: &Db) -> Self {
         let noted = read_note(disk, &db.beside(NOTE)).unwrap_or_else(|error| {
             telemetry::log!(ERROR, %error, "which committed entries of other nodes were replaced is not known");
@@ -95,8 +95,8 @@ impl<W> Core<W> {
         self.reports.open(self.raft.membership()).chain(own).collect()
     }
 
-    /// Begins to end this node. The others have replaced its entries from `first` on, and it knows
-    /// that these were committed up to `last`.
+    /// Starts the countdown to exit. The cluster has replaced this node's entries from `first` on,
+    /// which were committed up to `last`.
     pub(super) fn begin_ending(&mut self, first: Index, last: Index, actions: &mut Actions<W>) {
         let ends_at = self.ticks + ENDING_TICKS;
         self.ending = Some(Ending { first, last, ends_at });
@@ -147,10 +147,7 @@ impl<W> Core<W> {
         Ok(None)
     }
 
-    /// Notes the report of a member that ends because its entries were replaced.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Records the report of a member that ends because its entries were replaced.
     pub(super) fn note_replaced(
         &mut self,
         node: NodeId,

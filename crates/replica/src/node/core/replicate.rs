@@ -82,9 +82,9 @@ impl<W> Core<W> {
                 continue;
             }
             match postponed.iter().find(|earlier| earlier.to == order.to).copied() {
-                // An order without entries asks whether the follower has everything. If it waited
-                // for room, a window full of lost messages would stay full for ever. It asks about
-                // the entries that were really sent.
+                // An empty order is a probe. If it waited for the window, a window full of lost
+                // messages would never drain. So it is sent now, for the entries that were actually
+                // sent.
                 Some(earlier) if order.upto == order.prev.index => {
                     let upto = earlier.prev.index;
                     self.send_range(Replicate { prev: earlier.prev, upto, ..order }, actions);
@@ -136,7 +136,7 @@ impl<W> Core<W> {
                     return Some(order);
                 }
                 let found = self.reader.frames(prev.index.next(), upto, batch);
-                // The entries may have been compacted. The protocol learns that from
+                // The entries may have been truncated. The protocol learns that from
                 // `Input::Compacted`.
                 (frames, last) = found?;
             }
@@ -149,8 +149,8 @@ impl<W> Core<W> {
             let envelope = Envelope { from: self.us.node, to, term: order.term, message };
             let bytes = frames.iter().map(Bytes::len).sum();
             self.windows.sent(to, last, bytes);
-            // The follower may have gone back to an older program since its last message. It
-            // refuses packets that need newer rules than it knows.
+            // The follower may have been downgraded since its last message. It rejects packets that
+            // need newer rules than it supports.
             let needs = if bytes == 0 { Rules::FIRST } else { self.rules_after(last) };
             let head = wire::encode(self.us, &envelope, bytes, needs);
             actions.packets.push(Outgoing { to, way: Way::Bulk, head, frames });

@@ -1,19 +1,19 @@
-//! Which rules the members know, and when the next ones begin.
+//! Tracks which rules each member supports, and activates new rules.
 //!
 //! Entries change the state by versioned rules, and all nodes have to apply an entry by the same
 //! ones. So the leader begins new rules with an entry, once every member has said that it knows
 //! them. Every packet says which rules its sender knows. Only the last packet counts, because a
-//! member may have gone back to an older program.
+//! member may have been downgraded.
 //!
-//! After that entry, a node whose program is too old gets no more entries: its state would differ.
-//! The leader keeps back entries that are too new for a follower. If the leader does not know yet
-//! that a member went back, the member refuses the packet, which names the rules that it needs.
-//! Before a node writes the entry to its log, its database records that older programs must not
-//! open it.
+//! After that entry, a node whose binary is too old gets no more entries: its state would differ.
+//! The leader withholds entries that are too new for a follower. If the leader does not know yet
+//! that a member was downgraded, the member rejects the packet, which names the rules that it
+//! needs. Before a node writes the entry to its log, its database records that older binaries must
+//! not open it.
 //!
 //! A node that *holds* an upgrade announces the rules of the previous release, so no newer ones
-//! begin. To finalize the upgrade, an operator has all members announce what they really know, for a
-//! short time. So a failed attempt leaves the hold in place, and a successful one needs no other
+//! begin. To finalize the upgrade, an operator has all members announce what they really know, for
+//! a short time. So a failed attempt leaves the hold in place, and a successful one needs no other
 //! record than the entry that begins the rules.
 
 use std::collections::BTreeMap;
@@ -35,9 +35,9 @@ const FINALIZE_TICKS: u64 = 40;
 /// An upgrade that this node holds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hold {
-    /// The rules that it announces.
+    /// The rules to announce while the upgrade is held.
     rules: Rules,
-    /// The tick until which it announces those of its program instead.
+    /// Until this tick, the node announces the newest rules it supports instead.
     lifted_until: u64,
 }
 
@@ -48,7 +48,6 @@ impl<W> Core<W> {
         self.announce_rules();
     }
 
-    /// Does this node hold an upgrade?
     #[must_use]
     pub fn holds_upgrade(&self) -> bool {
         self.hold.is_some()
@@ -86,13 +85,13 @@ impl<W> Core<W> {
         self.us.rules = hold.map_or(self.program_rules, |hold| hold.rules);
     }
 
-    /// The newest rules that a member's program knows; `None` if no packet came from it yet.
+    /// The newest rules that a member's binary knows; `None` if no packet came from it yet.
     #[must_use]
     pub fn known_rules(&self, id: NodeId) -> Option<Rules> {
         if id == self.us.node { Some(self.us.rules) } else { self.member_rules.get(&id).copied() }
     }
 
-    /// Notes which rules the sender of a packet knows. A member that is too old to follow is
+    /// Records which rules the sender of a packet knows. A member that is too old to follow is
     /// notified why it gets no entries, unless it runs version 0.1.0, which would not understand
     /// that.
     pub(super) fn note_rules(&mut self, packet: &Packet, actions: &mut Actions<W>) {
@@ -119,13 +118,15 @@ impl<W> Core<W> {
         let begun = self.log.rules();
         match (begun.range(..=index).next_back(), begun.first_key_value()) {
             (Some((_, rules)), _) => *rules,
-            // At least one version older. Which one only matters to members that are too old anyway.
+            // The rules were at least one version older. The exact version only matters to members
+            // that are too old anyway.
             (None, Some((_, first))) => first.prev(),
             (None, None) => self.db.state().rules,
         }
     }
 
-    /// The part of an order that this follower may get; `None` if it may get nothing.
+    /// Trims an order to the entries whose rules the follower supports. Returns `None` if none
+    /// remain.
     pub(super) fn permitted(&self, order: Replicate) -> Option<Replicate> {
         let known = self.known_rules(order.to).unwrap_or_default();
         let is_question = order.upto == order.prev.index;
@@ -157,13 +158,13 @@ impl<W> Core<W> {
     ) -> Result<(), StoreError> {
         self.announce_rules();
         if let Some(rules) = self.next_rules() {
-            // If the protocol refuses it now, the next tick tries again.
+            // If the protocol rejects it now, the next tick tries again.
             self.propose_own(EntryKind::Rules, rules.encode().to_vec().into(), actions)?;
         }
         Ok(())
     }
 
-    /// Records in the database which rules the staged entries need, so that older programs do not
+    /// Records in the database which rules the staged entries need, so that older binaries do not
     /// open it. Runs before each write to the log.
     pub(super) fn promise_rules(&mut self) -> Result<(), StoreError> {
         let Some((_, &newest)) = self.log.rules().last_key_value() else { return Ok(()) };

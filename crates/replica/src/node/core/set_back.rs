@@ -1,17 +1,17 @@
-//! A member whose disk was set back to an older image of itself.
+//! Handles a member whose disk was rolled back to an older image.
 //!
-//! Its leader remembers what the member has acknowledged, and says so when the member refuses an
-//! append (see `replication.rs` of the protocol). Nodes of version 0.1.0 do not know that message
-//! and would close the stream. So it is not sent to them. What a leader of that version leaves out
-//! is derived from its heartbeats.
+//! The leader remembers what the member has acknowledged, and sends `Acknowledged` when the member
+//! rejects an append (see `raft/src/replication.rs`). Version 0.1.0 would close the stream on that
+//! message, so it is not sent to such nodes. If the leader runs 0.1.0, the message is derived from
+//! its heartbeats.
 
 use super::Core;
 use raft::message::{Envelope, Message};
 use raft::types::{LogId, NodeId, Rules};
 
 impl<W> Core<W> {
-    /// Notes that this node lacks entries up to `lost` that it had acknowledged. The files say so
-    /// from the next write on, until the log is as new again.
+    /// Records that acknowledged entries up to `lost` are missing. The next write persists this,
+    /// and it is cleared when the log has caught up.
     pub(super) fn note_set_back(&mut self, lost: LogId) {
         let last = self.raft.last();
         telemetry::log!(ERROR, %lost, %last, "entries that this node had acknowledged are not in its log: its \
@@ -20,13 +20,13 @@ impl<W> Core<W> {
         self.amnesia_noted = true;
     }
 
-    /// Does the program of the receiver know this message?
+    /// Whether the receiver's version supports this message.
     pub(super) fn understands(&self, envelope: &Envelope) -> bool {
         !matches!(envelope.message, Message::Acknowledged { .. })
             || self.is_newer_than_first(envelope.to)
     }
 
-    /// Is the program of a member newer than version 0.1.0?
+    /// Is the binary of a member newer than version 0.1.0?
     pub(super) fn is_newer_than_first(&self, id: NodeId) -> bool {
         self.known_rules(id).is_some_and(|rules| rules > Rules::FIRST)
     }

@@ -1,9 +1,9 @@
-//! Snapshots that are sent to other members. A member that cannot take one, for example because its
-//! disk is full, gets the next one after a pause. The pauses grow, because a snapshot is much work
-//! for both nodes and for the network between them.
+//! Outgoing snapshot transfers. If a member rejects a snapshot, for example because its disk is
+//! full, the leader retries with exponential backoff, because a snapshot is expensive for both
+//! nodes and for the network between them.
 //!
-//! A large snapshot takes minutes. The log keeps the entries after it until its receiver has caught up.
-//! Otherwise each snapshot would be too old when it arrives.
+//! A large snapshot takes minutes. The log keeps the entries after it until its receiver has caught
+//! up. Otherwise each snapshot would be too old when it arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,48 +13,47 @@ use raft::message::Input;
 use raft::types::{Index, LogId, NodeId};
 use store::StoreError;
 
-/// Ticks of the first pause. It follows the second refusal, because a single one may be chance.
+/// Initial backoff in ticks. It starts at the second rejection, since a single one may be
+/// transient.
 const PAUSE: u64 = 40;
 /// How often the pause doubles.
 const DOUBLINGS: u32 = 5;
-/// Refusals in a row that are an alarm.
+/// Consecutive rejections that raise an alarm.
 const ALARM: u32 = 3;
 
-/// The snapshots of a leader.
 #[derive(Debug, Default)]
 pub(super) struct Shipments {
-    /// Peers that a snapshot is being sent to, and those that have to wait for the next one.
+    /// Peers with a transfer in progress or in backoff.
     under_way: BTreeSet<NodeId>,
     refused: BTreeMap<NodeId, Refused>,
     /// Receivers that have not caught up yet, with the last entry of their snapshot.
     catching_up: BTreeMap<NodeId, Index>,
 }
 
-/// What a peer has refused.
+/// Consecutive rejections by one peer.
 #[derive(Debug, Default)]
 struct Refused {
     times: u32,
-    /// The tick at which it may get the next snapshot, if it waits for that.
+    /// The tick at which the backoff ends.
     again_at: Option<u64>,
 }
 
 impl Shipments {
-    /// Notes that a snapshot for this peer begins. Returns `false` if that must not be now.
+    /// Registers a transfer. Returns `false` if one is already in progress or in backoff.
     pub(super) fn begin(&mut self, to: NodeId) -> bool {
         self.under_way.insert(to)
     }
 
-    /// Notes which entry the snapshot for this peer ends with.
+    /// Records which entry the snapshot for this peer ends with.
     pub(super) fn ends_with(&mut self, to: NodeId, last: Index) {
         self.catching_up.insert(to, last);
     }
 
-    /// Notes that no snapshot is on its way to this peer.
     pub(super) fn end(&mut self, to: NodeId) {
         self.under_way.remove(&to);
     }
 
-    /// Notes a refusal. Returns `false` if the peer has to wait for the next snapshot.
+    /// Records a rejection. Returns whether to retry immediately.
     fn refuse(&mut self, to: NodeId, tick: u64) -> bool {
         let refused = self.refused.entry(to).or_default();
         refused.times = refused.times.saturating_add(1);
@@ -63,15 +62,14 @@ impl Shipments {
         refused.again_at.is_none()
     }
 
-    /// Does a member refuse one snapshot after the other?
     pub(super) fn is_alarm(&self) -> bool {
         self.refused.values().any(|refused| refused.times >= ALARM)
     }
 }
 
 impl<W> Core<W> {
-    /// The log has to keep the entries after this one, because receivers of snapshots need them.
-    /// Without them it could drop all entries up to `droppable`.
+    /// The index after which the log must keep entries for snapshot receivers. `droppable` is how
+    /// far the log could be truncated otherwise.
     pub(super) fn shipments_need(&mut self, droppable: Index) -> Option<Index> {
         let (raft, patience) = (&self.raft, self.options.shipment_ticks);
         let matched = |id: &NodeId| {
@@ -79,12 +77,12 @@ impl<W> Core<W> {
             (progress.silent_ticks < patience).then_some(progress.matched)
         };
         self.shipments.catching_up.retain(|id, last| {
-            // It has what is in the snapshot once it has installed that.
+            // `matched` reaches `last` only once the peer has installed the snapshot.
             matched(id).is_some_and(|matched| matched < droppable.max(*last))
         });
         let catching_up = self.shipments.catching_up.iter();
         let needed = catching_up.filter_map(|(id, last)| Some(matched(id)?.max(*last))).min()?;
-        // A full disk would harm more than another snapshot.
+        // Filling the disk is worse than sending another snapshot.
         let room = self.log.free_bytes().map_or(u64::MAX, |free| free / 2);
         (self.log.size_bytes() <= room).then_some(needed)
     }
@@ -104,8 +102,8 @@ impl<W> Core<W> {
         self.step_raft(Input::SnapshotSent { to, installed }, actions)
     }
 
-    /// Handles the refusal of a snapshot. The protocol sends no other one before it learns about
-    /// it, so it learns about it after the pause.
+    /// Handles a rejected snapshot. Raft retries as soon as it learns of the failure, so the report
+    /// is delayed until the backoff ends.
     pub(super) fn snapshot_refused(
         &mut self,
         to: NodeId,
@@ -117,7 +115,7 @@ impl<W> Core<W> {
         self.snapshot_sent(to, None, actions)
     }
 
-    /// Ends the pauses that are over. Runs at every tick.
+    /// Reports the failed transfers whose backoff has ended. Runs at every tick.
     pub(super) fn end_pauses(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         if self.shipments.refused.is_empty() {
             return Ok(());
@@ -130,7 +128,7 @@ impl<W> Core<W> {
                 over.push(*to);
             }
         }
-        // The next leader has its own snapshots.
+        // Backoff state is dropped when leadership is lost or the peer is removed.
         self.shipments.refused.retain(|to, _| leads && members.contains(to));
         for to in over {
             self.snapshot_sent(to, None, actions)?;

@@ -1,6 +1,6 @@
-//! Members that this node should hear and does not. A leader gets answers to its heartbeats. A node
-//! without a leader asks the voters for their votes. A follower hears nobody but its leader, so it
-//! leaves the others to that.
+//! Detects unreachable members. A leader expects heartbeat responses from all members, and a node
+//! without a leader expects vote responses from the voters. A follower only hears from its leader,
+//! so it monitors no one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,39 +8,36 @@ use super::Core;
 use crate::node::messages::Actions;
 use raft::types::NodeId;
 
-/// Ticks of silence that count. An election or a quick restart is over by then.
+/// Ticks without a packet after which a member is unreachable. Longer than an election or a quick
+/// restart.
 const SILENT_TICKS: u64 = 200;
 
-/// When members were heard.
 #[derive(Debug, Default)]
 pub(super) struct Silence {
-    /// The tick of the last packet from each member, or since when this node should hear it.
+    /// The tick of each member's last packet, or at which monitoring started.
     heard_at: BTreeMap<NodeId, u64>,
-    /// The members that are silent.
     silent: BTreeSet<NodeId>,
 }
 
 impl Silence {
-    /// Notes a packet from this node.
     pub(super) fn heard(&mut self, from: NodeId, tick: u64) {
         if let Some(heard_at) = self.heard_at.get_mut(&from) {
             *heard_at = tick;
         }
     }
 
-    /// Is there a silent member?
     pub(super) fn is_alarm(&self) -> bool {
         !self.silent.is_empty()
     }
 }
 
 impl<W> Core<W> {
-    /// The members that this node should hear and does not.
+    /// The monitored members that are unreachable.
     pub fn silent(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.silence.silent.iter().copied()
     }
 
-    /// Finds out who is silent, and reports changes. Runs at every tick.
+    /// Updates the set of unreachable members and reports changes. Runs at every tick.
     pub(super) fn listen(&mut self, actions: &mut Actions<W>) {
         let expected = match self.raft.leader() {
             Some(leader) if leader == self.us.node => self.others(),

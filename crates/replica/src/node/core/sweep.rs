@@ -11,10 +11,9 @@ use store::StoreError;
 
 /// A full disk keeps 1/`FULL_DISK_PART` of the history.
 const FULL_DISK_PART: u64 = 16;
-/// Beyond this size the history takes no more space than is still free.
+/// Above this size, the history is also limited to the remaining free space.
 const HISTORY_MIN: u64 = 64 << 20;
 
-/// What this leader has proposed so far.
 #[derive(Debug, Default)]
 pub(super) struct SweepState {
     /// The newest sweep entry.
@@ -31,13 +30,13 @@ pub(super) struct SweepState {
 /// The age of a change is known to 1/`AGE_STEPS` of `storage.history_age`.
 const AGE_STEPS: u64 = 64;
 
-/// The revisions of this node at some moments, by its monotonic clock. What it found at its start
-/// counts as new, so the history is never shorter than promised.
+/// Samples of (monotonic time, revision). Revisions found at startup count as new, so the history
+/// is never shorter than configured.
 #[derive(Debug, Default)]
 struct Ages(VecDeque<(u64, u64)>);
 
 impl Ages {
-    /// Notes the current revision. Returns the first one that may be younger than `age_us`.
+    /// Records the current revision. Returns the first one that may be younger than `age_us`.
     fn young(&mut self, now_us: u64, revision: u64, age_us: u64) -> u64 {
         let since = |(at_us, _): &(u64, u64)| now_us.saturating_sub(*at_us);
         if self.0.back().is_none_or(|last| since(last) >= age_us / AGE_STEPS) {
@@ -62,7 +61,7 @@ impl<W> Core<W> {
     fn history_limit(&self) -> u64 {
         let configured = self.options.tidy.history_bytes;
         if self.is_disk_full() {
-            // What was deleted is still in the history. Its pages must become free.
+            // Deleted values stay in the history, so only trimming it frees their pages.
             return configured.min(HISTORY_MIN) / FULL_DISK_PART;
         }
         if self.db.state().history_bytes <= HISTORY_MIN {
@@ -71,7 +70,7 @@ impl<W> Core<W> {
         configured.min(self.db.room().max(HISTORY_MIN))
     }
 
-    /// Proposes a sweep if something is due. Only one such entry is under way at a time.
+    /// Proposes a sweep if something is due. Only one such entry is in progress at a time.
     pub(super) fn sweep_when_due(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let (now_us, age_us) = (self.now.mono_us, self.options.history_age_us);
         let young = self.sweep_state.ages.young(now_us, self.db.state().revision, age_us);
@@ -79,7 +78,7 @@ impl<W> Core<W> {
             (self.sweep_state.proposed, self.sweep_state.more) = (Index(0), false);
             return Ok(());
         }
-        // Entries that are not applied yet may remove it.
+        // Unapplied entries may already remove the data that is due.
         if self.applied < self.sweep_state.proposed || self.can_apply() || self.is_rebuilding() {
             return Ok(());
         }
@@ -110,7 +109,7 @@ impl<W> Core<W> {
             }
             Err(error) => return Err(error),
         }
-        // If the protocol refuses it now, the next tick tries again.
+        // If the protocol rejects it now, the next tick tries again.
         let wall_ms = if rules >= Rules(3) { self.now.wall_ms } else { 0 };
         let request = Request { wall_ms, ..Command::Sweep(sweep).into() };
         let payload = request.encode();

@@ -30,7 +30,7 @@ impl Windows {
         used == 0 || used.saturating_add(bytes) <= limit
     }
 
-    /// Notes that a message with entries up to `last` was sent.
+    /// Records that a message with entries up to `last` was sent.
     pub(super) fn sent(&mut self, to: NodeId, last: Index, bytes: usize) {
         if bytes > 0 {
             let window = self.0.entry(to).or_default();
@@ -39,7 +39,7 @@ impl Windows {
         }
     }
 
-    /// Notes that the follower has every entry up to `matched`.
+    /// Records that the follower has every entry up to `matched`.
     pub(super) fn acknowledged(&mut self, to: NodeId, matched: Index) {
         let Some(window) = self.0.get_mut(&to) else { return };
         while let Some(&(last, bytes)) = window.in_flight.front()
@@ -50,7 +50,7 @@ impl Windows {
         }
     }
 
-    /// Notes that the protocol wants the entries after `prev` up to `upto` sent. Returns whether
+    /// Records that the protocol wants the entries after `prev` up to `upto` sent. Returns whether
     /// that continues the last order. If not, the protocol has started again, and nothing counts as
     /// in flight.
     pub(super) fn ordered(&mut self, to: NodeId, prev: Index, upto: Index) -> bool {

@@ -1,64 +1,57 @@
-//! How founders agree that they found one cluster, and which one.
+//! The protocol by which initial members agree on one cluster.
 //!
-//! Each founder draws an incarnation for its data folder and sends it to the others with its
-//! settings. It founds the cluster as soon as all others report that they know the incarnations of
-//! all founders, and the same ones. The id of the cluster is computed from the incarnations, the
-//! list of members and the name. So all founders compute the same id, and no later founding can
-//! compute it again.
+//! Each member generates an incarnation for its data directory and sends it to the others with its
+//! settings. It completes the bootstrap once all others report the same, complete set of
+//! incarnations. The cluster id is a hash of the incarnations, the member list and the name, so all
+//! members compute the same id and no later bootstrap can reproduce it.
 //!
-//! Two founders of one set never found a second cluster with another set. What a node knows about
-//! the others only moves forward: from an older incarnation to a newer one, and from including a
-//! founder to leaving it out, which is noted before it is sent. Suppose that one founds with a set
-//! that the other had seen before, and the other with a set that this one had seen before. Then
-//! each of the two sets would be newer than the other, which is impossible. A founder that is left
-//! out at the very moment when it arrives may found a cluster alone. That cluster never has a
-//! majority, and the node learns that the others have another cluster.
+//! Two members of one set never bootstrap with different sets. A node's knowledge only moves
+//! forward: from an older incarnation to a newer one, and from including a member to excluding it,
+//! which is persisted before it is sent. Suppose that each of two members bootstraps with a set
+//! that the other had seen before. Then each set would be newer than the other, which is
+//! impossible. A member that is excluded just as it arrives may bootstrap alone. That cluster never
+//! has a quorum, and the node learns that the others have a different cluster.
 //!
-//! A node that has founded keeps sending its final message. A founder that arrives later finds its
-//! own incarnation in it and founds as well. One that was left out joins by the normal rules. For
-//! any other node the cluster already exists: an empty folder with the name of a member is in the
-//! wrong place.
+//! After bootstrap, a node keeps serving its final state. A late member finds its own incarnation
+//! there and completes too. An excluded member joins normally. For any other node the cluster
+//! already exists, so an empty directory with a member's id is an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::founder::Founder;
 
-/// The answer from the address of another founder.
+/// The response from another initial member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FounderReply {
-    /// No usable answer. The text continues a sentence that begins with the name of the founder.
+    /// No usable response. The text completes a sentence that starts with the member's name.
     Nothing(String),
-    /// A founder, before or after the founding.
+    /// The member's state, before or after bootstrap.
     Founder(Box<Founder>),
-    /// A node with data that knows nothing of a founding: it has joined, or runs version 0.1.0.
+    /// The node has data but no bootstrap state: it joined later, or runs version 0.1.0.
     Data,
 }
 
-/// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Ask again. There is one reason for each founder that is missing or differs.
+    /// Poll again. Contains one reason per member that is missing or disagrees.
     Wait(Vec<String>),
-    /// The cluster is founded, and this node belongs to it.
+    /// Bootstrap is complete and includes this node.
     Founded,
-    /// The cluster was founded without this node, and this node may join it.
+    /// The cluster was bootstrapped without this node, which may join it.
     Join,
-    /// There is a cluster, and this folder does not belong to it. The text names the node that said
-    /// so.
+    /// There is a cluster, and this directory does not belong to it. The text names the node that
+    /// said so.
     Elsewhere(String),
 }
 
 impl Founder {
-    /// The founders that this one has to agree with. Founders that are left out do not count.
+    /// The other initial members, except excluded ones.
     pub fn others(&self) -> impl Iterator<Item = (u64, &String)> {
         let others = self.members.iter().map(|(id, url)| (*id, url));
         others.filter(|(id, _)| *id != self.id && !self.without.contains(id))
     }
 
-    /// Leaves these founders out, if the rest is a majority.
-    ///
-    /// # Errors
-    /// Why that is not possible.
+    /// Excludes these members from the bootstrap, provided that a quorum remains.
     pub fn leave_out(&mut self, ids: &BTreeSet<u64>) -> Result<(), String> {
         if let Some(id) = ids.iter().find(|id| !self.members.contains_key(id)) {
             return Err(format!("the list has no node {id}: it is {}", listed(&self.members)));
@@ -78,7 +71,7 @@ impl Founder {
         Ok(())
     }
 
-    /// Takes the answers of the others into account, and decides what to do next.
+    /// Merges the responses of the other members and decides the next step.
     pub fn decide(&mut self, all: &BTreeMap<u64, FounderReply>) -> Decision {
         self.incarnations.insert(self.id, self.incarnation);
         let mut founded: Vec<&Self> = Vec::new();
@@ -115,7 +108,7 @@ impl Founder {
         if self.founded { Decision::Founded } else { Decision::Wait(missing) }
     }
 
-    /// Takes over what the others know.
+    /// Merges the exclusions and incarnations that the other members report.
     fn note(&mut self, all: &BTreeMap<u64, FounderReply>) {
         for reply in all.values() {
             let FounderReply::Founder(other) = reply else { continue };
@@ -140,7 +133,7 @@ impl Founder {
         }
     }
 
-    /// Why this node cannot found the cluster with that founder yet.
+    /// Why member `id` still blocks the bootstrap, if it does.
     fn misses(&self, id: u64, reply: Option<&FounderReply>) -> Option<String> {
         let other = match reply {
             Some(FounderReply::Founder(other)) => other,

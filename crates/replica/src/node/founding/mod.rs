@@ -1,17 +1,16 @@
-//! What a node without a cluster does until it has one: it founds a cluster, joins one, or finds
-//! out that its folder is in the wrong place.
+//! Decides at startup whether a node bootstraps a cluster, joins one, or waits for its data.
 //!
-//! | found | then |
+//! | found | action |
 //! |---|---|
-//! | data | the node starts |
-//! | data that was restored from a backup | the restored nodes found a cluster (`restored.rs`) |
-//! | `cluster.join` | the node asks that cluster to accept it |
-//! | a list of members | the members found a cluster together, once (`agree.rs`) |
-//! | nothing of this | the node founds a cluster alone, unless other nodes take it for one of their members |
+//! | data | start |
+//! | data restored from a backup | bootstrap with the other restored nodes (`restored.rs`) |
+//! | `cluster.join` | request to join that cluster |
+//! | a list of members | bootstrap with them, once (`agree.rs`) |
+//! | none of these | bootstrap alone, unless other nodes address this one as a member |
 //!
-//! An empty folder looks the same on a new machine and on one whose volume is not mounted. So a
-//! node that could belong to a cluster asks, or listens, before it founds another one. Meanwhile it
-//! answers that it is alive and what it waits for, and serves no clients.
+//! An empty directory looks the same on a new machine and on one whose volume is not mounted. So a
+//! node that could belong to a cluster polls or listens for peers before it bootstraps a new one.
+//! Meanwhile it reports that it is alive and why it is waiting, and rejects client requests.
 
 mod agree;
 mod restored;
@@ -40,48 +39,45 @@ use store::{Db, Disk, StoreError};
 
 use agree::Decision;
 
-/// Pause between two rounds of questions to the other founders.
+/// Interval for polling the other initial members.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same pause when only an operator can help.
+/// The polling interval while waiting for an operator.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
-/// Nodes that take this one for a member connect to it within this time.
+/// If a cluster has this node as a member, its nodes connect within this time.
 const LISTENS: Duration = Duration::from_secs(2);
 
-/// Why a node cannot get a cluster, however long it waits.
+/// A permanent failure to bootstrap or join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum NoPlace {
-    /// Its settings are wrong, or contradict its data.
     #[error("{0}")]
     Settings(String),
-    /// The cluster refuses it.
     #[error(
         "cannot join the cluster: {0}; if this node has joined before, mount the volume with its data"
     )]
     Refused(#[from] JoinError),
-    /// Its files cannot be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// What a node needs before it can start.
+/// What a node must do before it can start.
 #[derive(Debug)]
 pub enum Need {
-    /// Nothing: it has a cluster.
+    /// The node already belongs to a cluster.
     Nothing,
-    /// It has to join a cluster.
     Join,
-    /// It has to found a cluster with other nodes.
+    /// Bootstrap a cluster with other nodes.
     Found(Box<Founder>),
-    /// It has to found a cluster alone.
+    /// Bootstrap a single-node cluster.
     Alone {
-        /// Other nodes can reach it, and may take it for one of their members.
+        /// Other nodes can reach this one, so first wait to see whether they address it as a
+        /// member.
         listens: bool,
     },
-    /// An operator has to put its data where the settings say.
+    /// Wait until an operator provides the missing data. Contains the instructions.
     Data(String),
 }
 
-/// A node that has no cluster yet. Requests are answered from this while it waits.
+/// The state that the HTTP service reports while the node has no cluster.
 #[derive(Debug)]
 pub struct Waiting {
     state: Mutex<WaitingState>,
@@ -89,24 +85,20 @@ pub struct Waiting {
 
 #[derive(Debug, Default)]
 struct WaitingState {
-    /// The id of this node.
     id: u64,
     founder: Option<Founder>,
-    /// Founders that an operator has left out, from the next round on.
+    /// Members that an operator has excluded. Takes effect in the next round.
     left_out: BTreeSet<u64>,
     why: String,
-    /// The founding is decided, so no more founders can be left out.
+    /// Bootstrap is complete, so no more members can be excluded.
     decided: bool,
-    /// The cluster whose nodes take this one for a member.
+    /// The cluster whose nodes address this one as a member.
     claimed: Option<u128>,
 }
 
 impl Waiting {
-    /// Begins to wait for what the node needs. The first request already gets a reason, and an
-    /// operator can already leave founders out.
-    ///
-    /// # Errors
-    /// See [`NoPlace`].
+    /// Publishes the initial state, so that even the first request gets a reason for the wait and
+    /// can exclude members.
     pub fn begin(need: &mut Need, config: &Config) -> Result<Self, NoPlace> {
         let state = WaitingState { id: config.node.id, ..WaitingState::default() };
         let waiting = Self { state: Mutex::new(state) };
@@ -148,14 +140,14 @@ impl Waiting {
         }
     }
 
-    /// What this node tells other founders; `None` if it founds no cluster with others.
+    /// This node's bootstrap state, if it is bootstrapping with other nodes.
     #[must_use]
     pub fn founder(&self) -> Option<Founder> {
         self.state().founder.clone()
     }
 
-    /// Publishes what this founder tells the others. It is made durable first, because the others
-    /// rely on it.
+    /// Publishes the bootstrap state. It is made durable first, because the other members rely on
+    /// it.
     fn publish(&self, founder: &mut Founder, config: &Config) -> Result<(), StoreError> {
         let left_out = {
             let mut state = self.state();
@@ -173,7 +165,7 @@ impl Waiting {
         Ok(())
     }
 
-    /// Reads the beginning of a stream from a node that takes this one for a member of its cluster.
+    /// Inspects the start of a peer's stream to see whether it addresses this node as a member.
     /// Returns `false` if more bytes are needed.
     pub fn hear(&self, head: &[u8]) -> bool {
         let mut state = self.state();
@@ -185,11 +177,8 @@ impl Waiting {
         head.len() >= wire::HEADER
     }
 
-    /// Leaves these founders out from now on; they can join later. Returns all founders that are
-    /// left out.
-    ///
-    /// # Errors
-    /// Why that is not possible.
+    /// Excludes these members from the bootstrap; they can join later. Returns all excluded
+    /// members.
     pub fn leave_out(&self, ids: &BTreeSet<u64>) -> Result<Vec<u64>, String> {
         let mut state = self.state();
         let Some(mut founder) = state.founder.clone() else {
@@ -204,17 +193,14 @@ impl Waiting {
     }
 }
 
-/// Decides from the files and the settings what the node needs.
-///
-/// # Errors
-/// See [`NoPlace`].
+/// Chooses the startup action from the files and the settings.
 pub fn need(config: &Config) -> Result<Need, NoPlace> {
     let cluster = &config.cluster;
     let (noted, joined) = (Founder::load(config)?, Joined::load(config)?.is_some());
     let founded = noted.as_ref().is_some_and(|founder| founder.founded);
     if has_data(config)? {
         return match noted {
-            // A node that was left out of the founding may have joined since.
+            // A node that was excluded from the bootstrap may have joined since.
             Some(founder) if !founded && !joined => restored::need(config, founder),
             Some(_) | None => Ok(Need::Nothing),
         };
@@ -234,7 +220,7 @@ pub fn need(config: &Config) -> Result<Need, NoPlace> {
         let mut founder = Founder::new(config);
         if let Some(noted) = noted {
             founder.incarnation = noted.incarnation;
-            // The others may have founded the cluster with what this node told them before.
+            // The others may have bootstrapped with the state that this node published earlier.
             founder.without = noted.without;
             founder.without.retain(|id| founder.members.contains_key(id));
         }
@@ -244,7 +230,7 @@ pub fn need(config: &Config) -> Result<Need, NoPlace> {
     Ok(Need::Alone { listens: config.is_networked() })
 }
 
-/// Tells the operator what to do about an empty folder of a node that has a cluster. What helps
+/// Tells the operator what to do about an empty directory of a node that has a cluster. What helps
 /// depends on how much of the cluster is left, which this node does not know.
 fn lost(config: &Config) -> String {
     let Config { cluster, storage, node, .. } = config;
@@ -289,16 +275,13 @@ fn has_log(disk: &LinuxDisk, config: &Config) -> Result<bool, StoreError> {
     Ok(disk.list(&config.storage.log)?.iter().any(|name| is_log_file(name)))
 }
 
-/// Notes that the node has files. If they are missing at a later start, they were lost.
+/// Records that the node has files. If they are missing at a later start, they were lost.
 pub(super) fn note_start(config: &Config) -> Result<(), StoreError> {
     let (disk, path) = (LinuxDisk::new(None), note(config, "started"));
     if read_note(&disk, &path)?.is_none() { write_note(&disk, &path, &[]) } else { Ok(()) }
 }
 
-/// Gets the node what it needs. The node may start when this returns.
-///
-/// # Errors
-/// See [`NoPlace`].
+/// Performs the startup action. The node may start when this returns.
 pub async fn settle(need: Need, config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
     match need {
         Need::Nothing => Ok(()),
@@ -308,7 +291,7 @@ pub async fn settle(need: Need, config: &Config, waiting: &Waiting) -> Result<()
             if listens {
                 listen(config, waiting).await?;
             }
-            // A note from an earlier attempt to found a cluster with others is obsolete.
+            // Remove the marker of any earlier attempt to bootstrap with other nodes.
             discard(&LinuxDisk::new(None), &note(config, "founder"))?;
             Ok(())
         }
@@ -328,7 +311,7 @@ fn asks_to_join(urls: &[String]) -> String {
     format!("it asks {} to let it join", urls.join(", "))
 }
 
-/// Asks the members at `urls` to accept this node, and notes the answer.
+/// Joins through the members at `urls` and persists the result.
 async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(), NoPlace> {
     let incarnation = chance();
     let role = if config.cluster.learner { "learner" } else { "voter" };
@@ -341,15 +324,15 @@ async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(
     waiting.say(asks_to_join(&urls));
     let (cluster, membership) = ask(&urls, &request, config).await?;
     Joined { cluster, incarnation, membership }.save(&config.storage.db)?;
-    // Removes the notes of the previous incarnation.
+    // Remove the markers of the previous incarnation.
     for name in ["started", "founder"] {
         discard(&LinuxDisk::new(None), &note(config, name))?;
     }
     Ok(())
 }
 
-/// Waits for nodes that take this one for a member. If there are any, a cluster founded beside them
-/// would accept writes that no other node sees.
+/// Waits to see whether other nodes address this one as a member. If they do, a second cluster
+/// would accept writes that they never see.
 async fn listen(config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
     let until = Instant::now() + LISTENS;
     while Instant::now() < until {
@@ -373,7 +356,7 @@ fn reply_of(asked: Asked<Founder>) -> FounderReply {
     }
 }
 
-/// Founds a cluster with the other members of the list.
+/// Bootstraps a cluster with the other initial members.
 async fn found(mut founder: Founder, config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
     let had_data = has_data(config)?;
     let asker = FounderAsker::new(config).map_err(|error| NoPlace::Settings(error.to_string()))?;
@@ -400,7 +383,7 @@ async fn found(mut founder: Founder, config: &Config, waiting: &Waiting) -> Resu
             Decision::Join => {
                 let urls = founder.others().map(|(_, url)| url.clone()).collect();
                 match join(config, urls, waiting).await {
-                    // This node has joined before, with another data folder.
+                    // This node has joined before, with another data directory.
                     Err(NoPlace::Refused(why)) => waiting.say(format!("{why}. {}", lost(config))),
                     done => return done,
                 }

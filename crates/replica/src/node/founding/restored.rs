@@ -1,9 +1,9 @@
 //! The first start of a node whose data comes from a backup.
 //!
 //! `mmapd restore` does not know the other machines on which the same backup is restored. So when
-//! the nodes first start, they agree, like any founders, on the id of their cluster and on where
+//! the nodes first start, they agree, as in any bootstrap, on the id of their cluster and on where
 //! its log begins. Then each node rewrites its files accordingly. A crash in between does no harm:
-//! until the files are complete, the note says that they have to be rewritten.
+//! until the files are complete, the marker file records that they have to be rewritten.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub(super) fn need(config: &Config, mut founder: Founder) -> Result<Need, NoPlac
     Ok(Need::Alone { listens: config.is_networked() && cluster.peers.is_empty() })
 }
 
-/// Rewrites the files of a restored node for the cluster that it has founded, unless that is done.
+/// Rewrites a restored node's files for its new cluster, unless that is already done.
 pub(in crate::node) fn settle_files(
     disk: &Arc<dyn Disk>,
     config: &Config,

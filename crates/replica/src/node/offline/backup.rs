@@ -25,9 +25,7 @@ use store::{
 /// The content of a backup made by [`Files::backup`].
 #[derive(Clone, Debug)]
 pub struct Saved {
-    /// Number of keys.
     pub keys: u64,
-    /// Its revision.
     pub revision: u64,
     /// The last entry that is included.
     pub last: LogId,
@@ -57,12 +55,9 @@ pub enum OfflineError {
 
 impl Files {
     /// Makes a backup of everything that is durable here. If this node is not the only voter of its
-    /// cluster, that is refused unless `lost` says that no majority is left. `configured` are the
+    /// cluster, that is rejected unless `lost` says that no majority is left. `configured` are the
     /// members in case the files do not name them. The backup is read from a database at `draft`,
     /// which the caller has to remove in any case.
-    ///
-    /// # Errors
-    /// See [`OfflineError`].
     pub fn backup(
         &self,
         configured: &BTreeMap<NodeId, String>,
@@ -109,7 +104,7 @@ impl Files {
         Ok((saved, Backup::new(identity.cluster, pinned)))
     }
 
-    /// Refuses files with damage that affects the backup. Damaged entries that the database has
+    /// Rejects files with corruption that affects the backup. Corrupt entries that the database has
     /// already applied are not needed.
     fn refuse_damage(&self, configured: &BTreeMap<NodeId, String>) -> Result<(), StoreError> {
         let checked = self.check(configured, &mut |_| {})?;

@@ -1,7 +1,7 @@
 //! The content of the files, line by line, for `mmapd dump`.
 //!
-//! The keys are those of the newest state that is certain, as `mmapd export` has them. If an entry
-//! is damaged, they are those before it. If the database is damaged, they are what can be read of
+//! The keys are those of the newest state known to be committed, as in `mmapd export`. If an entry
+//! is corrupt, they are those before it. If the database is corrupt, they are what can be read of
 //! the last checkpoint. In both cases the last line says so.
 
 use std::collections::BTreeMap;
@@ -20,30 +20,26 @@ use store::{DbState, Entry, StoreError, Tree};
 pub enum Line<'a> {
     /// The log as a whole.
     Log(&'a LogReport),
-    /// An entry.
     Entry(&'a Entry),
     /// An entry that cannot be read.
     Lost(Index, Option<LogId>),
     /// The state that the keys show, and how many keys it has.
     State(&'a DbState, u64),
-    /// A key, and in how many milliseconds it ends.
+    /// A key, its record, and its remaining TTL in milliseconds.
     Key(&'a [u8], Record<'a>, Option<u64>),
-    /// Damage of the database.
+    /// Corruption of the database.
     Wrong(&'a Finding),
-    /// The end.
     End(Counts),
 }
 
 /// How many lines there were of each kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
-    /// Entries of the log.
     pub entries: u64,
-    /// Keys.
     pub keys: u64,
     /// Parts that cannot be read.
     pub damaged: u64,
-    /// Whether these are all wanted keys of the newest state that is certain.
+    /// Whether the dump has all selected keys of the newest committed state.
     pub complete: bool,
 }
 
@@ -62,7 +58,7 @@ pub struct Wanted {
     pub map_max: u64,
 }
 
-/// Shows lines until the reader has enough, and counts them.
+/// Emits and counts lines until the consumer stops.
 struct Lines<'s> {
     show: &'s mut dyn FnMut(Line<'_>) -> bool,
     counts: Counts,
@@ -70,7 +66,7 @@ struct Lines<'s> {
 }
 
 impl Lines<'_> {
-    /// Shows a line. `false`: the reader needs no more.
+    /// Emits a line. Returns `false` once the consumer has stopped.
     fn show(&mut self, line: Line<'_>) -> bool {
         match line {
             Line::Entry(_) => self.counts.entries += 1,
@@ -88,8 +84,8 @@ impl Files {
     /// Returns whether everything could be read.
     ///
     /// # Errors
-    /// `Io` if the operating system refuses to read, or if the wanted file does not exist. Damage
-    /// is shown, not returned.
+    /// `Io` if the operating system refuses to read, or if the wanted file does not exist.
+    /// Corruption is shown, not returned.
     pub fn dump(
         &self,
         wanted: &Wanted,
@@ -158,7 +154,7 @@ impl Files {
         let snapshot = file.snapshot(WhichCheckpoint::Newest).map(Arc::new);
         let Some((state, snapshot)) = file.state().zip(snapshot) else { return Ok(()) };
         if lines.show(Line::State(state, state::keys(&snapshot))) {
-            // If they cannot be read, the walk reports the damage.
+            // If the deletions are unreadable, the walk reports the corruption.
             let deletions = Deletions::of(&snapshot).unwrap_or_default();
             let (prefix, view) = (&wanted.prefix[..], View::new(snapshot));
             let mut keys = ReadableKeys { prefix, deletions, view, lines };
@@ -220,7 +216,7 @@ impl DbVisitor for ReadableKeys<'_, '_, '_> {
         match Record::decode(value) {
             Some(record) if self.deletions.deleted_at(key, &record).is_some() => true,
             Some(record) => {
-                // Without its lease, nobody can keep the key.
+                // An unreadable lease cannot be renewed, so the key expires immediately.
                 let left = time_left(&self.view, &record).unwrap_or(Some(1));
                 self.lines.show(Line::Key(key, record, left))
             }

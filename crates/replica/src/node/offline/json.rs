@@ -80,7 +80,7 @@ enum Out<'a> {
         mod_revision: u64,
         version: u64,
         lease: Option<u64>,
-        /// The time until the key ends, if nobody renews it or its lease.
+        /// The remaining TTL of the key or its lease.
         ttl: Option<String>,
     },
     End {
@@ -306,9 +306,6 @@ fn key_out<'a>(key: &[u8], record: &Record<'a>, left: Option<u64>, values: bool)
 impl Line<'_> {
     /// The line as one JSON object, without a newline. `values` says whether to include the values
     /// of keys.
-    ///
-    /// # Errors
-    /// Those of `out`.
     pub fn write_json(&self, values: bool, out: &mut dyn std::io::Write) -> std::io::Result<()> {
         let line = match self {
             Self::Log(log) => Out::HardState(LogOut::new(log)),
@@ -419,9 +416,6 @@ struct CheckOut<'a> {
 
 impl Checked {
     /// The report as one JSON document.
-    ///
-    /// # Errors
-    /// Those of `out`.
     pub fn write_json(&self, out: &mut dyn std::io::Write) -> std::io::Result<()> {
         let damage = |finding: &'_ Finding| meaning(finding, self);
         let damage = self.findings.list.iter().map(|finding| {

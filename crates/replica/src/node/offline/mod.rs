@@ -1,16 +1,14 @@
 //! Reads the files of a node that is not running. `mmapd check`, `dump` and `export` show what is
 //! in them, and `mmapd backup` copies it. Nothing here can write to the files, because the disk
-//! refuses writes.
+//! rejects writes.
 //!
 //! Text for people is written by the command line, not here.
 
 mod backup;
 mod dump;
 mod json;
-/// Rebuilds corrupt markers before a node starts. The others are reported when they are read.
-///
-/// # Errors
-/// Those of the store.
+/// Rebuilds corrupt marker files before startup. Those that cannot be rebuilt fail when they are
+/// read.
 pub fn repair_markers(config: &settings::Config) -> Result<(), StoreError> {
     let (disk, db) = (store::disk::LinuxDisk::new(None), &config.storage.db);
     if markers::corrupt(&disk, db)?.is_empty() {
@@ -48,7 +46,7 @@ use store::inspect::{
 };
 use store::{Db, DbOptions, DbState, Disk, Identity, Shrink, StoreError, Tree};
 
-/// What a finding in a marker file is about.
+/// The value of `Finding::what` for marker files.
 const MARKER: &str = "marker file";
 
 /// The files of a node, locked so that no daemon can use them.
@@ -68,7 +66,6 @@ impl std::fmt::Debug for Files {
 /// The result of [`Files::check`].
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// The log.
     pub log: LogReport,
     /// The database; `None` if there is none.
     pub db: Option<DbChecked>,
@@ -76,16 +73,14 @@ pub struct Checked {
     pub alone: bool,
     /// Everything that is wrong in the log, in the database and between them.
     pub findings: Findings,
-    /// Observations that are no damage.
+    /// Observations that do not indicate corruption.
     pub notes: Vec<String>,
 }
 
 /// What [`Files::check`] found in the database.
 #[derive(Debug)]
 pub struct DbChecked {
-    /// File name.
     pub file: String,
-    /// The size of the file.
     pub bytes: u64,
     /// The node that the file belongs to.
     pub identity: Option<Identity>,
@@ -99,7 +94,7 @@ pub struct DbChecked {
     pub digest: Option<u128>,
 }
 
-/// Where damaged data can be recovered from.
+/// Where corrupt data can be recovered from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repair {
     /// A second copy on this node is intact.
@@ -152,7 +147,7 @@ impl Files {
     /// `configured` are the members in case the files do not name them.
     ///
     /// # Errors
-    /// `Io` if the operating system refuses to read. Damage is not an error.
+    /// `Io` if the operating system refuses to read. Corruption is not an error.
     pub fn check(
         &self,
         configured: &BTreeMap<NodeId, String>,
@@ -204,7 +199,7 @@ impl Files {
     /// be committed. `configured` are the members in case the files do not name them.
     ///
     /// # Errors
-    /// Those of the store; `Corrupt` if a needed entry is damaged.
+    /// Those of the store; `Corrupt` if a needed entry is corrupt.
     pub fn newest(
         &self,
         configured: &BTreeMap<NodeId, String>,
@@ -214,7 +209,7 @@ impl Files {
         damage.map_or(Ok(newest), Err)
     }
 
-    /// The same up to the first needed entry that is damaged, and that damage.
+    /// Like [`Files::newest`], but stops at the first corrupt entry and also returns its error.
     fn newest_readable(
         &self,
         configured: &BTreeMap<NodeId, String>,
@@ -253,9 +248,6 @@ impl Files {
     }
 
     /// Roughly how many bytes a check reads.
-    ///
-    /// # Errors
-    /// `Io`.
     pub fn size_bytes(&self) -> Result<u64, StoreError> {
         let mut bytes = 0;
         let files = self.disk.list(&self.log)?.into_iter().filter(|name| name.ends_with(".seg"));
@@ -281,24 +273,16 @@ pub struct Newest {
     pub alone: bool,
     /// What the database says about the state.
     pub state: DbState,
-    /// The state.
     pub view: View,
 }
 
 impl Newest {
     /// Calls `visit` with each key in order until it returns `false`.
-    ///
-    /// # Errors
-    /// `Corrupt`.
     pub fn scan(&self, visit: impl FnMut(Item<'_>) -> bool) -> Result<(), StoreError> {
         self.view.scan(&state::Range::prefix(&[]), visit)
     }
 
-    /// In how many milliseconds the key of `record` ends, if nobody renews it or its lease. `None`:
-    /// never.
-    ///
-    /// # Errors
-    /// `Corrupt`.
+    /// The remaining TTL of the key or its lease in milliseconds. `None` if the key never expires.
     pub fn time_left(&self, record: &Record<'_>) -> Result<Option<u64>, StoreError> {
         time_left(&self.view, record)
     }
@@ -310,7 +294,7 @@ fn time_left(view: &View, record: &Record<'_>) -> Result<Option<u64>, StoreError
     } else {
         Some(view.lease(record.lease)?.map_or(0, |found| found.lease.expiry_ms))
     };
-    // What has ended is deleted soon.
+    // A key that has expired but is not deleted yet gets the minimum TTL.
     Ok(end.map(|end| end.saturating_sub(view.time_ms()).max(1)))
 }
 
@@ -335,7 +319,7 @@ fn members(log: &LogReport, state: &DbState, configured: &BTreeMap<NodeId, Strin
     newest.map_or(configured.clone(), |entry| membership_of(&entry.payload, &configured))
 }
 
-/// Applies the entries up to `certain`, or up to one that cannot be read. Returns that damage.
+/// Applies the entries up to `certain`, or up to one that cannot be read. Returns that corruption.
 fn apply(db: &mut Db, log: &LogReport, certain: Index) -> Result<Option<StoreError>, StoreError> {
     let mut applied = db.state().applied.index;
     let known = |rules| refuse_newer(rules, state::RULES, &log.dir);
@@ -426,8 +410,8 @@ fn check_db(
         Some((about.clone(), about.whole.then_some(digest)))
     };
     let (newest, digest) = walk(WhichCheckpoint::Newest, findings, progress).unzip();
-    // The two checkpoints share pages. Damage of a shared page was already reported for the newer
-    // one.
+    // The two checkpoints share pages. Corruption of a shared page was already reported for the
+    // newer one.
     let mut again = Findings::default();
     let older = walk(WhichCheckpoint::Older, &mut again, &mut |_| {}).map(|(about, _)| about);
     let is_known = |one: &Finding| {

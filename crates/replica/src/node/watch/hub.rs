@@ -65,7 +65,6 @@ impl Subscriber {
 }
 
 impl Hub {
-    /// Are there no watches?
     pub(super) fn is_empty(&self) -> bool {
         self.subscribers.is_empty()
     }
@@ -87,7 +86,7 @@ impl Hub {
         for selector in selectors {
             self.interests.add(selector, self.last_id);
         }
-        // Whether there are changes for it is not known, so it has to look.
+        // There may already be changes for the new watch, so make it check.
         let first = position.saturating_add(1);
         self.subscribers.insert(self.last_id, Subscriber { first, waker: None });
         self.last_id
@@ -170,7 +169,7 @@ impl Hub {
     }
 
     /// Jumps from `from` to `to` because the changes in between are no longer available. All
-    /// watches have to look.
+    /// watches are woken to check their position.
     pub(super) fn skip(&mut self, from: u64, to: u64) -> Vec<Waker> {
         let mut wakers = Vec::new();
         if self.newest != from {

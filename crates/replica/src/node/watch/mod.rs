@@ -36,12 +36,12 @@ use telemetry::metrics::WatchMetrics;
 /// reads the history by itself may get a part of a revision.
 const PIECE: (usize, usize) = (4096, 256 << 10);
 /// The largest revision that all watches share. Of a larger one only the keys are matched once, and
-/// the watches that it concerns read it by themselves. So a deletion of many keys costs little memory.
+/// the watches that it concerns read it by themselves. So a deletion of many keys costs little
+/// memory.
 const SHARED_MAX: (usize, usize) = (16 * PIECE.0, 4 * PIECE.1);
 /// Watches that may read the history at the same time. Others wait.
 const READERS: usize = 2;
-/// Pause before the next look at a database that is being rebuilt or is damaged. No event signals
-/// when it is intact again.
+/// Polling interval while the database is corrupt or being rebuilt. No event signals its recovery.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The keys that a watch is interested in.
@@ -66,7 +66,7 @@ impl From<KeyRange> for Selector {
 }
 
 impl Selector {
-    /// What all selected keys begin with.
+    /// The common prefix of all selected keys.
     fn prefix(&self) -> Bytes {
         match self {
             Self::Key(prefix) | Self::Prefix(prefix) => prefix.clone(),
@@ -101,7 +101,6 @@ impl Selector {
 /// One change with its rendered text, which all watches share.
 #[derive(Debug)]
 pub struct CachedChange {
-    /// The change.
     pub change: Change,
     /// Set if the new or the previous value was left out: see [`Watch::omit_values_over`].
     pub omitted: [Option<OmittedValue>; 2],
@@ -111,14 +110,12 @@ pub struct CachedChange {
 /// What is known of a value that was left out.
 #[derive(Clone, Copy, Debug)]
 pub struct OmittedValue {
-    /// Its length.
     pub len: usize,
     /// Whether it is UTF-8.
     pub is_text: bool,
 }
 
 impl OmittedValue {
-    /// Describes this value.
     #[must_use]
     pub fn of(value: &[u8]) -> Self {
         Self { len: value.len(), is_text: std::str::from_utf8(value).is_ok() }
@@ -136,13 +133,12 @@ impl CachedChange {
 /// The changes of one entry, or those of them that a watch selected.
 #[derive(Debug)]
 pub struct Revision {
-    /// The number of the revision.
     pub revision: u64,
     /// At least one change, in the order in which they were made.
     pub changes: Vec<CachedChange>,
     /// Roughly how much memory the revision takes, including the texts of its changes.
     weight: usize,
-    /// Set in place of the changes if these are too many. No watch gets such a revision.
+    /// Replaces `changes` if there are too many. Such a revision is never delivered to a watch.
     audience: Option<Audience>,
 }
 
@@ -320,7 +316,7 @@ impl Changes {
         Ok(self.advance(|hub| hub.add(from, revisions, reached, self.recent_bytes)))
     }
 
-    /// Changes the hub, and wakes those who wait for that.
+    /// Updates the hub and wakes the affected watches.
     fn advance(&self, change: impl FnOnce(&mut Hub) -> Vec<Waker>) -> NextStep {
         let mut hub = self.hub();
         let wakers = change(&mut hub);
@@ -348,7 +344,7 @@ impl Changes {
     }
 }
 
-/// The right to run one watch.
+/// A slot within the limit on concurrent watches.
 #[derive(Debug)]
 pub struct WatchPermit(Arc<Changes>);
 
@@ -441,8 +437,8 @@ impl Watch {
     }
 
     /// Leaves longer values out of what is read from the history, for a caller that reads them from
-    /// the view of the [`Piece`]. They are then freed by the thread that allocated them; the allocator
-    /// reuses the large blocks of other threads only much later.
+    /// the view of the [`Piece`]. They are then freed by the thread that allocated them; the
+    /// allocator reuses the large blocks of other threads only much later.
     pub fn omit_values_over(&mut self, longest: usize) {
         self.longest = longest;
     }
@@ -453,14 +449,11 @@ impl Watch {
         self.selectors.iter().any(|selector| selector.selects(key))
     }
 
-    /// The next changes, about `bytes` bytes at most, from the ring or else from the history.
-    /// `None`: there are none, and `changed` is woken when there are, or when the node stops.
-    /// `Pending`: the history is being read.
+    /// Returns up to about `bytes` of changes, from the ring or else from the history. `None` means
+    /// that the watch is caught up; `changed` is woken on new changes or shutdown. `Pending` means
+    /// that the history is being read.
     ///
-    /// If the last piece ended within a revision, `view` should return the view of that piece.
-    ///
-    /// # Errors
-    /// See [`PastError`].
+    /// If the last piece ended within a revision, `view` should return that piece's view.
     pub fn poll_next(
         &mut self,
         bytes: usize,
@@ -574,7 +567,7 @@ pub enum PastError {
     Gone(Gone),
     /// The rest of a revision needs a view that is no longer there.
     Released,
-    /// A page is damaged.
+    /// A page is corrupt.
     Store(StoreError),
     /// The node stops.
     Stopping,
