@@ -4,18 +4,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
 use super::membership::{MemberChange, NotChanged};
-use super::waiter::Waiter;
 use crate::peers::{NotHandedOver, Way};
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
 use state::Applied;
 use store::{
-    CheckpointDone, CheckpointJob, Db, Finding, Frozen, HeapPages, PinnedCheckpoint, Scrub,
-    SpareDone, SpareJob, StoreError, SyncJob, Synced,
+    CheckpointDone, CheckpointJob, Db, Finding, HeapPages, PinnedCheckpoint, Scrub, SpareDone,
+    SpareJob, StoreError, SyncJob, Synced,
 };
 use wire::Packet;
 
@@ -249,27 +247,4 @@ pub struct Now {
     /// Microseconds of a clock that never jumps and that continues while the machine sleeps. Used
     /// for measurements and leases.
     pub mono_us: u64,
-}
-
-/// What other threads submit to the inbox of a node.
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "moved once; a box would be an allocation a packet")]
-pub(crate) enum Task {
-    /// A client's command, encoded.
-    Propose(Waiter, Bytes),
-    /// A client's linearizable read.
-    Read(Waiter),
-    /// A client's read that a lease may answer.
-    LeaseRead(Waiter),
-    /// Any other event.
-    Event(Event<Waiter>),
-    /// A backup needs a checkpoint that contains this entry. The reply is `None` if there is none
-    /// yet.
-    Backup(Index, oneshot::Sender<Option<PinnedCheckpoint>>),
-    /// A long-running reader needs a snapshot.
-    Freeze(oneshot::Sender<Option<Frozen>>),
-    /// A callback to run once on each node thread.
-    Chore(fn()),
-    /// Finish the running jobs and stop.
-    Stop,
 }

@@ -13,36 +13,17 @@
 
 mod backlog;
 pub mod backup;
+pub mod bootstrap;
 mod clock;
 mod core;
-mod executor;
-mod foreign_clusters;
-mod founder;
-pub mod founding;
 mod handle;
-mod handover;
-pub mod import;
-pub mod join;
-mod leader_probe;
-mod markers;
-mod members;
 mod membership;
-mod mend;
 mod messages;
 pub mod offline;
 mod open;
 mod options;
-mod peer_streams;
 mod random;
-mod renewals;
-pub mod restore;
-mod scrub;
-mod snapshot_place;
-mod status;
-mod threads;
-mod throttle;
-mod ticks;
-mod waiter;
+mod runtime;
 pub mod watch;
 
 use std::sync::Arc;
@@ -54,25 +35,27 @@ use tokio::sync::{self, mpsc};
 
 pub use self::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
 pub use self::core::{Core, CoreOptions, Unavailable};
+pub use bootstrap::{self as founding, join};
 pub use clock::wall_ms;
+pub use handle::handover::HandoverError;
+pub use handle::members::RelayError;
+pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
     BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, PeerError, ReadError,
     WriteError,
 };
-pub use handover::HandoverError;
-pub use members::RelayError;
 pub use membership::{MemberChange, NotChanged};
 pub use messages::{
     Actions, Answer, Arrived, Event, Garbage, Measured, Now, Outgoing, Replaced, Shipment,
 };
+pub use offline::{import, restore};
 pub use open::{OpenOptions, Parts, node_ids, open};
 pub use raft::WaitsFor;
 pub use raft::types::NodeId;
 pub use random::chance;
-pub use renewals::{RENEWALS_MAX, RenewalBatch};
-pub use scrub::{ScrubError, Scrubbed};
-pub use status::{MemberStatus, RoleName, Status};
-pub use threads::Fatal;
+pub use runtime::scrub::{ScrubError, Scrubbed};
+pub use runtime::status::{MemberStatus, RoleName, Status};
+pub use runtime::threads::Fatal;
 
 use crate::peers::Peers;
 pub use crate::peers::{
@@ -82,15 +65,17 @@ use crate::tasks;
 use settings::Config;
 use telemetry::metrics::Metrics;
 
-use executor::Inbox;
-use foreign_clusters::ForeignClusters;
-use founder::Founder;
+use bootstrap::initial_member::Founder;
+use bootstrap::markers;
 use handle::Shared;
-use messages::Task;
+use handle::renewals::Renewals;
+use handle::snapshot_receiver::SnapshotPlace;
 use options::{Locks, core_options, db_options, grow_step_within, lock, open_options};
-use renewals::Renewals;
-use snapshot_place::SnapshotPlace;
-use status::{FileObserver, MetricsRecorder, PeerObserver};
+use runtime::executor::Inbox;
+use runtime::foreign_clusters::ForeignClusters;
+use runtime::status::{FileObserver, MetricsRecorder, PeerObserver};
+use runtime::task::Task;
+use runtime::{scrub, threads, throttle};
 use store::db::unfinished;
 use store::disk::map::name_faults;
 use store::disk::{LinuxDisk, beside};
@@ -120,7 +105,7 @@ impl Node {
         let observer = Arc::new(FileObserver(metrics));
         let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(Some(observer)));
         let locks = lock(&*disk, config)?;
-        founding::settle_files(&disk, config)?;
+        bootstrap::settle_files(&disk, config)?;
         let reserve = Reserve::new(Arc::clone(&disk), beside(&config.storage.db, "reserve"));
         let mut options = open_options(config)?;
         options.db.grow_step = grow_step_within(&reserve);
@@ -128,7 +113,7 @@ impl Node {
         let (parts, recovered) = open(disk.clone(), options)?;
         check_cluster_id(&parts, config)?;
         if place.is_some() {
-            founding::note_start(config)?;
+            bootstrap::note_start(config)?;
         }
         log_recovery(&parts, &recovered, metrics);
         let us = parts.us;

@@ -8,8 +8,8 @@ use state::{Limits, Sweep};
 use store::disk::{beside, parent};
 use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
+use super::bootstrap::markers;
 use super::core::CoreOptions;
-use super::markers;
 use super::open::{OpenOptions, node_ids};
 use super::random::{chance, draw_cluster};
 use settings::Config;

@@ -1,7 +1,7 @@
 //! Applies entries that are committed and durable here, and answers the clients.
 
 use super::Core;
-use crate::node::core::compaction_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
+use super::compaction_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
 use crate::node::messages::{Actions, Answer};
 use raft::message::Input;
 use raft::types::{Index, LogId};

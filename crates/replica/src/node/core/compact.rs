@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Core;
-use crate::node::core::compaction_job::{
+use super::compaction_job::{
     APPLY_BATCH, Compacted, CompactionDone, CompactionJob, NotCompacted, apply_batch,
 };
 use crate::node::messages::{Actions, Answer, Garbage};

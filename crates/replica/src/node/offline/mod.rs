@@ -1,23 +1,14 @@
-//! Reads the files of a node that is not running. `mmapd check`, `dump` and `export` show what is
-//! in them, and `mmapd backup` copies it. Nothing here can write to the files, because the disk
-//! rejects writes.
+//! Tools for the files of a node that is not running. [`import`] and [`restore`] create them.
+//! `mmapd check`, `dump`, `export` and `backup` read them through [`Files`], whose disk rejects
+//! writes.
 //!
 //! Text for people is written by the command line, not here.
 
 mod backup;
 mod dump;
+pub mod import;
 mod json;
-/// Rebuilds corrupt marker files before startup. Those that cannot be rebuilt fail when they are
-/// read.
-pub fn repair_markers(config: &settings::Config) -> Result<(), StoreError> {
-    let (disk, db) = (store::disk::LinuxDisk::new(None), &config.storage.db);
-    if markers::corrupt(&disk, db)?.is_empty() {
-        return Ok(());
-    }
-    let files = Db::exists(&disk, db)?.then(|| Files::open(db, &config.storage.log)).transpose()?;
-    let place = files.map(|files| files.place()).transpose()?.flatten();
-    markers::repair(db, place.as_ref()).map(drop)
-}
+pub mod restore;
 
 #[cfg(test)]
 mod tests;
@@ -31,11 +22,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::bootstrap::join::Joined;
+use super::bootstrap::markers;
 use super::core::compaction_job::APPLY_BATCH;
-use super::import::is_data;
-use super::join::Joined;
-use super::markers;
 use super::open::{membership_of, refuse_newer};
+use import::is_data;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
 use state::{Item, Record, View};
 use store::disk::beside;
@@ -48,6 +39,18 @@ use store::{Db, DbOptions, DbState, Disk, Identity, Shrink, StoreError, Tree};
 
 /// The value of `Finding::what` for marker files.
 const MARKER: &str = "marker file";
+
+/// Rebuilds corrupt marker files before startup. Those that cannot be rebuilt fail when they are
+/// read.
+pub fn repair_markers(config: &settings::Config) -> Result<(), StoreError> {
+    let (disk, db) = (store::disk::LinuxDisk::new(None), &config.storage.db);
+    if markers::corrupt(&disk, db)?.is_empty() {
+        return Ok(());
+    }
+    let files = Db::exists(&disk, db)?.then(|| Files::open(db, &config.storage.log)).transpose()?;
+    let place = files.map(|files| files.place()).transpose()?.flatten();
+    markers::repair(db, place.as_ref()).map(drop)
+}
 
 /// The files of a node, locked so that no daemon can use them.
 pub struct Files {

@@ -2,6 +2,14 @@
 //! and its result returns through a channel. A follower forwards writes to the leader, and its
 //! reads wait for a read index.
 
+pub(super) mod handover;
+mod leader_probe;
+pub(super) mod members;
+mod peer_streams;
+pub(super) mod renewals;
+mod salvage;
+pub(super) mod snapshot_receiver;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,22 +20,23 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::backup::Backup;
+use super::bootstrap::initial_member::Founder;
 use super::clock::wall_ms;
 use super::core::Unavailable;
 use super::core::compaction_job::{Compacted, NotCompacted};
-use super::executor::{Inbox, SubmitError};
-use super::foreign_clusters::ForeignClusters;
-use super::founder::Founder;
-use super::messages::{Event, Task};
-use super::renewals::Renewals;
-use super::scrub::{ScrubError, ScrubRequest, Scrubbed};
-use super::snapshot_place::SnapshotPlace;
-use super::status::{RoleName, Status};
-use super::throttle::DiskPace;
-use super::waiter::{Proposed, Readable, Waiter};
+use super::messages::Event;
+use super::runtime::executor::{Inbox, SubmitError};
+use super::runtime::foreign_clusters::ForeignClusters;
+use super::runtime::scrub::{ScrubError, ScrubRequest, Scrubbed};
+use super::runtime::status::{RoleName, Status};
+use super::runtime::task::Task;
+use super::runtime::task::{Proposed, Readable, Waiter};
+use super::runtime::throttle::DiskPace;
 use super::watch::{Changes, WatchPermit};
 use crate::peers::{self, ForwardError, Peers, Reply, Seen};
 use raft::types::NodeId;
+use renewals::Renewals;
+use snapshot_receiver::SnapshotPlace;
 use state::{Applied, Request, View};
 use store::{Disk, Frozen, Published};
 use telemetry::logs::Trace;

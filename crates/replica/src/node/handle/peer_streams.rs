@@ -6,9 +6,10 @@ use axum::body::BodyDataStream;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 
-use super::handle::{Handle, PeerError};
 use super::leader_probe::LeaderProbe;
-use super::messages::{Event, Task};
+use super::{Handle, PeerError};
+use crate::node::messages::Event;
+use crate::node::runtime::task::Task;
 use crate::peers::{IncomingError, Sender};
 use raft::message::Message;
 use raft::types::NodeId;
@@ -152,7 +153,7 @@ impl Handle {
 
     pub(super) async fn deliver(
         &self,
-        event: Event<super::waiter::Waiter>,
+        event: Event<crate::node::runtime::task::Waiter>,
     ) -> Result<(), PeerError> {
         self.shared
             .inbox

@@ -15,10 +15,10 @@ use futures_util::StreamExt as _;
 use tokio::sync::{OwnedMutexGuard, mpsc, watch};
 use tokio::time::timeout;
 
-use super::handle::{Handle, PeerError};
-use super::messages::{Arrived, Event};
-use super::throttle::{DiskPace, ReceivePace};
-use super::waiter::Waiter;
+use super::{Handle, PeerError};
+use crate::node::messages::{Arrived, Event};
+use crate::node::runtime::task::Waiter;
+use crate::node::runtime::throttle::{DiskPace, ReceivePace};
 use crate::peers::{Incoming, IncomingError, SnapshotHead, split_head};
 use crate::tasks;
 use raft::message::SnapshotMeta;
@@ -34,7 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const YIELD_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct SnapshotPlace {
+pub(crate) struct SnapshotPlace {
     file: Arc<tokio::sync::Mutex<SnapshotFile>>,
     /// The last transfer that locked the file.
     last: Mutex<Option<Transfer>>,
@@ -60,7 +60,7 @@ struct Transfer {
 }
 
 impl SnapshotPlace {
-    pub(super) fn new(path: PathBuf, pace: &Arc<DiskPace>) -> Self {
+    pub(crate) fn new(path: PathBuf, pace: &Arc<DiskPace>) -> Self {
         let pace = Arc::new(ReceivePace(Arc::clone(pace)));
         let file = SnapshotFile { path, kept: None, is_full: false, pace };
         Self { file: Arc::new(tokio::sync::Mutex::new(file)), last: Mutex::default() }

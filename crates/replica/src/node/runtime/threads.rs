@@ -24,17 +24,17 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
 
-use super::clock::Clock;
-use super::core::compaction_job::CompactionJob;
-use super::core::{Core, Unavailable};
 use super::executor::{COMMANDS, Inbox, READS, Remaining, Runnable, Runner};
 use super::foreign_clusters::ForeignClusters;
-use super::messages::{Actions, Event, Garbage, Measured, Shipment, Task};
 use super::scrub::{ScrubRequest, Scrubber};
 use super::status::{MetricsRecorder, Status, role_name};
+use super::task::{Task, Waiter};
 use super::throttle::{CheckpointPace, DiskPace};
 use super::ticks::Ticks;
-use super::waiter::Waiter;
+use crate::node::clock::Clock;
+use crate::node::core::compaction_job::CompactionJob;
+use crate::node::core::{Core, Unavailable};
+use crate::node::messages::{Actions, Event, Garbage, Measured, Shipment};
 use crate::peers::{Peers, Shipped};
 use crate::tasks;
 use raft::types::NodeId;
@@ -57,7 +57,7 @@ pub enum Fatal {
 }
 
 /// Where the threads report that they cannot go on.
-pub(super) type FatalSender = mpsc::UnboundedSender<Fatal>;
+pub(crate) type FatalSender = mpsc::UnboundedSender<Fatal>;
 
 /// Reports a panic of the thread that drops it.
 struct PanicReporter {
@@ -91,26 +91,26 @@ fn spawn(
 }
 
 /// What a step needs besides the core.
-pub(super) struct Context {
+pub(crate) struct Context {
     /// The receiving end of the inbox.
-    pub(super) tasks: mpsc::Receiver<Task>,
-    pub(super) inbox: Inbox,
+    pub(crate) tasks: mpsc::Receiver<Task>,
+    pub(crate) inbox: Inbox,
     /// The length of a tick, the unit of logical time.
-    pub(super) tick: Duration,
-    pub(super) status: watch::Sender<Arc<Status>>,
-    pub(super) term: Arc<AtomicU64>,
-    pub(super) unavailable: watch::Sender<Option<Unavailable>>,
+    pub(crate) tick: Duration,
+    pub(crate) status: watch::Sender<Arc<Status>>,
+    pub(crate) term: Arc<AtomicU64>,
+    pub(crate) unavailable: watch::Sender<Option<Unavailable>>,
     /// The last applied index that is visible to readers.
-    pub(super) applied: watch::Sender<u64>,
-    pub(super) peers: Peers,
-    pub(super) runtime: tokio::runtime::Handle,
-    pub(super) recorder: MetricsRecorder,
-    pub(super) pace: Arc<DiskPace>,
-    pub(super) foreign_clusters: Arc<ForeignClusters>,
-    pub(super) fatal: FatalSender,
-    pub(super) scrubs: std_mpsc::Sender<ScrubRequest>,
+    pub(crate) applied: watch::Sender<u64>,
+    pub(crate) peers: Peers,
+    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) recorder: MetricsRecorder,
+    pub(crate) pace: Arc<DiskPace>,
+    pub(crate) foreign_clusters: Arc<ForeignClusters>,
+    pub(crate) fatal: FatalSender,
+    pub(crate) scrubs: std_mpsc::Sender<ScrubRequest>,
     /// Whether the scrubber is reading the disk.
-    pub(super) scrubbing: Arc<AtomicBool>,
+    pub(crate) scrubbing: Arc<AtomicBool>,
 }
 
 impl Context {
@@ -124,7 +124,7 @@ impl Context {
 }
 
 /// Starts the threads of a node. Join the returned handle after sending [`Task::Stop`].
-pub(super) fn start(
+pub(crate) fn start(
     core: Core<Waiter>,
     context: Context,
     scrubber: Scrubber,
@@ -266,7 +266,7 @@ enum BackgroundJob {
 }
 
 /// The core and everything that its steps need.
-pub(super) struct NodeLoop {
+pub(crate) struct NodeLoop {
     core: Core<Waiter>,
     context: Context,
     syncs: Worker<SyncJob>,
@@ -289,7 +289,7 @@ pub(super) struct NodeLoop {
 
 /// How a node ended.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     /// It was asked to stop, and all its work was finished.
     Stopped,
     /// Its store failed.

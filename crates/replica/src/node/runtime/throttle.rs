@@ -33,7 +33,7 @@ const FREE_PART: u64 = 4;
 
 /// Disk activity and free space, shared by the node's threads.
 #[derive(Debug)]
-pub(super) struct DiskPace {
+pub(crate) struct DiskPace {
     start: Instant,
     /// Microseconds from `start` to the end of the last sync of the log; 0 before the first one.
     log_synced_us: AtomicU64,
@@ -59,7 +59,7 @@ pub(super) struct DiskPace {
 }
 
 impl DiskPace {
-    pub(super) fn new(reserve: Option<Reserve>) -> Self {
+    pub(crate) fn new(reserve: Option<Reserve>) -> Self {
         Self {
             start: Instant::now(),
             log_synced_us: AtomicU64::new(0),
@@ -78,7 +78,7 @@ impl DiskPace {
     }
 
     /// Records a completed log sync.
-    pub(super) fn log_synced(&self, bytes: u64) {
+    pub(crate) fn log_synced(&self, bytes: u64) {
         self.log_synced_bytes.store(bytes, Ordering::Relaxed);
         let us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.log_synced_us.store(us.max(1), Ordering::Relaxed);
@@ -90,14 +90,14 @@ impl DiskPace {
     }
 
     /// Is the disk too full for a checkpoint, the log, a snapshot of the leader or the reserve?
-    pub(super) fn no_space(&self) -> bool {
+    pub(crate) fn no_space(&self) -> bool {
         let all =
             [&self.no_space, &self.no_spare, &self.no_snapshot, &self.no_segment, &self.no_reserve];
         all.iter().any(|lacks| lacks.load(Ordering::Relaxed))
     }
 
     /// Records whether there was space for a snapshot, or that none is needed any more.
-    pub(super) fn snapshot(&self, has_room: bool) {
+    pub(crate) fn snapshot(&self, has_room: bool) {
         note(
             &self.no_snapshot,
             has_room,
@@ -108,13 +108,13 @@ impl DiskPace {
 
     /// Whether a writer is blocked even though the reserve is used up. Then not even a deletion can
     /// be made durable.
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.no_space.load(Ordering::Relaxed) || self.no_segment.load(Ordering::Relaxed)
     }
 
     /// Whether to reject writes that need space. `size` and `live` are the database file's total
     /// and used bytes, because its free pages count as free space.
-    pub(super) fn refuses_growth(&self, size: u64, live: u64) -> bool {
+    pub(crate) fn refuses_growth(&self, size: u64, live: u64) -> bool {
         let has_pages = size.saturating_sub(live) >= size / FREE_PART;
         let lacks_pages = self.no_reserve.load(Ordering::Relaxed) && !has_pages;
         lacks_pages || self.no_spare.load(Ordering::Relaxed) || self.is_exhausted()
@@ -122,16 +122,16 @@ impl DiskPace {
 
     /// Whether this node remains leader with a full disk. While false, another node may still take
     /// over.
-    pub(super) fn must_lead(&self) -> bool {
+    pub(crate) fn must_lead(&self) -> bool {
         self.must_lead.load(Ordering::Relaxed)
     }
 
-    pub(super) fn lead_although_full(&self, must: bool) {
+    pub(crate) fn lead_although_full(&self, must: bool) {
         self.must_lead.store(must, Ordering::Relaxed);
     }
 
     /// Records whether the log had space to continue. If not, releases the reserve.
-    pub(super) fn segment(&self, is_made: bool) {
+    pub(crate) fn segment(&self, is_made: bool) {
         note(
             &self.no_segment,
             is_made,
@@ -144,7 +144,7 @@ impl DiskPace {
     }
 
     /// Recreates the reserve whenever it is missing and there is space. Runs until shutdown.
-    pub(super) async fn keep_reserve(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+    pub(crate) async fn keep_reserve(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
         let mut due = tokio::time::interval(LOOK);
         loop {
             tokio::select! {
@@ -174,7 +174,7 @@ impl DiskPace {
 
     /// Records whether there was space for the next segment of the log. Without it, the log
     /// continues in the open segment, and then in the space of the reserve.
-    pub(super) fn spare(&self, is_made: bool) {
+    pub(crate) fn spare(&self, is_made: bool) {
         note(
             &self.no_spare,
             is_made,
@@ -184,13 +184,13 @@ impl DiskPace {
     }
 
     /// Interrupts all sleeps for shutdown.
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         *self.ending.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.ended.notify_all();
     }
 
     /// Sleeps for `time`. Returns `false` early on shutdown.
-    pub(super) fn sleep(&self, time: Duration) -> bool {
+    pub(crate) fn sleep(&self, time: Duration) -> bool {
         let ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
         let slept = self.ended.wait_timeout_while(ending, time, |ending| !*ending);
         !*slept.unwrap_or_else(PoisonError::into_inner).0
@@ -268,18 +268,18 @@ impl Throttle for DiskPace {
 
 /// Throttles checkpoints, unless one is so late that clients will soon block on it.
 #[derive(Debug)]
-pub(super) struct CheckpointPace {
+pub(crate) struct CheckpointPace {
     disk: Arc<DiskPace>,
     /// Clients change pages faster than the running checkpoint writes them.
     is_late: AtomicBool,
 }
 
 impl CheckpointPace {
-    pub(super) fn new(disk: Arc<DiskPace>) -> Self {
+    pub(crate) fn new(disk: Arc<DiskPace>) -> Self {
         Self { disk, is_late: AtomicBool::new(false) }
     }
 
-    pub(super) fn set_late(&self, is_late: bool) {
+    pub(crate) fn set_late(&self, is_late: bool) {
         self.is_late.store(is_late, Ordering::Relaxed);
     }
 
@@ -320,7 +320,7 @@ impl Throttle for CheckpointPace {
 /// processes may share the disk, and a snapshot is less urgent than a write. On a full disk the
 /// transfer fails immediately and the sender retries.
 #[derive(Debug)]
-pub(super) struct ReceivePace(pub(super) Arc<DiskPace>);
+pub(crate) struct ReceivePace(pub(crate) Arc<DiskPace>);
 
 impl Throttle for ReceivePace {
     fn rest(&self, took: Duration) {

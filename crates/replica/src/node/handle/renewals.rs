@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::handle::{Handle, WriteError};
-use super::waiter::Proposed;
+use super::{Handle, WriteError};
+use crate::node::runtime::task::Proposed;
 use crate::peers::{ForwardError, Reply};
 use crate::tasks;
 use raft::types::NodeId;
@@ -55,7 +55,7 @@ type Outcome = Result<Proposed, WriteError>;
 
 /// Renewals that wait for the next entry.
 #[derive(Debug, Default)]
-pub(super) struct Renewals(Mutex<Queue>);
+pub(crate) struct Renewals(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {

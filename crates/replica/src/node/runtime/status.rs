@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use super::core::Core;
-use super::core::compaction_job::NotCompacted;
 use super::foreign_clusters::ForeignClusters;
-use super::messages::{APPLY_LAG_MAX, Answer, Measured};
+use super::task::Task;
+use crate::node::clock::wall_ms;
+use crate::node::core::Core;
+use crate::node::core::compaction_job::NotCompacted;
+use crate::node::messages::{APPLY_LAG_MAX, Answer, Event, Measured, Replaced};
 use crate::peers::{Lost, Peers};
 use raft::types::NodeId;
 use raft::{Raft, RoleKind, WaitsFor};
@@ -115,7 +117,7 @@ pub struct Status {
     /// Whether it holds an upgrade.
     pub upgrade_held: bool,
     /// Committed entries that the cluster has replaced, by the member that still has them.
-    pub replaced: Vec<super::messages::Replaced>,
+    pub replaced: Vec<Replaced>,
     pub members: Vec<MemberStatus>,
     /// Members that this node cannot reach.
     pub silent: Vec<u64>,
@@ -126,7 +128,7 @@ pub struct Status {
 impl Status {
     /// Adds the apply-lag alarm to a stale status. The node publishes no status while it applies an
     /// entry, so a stale one means that applying has fallen behind.
-    pub(super) fn now(self: Arc<Self>) -> Arc<Self> {
+    pub(crate) fn now(self: Arc<Self>) -> Arc<Self> {
         let is_old = self.made_at.is_some_and(|made_at| made_at.elapsed() >= APPLY_LAG_MAX);
         let alarm = "apply-lag".to_owned();
         if !is_old || self.alarms.contains(&alarm) {
@@ -141,7 +143,7 @@ impl Status {
 
 /// Records the metrics of one node.
 #[derive(Clone, Debug)]
-pub(super) struct MetricsRecorder {
+pub(crate) struct MetricsRecorder {
     metrics: &'static Metrics,
     peers: PeerSeries,
     cluster_id: String,
@@ -151,7 +153,7 @@ pub(super) struct MetricsRecorder {
 
 /// The metrics of each peer. Peers come and go.
 #[derive(Clone, Debug)]
-pub(super) struct PeerSeries {
+pub(crate) struct PeerSeries {
     metrics: &'static Metrics,
     series: Arc<RwLock<BTreeMap<NodeId, PeerMetrics>>>,
 }
@@ -163,7 +165,7 @@ impl PeerSeries {
     }
 
     /// Begins to record metrics for this peer.
-    pub(super) fn add(&self, peer: NodeId) {
+    pub(crate) fn add(&self, peer: NodeId) {
         let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
         series.entry(peer).or_insert_with(|| self.metrics.peer(peer.0));
     }
@@ -185,7 +187,7 @@ struct Last {
 }
 
 /// The role of this node by its public name.
-pub(super) fn role_name(raft: &Raft) -> RoleName {
+pub(crate) fn role_name(raft: &Raft) -> RoleName {
     match raft.role() {
         RoleKind::Follower if raft.membership().is_voter(raft.id()) => RoleName::Follower,
         RoleKind::Follower => RoleName::Learner,
@@ -195,8 +197,8 @@ pub(super) fn role_name(raft: &Raft) -> RoleName {
 }
 
 impl MetricsRecorder {
-    pub(super) fn new(metrics: &'static Metrics, cluster: u128, config: &Config) -> Self {
-        metrics.process_start.set(metrics::lossy(super::wall_ms() / 1000));
+    pub(crate) fn new(metrics: &'static Metrics, cluster: u128, config: &Config) -> Self {
+        metrics.process_start.set(metrics::lossy(wall_ms() / 1000));
         metrics.idempotency_limit.set(metrics::lossy(config.storage.idempotency_bytes));
         let settings = &metrics.settings;
         settings.quota.set(metrics::lossy(config.storage.quota));
@@ -208,13 +210,13 @@ impl MetricsRecorder {
         Self { metrics, peers, cluster_id, tick: config.raft.tick, last: Last::default() }
     }
 
-    pub(super) fn peers(&self) -> PeerSeries {
+    pub(crate) fn peers(&self) -> PeerSeries {
         self.peers.clone()
     }
 
     /// Records what happened in a step. If `gauges` is set, the current values are recorded as
     /// well.
-    pub(super) fn record_step<W>(&mut self, core: &Core<W>, measured: &Measured, gauges: bool) {
+    pub(crate) fn record_step<W>(&mut self, core: &Core<W>, measured: &Measured, gauges: bool) {
         let metrics = self.metrics;
         let raft = core.raft();
         let (role, leader) = (role_name(raft), raft.leader());
@@ -290,7 +292,7 @@ impl MetricsRecorder {
         metrics.has_leader.set(u32::from(raft.leader().is_some()));
         metrics.commit_index.set(metrics::lossy(raft.commit().0));
         metrics.applied_index.set(metrics::lossy(core.applied().0));
-        let now = Duration::from_millis(super::wall_ms());
+        let now = Duration::from_millis(wall_ms());
         metrics.caught_up_time.set(now.saturating_sub(core.apply_lag()).as_secs_f64());
         let snapshot = core.published().snapshot();
         metrics.rules.set(u32::from(snapshot.state().rules.0));
@@ -311,7 +313,7 @@ impl MetricsRecorder {
     }
 
     /// Counts and logs an answer to a client.
-    pub(super) fn answered(&self, answer: &Answer) {
+    pub(crate) fn answered(&self, answer: &Answer) {
         match answer {
             Answer::Written(_) => self.metrics.proposals_applied.increment(1),
             Answer::NotLeader(_) | Answer::Overloaded => {
@@ -351,23 +353,23 @@ impl MetricsRecorder {
         }
     }
 
-    pub(super) fn checkpoint(&self, micros: u64) {
+    pub(crate) fn checkpoint(&self, micros: u64) {
         self.metrics.db_checkpoint_duration.record(Duration::from_micros(micros).as_secs_f64());
     }
 
     /// Counts a snapshot that was sent and installed.
-    pub(super) fn shipped(&self, installed: bool) {
+    pub(crate) fn shipped(&self, installed: bool) {
         if installed {
             self.metrics.snapshots.sent.increment(1);
         }
     }
 
     /// The counter of snapshots that continued after their connection broke.
-    pub(super) fn resumes(&self) -> &'static ::metrics::Counter {
+    pub(crate) fn resumes(&self) -> &'static ::metrics::Counter {
         &self.metrics.snapshots.resumes
     }
 
-    pub(super) fn status<W>(&self, core: &Core<W>, peers: &Peers, now_us: u64) -> Status {
+    pub(crate) fn status<W>(&self, core: &Core<W>, peers: &Peers, now_us: u64) -> Status {
         let raft = core.raft();
         let snapshot = core.published().snapshot();
         let leads = raft.is_leader();
@@ -450,7 +452,7 @@ impl MetricsRecorder {
 
 /// Records syncs and mappings of the files.
 #[derive(Debug)]
-pub(super) struct FileObserver(pub(super) &'static Metrics);
+pub(crate) struct FileObserver(pub(crate) &'static Metrics);
 
 impl FileObserver {
     fn file(&self, kind: FileKind) -> &metrics::FileMetrics {
@@ -481,18 +483,18 @@ impl Observer for FileObserver {
 
 /// Gets the events of the peer connections: counts packets, and reports lost ones to the node.
 #[derive(Debug)]
-pub(super) struct PeerObserver {
-    pub(super) peers: PeerSeries,
-    pub(super) inbox: super::executor::Inbox,
-    pub(super) foreign_clusters: Arc<ForeignClusters>,
+pub(crate) struct PeerObserver {
+    pub(crate) peers: PeerSeries,
+    pub(crate) inbox: super::executor::Inbox,
+    pub(crate) foreign_clusters: Arc<ForeignClusters>,
 }
 
 impl Lost for PeerObserver {
     fn lost(&self, peer: NodeId) {
         // If the inbox is full, the event is dropped. The protocol notices the missing answers
         // anyway.
-        let event = super::messages::Event::Unreachable(peer);
-        drop(self.inbox.try_send(super::messages::Task::Event(event)));
+        let event = Event::Unreachable(peer);
+        drop(self.inbox.try_send(Task::Event(event)));
     }
 
     fn other_cluster(&self, cluster: u128) {
@@ -500,7 +502,7 @@ impl Lost for PeerObserver {
     }
 
     fn disowned(&self) {
-        drop(self.inbox.try_send(super::messages::Task::Event(super::messages::Event::Disowned)));
+        drop(self.inbox.try_send(Task::Event(Event::Disowned)));
     }
 
     fn counted(&self, peer: NodeId, sent: bool) {

@@ -24,20 +24,20 @@ use std::time::Instant;
 
 use tokio::sync::mpsc;
 
-use super::messages::Task;
+use super::task::Task;
 use super::threads::{Ended, NodeLoop};
 
 /// Commands wait for the next batch.
-pub(super) const COMMANDS: u8 = 1;
+pub(crate) const COMMANDS: u8 = 1;
 /// Reads wait for the next round.
-pub(super) const READS: u8 = 2;
+pub(crate) const READS: u8 = 2;
 
 /// Steps that a caller runs in a row when new tasks arrived during the first.
 const STEPS: u32 = 2;
 
 /// Which thread runs the node, and therefore how much of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Runner {
+pub(crate) enum Runner {
     /// The node's own thread: the whole step.
     NodeThread,
     /// A thread that submitted a task and has other things to do.
@@ -48,7 +48,7 @@ pub(super) enum Runner {
 
 /// What is left to do after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remaining {
+pub(crate) enum Remaining {
     Nothing,
     /// New tasks arrived.
     Tasks,
@@ -57,7 +57,7 @@ pub(super) enum Remaining {
 }
 
 /// A state machine that the executor can run: the node, or a simple model of it in tests.
-pub(super) trait Runnable {
+pub(crate) trait Runnable {
     /// The latest time at which the node's own thread has to run a step.
     fn due(&self) -> Instant;
     /// Runs one step.
@@ -82,7 +82,7 @@ struct Executor<T> {
 
 /// Submits tasks to a node. Cheap to clone.
 #[derive(Debug)]
-pub(super) struct Inbox<T = NodeLoop> {
+pub(crate) struct Inbox<T = NodeLoop> {
     sender: mpsc::Sender<Task>,
     executor: Arc<Executor<T>>,
 }
@@ -95,17 +95,17 @@ impl<T> Clone for Inbox<T> {
 
 /// Why a task was rejected.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum SubmitError {
+pub(crate) enum SubmitError {
     Full,
     Stopped,
 }
 
 #[derive(Debug)]
-pub(super) struct Stopped;
+pub(crate) struct Stopped;
 
 impl<T: Runnable> Inbox<T> {
     /// An executor without a node, and the receiving end of its inbox.
-    pub(super) fn new(capacity: usize) -> (Self, mpsc::Receiver<Task>) {
+    pub(crate) fn new(capacity: usize) -> (Self, mpsc::Receiver<Task>) {
         let (sender, receiver) = mpsc::channel(capacity);
         let executor = Executor {
             node: Mutex::new(None),
@@ -117,7 +117,7 @@ impl<T: Runnable> Inbox<T> {
     }
 
     /// Submits a task and waits while the inbox is full.
-    pub(super) async fn send(&self, task: Task) -> Result<(), Stopped> {
+    pub(crate) async fn send(&self, task: Task) -> Result<(), Stopped> {
         let batch = batch_of(&task);
         self.sender.send(task).await.map_err(|_| Stopped)?;
         self.run_unless_batched(batch);
@@ -125,7 +125,7 @@ impl<T: Runnable> Inbox<T> {
     }
 
     /// Submits a task unless the inbox is full.
-    pub(super) fn try_send(&self, task: Task) -> Result<(), SubmitError> {
+    pub(crate) fn try_send(&self, task: Task) -> Result<(), SubmitError> {
         let batch = batch_of(&task);
         self.put(task)?;
         self.run_unless_batched(batch);
@@ -145,7 +145,7 @@ impl<T: Runnable> Inbox<T> {
     ///
     /// A request that is dropped while it yields runs no step. No client waits for its task then,
     /// and the next step finds it, after a tick at the latest.
-    pub(super) async fn submit(&self, task: Task) -> Result<(), SubmitError> {
+    pub(crate) async fn submit(&self, task: Task) -> Result<(), SubmitError> {
         let batch = batch_of(&task);
         self.put(task)?;
         if self.can_wait(batch) {
@@ -160,14 +160,14 @@ impl<T: Runnable> Inbox<T> {
     }
 
     /// Like [`Inbox::send`], for threads outside the runtime.
-    pub(super) fn blocking_send(&self, task: Task) -> Result<(), Stopped> {
+    pub(crate) fn blocking_send(&self, task: Task) -> Result<(), Stopped> {
         self.sender.blocking_send(task).map_err(|_| Stopped)?;
         self.executor.run_if_free(Runner::Caller);
         Ok(())
     }
 
     /// Like [`Inbox::blocking_send`], for the thread that syncs the log.
-    pub(super) fn synced(&self, task: Task) -> Result<(), Stopped> {
+    pub(crate) fn synced(&self, task: Task) -> Result<(), Stopped> {
         self.sender.blocking_send(task).map_err(|_| Stopped)?;
         self.executor.run_if_free(Runner::SyncThread);
         Ok(())
@@ -189,7 +189,7 @@ impl<T: Runnable> Inbox<T> {
     }
 
     /// The body of the node's own thread: runs the node until it ends.
-    pub(super) fn run_until_end(&self, node: T) -> Ended {
+    pub(crate) fn run_until_end(&self, node: T) -> Ended {
         self.executor.run_until_end(node)
     }
 }
@@ -305,7 +305,7 @@ mod tests {
 
     use super::*;
     use crate::node::messages::{Answer, Event};
-    use crate::node::waiter::Waiter;
+    use crate::node::runtime::task::Waiter;
 
     /// No deadline wakes the node in this test, so an overlooked task would wait for ever.
     const NEVER: Duration = Duration::from_secs(3600);

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::handle::{Consistency, Handle, ReadError, wait_for_leader};
-use super::membership::{MemberChange, NotChanged};
-use super::messages::{Event, Task};
-use super::waiter::Waiter;
+use super::{Consistency, Handle, ReadError, wait_for_leader};
+use crate::node::membership::{MemberChange, NotChanged};
+use crate::node::messages::Event;
+use crate::node::runtime::task::{Task, Waiter};
 use crate::peers::{ForwardError, Relayed};
 use raft::types::{Index, NodeId};
 

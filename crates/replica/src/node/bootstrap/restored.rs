@@ -7,11 +7,11 @@
 
 use std::sync::Arc;
 
-use super::super::OpenOptions;
-use super::super::import::DraftFiles;
-use super::super::options::open_options;
-use super::super::restore::{Beginning, make_log, rebase};
 use super::{Founder, Need, NoPlace};
+use crate::node::offline::import::DraftFiles;
+use crate::node::offline::restore::{Beginning, make_log, rebase};
+use crate::node::open::OpenOptions;
+use crate::node::options::open_options;
 use raft::types::{LogId, NodeId};
 use settings::Config;
 use store::log::is_log_file;
@@ -56,10 +56,7 @@ pub(super) fn need(config: &Config, mut founder: Founder) -> Result<Need, NoPlac
 }
 
 /// Rewrites a restored node's files for its new cluster, unless that is already done.
-pub(in crate::node) fn settle_files(
-    disk: &Arc<dyn Disk>,
-    config: &Config,
-) -> Result<(), StoreError> {
+pub(crate) fn settle_files(disk: &Arc<dyn Disk>, config: &Config) -> Result<(), StoreError> {
     let Some(mut founder) = Founder::load(config)? else { return Ok(()) };
     let Some(source) = &mut founder.restored else { return Ok(()) };
     if !founder.founded || source.settled {

@@ -8,8 +8,9 @@
 
 use std::time::Duration;
 
-use super::handle::Handle;
-use super::messages::{Event, Task};
+use super::Handle;
+use crate::node::messages::Event;
+use crate::node::runtime::task::Task;
 use crate::tasks;
 use raft::types::NodeId;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::handle::{Handle, PeerError};
-use super::messages::{Event, Task};
-use super::waiter::Waiter;
+use super::{Handle, PeerError};
+use crate::node::messages::Event;
+use crate::node::runtime::task::{Task, Waiter};
 use crate::peers::{self, NotHandedOver};
 use raft::types::NodeId;
 

@@ -8,7 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::founder::Founder;
+use super::initial_member::Founder;
 use super::join::Joined;
 use settings::Config;
 use store::db::discard;
@@ -19,13 +19,13 @@ use store::{Db, Disk, StoreError};
 const NAMES: [&str; 5] = ["started", "claimed", "joined", "founder", "replaced"];
 
 /// The cluster that this node has joined or bootstrapped with others.
-pub(super) fn place(config: &Config) -> Result<Option<Joined>, StoreError> {
+pub(crate) fn place(config: &Config) -> Result<Option<Joined>, StoreError> {
     let founded = Founder::load(config)?.filter(|founder| founder.founded);
     Ok(Joined::load(config)?.or_else(|| founded.map(|founder| founder.place())))
 }
 
 /// The name and the path of each marker beside `db` that does not match its checksum.
-pub(super) fn corrupt(
+pub(crate) fn corrupt(
     disk: &dyn Disk,
     db: &Path,
 ) -> Result<Vec<(&'static str, PathBuf)>, StoreError> {
@@ -42,7 +42,7 @@ pub(super) fn corrupt(
 
 /// Can this marker be rebuilt? `has_place`: the other files name the node's cluster and its
 /// members.
-pub(super) fn can_rebuild(disk: &dyn Disk, db: &Path, name: &str, has_place: bool) -> bool {
+pub(crate) fn can_rebuild(disk: &dyn Disk, db: &Path, name: &str, has_place: bool) -> bool {
     match name {
         "joined" => has_place,
         // Before the first start it may describe a bootstrap or a restore that is not finished.
@@ -52,7 +52,7 @@ pub(super) fn can_rebuild(disk: &dyn Disk, db: &Path, name: &str, has_place: boo
 }
 
 /// Rebuilds the corrupt markers that can be rebuilt, and returns the paths of all corrupt ones.
-pub(super) fn repair(db: &Path, place: Option<&Joined>) -> Result<Vec<PathBuf>, StoreError> {
+pub(crate) fn repair(db: &Path, place: Option<&Joined>) -> Result<Vec<PathBuf>, StoreError> {
     let disk = LinuxDisk::new(None);
     let found = corrupt(&disk, db)?;
     for (name, path) in &found {

@@ -14,9 +14,9 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::handle::{Handle, PeerError};
-use super::status::Status;
-use super::throttle::ReceivePace;
+use super::{Handle, PeerError};
+use crate::node::runtime::status::Status;
+use crate::node::runtime::throttle::ReceivePace;
 use crate::peers::{RemoteKeys, Wanted, decode_forwarded, encode_found};
 use crate::tasks;
 use raft::message::SnapshotMeta;
@@ -77,7 +77,7 @@ impl Handle {
     }
 
     /// Salvages the database whenever a rebuild makes no progress.
-    pub(super) async fn mend_when_needed(self, options: DbOptions) {
+    pub(crate) async fn mend_when_needed(self, options: DbOptions) {
         let mut stopping = self.shared.stopping.subscribe();
         let (mut since, mut applied, mut pause) = (0, 0, PATIENCE);
         loop {

@@ -1,13 +1,38 @@
 //! Tasks for the node's inbox, and the typed channels that return their results.
 
+use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
-use super::core::compaction_job::{Compacted, NotCompacted};
-use super::membership::NotChanged;
-use super::messages::Answer;
+use crate::node::core::compaction_job::{Compacted, NotCompacted};
+use crate::node::membership::NotChanged;
+use crate::node::messages::{Answer, Event};
 use crate::peers::NotHandedOver;
 use raft::types::{Index, LogId, NodeId};
 use state::Applied;
+use store::{Frozen, PinnedCheckpoint};
+
+/// What other threads submit to the inbox of a node.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "moved once; a box would be an allocation a packet")]
+pub(crate) enum Task {
+    /// A client's command, encoded.
+    Propose(Waiter, Bytes),
+    /// A client's linearizable read.
+    Read(Waiter),
+    /// A client's read that a lease may answer.
+    LeaseRead(Waiter),
+    /// Any other event.
+    Event(Event<Waiter>),
+    /// A backup needs a checkpoint that contains this entry. The reply is `None` if there is none
+    /// yet.
+    Backup(Index, Sender<Option<PinnedCheckpoint>>),
+    /// A long-running reader needs a snapshot.
+    Freeze(Sender<Option<Frozen>>),
+    /// A callback to run once on each node thread.
+    Chore(fn()),
+    /// Finish the running jobs and stop.
+    Stop,
+}
 
 /// How the proposal of a command ended.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::founder::note;
+use crate::node::bootstrap::initial_member::note;
 use settings::Config;
 use store::StoreError;
 use store::db::discard;
@@ -25,7 +25,7 @@ const ALARM: Duration = Duration::from_secs(10);
 
 /// What this node knows about other clusters nearby.
 #[derive(Debug)]
-pub(super) struct ForeignClusters {
+pub(crate) struct ForeignClusters {
     config: Config,
     last: Mutex<Option<Instant>>,
     /// Whether this node has stopped serving clients.
@@ -34,7 +34,7 @@ pub(super) struct ForeignClusters {
 
 impl ForeignClusters {
     /// Restores the isolation from its marker file, unless `cluster.id` has been set since.
-    pub(super) fn new(config: &Config) -> Result<Self, StoreError> {
+    pub(crate) fn new(config: &Config) -> Result<Self, StoreError> {
         let (disk, path) = (LinuxDisk::new(None), note(config, "claimed"));
         let isolated = read_note(&disk, &path)?.is_some();
         if isolated && !config.cluster.id.is_empty() {
@@ -45,7 +45,7 @@ impl ForeignClusters {
     }
 
     /// Records that a node of `cluster` sent a packet, or answered at the address of a member.
-    pub(super) fn note_foreign(&self, cluster: u128) {
+    pub(crate) fn note_foreign(&self, cluster: u128) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|last| last.elapsed() > ALARM) {
             telemetry::log!(
@@ -58,7 +58,7 @@ impl ForeignClusters {
     }
 
     /// Isolates this single-node cluster, because a peer addresses it as a member of `cluster`.
-    pub(super) fn note_claim(&self, cluster: u128) {
+    pub(crate) fn note_claim(&self, cluster: u128) {
         let Config { cluster: settings, access, .. } = &self.config;
         let is_told = !settings.id.is_empty() || !settings.peers.is_empty();
         // Without authentication between nodes, any client could stop this node.
@@ -79,13 +79,13 @@ impl ForeignClusters {
     }
 
     /// Was there a sign of another cluster lately?
-    pub(super) fn is_alarm(&self) -> bool {
+    pub(crate) fn is_alarm(&self) -> bool {
         let last = *self.last.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_isolated() || last.is_some_and(|last| last.elapsed() < ALARM)
     }
 
     /// Has this node stopped serving clients?
-    pub(super) fn is_isolated(&self) -> bool {
+    pub(crate) fn is_isolated(&self) -> bool {
         self.isolated.load(Ordering::Acquire)
     }
 }

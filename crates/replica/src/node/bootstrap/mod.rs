@@ -13,6 +13,9 @@
 //! Meanwhile it reports that it is alive and why it is waiting, and rejects client requests.
 
 mod agree;
+pub(super) mod initial_member;
+pub mod join;
+pub(super) mod markers;
 mod restored;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,14 +25,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-pub use super::founder::{Founder, Source};
 pub use agree::FounderReply;
+pub use initial_member::{Founder, Source};
 pub(super) use restored::settle_files;
 
-use super::join::{JoinError, JoinRequest, Joined, ask};
 use super::random::chance;
-use crate::node::founder::note;
 use crate::peers::{Asked, FounderAsker};
+use initial_member::note;
+use join::{JoinError, JoinRequest, Joined, ask};
 use settings::Config;
 use store::db::discard;
 use store::disk::LinuxDisk;

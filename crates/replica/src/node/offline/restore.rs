@@ -18,14 +18,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::backup::{BackupError, BackupReader, Description};
-use super::clock::wall_ms;
-use super::founder::{Founder, Source};
 use super::import::{DraftFiles, ImportError, claim};
-use super::join::Joined;
-use super::open::OpenOptions;
-use super::options::{db_options, open_options};
-use super::random::{chance, draw_cluster};
+use crate::node::backup::{BackupError, BackupReader, Description};
+use crate::node::bootstrap::initial_member::{Founder, Source};
+use crate::node::bootstrap::join::Joined;
+use crate::node::clock::wall_ms;
+use crate::node::open::OpenOptions;
+use crate::node::options::{db_options, open_options};
+use crate::node::random::{chance, draw_cluster};
 use raft::message::IoToken;
 use raft::types::{HardState, Index, LogId, Membership, NodeId, Term};
 use settings::Config;
@@ -79,11 +79,11 @@ pub fn leftovers(config: &Config) -> (PathBuf, PathBuf) {
 }
 
 /// The identity and initial log position of the new cluster.
-pub(super) struct Beginning {
-    pub(super) identity: Identity,
-    pub(super) base: LogId,
-    pub(super) chain: u64,
-    pub(super) membership: Vec<u8>,
+pub(crate) struct Beginning {
+    pub(crate) identity: Identity,
+    pub(crate) base: LogId,
+    pub(crate) chain: u64,
+    pub(crate) membership: Vec<u8>,
 }
 
 /// Makes the files of a node from a backup. The new revisions begin at least `bump` after the last
@@ -248,7 +248,7 @@ fn its_fault(at: u64, error: StoreError) -> RestoreError {
 }
 
 /// Changes the database so that it continues from the new beginning. Returns the number of keys.
-pub(super) fn rebase(
+pub(crate) fn rebase(
     disk: &Arc<dyn Disk>,
     options: DbOptions,
     beginning: &Beginning,
@@ -270,7 +270,7 @@ pub(super) fn rebase(
 }
 
 /// Makes a log that begins where the database ends.
-pub(super) fn make_log(
+pub(crate) fn make_log(
     disk: &Arc<dyn Disk>,
     options: LogOptions,
     beginning: &Beginning,

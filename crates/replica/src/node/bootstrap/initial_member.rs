@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::join::Joined;
-use super::random::chance;
+use crate::node::random::chance;
 use raft::types::{Membership, NodeId};
 use settings::Config;
 use store::StoreError;
@@ -51,7 +51,7 @@ pub struct Source {
 }
 
 /// The path of a marker file beside the database.
-pub(super) fn note(config: &Config, name: &str) -> PathBuf {
+pub(crate) fn note(config: &Config, name: &str) -> PathBuf {
     beside(&config.storage.db, name)
 }
 

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use super::executor::Inbox;
-use super::join::Joined;
-use super::markers;
-use super::messages::{Event, Task};
+use super::task::Task;
 use super::throttle::DiskPace;
+use crate::node::bootstrap::join::Joined;
+use crate::node::bootstrap::markers;
+use crate::node::messages::Event;
 use store::{Finding, Scrub};
 use telemetry::metrics::Metrics;
 
@@ -47,10 +48,10 @@ pub enum ScrubError {
 }
 
 /// Sends the result of a pass to the request that waits for it.
-pub(super) type ScrubReply = oneshot::Sender<Result<Scrubbed, ScrubError>>;
+pub(crate) type ScrubReply = oneshot::Sender<Result<Scrubbed, ScrubError>>;
 
 /// What other threads send to the scrubber.
-pub(super) enum ScrubRequest {
+pub(crate) enum ScrubRequest {
     /// Begin a pass now.
     Run(ScrubReply),
     /// Read these files.
@@ -59,25 +60,25 @@ pub(super) enum ScrubRequest {
 }
 
 /// The state of the scrubber thread.
-pub(super) struct Scrubber {
+pub(crate) struct Scrubber {
     /// Time between two passes. If it is zero, passes run only on request.
-    pub(super) interval: Duration,
+    pub(crate) interval: Duration,
     /// Bytes per second.
-    pub(super) rate: u64,
-    pub(super) requests: Receiver<ScrubRequest>,
+    pub(crate) rate: u64,
+    pub(crate) requests: Receiver<ScrubRequest>,
     /// The database file, and what its marker files said at the start.
-    pub(super) db: PathBuf,
-    pub(super) place: Option<Joined>,
+    pub(crate) db: PathBuf,
+    pub(crate) place: Option<Joined>,
     /// Whether a pass is running. The thread that changes it to `true` has to begin one.
-    pub(super) busy: Arc<AtomicBool>,
-    pub(super) inbox: Inbox,
-    pub(super) pace: Arc<DiskPace>,
-    pub(super) metrics: &'static Metrics,
+    pub(crate) busy: Arc<AtomicBool>,
+    pub(crate) inbox: Inbox,
+    pub(crate) pace: Arc<DiskPace>,
+    pub(crate) metrics: &'static Metrics,
 }
 
 impl Scrubber {
     /// Runs until the node stops.
-    pub(super) fn run(self) {
+    pub(crate) fn run(self) {
         let mut since = Instant::now();
         loop {
             let reply = match self.wait(since) {
@@ -116,7 +117,7 @@ impl Scrubber {
         self.requests.recv_timeout(self.interval.saturating_sub(since.elapsed()))
     }
 
-    fn send_event(&self, event: Event<super::waiter::Waiter>) -> Result<(), ScrubError> {
+    fn send_event(&self, event: Event<super::task::Waiter>) -> Result<(), ScrubError> {
         self.inbox.blocking_send(Task::Event(event)).map_err(|_| ScrubError::Stopping)
     }
 

@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::node::founder::Founder;
+use super::initial_member::Founder;
 
 /// The response from another initial member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,7 +190,7 @@ pub(super) fn listed(members: &BTreeMap<u64, String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::founder::Source;
+    use crate::node::bootstrap::initial_member::Source;
 
     fn members(count: u64) -> BTreeMap<u64, String> {
         (1..=count).map(|id| (id, format!("http://n{id}:1"))).collect()

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::clock::Clock;
-use super::core::Core;
-use super::messages::{Actions, Answer, Event};
-use super::options::{Locks, core_options, lock, open_options};
+use crate::node::clock::Clock;
+use crate::node::core::Core;
+use crate::node::messages::{Actions, Answer, Event};
+use crate::node::options::{Locks, core_options, lock, open_options};
 use settings::Config;
 use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, TTL_MAX_MS};
 use store::db::discard;
@@ -49,11 +49,11 @@ pub struct Importer {
 
 /// Temporary and final paths of a new node's files.
 #[derive(Clone, Debug)]
-pub(super) struct DraftFiles {
+pub(crate) struct DraftFiles {
     db: PathBuf,
     log: PathBuf,
-    pub(super) draft_db: PathBuf,
-    pub(super) draft_log: PathBuf,
+    pub(crate) draft_db: PathBuf,
+    pub(crate) draft_log: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +90,7 @@ pub fn leftovers(config: &Config) -> (PathBuf, PathBuf) {
 }
 
 impl DraftFiles {
-    pub(super) fn of(config: &Config, name: &str) -> Self {
+    pub(crate) fn of(config: &Config, name: &str) -> Self {
         let (db, log) = (&config.storage.db, &config.storage.log);
         Self {
             db: db.clone(),
@@ -101,7 +101,7 @@ impl DraftFiles {
     }
 
     /// Makes the directory of the draft log, and removes what an earlier attempt left in it.
-    pub(super) fn empty_log(&self, disk: &dyn Disk) -> Result<(), StoreError> {
+    pub(crate) fn empty_log(&self, disk: &dyn Disk) -> Result<(), StoreError> {
         disk.make_dir(&self.draft_log)?;
         for name in disk.list(&self.draft_log)? {
             disk.remove(&self.draft_log.join(name))?;
@@ -110,14 +110,14 @@ impl DraftFiles {
     }
 
     /// Renames the complete and closed files to their final names.
-    pub(super) fn publish(&self, disk: &dyn Disk) -> Result<(), StoreError> {
+    pub(crate) fn publish(&self, disk: &dyn Disk) -> Result<(), StoreError> {
         disk.rename(&self.draft_db, &self.db)?;
         disk.sync_dir(&parent(&self.db))?;
         self.publish_log(disk)
     }
 
     /// Renames the files of the log, `hard.state` last.
-    pub(super) fn publish_log(&self, disk: &dyn Disk) -> Result<(), StoreError> {
+    pub(crate) fn publish_log(&self, disk: &dyn Disk) -> Result<(), StoreError> {
         let (state, rest): (Vec<_>, Vec<_>) =
             disk.list(&self.draft_log)?.into_iter().partition(|name| name == "hard.state");
         for names in [rest, state] {
@@ -132,7 +132,7 @@ impl DraftFiles {
 
 /// Whether this entry of the log directory belongs to a store. Lock files and temporary directories
 /// may be left by failed commands.
-pub(super) fn is_data(name: &str) -> bool {
+pub(crate) fn is_data(name: &str) -> bool {
     name != "LOCK" && !DRAFTS.contains(&name)
 }
 
@@ -164,7 +164,7 @@ impl Importer {
         let mut options = open_options(config)?;
         options.db.path.clone_from(&files.draft_db);
         options.log.dir.clone_from(&files.draft_log);
-        let (parts, _) = super::open(disk.clone(), options)?;
+        let (parts, _) = crate::node::open(disk.clone(), options)?;
         let mut importer = Self {
             core: Core::new(parts, core_options(config)),
             actions: Actions::default(),

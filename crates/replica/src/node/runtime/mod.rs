@@ -1,0 +1,11 @@
+//! Runs the core on real threads and clocks: feeds it tasks and ticks, performs its actions, and
+//! publishes its status. Start reading at `threads.rs`.
+
+pub(super) mod executor;
+pub(super) mod foreign_clusters;
+pub(super) mod scrub;
+pub(super) mod status;
+pub(super) mod task;
+pub(super) mod threads;
+pub(super) mod throttle;
+mod ticks;
