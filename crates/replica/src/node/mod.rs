@@ -37,12 +37,10 @@ pub use self::core::compaction_job::{Compacted, CompactionDone, CompactionJob, N
 pub use self::core::{Core, CoreOptions, Unavailable};
 pub use bootstrap::{self as founding, join};
 pub use clock::wall_ms;
-pub use handle::handover::HandoverError;
-pub use handle::members::RelayError;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
-    BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, PeerError, ReadError,
-    WriteError,
+    BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, HandoverError, PeerError,
+    ReadError, RelayError, WriteError,
 };
 pub use membership::{MemberChange, NotChanged};
 pub use messages::{

@@ -1,0 +1,129 @@
+//! Gives readers a view of the local state, once it is as current as they require.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Handle, wait_for_leader};
+use crate::node::core::Unavailable;
+use crate::node::runtime::executor::SubmitError;
+use crate::node::runtime::task::{Readable, Task, Waiter};
+use state::View;
+use store::Frozen;
+
+/// How current a read must be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Consistency {
+    /// Sees every write that any node acknowledged before the read began (thesis 6.4).
+    #[default]
+    Linearizable,
+    /// The same guarantee without a round trip while the leader's lease is valid. That relies on
+    /// clocks (thesis 6.4.1).
+    Lease,
+    /// Reads the local state, which may be out of date.
+    Stale,
+}
+
+/// Why a read was not served.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    #[error("the cluster has no leader that this node can reach")]
+    NoLeader,
+    #[error("this node is shutting down")]
+    Draining,
+    #[error(transparent)]
+    Unavailable(Unavailable),
+    #[error("too many reads are in flight")]
+    Overloaded,
+    #[error("the read was not confirmed in time")]
+    TimedOut,
+    #[error("this node's database was damaged and is being made anew")]
+    Rebuilding,
+}
+
+impl Handle {
+    /// The state to read from. While no node leads, a linearizable read waits until `timeout`.
+    pub async fn view(
+        &self,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<View, ReadError> {
+        if consistency == Consistency::Stale {
+            let withheld = self.shared.published.is_withheld();
+            return if withheld { Err(ReadError::Rebuilding) } else { Ok(self.stale_view()) };
+        }
+        let deadline = Instant::now() + timeout;
+        let mut status = self.shared.status.clone();
+        loop {
+            status.mark_unchanged();
+            let (waiter, answer) = Waiter::new(Waiter::Read);
+            let task = if consistency == Consistency::Lease {
+                Task::LeaseRead(waiter)
+            } else {
+                Task::Read(waiter)
+            };
+            self.shared.inbox.submit(task).await.map_err(|error| match error {
+                SubmitError::Full => ReadError::Overloaded,
+                SubmitError::Stopped => ReadError::Draining,
+            })?;
+            match timeout_at(deadline, answer).await {
+                Ok(Ok(Readable::Yes)) => return Ok(self.stale_view()),
+                Ok(Ok(Readable::No)) => {}
+                Ok(Err(_)) => return Err(ReadError::Draining),
+                Err(_) if status.borrow().leader.is_none() => return Err(ReadError::NoLeader),
+                Err(_) => return Err(ReadError::TimedOut),
+            }
+            if let Some(why) = self.unavailable() {
+                return Err(ReadError::Unavailable(why));
+            }
+            if !wait_for_leader(&mut status, deadline).await {
+                return Err(ReadError::NoLeader);
+            }
+        }
+    }
+
+    /// The local state, without waiting for a read index.
+    #[must_use]
+    pub fn stale_view(&self) -> View {
+        View::new(self.shared.published.snapshot()).at(self.shared.time_ms.load(Ordering::Relaxed))
+    }
+
+    /// A snapshot of the local state for a long-running reader.
+    pub async fn freeze(&self) -> Result<Frozen, ReadError> {
+        let (reply, frozen) = oneshot::channel();
+        self.shared.inbox.send(Task::Freeze(reply)).await.map_err(|_| ReadError::Draining)?;
+        frozen.await.map_err(|_| ReadError::Draining)?.ok_or(ReadError::Rebuilding)
+    }
+
+    /// Waits until this replica has applied entry `revision`. Returns `false` if that takes longer
+    /// than `timeout`.
+    pub async fn reached(&self, revision: u64, timeout: Duration) -> bool {
+        self.until(timeout, |view| view.applied().0 >= revision).await
+    }
+
+    /// Waits until `predicate` holds for the local state. Returns `false` on timeout.
+    pub async fn until(&self, timeout: Duration, predicate: impl Fn(&View) -> bool) -> bool {
+        let (deadline, mut applied) = (Instant::now() + timeout, self.applied());
+        while !predicate(&self.stale_view()) {
+            if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Subscribes to the last applied index.
+    #[must_use]
+    pub fn applied(&self) -> watch::Receiver<u64> {
+        self.shared.applied.clone()
+    }
+
+    /// The newest revision that this node knows of. It has applied it, or a leader sent it along
+    /// with the answer to a forwarded command.
+    #[must_use]
+    pub fn known_revision(&self) -> u64 {
+        self.stale_view().revision().max(self.shared.leader_revision.load(Ordering::Relaxed))
+    }
+}

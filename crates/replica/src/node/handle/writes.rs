@@ -1,0 +1,307 @@
+//! Proposes commands: checks quota and disk space, forwards to the leader, and retries while that
+//! is safe.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Handle, LEADER_POLL, PeerError, wait_for_leader};
+use crate::node::clock::wall_ms;
+use crate::node::core::Unavailable;
+use crate::node::runtime::executor::SubmitError;
+use crate::node::runtime::status::RoleName;
+use crate::node::runtime::task::{Proposed, Task, Waiter};
+use crate::peers::{self, ForwardError, Reply, Seen};
+use state::{Applied, Request};
+
+/// Why a write was not confirmed. Only after [`WriteError::Unknown`] may it have taken effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    #[error("the cluster has no leader that this node can reach")]
+    NoLeader,
+    #[error("this node is shutting down")]
+    Draining,
+    #[error(transparent)]
+    Unavailable(Unavailable),
+    #[error("too many writes are in flight")]
+    Overloaded,
+    /// The database has reached its quota.
+    #[error("the database reached its quota of {limit} bytes with {actual}")]
+    Full {
+        /// Bytes allowed.
+        limit: u64,
+        /// Bytes used.
+        actual: u64,
+    },
+    /// The disk of the leader is full, and so are those of the others.
+    #[error("the disk is full")]
+    NoSpace,
+    /// The write was proposed but not confirmed in time. It may have taken effect, or may do so
+    /// later.
+    #[error("the write was proposed and not confirmed: {0}")]
+    Unknown(&'static str),
+}
+
+/// Largest body of `POST /v1/raft/propose`: a command with the longest key and value.
+pub const FORWARDED_MAX: u64 = wire::FRAMES_MAX as u64;
+
+/// The leader's disk is full. Version 0.1.0 takes it for a quota, of which nothing is in use, and
+/// answers 507 too.
+const NO_SPACE: Reply = Reply::Full(0, 0);
+
+impl Handle {
+    /// Replicates a command and returns its result, once a majority has it on disk and the leader
+    /// has applied it. A follower forwards it to the leader, once. While no node leads, the command
+    /// waits here, not yet proposed, until `timeout`.
+    ///
+    /// # Errors
+    /// See [`WriteError`]; all but `Unknown` mean that nothing was changed.
+    pub async fn propose(
+        &self,
+        request: impl Into<Request>,
+        timeout: Duration,
+    ) -> Result<Applied, WriteError> {
+        self.propose_seen(request, timeout).await.map(|(applied, _)| applied)
+    }
+
+    /// Like [`Handle::propose`], and also returns the revision and time of the state where the
+    /// command was applied.
+    ///
+    /// # Errors
+    /// As [`Handle::propose`].
+    pub async fn propose_seen(
+        &self,
+        request: impl Into<Request>,
+        timeout: Duration,
+    ) -> Result<(Applied, Seen), WriteError> {
+        let mut is_uncertain = false;
+        let outcome = self.propose_until(request.into(), timeout, &mut is_uncertain).await;
+        let unknown = WriteError::Unknown("an earlier attempt may have succeeded");
+        outcome.map_err(|error| if is_uncertain { unknown } else { error })
+    }
+
+    /// Sets `is_uncertain` when it retries a renewal whose outcome is unknown.
+    async fn propose_until(
+        &self,
+        mut request: Request,
+        timeout: Duration,
+        is_uncertain: &mut bool,
+    ) -> Result<(Applied, Seen), WriteError> {
+        if request.command.grows() {
+            self.within_quota()?;
+        }
+        if self.stale_view().takes_time_and_owner() {
+            request.wall_ms = wall_ms();
+        } else {
+            request.owner = None;
+        }
+        let payload = request.encode();
+        let grows = request.command.grows();
+        let renewed = self.renewed_by(&request);
+        // Free the request, so that a large value is in memory only once during replication.
+        drop(request);
+        let deadline = Instant::now() + timeout;
+        let mut status = self.shared.status.clone();
+        loop {
+            status.mark_unchanged();
+            self.wait_for_room(grows, renewed.is_some(), deadline).await?;
+            let proposed = self.propose_or_renew(payload.clone(), renewed.as_deref(), deadline);
+            let leader = match proposed.await? {
+                Proposed::Applied(Applied::Postponed) => {
+                    let seen = self.seen();
+                    if self.wait_for_deletions(seen, deadline).await {
+                        continue;
+                    }
+                    return Ok((Applied::Postponed, seen));
+                }
+                Proposed::Applied(applied) => return Ok((applied, self.seen())),
+                Proposed::NotLeader(leader) => {
+                    leader.filter(|leader| *leader != self.shared.us.node)
+                }
+                Proposed::Overloaded => return Err(WriteError::Overloaded),
+                // Renewals are safe to retry.
+                Proposed::Unknown if renewed.is_some() => {
+                    *is_uncertain = true;
+                    None
+                }
+                Proposed::Unknown => {
+                    return Err(WriteError::Unknown("leadership changed while it was replicated"));
+                }
+            };
+            if let Some(leader) = leader {
+                let left = deadline.saturating_duration_since(Instant::now());
+                let (peers, trace) = (&self.shared.peers, self.trace.as_deref());
+                // Boxed, so that writes on the leader do not pay for its size.
+                let forward = Box::pin(peers.forward(leader, payload.clone(), left, trace));
+                let reply = if renewed.is_some() {
+                    let reply = Box::pin(self.unless_lost(forward, leader)).await;
+                    *is_uncertain |= reply.is_none();
+                    reply.unwrap_or(Ok(Reply::NotLeader))
+                } else {
+                    forward.await
+                };
+                match reply {
+                    Ok(Reply::Applied(applied, seen)) => {
+                        self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
+                        if applied == Applied::Postponed
+                            && self.wait_for_deletions(seen, deadline).await
+                        {
+                            continue;
+                        }
+                        return Ok((applied, seen));
+                    }
+                    Ok(Reply::Overloaded) => return Err(WriteError::Overloaded),
+                    Ok(Reply::Full(0, 0)) => return Err(WriteError::NoSpace),
+                    Ok(Reply::Full(limit, actual)) => {
+                        return Err(WriteError::Full { limit, actual });
+                    }
+                    Ok(Reply::Unknown) => {
+                        return Err(WriteError::Unknown("the leader could not confirm it"));
+                    }
+                    Err(ForwardError::Lost) => {
+                        return Err(WriteError::Unknown("the leader did not answer"));
+                    }
+                    // The command was certainly not applied, so the next leader may get it.
+                    Ok(Reply::NotLeader) | Err(ForwardError::Unreachable) => {}
+                }
+            }
+            if let Some(why @ Unavailable::Removed) = self.unavailable() {
+                return Err(WriteError::Unavailable(why));
+            }
+            if !wait_for_leader(&mut status, deadline).await {
+                return Err(WriteError::NoLeader);
+            }
+        }
+    }
+
+    /// Handles `POST /v1/raft/propose`, a command that a follower forwarded, and returns the
+    /// encoded reply. It is never forwarded again.
+    pub async fn peer_propose(&self, body: Bytes) -> Result<Bytes, PeerError> {
+        let (payload, timeout) =
+            peers::decode_forwarded(self.shared.us, body).ok_or_else(|| {
+                PeerError::Misdirected(
+                    "not a command forwarded to this node of this cluster".into(),
+                )
+            })?;
+        let request = Request::decode(&payload)
+            .ok_or_else(|| PeerError::Malformed("not a command of this version".into()))?;
+        if request.command.grows()
+            && let Err(WriteError::Full { limit, actual }) = self.within_quota()
+        {
+            return Ok(peers::encode_reply(&Reply::Full(limit, actual)));
+        }
+        let deadline = Instant::now() + timeout;
+        let renewed = self.renewed_by(&request);
+        let grows = request.command.grows();
+        if self.wait_for_room(grows, renewed.is_some(), deadline).await.is_err() {
+            return Ok(peers::encode_reply(&NO_SPACE));
+        }
+        let proposed = self.propose_or_renew(payload, renewed.as_deref(), deadline);
+        let reply = match proposed.await {
+            Ok(Proposed::Applied(applied)) => Reply::Applied(applied, self.seen()),
+            Ok(Proposed::NotLeader(_))
+            | Err(WriteError::NoLeader | WriteError::Draining | WriteError::Unavailable(_)) => {
+                Reply::NotLeader
+            }
+            Ok(Proposed::Overloaded) | Err(WriteError::Overloaded) => Reply::Overloaded,
+            Err(WriteError::Full { limit, actual }) => Reply::Full(limit, actual),
+            Err(WriteError::NoSpace) => NO_SPACE,
+            Ok(Proposed::Unknown) | Err(WriteError::Unknown(_)) => Reply::Unknown,
+        };
+        Ok(peers::encode_reply(&reply))
+    }
+
+    /// Waits until the deletions that postponed a command are finished. Returns `false` if that
+    /// takes until the deadline.
+    async fn wait_for_deletions(&self, seen: Seen, deadline: Instant) -> bool {
+        let left = deadline.saturating_duration_since(Instant::now());
+        Box::pin(self.until(left, |view| view.has_finished_deletions(seen.revision))).await
+    }
+
+    /// Revision and time of the state on this node.
+    fn seen(&self) -> Seen {
+        let view = self.stale_view();
+        Seen { revision: view.revision(), time_ms: view.time_ms() }
+    }
+
+    /// Rejects writes that grow the database, if it has reached its quota. While an operator's
+    /// alarm is raised, the quota is 0.
+    pub fn within_quota(&self) -> Result<(), WriteError> {
+        // The history does not count: it has limits of its own, and a delete must make space at
+        // once.
+        let view = self.stale_view();
+        let actual = self.shared.status.borrow().db_live_bytes.saturating_sub(view.past_bytes());
+        let is_stopped = view.alarms().is_ok_and(|raised| !raised.is_empty());
+        let limit = if is_stopped { 0 } else { self.shared.quota };
+        if actual >= limit { Err(WriteError::Full { limit, actual }) } else { Ok(()) }
+    }
+
+    /// Rejects a write if the leader's disk is full. During a leadership transfer the write waits
+    /// instead, so that it does not use up the remaining space.
+    async fn wait_for_room(
+        &self,
+        grows: bool,
+        only_renews: bool,
+        deadline: Instant,
+    ) -> Result<(), WriteError> {
+        while !self.has_room(grows, only_renews) {
+            if self.shared.pace.must_lead() || Instant::now() >= deadline {
+                return Err(WriteError::NoSpace);
+            }
+            tokio::time::sleep(LEADER_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Whether there is disk space for a command. Always true on a follower, which forwards the
+    /// command to a leader that may have space.
+    fn has_room(&self, grows: bool, only_renews: bool) -> bool {
+        let pace = &self.shared.pace;
+        if only_renews || !pace.no_space() {
+            return true;
+        }
+        let status = self.shared.status.borrow();
+        let refuses = if grows {
+            pace.refuses_growth(status.db_size_bytes, status.db_live_bytes)
+        } else {
+            pace.is_exhausted()
+        };
+        !refuses || status.role != RoleName::Leader
+    }
+
+    /// Proposes a command locally. On the leader, lease renewals are batched into a shared entry.
+    async fn propose_or_renew(
+        &self,
+        payload: Bytes,
+        renewed: Option<&[u64]>,
+        deadline: Instant,
+    ) -> Result<Proposed, WriteError> {
+        match renewed {
+            Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
+                self.renew(ids.to_vec(), deadline).await
+            }
+            Some(_) | None => self.propose_here(payload, deadline).await,
+        }
+    }
+
+    /// Proposes a command to this node, without forwarding it.
+    pub(super) async fn propose_here(
+        &self,
+        payload: Bytes,
+        deadline: Instant,
+    ) -> Result<Proposed, WriteError> {
+        let (waiter, answer) = Waiter::new(Waiter::Command);
+        let task = Task::Propose(waiter, payload);
+        self.shared.inbox.submit(task).await.map_err(|error| match error {
+            SubmitError::Full => WriteError::Overloaded,
+            SubmitError::Stopped => WriteError::Draining,
+        })?;
+        match timeout_at(deadline, answer).await {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(_)) => Err(WriteError::Unknown("the node stopped")),
+            Err(_) => Err(WriteError::Unknown("not confirmed in time")),
+        }
+    }
+}
