@@ -1,6 +1,7 @@
 //! Applies entries that are committed and durable here, and answers the clients.
 
 use super::Core;
+use super::checkpoints::{AHEAD, LATE};
 use super::compaction_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
 use crate::node::messages::{Actions, Answer};
 use raft::message::Input;
@@ -16,20 +17,6 @@ pub(super) fn unreadable(index: Index) -> StoreError {
         why: format!("entry {index} is committed and cannot be read"),
     }
 }
-
-/// Memory limits while a checkpoint is being written, in thirds of the dirty-byte threshold.
-#[derive(Clone, Copy)]
-struct Thirds {
-    changed: u64,
-    /// The limit including replaced pages that readers still pin.
-    with_pinned: u64,
-}
-
-/// At this limit, applying pauses. It leaves headroom because a checkpoint computes checksums, and
-/// may have to grow the file, before it writes its first page.
-const AHEAD: Thirds = Thirds { changed: 5, with_pinned: 15 };
-/// At this limit, the checkpoint is late and is no longer throttled.
-const LATE: Thirds = Thirds { changed: 4, with_pinned: 12 };
 
 impl<W> Core<W> {
     /// Applies entries that are committed and locally durable, and responds to their clients.
@@ -105,23 +92,13 @@ impl<W> Core<W> {
     /// entries wait in the log. The limit that includes pinned pages is higher, because finishing
     /// the checkpoint does not free them.
     fn is_ahead_of_the_disk(&self) -> bool {
-        self.has_reached(AHEAD)
+        self.checkpoints.has_reached(AHEAD, &self.db)
     }
 
     /// Will entries soon wait for the running checkpoint, unless it writes faster?
     #[must_use]
     pub fn is_checkpoint_late(&self) -> bool {
-        self.has_reached(LATE)
-    }
-
-    fn has_reached(&self, limit: Thirds) -> bool {
-        if !self.checkpointing {
-            return false;
-        }
-        let due = self.dirty_due().max(self.hot_pages.waited_for);
-        let changed = self.db.dirty_bytes() + self.db.writing_bytes();
-        let with_pinned = changed + self.db.held_bytes();
-        changed >= due * limit.changed / 3 || with_pinned >= due * limit.with_pinned / 3
+        self.checkpoints.has_reached(LATE, &self.db)
     }
 
     pub(super) fn answer(

@@ -159,7 +159,7 @@ impl<W> Core<W> {
                 apply_batch(&mut copy, &self.reader, Index(next), &self.options.limits)?
                     .ok_or_else(|| super::apply::unreadable(copy.state().applied.index.next()))?;
             }
-            if upto < self.applied.0 || self.checkpointing {
+            if upto < self.applied.0 || self.checkpoints.is_running() {
                 compacting.copy = Some(copy);
                 self.compacting = Some(compacting);
                 return Ok(());

@@ -43,7 +43,7 @@ impl<W> Core<W> {
                     self.health.rewrite_db = true;
                 }
             }
-            Finding::Meta { .. } => self.checkpoint_wanted = true,
+            Finding::Meta { .. } => self.checkpoints.request(),
             // The scrubber has rewritten it.
             Finding::Marker { .. } => {}
         }

@@ -1,91 +1,44 @@
 //! Checkpoints, log truncation, and sending and installing snapshots.
 
 use super::Core;
+use super::checkpoints::Usage;
 use crate::node::messages::{Actions, Answer, Arrived, Shipment};
 use raft::message::{Input, SnapshotMeta};
 use raft::progress::Progress;
 use raft::types::{Index, NodeId};
 use store::{Frozen, PendingInstall, PinnedCheckpoint, StoreError};
 
-/// A checkpoint is made early when 1/`CHEAP_PART` of the bytes that make one due have changed, and
-/// it writes at most `CHEAP_TIMES` times as many bytes as were written to the log since the last
-/// one.
-const CHEAP_PART: u64 = 4;
-const CHEAP_TIMES: u64 = 4;
-/// A checkpoint is made early when 1/`CALM_PART` of the bytes that make one due have changed, and
-/// nothing was written for 1/`CALM_PART` of the checkpoint interval.
-const CALM_PART: u64 = 16;
-
-/// In a large store, nearly every entry changes pages of its own. The more entries a checkpoint
-/// covers, the more of them share one write of a page in the upper levels. So 1/`LARGE_PART` of the
-/// store may change before a checkpoint is due, but at most `LARGE_TIMES` times as much as in a
-/// small store.
-const LARGE_PART: u64 = 32;
-const LARGE_TIMES: u64 = 5;
-
 impl<W> Core<W> {
-    /// Bytes of the database that may change in memory before a checkpoint is due.
-    pub(super) fn dirty_due(&self) -> u64 {
-        let least = self.options.checkpoint_dirty_bytes;
-        (self.db.live_bytes() / LARGE_PART).clamp(least, LARGE_TIMES * least)
-    }
-
     /// Would [`Core::checkpoint_when_due`] begin a checkpoint now?
     pub(super) fn is_checkpoint_due(&self) -> bool {
-        let dirty = self.db.dirty_bytes();
-        let due = (dirty >= self.dirty_due() && !self.hot_pages.are_worth_waiting(&self.db))
-            || self.is_cheap(dirty)
-            || self.is_calm(dirty)
-            || self.checkpoint_wanted
-            || self.log_bytes_since_checkpoint >= self.options.checkpoint_log_bytes
-            || (dirty > 0 && self.ticks >= self.checkpoint_at_tick + self.options.checkpoint_ticks);
-        let busy = self.checkpointing || self.checkpoints_ended || self.is_swapping();
-        due && !busy && self.arrived.is_none() && !self.health.stateless
+        self.checkpoints.is_due(Usage::from(&self.db), self.ticks, self.ticks - self.wrote_at_tick)
+            && !self.is_swapping()
+            && self.arrived.is_none()
+            && !self.health.stateless
     }
 
     pub(super) fn checkpoint_when_due(
         &mut self,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
+        let usage = Usage::from(&self.db);
         if !self.is_checkpoint_due() {
-            if !self.checkpointing && self.db.dirty_bytes() >= self.dirty_due() {
-                self.hot_pages.wait();
-            }
+            self.checkpoints.skip(usage);
             return Ok(());
         }
-        self.checkpoint_wanted = false;
-        self.checkpoint_at_tick = self.ticks;
-        self.log_bytes_since_checkpoint = 0;
-        self.hot_pages.end_wait(&self.db, self.options.checkpoint_dirty_bytes);
-        if let Some(job) = self.db.begin_checkpoint()? {
-            self.checkpointing = true;
-            actions.checkpoint = Some(job);
+        self.checkpoints.start(usage, self.ticks, self.db.free_bytes());
+        match self.db.begin_checkpoint()? {
+            Some(job) => actions.checkpoint = Some(job),
+            None => self.checkpoints.finish(),
         }
         Ok(())
-    }
-
-    /// Does a checkpoint now cost little more than a later one? If many entries went into few
-    /// pages, most of these pages are full and will not change again. Then an early checkpoint
-    /// leaves less to apply after a restart and fewer pages in memory. If each entry changes a page
-    /// of its own, it is better to wait, because a later checkpoint writes shared pages only once.
-    fn is_cheap(&self, dirty: u64) -> bool {
-        dirty >= self.options.checkpoint_dirty_bytes / CHEAP_PART
-            && dirty <= CHEAP_TIMES.saturating_mul(self.log_bytes_since_checkpoint)
-    }
-
-    /// Has a load ended that left much to write? Then a checkpoint disturbs no client, and the next
-    /// start has nothing to apply.
-    fn is_calm(&self, dirty: u64) -> bool {
-        let ticks = self.options.checkpoint_ticks / CALM_PART;
-        dirty >= self.options.checkpoint_dirty_bytes / CALM_PART
-            && self.ticks - self.wrote_at_tick > ticks
     }
 
     /// Pins the last durable checkpoint if it contains entry `upto`. Otherwise it returns `None`,
     /// and a new checkpoint is made soon.
     pub fn pin_for_backup(&mut self, upto: Index) -> Result<Option<PinnedCheckpoint>, StoreError> {
         if self.db.durable().index < upto || self.is_rebuilding() {
-            self.checkpoint_wanted = true;
+            self.checkpoints.request();
             return Ok(None);
         }
         self.db.pin()
@@ -148,7 +101,7 @@ impl<W> Core<W> {
     /// Installs a received snapshot as soon as no job is running, because log and database change
     /// together. If the process crashes in between, the next start completes the installation.
     pub(super) fn install_arrived(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.syncing || self.checkpointing || self.log.has_staged() {
+        if self.syncing || self.checkpoints.is_running() || self.log.has_staged() {
             return Ok(());
         }
         let Some(arrived) = self.arrived.take() else { return Ok(()) };

@@ -132,7 +132,7 @@ impl<W> Core<W> {
     /// is in progress or anything is corrupt.
     pub fn quiet_ticks(&self) -> u32 {
         let is_busy = self.syncing
-            || self.checkpointing
+            || self.checkpoints.is_running()
             || self.compacting.is_some()
             || self.arrived.is_some()
             || self.can_apply()
@@ -330,7 +330,9 @@ impl<W> Core<W> {
             }
             Maintenance::NeedState => {
                 // The last checkpoint may be older than the start of the peer's log.
-                self.checkpoint_wanted |= self.db.durable().index < self.applied;
+                if self.db.durable().index < self.applied {
+                    self.checkpoints.request();
+                }
                 if self.raft.is_leader() && self.shipments.begin(from) {
                     return self.send_snapshot(from, actions);
                 }

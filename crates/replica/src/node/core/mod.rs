@@ -31,6 +31,7 @@
 
 mod apply;
 mod availability;
+mod checkpoints;
 mod clock;
 mod compact;
 pub(super) mod compaction_job;
@@ -39,7 +40,6 @@ mod files;
 mod full_disk;
 mod handover;
 mod health;
-mod hot_pages;
 mod members;
 mod ready;
 mod replaced;
@@ -59,9 +59,9 @@ use bytes::Bytes;
 
 use super::backlog::Backlog;
 pub use availability::Unavailable;
+use checkpoints::{CheckpointScheduler, Triggers};
 use clock::ReplicatedClock;
 use health::Health;
-use hot_pages::HotPages;
 use members::Incarnations;
 use ready::Readiness;
 use shipments::Shipments;
@@ -155,9 +155,7 @@ pub struct Core<W> {
     /// The newest token that the protocol has issued. It covers everything that is staged.
     io: IoToken,
     syncing: bool,
-    checkpointing: bool,
-    /// Set when a checkpoint was aborted.
-    checkpoints_ended: bool,
+    checkpoints: CheckpointScheduler,
     compacting: Option<compact::Compacting<W>>,
     /// The last entry that is committed and durable here.
     commit: Index,
@@ -176,12 +174,6 @@ pub struct Core<W> {
     readable: Vec<(Index, W)>,
     /// A received snapshot, which is installed when no job is running.
     arrived: Option<Arrived<W>>,
-    log_bytes_since_checkpoint: u64,
-    checkpoint_at_tick: u64,
-    hot_pages: HotPages,
-    /// A checkpoint is due whatever has changed, for example because a peer or a backup needs a
-    /// newer one.
-    checkpoint_wanted: bool,
     /// No spare segment is made before this tick, because the disk had no space for the last one.
     spare_at_tick: u64,
     room: full_disk::Room,
@@ -218,6 +210,11 @@ impl<W> Core<W> {
         let is_behind = lost.is_some() && applied < raft.commit();
         let rebuild_to = if stateless { Some(applied) } else { is_behind.then(|| raft.commit()) };
         db.published().withhold(rebuild_to.is_some());
+        let triggers = Triggers {
+            dirty_bytes: options.checkpoint_dirty_bytes,
+            log_bytes: options.checkpoint_log_bytes,
+            ticks: options.checkpoint_ticks,
+        };
         let health = Health::new(stateless, rebuild_to);
         Self {
             leader_ahead_ms: 0,
@@ -234,8 +231,7 @@ impl<W> Core<W> {
             incarnations: Incarnations::default(),
             member_rules: rules::MemberRules::new(),
             sweep_state: sweep::SweepState::default(),
-            checkpoint_wanted: false,
-            hot_pages: HotPages::new(&db, options.checkpoint_dirty_bytes),
+            checkpoints: CheckpointScheduler::new(triggers, db.free_bytes()),
             us,
             program_rules: us.rules,
             hold: None,
@@ -254,8 +250,6 @@ impl<W> Core<W> {
             member_at_tick: 0,
             io: IoToken::default(),
             syncing: false,
-            checkpointing: false,
-            checkpoints_ended: false,
             compacting: None,
             commit: applied,
             applied,
@@ -267,8 +261,6 @@ impl<W> Core<W> {
             next_read: 0,
             readable: Vec::new(),
             arrived: None,
-            log_bytes_since_checkpoint: 0,
-            checkpoint_at_tick: 0,
             time_ms,
         }
     }
@@ -345,13 +337,13 @@ impl<W> Core<W> {
                 self.step_raft(Input::Durable { io }, actions)
             }
             Event::Checkpointed(done) => {
-                self.checkpointing = false;
+                self.checkpoints.finish();
                 let pages = self.db.finish_checkpoint(*done)?;
                 actions.garbage.push(Garbage::Pages(pages));
                 self.compact(actions)
             }
             Event::CheckpointGivenUp => {
-                (self.checkpointing, self.checkpoints_ended) = (false, true);
+                self.checkpoints.abort();
                 Ok(())
             }
             Event::Compact(waiter) => {
@@ -385,7 +377,7 @@ impl<W> Core<W> {
             Event::SnapshotSent(to, installed) => self.snapshot_sent(to, installed, actions),
             Event::SnapshotRefused(to) => self.snapshot_refused(to, actions),
             Event::CheckpointFailed(why) => {
-                self.checkpointing = false;
+                self.checkpoints.finish();
                 self.rebuild_database(why, actions)
             }
             Event::ScrubWanted => self.begin_scrub(actions),
@@ -492,7 +484,7 @@ impl<W> Core<W> {
         self.write(actions)?;
         self.send_entries(actions);
         self.repair(actions)?;
-        actions.again = self.can_apply() || (self.is_swapping() && !self.checkpointing);
+        actions.again = self.can_apply() || (self.is_swapping() && !self.checkpoints.is_running());
         Ok(())
     }
 
@@ -786,6 +778,6 @@ impl<W> Core<W> {
 
     /// Is no job running? Only then may [`Core::stop`] be called.
     pub fn is_idle(&self) -> bool {
-        !self.syncing && !self.checkpointing && !self.is_copying()
+        !self.syncing && !self.checkpoints.is_running() && !self.is_copying()
     }
 }

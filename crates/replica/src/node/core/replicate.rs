@@ -49,7 +49,7 @@ impl<W> Core<W> {
             (self.wrote_at_tick, self.wrote_at_us) = (self.ticks, self.now.mono_us);
             let new = self.proposals.iter_mut().rev().take_while(|it| !it.is_written);
             new.for_each(|it| it.is_written = true);
-            self.log_bytes_since_checkpoint += job.bytes();
+            self.checkpoints.log_written(job.bytes());
             actions.measured.batch_entries += self.log.written().index.0.saturating_sub(before.0);
             actions.sync = Some(job);
             if self.ticks >= self.spare_at_tick

@@ -1,0 +1,265 @@
+//! Decides when to start a checkpoint, and when applying has to wait for the running one.
+
+use store::Db;
+use store::disk::map::PAGE;
+
+/// A checkpoint is made early when 1/`CHEAP_PART` of the bytes that make one due have changed, and
+/// it writes at most `CHEAP_TIMES` times as many bytes as were written to the log since the last
+/// one.
+const CHEAP_PART: u64 = 4;
+const CHEAP_TIMES: u64 = 4;
+
+/// A checkpoint starts early at 1/`CALM_PART` of [`Triggers::dirty_bytes`], if the log has been
+/// idle for 1/`CALM_PART` of [`Triggers::ticks`].
+const CALM_PART: u64 = 16;
+
+/// In a large store, nearly every entry changes pages of its own. The more entries a checkpoint
+/// covers, the more of them share one write of a page in the upper levels. So 1/`LARGE_PART` of the
+/// store may change before a checkpoint is due, but at most `LARGE_TIMES` times as much as in a
+/// small store.
+const LARGE_PART: u64 = 32;
+const LARGE_TIMES: u64 = 5;
+
+/// Pages are hot if they average this many puts. A checkpoint is then deferred, because each
+/// further put to a dirty page saves a page write. That costs memory and recovery time. With fewer
+/// puts, most pages change only once. With more, the checkpoint is already cheap.
+const HOT_PUTS: std::ops::Range<u64> = 1..4;
+
+/// Hot pages defer a checkpoint up to this multiple of [`Triggers::dirty_bytes`].
+const HOT_TIMES: u64 = 3;
+
+/// Deferring needs free space for this many deferred checkpoints, because the disk's reserve is too
+/// small for one.
+const HOT_HEADROOM: u64 = 8;
+
+/// Memory limits while a checkpoint is being written, in thirds of the dirty-byte threshold.
+#[derive(Clone, Copy)]
+pub(super) struct Thirds {
+    changed: u64,
+    /// The limit including replaced pages that readers still pin.
+    with_pinned: u64,
+}
+
+/// At this limit, applying pauses. It leaves headroom because a checkpoint computes checksums, and
+/// may have to grow the file, before it writes its first page.
+pub(super) const AHEAD: Thirds = Thirds { changed: 5, with_pinned: 15 };
+
+/// At this limit, the checkpoint is late and is no longer throttled.
+pub(super) const LATE: Thirds = Thirds { changed: 4, with_pinned: 12 };
+
+/// Each of these amounts since the last checkpoint makes the next one due.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Triggers {
+    pub(super) dirty_bytes: u64,
+    pub(super) log_bytes: u64,
+    pub(super) ticks: u64,
+}
+
+/// The database counters that the schedule depends on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Usage {
+    live_bytes: u64,
+    dirty_bytes: u64,
+    dirty_puts: u64,
+}
+
+impl From<&Db> for Usage {
+    fn from(db: &Db) -> Self {
+        Self {
+            live_bytes: db.live_bytes(),
+            dirty_bytes: db.dirty_bytes(),
+            dirty_puts: db.dirty_puts(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Idle,
+    Running,
+    /// The disk was still full at shutdown. No further checkpoint starts.
+    Aborted,
+}
+
+#[derive(Debug)]
+pub(super) struct CheckpointScheduler {
+    triggers: Triggers,
+    phase: Phase,
+    is_requested: bool,
+    started_at_tick: u64,
+    /// Bytes appended to the log since the last checkpoint started.
+    log_bytes: u64,
+    /// The next checkpoint may be deferred until this many bytes are dirty.
+    defer_limit: u64,
+    is_deferred: bool,
+    /// The size of the last checkpoint if it was deferred, otherwise 0.
+    deferred_bytes: u64,
+}
+
+impl CheckpointScheduler {
+    pub(super) fn new(triggers: Triggers, free_bytes: Option<u64>) -> Self {
+        let limit = HOT_TIMES * triggers.dirty_bytes;
+        let has_space = free_bytes.is_none_or(|free| free / HOT_HEADROOM >= limit);
+        Self {
+            triggers,
+            phase: Phase::Idle,
+            is_requested: false,
+            started_at_tick: 0,
+            log_bytes: 0,
+            defer_limit: if has_space { limit } else { 0 },
+            is_deferred: false,
+            deferred_bytes: 0,
+        }
+    }
+
+    /// Makes a checkpoint due however little has changed, for example for a backup.
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    pub(super) fn log_written(&mut self, bytes: u64) {
+        self.log_bytes += bytes;
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    /// `idle_ticks` is the time since the last write to the log.
+    pub(super) fn is_due(&self, usage: Usage, tick: u64, idle_ticks: u64) -> bool {
+        let dirty = usage.dirty_bytes;
+        let is_triggered = (dirty >= self.dirty_threshold(usage) && !self.has_hot_pages(usage))
+            || self.is_cheap(dirty)
+            || self.is_calm(dirty, idle_ticks)
+            || self.is_requested
+            || self.log_bytes >= self.triggers.log_bytes
+            || (dirty > 0 && tick >= self.started_at_tick + self.triggers.ticks);
+        is_triggered && self.phase == Phase::Idle
+    }
+
+    /// Records a step in which no checkpoint started.
+    pub(super) fn skip(&mut self, usage: Usage) {
+        if !self.is_running() && usage.dirty_bytes >= self.dirty_threshold(usage) {
+            self.is_deferred = true;
+        }
+    }
+
+    /// Records the start of a checkpoint and resets all triggers.
+    pub(super) fn start(&mut self, usage: Usage, tick: u64, free_bytes: Option<u64>) {
+        let deferred_bytes =
+            if self.is_deferred { usage.dirty_bytes.min(self.defer_limit) } else { 0 };
+        let reset = Self::new(self.triggers, free_bytes);
+        *self = Self { phase: Phase::Running, started_at_tick: tick, deferred_bytes, ..reset };
+    }
+
+    pub(super) fn finish(&mut self) {
+        self.phase = Phase::Idle;
+    }
+
+    pub(super) fn abort(&mut self) {
+        self.phase = Phase::Aborted;
+    }
+
+    /// Whether a checkpoint is running and the pages in memory have reached `limit`.
+    pub(super) fn has_reached(&self, limit: Thirds, db: &Db) -> bool {
+        if !self.is_running() {
+            return false;
+        }
+        let due = self.dirty_threshold(db.into()).max(self.deferred_bytes);
+        let changed = db.dirty_bytes() + db.writing_bytes();
+        let with_pinned = changed + db.held_bytes();
+        changed >= due * limit.changed / 3 || with_pinned >= due * limit.with_pinned / 3
+    }
+
+    fn dirty_threshold(&self, usage: Usage) -> u64 {
+        let least = self.triggers.dirty_bytes;
+        (usage.live_bytes / LARGE_PART).clamp(least, LARGE_TIMES * least)
+    }
+
+    fn has_hot_pages(&self, usage: Usage) -> bool {
+        let puts = usage.dirty_puts.checked_div(usage.dirty_bytes / PAGE as u64);
+        usage.dirty_bytes < self.defer_limit && puts.is_some_and(|puts| HOT_PUTS.contains(&puts))
+    }
+
+    /// Does a checkpoint now cost little more than a later one? If many entries went into few
+    /// pages, most of these pages are full and will not change again. Then an early checkpoint
+    /// leaves less to apply after a restart and fewer pages in memory. If each entry changes a page
+    /// of its own, it is better to wait, because a later checkpoint writes shared pages only once.
+    fn is_cheap(&self, dirty: u64) -> bool {
+        dirty >= self.triggers.dirty_bytes / CHEAP_PART
+            && dirty <= CHEAP_TIMES.saturating_mul(self.log_bytes)
+    }
+
+    /// Whether a burst of writes has ended and left many dirty pages. A checkpoint then disturbs no
+    /// client, and leaves nothing to replay at the next start.
+    fn is_calm(&self, dirty: u64, idle_ticks: u64) -> bool {
+        dirty >= self.triggers.dirty_bytes / CALM_PART
+            && idle_ticks > self.triggers.ticks / CALM_PART
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DIRTY: u64 = 64 * PAGE as u64;
+    const TRIGGERS: Triggers = Triggers { dirty_bytes: DIRTY, log_bytes: 1 << 30, ticks: 160 };
+
+    fn dirty(dirty_bytes: u64) -> Usage {
+        Usage { live_bytes: 0, dirty_bytes, dirty_puts: 0 }
+    }
+
+    #[test]
+    fn dirty_threshold_grows_with_the_store_up_to_a_cap() {
+        let scheduler = CheckpointScheduler::new(TRIGGERS, None);
+        for (live_bytes, threshold) in [(0, DIRTY), (64 * DIRTY, 2 * DIRTY), (1 << 40, 5 * DIRTY)] {
+            let is_due = |bytes| scheduler.is_due(Usage { live_bytes, ..dirty(bytes) }, 0, 0);
+            assert!(is_due(threshold) && !is_due(threshold - 1), "{live_bytes}");
+        }
+    }
+
+    #[test]
+    fn start_resets_the_interval_and_the_log_trigger() {
+        let mut scheduler = CheckpointScheduler::new(TRIGGERS, None);
+        scheduler.log_written(TRIGGERS.log_bytes);
+        assert!(scheduler.is_due(dirty(0), 0, 0));
+        scheduler.start(dirty(0), 100, None);
+        scheduler.finish();
+        assert!(!scheduler.is_due(dirty(1), 259, 0) && scheduler.is_due(dirty(1), 260, 0));
+        assert!(!scheduler.is_due(dirty(0), 260, 0), "nothing to write");
+    }
+
+    #[test]
+    fn checkpoint_starts_early_when_idle_or_cheap() {
+        let (mut scheduler, usage) = (CheckpointScheduler::new(TRIGGERS, None), dirty(DIRTY / 4));
+        assert!(!scheduler.is_due(usage, 20, 10) && scheduler.is_due(usage, 20, 11));
+        scheduler.log_written(DIRTY / 16);
+        assert!(scheduler.is_due(usage, 20, 0));
+    }
+
+    #[test]
+    fn request_waits_for_the_running_checkpoint_and_is_ignored_after_an_abort() {
+        let mut scheduler = CheckpointScheduler::new(TRIGGERS, None);
+        scheduler.start(dirty(1), 0, None);
+        scheduler.request();
+        assert!(scheduler.is_running() && !scheduler.is_due(dirty(0), 0, 0));
+        scheduler.finish();
+        assert!(scheduler.is_due(dirty(0), 0, 0));
+        scheduler.start(dirty(1), 0, None);
+        scheduler.abort();
+        scheduler.request();
+        assert!(!scheduler.is_running() && !scheduler.is_due(dirty(DIRTY), 0, 0));
+    }
+
+    #[test]
+    fn hot_pages_defer_a_checkpoint_unless_disk_space_is_low() {
+        let hot = |bytes| Usage { dirty_puts: 2 * bytes / PAGE as u64, ..dirty(bytes) };
+        let mut scheduler = CheckpointScheduler::new(TRIGGERS, Some(24 * DIRTY));
+        assert!(!scheduler.is_due(hot(2 * DIRTY), 0, 0) && scheduler.is_due(hot(3 * DIRTY), 0, 0));
+        scheduler.skip(hot(2 * DIRTY));
+        scheduler.start(hot(4 * DIRTY), 0, Some(24 * DIRTY - 1));
+        assert_eq!(scheduler.deferred_bytes, 3 * DIRTY);
+        scheduler.finish();
+        assert!(scheduler.is_due(hot(DIRTY), 0, 0));
+    }
+}
