@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::query::{Found, Query};
 use super::record::OwnedRecord;
+use super::rules;
 use raft::types::Rules;
 
 /// Largest key in bytes.
@@ -501,12 +502,14 @@ impl Command {
     #[must_use]
     pub fn rules(&self) -> Rules {
         if let Self::CompactBefore { .. } = self {
-            return Rules(6);
+            return rules::HIGH_WATER_MARKS;
+        }
+        if let Self::Sweep(Sweep { young: Some(_), .. }) = self {
+            return rules::HISTORY_AGE;
         }
         let is_newer = matches!(self, Self::Txn(txn) if !txn.is_plain())
-            || matches!(self, Self::Sweep(sweep) if sweep.young.is_some())
             || matches!(self, Self::Compact { .. } | Self::Alarm { .. });
-        if is_newer { Rules(5) } else { Rules::FIRST }
+        if is_newer { rules::ETCD_COMMANDS } else { Rules::FIRST }
     }
 
     /// Can it make the database larger? A full database rejects only such commands.

@@ -39,7 +39,7 @@ mod prefetch;
 mod query;
 mod range_set;
 mod record;
-mod rules;
+pub mod rules;
 mod state;
 mod sweep;
 mod txn;
@@ -136,7 +136,7 @@ fn apply_decoded(
         EntryKind::Config => {
             let old = std::mem::replace(&mut txn.state_mut().membership, entry.payload.to_vec());
             let highest = marks::highest_member(&old);
-            if txn.state().rules >= rules::BOUNDED
+            if txn.state().rules >= rules::HIGH_WATER_MARKS
                 && highest > marks::highest_member(&entry.payload)
             {
                 let request = Command::Batch(Vec::new()).into();
@@ -170,7 +170,8 @@ fn apply_command(
     // An older binary cannot decode a command that needs newer rules, and all nodes must agree.
     let request = request.filter(|it| it.command.rules() <= rules);
     let Some(request) = request else { return Ok(Applied::Unknown) };
-    let Some(parts) = request.command.budgeted_parts().filter(|_| rules >= rules::BOUNDED) else {
+    let Some(parts) = request.command.budgeted_parts().filter(|_| rules >= rules::BOUNDED_WORK)
+    else {
         return apply_request(txn, entry, request, limits);
     };
     txn.savepoint()?;

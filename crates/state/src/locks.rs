@@ -15,8 +15,8 @@
 
 use super::command::{Applied, Fence};
 use super::leases::corrupt;
+use super::rules;
 use super::state::{State, tree_key};
-use raft::types::Rules;
 use store::{StoreError, Tree};
 
 /// Marks a claim with a timestamp. The byte is invalid in UTF-8, so no owner starts with it.
@@ -131,7 +131,7 @@ impl State<'_, '_> {
 
     /// The time of a claim that begins with this entry.
     fn claim_time(&self) -> Option<u64> {
-        (self.txn.state().rules >= Rules(4)).then_some(self.now_ms)
+        (self.txn.state().rules >= rules::LOCK_TIMESTAMPS).then_some(self.now_ms)
     }
 
     /// Is the lock held with the token of this fence? The error is the current token.

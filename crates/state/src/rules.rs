@@ -5,7 +5,8 @@
 //!
 //! 1. If [`RULES`] has been released, make it [`PREVIOUS_RULES`] and raise it. Describe the change
 //!    in the table below.
-//! 2. Branch on `state.rules` where the rule is applied, and leave the old branch as it is.
+//! 2. Add a constant for the feature, and compare `state.rules` with it where the rule is applied.
+//!    Leave the old branch as it is.
 //!
 //! The cluster switches to the new version once all members know it (`node/core/rules.rs`).
 //!
@@ -29,13 +30,27 @@ pub const RULES: Rules = Rules(6);
 /// The newest rules of the previous release. A node that holds an upgrade announces these.
 pub const PREVIOUS_RULES: Rules = Rules(5);
 
-/// The first rules by which the work of every entry is bounded.
-pub(super) const BOUNDED: Rules = Rules(6);
+/// The [`fingerprint`] covers the state outside the trees.
+pub const FULL_FINGERPRINT: Rules = Rules(2);
+/// Large deletions span several entries, and large replaced values move to the history.
+pub const DEFERRED_DELETIONS: Rules = Rules(3);
+/// Requests carry the wall-clock time and the caller's owner.
+pub const TIME_AND_OWNER: Rules = Rules(3);
+/// Lock claims have a timestamp.
+pub const LOCK_TIMESTAMPS: Rules = Rules(4);
+/// The commands that etcd's API needs: extended transactions, history compaction and alarms.
+pub const ETCD_COMMANDS: Rules = Rules(5);
+/// Sweeps can retain history by age.
+pub const HISTORY_AGE: Rules = Rules(5);
+/// The work of every entry is bounded.
+pub const BOUNDED_WORK: Rules = Rules(6);
+/// The state records the oldest readable revision and the highest removed member id.
+pub const HIGH_WATER_MARKS: Rules = Rules(6);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]
 pub fn fingerprint(state: &DbState) -> u128 {
-    if state.rules < Rules(2) {
+    if state.rules < FULL_FINGERPRINT {
         return state.digest;
     }
     let mut hash = Xxh3::new();
@@ -50,7 +65,7 @@ pub fn fingerprint(state: &DbState) -> u128 {
     ] {
         hash.update(&number.to_le_bytes());
     }
-    if state.rules >= Rules(3) {
+    if state.rules >= DEFERRED_DELETIONS {
         hash.update(&u64::from(state.deletions).to_le_bytes());
         hash.update(&state.deleted_keys.to_le_bytes());
     }

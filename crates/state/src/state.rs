@@ -33,9 +33,8 @@ use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
 use super::leases::{self, corrupt};
 use super::limits::Limits;
 use super::record::{OwnedRecord, Record};
-use super::rules::BOUNDED;
+use super::rules;
 use super::{decode, digest};
-use raft::types::Rules;
 use store::{Pairs, StoreError, Tree, Txn, VALUE_INLINE};
 
 /// The state while one entry is applied.
@@ -124,12 +123,12 @@ impl<'t, 'd> State<'t, 'd> {
 
     /// Do large deletions take several entries, and do long values move to the history?
     pub(super) fn defers(&self) -> bool {
-        self.txn.state().rules >= Rules(3)
+        self.txn.state().rules >= rules::DEFERRED_DELETIONS
     }
 
     /// Is the work of an entry bounded, and does a lease end completely in one entry?
     pub(super) fn is_bounded(&self) -> bool {
-        self.txn.state().rules >= BOUNDED
+        self.txn.state().rules >= rules::BOUNDED_WORK
     }
 
     /// The revision of the last change of any key.

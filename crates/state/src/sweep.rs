@@ -10,9 +10,9 @@ use super::command::{Applied, Sweep};
 use super::deletions::{Deletions, Room};
 use super::history::{self, Before, Kind, Reason};
 use super::leases::corrupt;
+use super::rules;
 use super::state::State;
 use super::view::View;
-use raft::types::Rules;
 use store::{DbState, Snapshot, StoreError, Tree};
 
 impl State<'_, '_> {
@@ -156,7 +156,7 @@ fn surplus_end(state: &DbState, events: u64, sweep: &Sweep) -> u64 {
         return u64::MAX;
     }
     let old = if events > sweep.history_events { sweep.young.unwrap_or(u64::MAX) } else { 0 };
-    if state.rules >= Rules(5) { old.max(state.compact_revision + 1) } else { old }
+    if state.rules >= rules::ETCD_COMMANDS { old.max(state.compact_revision + 1) } else { old }
 }
 
 fn has_event_before(snapshot: &Snapshot, revision: u64) -> Result<bool, StoreError> {

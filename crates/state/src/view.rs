@@ -13,6 +13,7 @@ use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::leases::{self, Lease};
 use super::locks::{self, Claim};
 use super::record::Record;
+use super::rules;
 use super::state::{as_slices, prefix_bounds};
 use raft::types::{Index, Rules};
 use store::db::scan::prefix_end;
@@ -148,7 +149,7 @@ impl View {
     /// Whether the active rules support `wall_ms` and `owner` in a [`super::Request`].
     #[must_use]
     pub fn takes_time_and_owner(&self) -> bool {
-        self.snapshot.state().rules >= Rules(3)
+        self.snapshot.state().rules >= rules::TIME_AND_OWNER
     }
 
     /// The active rules.

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use super::Core;
 use crate::node::messages::Actions;
-use raft::types::{EntryKind, Index, Rules};
-use state::{Command, Request, Sweep};
+use raft::types::{EntryKind, Index};
+use state::{Command, Request, Sweep, rules};
 use store::StoreError;
 
 /// A full disk keeps 1/`FULL_DISK_PART` of the history.
@@ -96,7 +96,7 @@ impl<W> Core<W> {
             }
         }
         let rules = self.db.state().rules;
-        let young = (age_us > 0 && rules >= Rules(5)).then_some(young);
+        let young = (age_us > 0 && rules >= rules::HISTORY_AGE).then_some(young);
         // Clients that had no leader get time to renew their leases.
         let (expire, history_bytes) = (self.clock.is_running(now_us), self.history_limit());
         let sweep = Sweep { expire, young, history_bytes, ..self.options.tidy };
@@ -110,7 +110,7 @@ impl<W> Core<W> {
             Err(error) => return Err(error),
         }
         // If the protocol rejects it now, the next tick tries again.
-        let wall_ms = if rules >= Rules(3) { self.now.wall_ms } else { 0 };
+        let wall_ms = if rules >= rules::TIME_AND_OWNER { self.now.wall_ms } else { 0 };
         let request = Request { wall_ms, ..Command::Sweep(sweep).into() };
         let payload = request.encode();
         if let Some(entry) = self.propose_own(EntryKind::Command, payload, actions)? {
