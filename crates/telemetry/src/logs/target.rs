@@ -3,9 +3,16 @@
 
 const ROOT: &[u8] = b"mmapd";
 
+/// The target for the Raft protocol. The crate `raft` is pure, so the node logs on its behalf.
+pub const RAFT: &str = "mmapd::raft";
+
 /// Writes a log line, like `tracing::event!`: `log!(WARN, peer, "it does not answer")`.
 #[macro_export]
 macro_rules! log {
+    (target: $target:expr, $level:ident, $($line:tt)+) => {{
+        use $crate::logs::target::tracing;
+        tracing::event!(target: $target, tracing::Level::$level, $($line)+)
+    }};
     ($level:ident, $($line:tt)+) => {{
         use $crate::logs::target::{length, rooted, text, tracing};
         const TARGET: &str = text(&rooted::<{ length(module_path!()) }>(module_path!()));

@@ -78,6 +78,7 @@ use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
 use state::{Limits, Sweep};
 use store::log::frame::Verified;
 use store::{Db, Disk, Log, LogReader, Published, StoreError};
+use telemetry::logs::target::RAFT;
 use wire::Address;
 
 /// Ticks between two attempts to make a spare segment when the disk has no space for it.
@@ -590,6 +591,7 @@ impl<W> Core<W> {
             self.note_set_back(lost);
         }
         if let Some(state) = effects.hard_state.take() {
+            telemetry::log!(target: RAFT, TRACE, ?state, "term or vote changed");
             self.log.stage_hard_state(state);
         }
         for append in effects.appends.drain(..) {
@@ -619,6 +621,7 @@ impl<W> Core<W> {
         }
         if let Some(commit) = effects.commit.take() {
             assert!(commit >= self.commit, "the commit index never goes back");
+            telemetry::log!(target: RAFT, TRACE, index = commit.0, "commit index advanced");
             self.commit = commit;
         }
         for (token, outcome) in effects.reads.drain(..) {
@@ -731,6 +734,7 @@ impl<W> Core<W> {
                 return Ok(());
             }
         }
+        telemetry::log!(target: RAFT, TRACE, ?envelope, "message received");
         // A 0.1.0 leader does not send `Acknowledged`. Derive it from the heartbeat, unless that
         // was meant for a previous incarnation of this node.
         if rules == Rules::FIRST

@@ -9,6 +9,7 @@ use raft::message::{Effects, Envelope, Message, Replicate};
 use raft::progress::ReplicationState;
 use raft::types::{LogId, Rules};
 use store::{StoreError, is_no_space};
+use telemetry::logs::target::RAFT;
 use wire::Clocks;
 
 /// Queues an order behind the other orders of its follower. If it continues the last of them, the
@@ -147,6 +148,7 @@ impl<W> Core<W> {
                 read_seq: order.read_seq,
             };
             let envelope = Envelope { from: self.us.node, to, term: order.term, message };
+            telemetry::log!(target: RAFT, TRACE, ?envelope, "message sent");
             let bytes = frames.iter().map(Bytes::len).sum();
             self.windows.sent(to, last, bytes);
             // The follower may have been downgraded since its last message. It rejects packets that
@@ -162,6 +164,7 @@ impl<W> Core<W> {
     }
 
     pub(super) fn outgoing(&self, envelope: &Envelope) -> Outgoing {
+        telemetry::log!(target: RAFT, TRACE, ?envelope, "message sent");
         let way = match envelope.message {
             Message::PreVote { .. }
             | Message::PreVoteReply { .. }
