@@ -18,9 +18,9 @@ fn compact(lab: &mut Lab, id: u64) -> u64 {
 }
 
 /// Lets the job of a held compaction run, and returns how it ended.
-fn run(lab: &mut Lab, id: u64, pace: &dyn Throttle) -> Event<u64> {
+fn run(lab: &mut Lab, id: u64, throttle: &dyn Throttle) -> Event<u64> {
     let job = lab.nodes.get_mut(&id).unwrap().compaction.take().expect("it was begun");
-    Event::Compacted(job.run(pace).unwrap())
+    Event::Compacted(job.run(throttle).unwrap())
 }
 
 fn outcome(lab: &Lab, waiter: u64) -> Option<&Result<Compacted, NotCompacted>> {
@@ -97,13 +97,13 @@ fn a_compaction_that_ends_early_leaves_everything_as_it_was() {
     lab.write_much(1, &ALL);
     lab.holds_compactions = true;
     let disk = lab.nodes[&1].disk.clone();
-    let paces: [(&dyn Throttle, Option<u64>, NotCompacted); 2] =
+    let throttles: [(&dyn Throttle, Option<u64>, NotCompacted); 2] =
         [(&Unthrottled, Some(4096), NotCompacted::NoSpace), (&Ending, None, NotCompacted::Ended)];
-    for (pace, room, why) in paces {
+    for (throttle, room, why) in throttles {
         let waiter = compact(&mut lab, 1);
         write(&mut lab, 100);
         disk.limit(room);
-        let done = run(&mut lab, 1, pace);
+        let done = run(&mut lab, 1, throttle);
         disk.limit(None);
         lab.event(1, done);
         assert_eq!(outcome(&lab, waiter), Some(&Err(why)));

@@ -147,7 +147,7 @@ impl Node {
             place,
             busy: Arc::default(),
             inbox: inbox.clone(),
-            pace: Arc::new(throttle::DiskPace::new(Some(reserve))),
+            throttle: Arc::new(throttle::DiskThrottle::new(Some(reserve))),
             metrics,
         };
         let recent = config.watch.recent;
@@ -170,8 +170,8 @@ impl Node {
                 released: sync::watch::Sender::new(false),
                 quota: config.storage.quota,
                 disk,
-                snapshots: SnapshotPlace::new(unfinished(&config.storage.db), &scrubber.pace),
-                pace: Arc::clone(&scrubber.pace),
+                snapshots: SnapshotPlace::new(unfinished(&config.storage.db), &scrubber.throttle),
+                throttle: Arc::clone(&scrubber.throttle),
                 map_max: config.storage.map_max,
                 db: config.storage.db.clone(),
                 stopping: sync::watch::Sender::new(false),
@@ -184,7 +184,7 @@ impl Node {
             trace: None,
         };
         let stopping = handle.shared.stopping.subscribe();
-        tasks::spawn_on(&runtime, Arc::clone(&scrubber.pace).keep_reserve(stopping));
+        tasks::spawn_on(&runtime, Arc::clone(&scrubber.throttle).keep_reserve(stopping));
         tasks::spawn_on(&runtime, handle.clone().mend_when_needed(db_options(config)));
         report_resident_bytes(&runtime, metrics, config, handle.shared.stopping.subscribe());
         let context = threads::Context {
@@ -198,7 +198,7 @@ impl Node {
             peers,
             runtime,
             recorder,
-            pace: Arc::clone(&scrubber.pace),
+            throttle: Arc::clone(&scrubber.throttle),
             foreign_clusters,
             fatal: fatal_sender,
             scrubs,

@@ -191,7 +191,7 @@ pub struct Incoming {
     /// The stream was restarted, and its header has not arrived yet.
     resumed: bool,
     receiver: Option<Receiver>,
-    pace: Arc<dyn Throttle>,
+    throttle: Arc<dyn Throttle>,
 }
 
 impl Incoming {
@@ -202,10 +202,20 @@ impl Incoming {
         disk: Arc<dyn Disk>,
         path: PathBuf,
         map_max: u64,
-        pace: Arc<dyn Throttle>,
+        throttle: Arc<dyn Throttle>,
     ) -> Self {
         let buffer = BytesMut::new();
-        Self { us, disk, path, map_max, buffer, head: None, resumed: false, receiver: None, pace }
+        Self {
+            us,
+            disk,
+            path,
+            map_max,
+            buffer,
+            head: None,
+            resumed: false,
+            receiver: None,
+            throttle,
+        }
     }
 
     /// Continues with a new stream, which has the same header and the missing chunks.
@@ -270,7 +280,7 @@ impl Incoming {
             };
             let receiver = Receiver::create(self.disk.clone(), &self.path, identity, self.map_max)
                 .map_err(damaged)?;
-            self.receiver = Some(receiver.paced(self.pace.clone()));
+            self.receiver = Some(receiver.paced(self.throttle.clone()));
         }
         Ok(self.receiver.as_mut().expect("just made"))
     }

@@ -93,9 +93,9 @@ impl CompactionJob {
     ///
     /// # Errors
     /// Fatal errors of the store. A full disk is not fatal.
-    pub fn run(self, pace: &dyn Throttle) -> Result<CompactionDone, StoreError> {
+    pub fn run(self, throttle: &dyn Throttle) -> Result<CompactionDone, StoreError> {
         let (disk, path) = (Arc::clone(&self.disk), self.copying.path().to_owned());
-        let copy = match self.copy(&Background(pace)) {
+        let copy = match self.copy(&Background(throttle)) {
             Ok(Some(copy)) => Ok(Box::new(copy)),
             Ok(None) => Err(NotCompacted::Superseded),
             Err(StoreError::Ended) => Err(NotCompacted::Ended),
@@ -113,9 +113,9 @@ impl CompactionJob {
     }
 
     /// Returns `None` if the log no longer has the entries.
-    fn copy(self, pace: &dyn Throttle) -> Result<Option<Db>, StoreError> {
+    fn copy(self, throttle: &dyn Throttle) -> Result<Option<Db>, StoreError> {
         let Self { copying, log, applied, dirty_max, limits, disk: _ } = self;
-        let mut copy = copying.run(pace)?;
+        let mut copy = copying.run(throttle)?;
         let missing = |copy: &Db| {
             applied.load(Ordering::Acquire).saturating_sub(copy.state().applied.index.0)
         };
@@ -124,22 +124,22 @@ impl CompactionJob {
             if left <= APPLY_MAX {
                 break;
             }
-            if !follow(&mut copy, &log, left, &limits, pace)? {
+            if !follow(&mut copy, &log, left, &limits, throttle)? {
                 return Ok(None);
             }
             if copy.dirty_bytes() >= dirty_max {
-                checkpoint(&mut copy, pace)?;
+                checkpoint(&mut copy, throttle)?;
             }
         }
         // Clients wait during the step that replaces the database, so that step should have to
         // apply only a few entries. Entries that arrive during this checkpoint stay in memory.
-        checkpoint(&mut copy, pace)?;
+        checkpoint(&mut copy, throttle)?;
         for _ in 0..LAST_BATCHES {
             let left = missing(&copy);
             if left <= LEFT_TO_SWAP {
                 break;
             }
-            if !follow(&mut copy, &log, left, &limits, pace)? {
+            if !follow(&mut copy, &log, left, &limits, throttle)? {
                 return Ok(None);
             }
         }
@@ -153,18 +153,18 @@ fn follow(
     log: &LogReader,
     missing: u64,
     limits: &Limits,
-    pace: &dyn Throttle,
+    throttle: &dyn Throttle,
 ) -> Result<bool, StoreError> {
-    if pace.is_ending() {
+    if throttle.is_ending() {
         return Err(StoreError::Ended);
     }
     let upto = copy.state().applied.index.0 + missing.min(APPLY_BATCH);
     Ok(apply_batch(copy, log, Index(upto), limits)?.is_some())
 }
 
-fn checkpoint(copy: &mut Db, pace: &dyn Throttle) -> Result<(), StoreError> {
+fn checkpoint(copy: &mut Db, throttle: &dyn Throttle) -> Result<(), StoreError> {
     if let Some(job) = copy.begin_checkpoint()? {
-        drop(copy.finish_checkpoint(job.run_at(pace)?)?);
+        drop(copy.finish_checkpoint(job.run_at(throttle)?)?);
     }
     Ok(())
 }

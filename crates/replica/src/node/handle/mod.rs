@@ -35,7 +35,7 @@ use super::runtime::foreign_clusters::ForeignClusters;
 use super::runtime::scrub::ScrubRequest;
 use super::runtime::status::Status;
 use super::runtime::task::Task;
-use super::runtime::throttle::DiskPace;
+use super::runtime::throttle::DiskThrottle;
 use super::watch::{Changes, WatchPermit};
 use crate::peers::Peers;
 use raft::types::NodeId;
@@ -80,7 +80,7 @@ pub(super) struct Shared {
     /// Where received snapshots are written.
     pub(super) disk: Arc<dyn Disk>,
     pub(super) snapshots: SnapshotPlace,
-    pub(super) pace: Arc<DiskPace>,
+    pub(super) throttle: Arc<DiskThrottle>,
     pub(super) map_max: u64,
     /// The database file.
     pub(super) db: PathBuf,

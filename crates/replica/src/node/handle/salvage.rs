@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::{Handle, PeerError};
 use crate::node::runtime::status::Status;
-use crate::node::runtime::throttle::ReceivePace;
+use crate::node::runtime::throttle::ReceiveThrottle;
 use crate::peers::{RemoteKeys, Wanted, decode_forwarded, encode_found};
 use crate::tasks;
 use raft::message::SnapshotMeta;
@@ -119,9 +119,10 @@ impl Handle {
         };
         let others = status.members.iter().filter(|member| !member.is_self);
         let others = others.filter_map(|member| self.shared.peers.remote_keys(NodeId(member.id)));
-        let (others, pace) = (others.collect(), ReceivePace(Arc::clone(&self.shared.pace)));
+        let (others, throttle) =
+            (others.collect(), ReceiveThrottle(Arc::clone(&self.shared.throttle)));
         let log = status.first_log_index..=status.commit_index;
-        let making = move || make(mend, &damaged, &log, others, &pace);
+        let making = move || make(mend, &damaged, &log, others, &throttle);
         let made = tasks::spawn_blocking(making).await.map_err(|error| error.to_string())?;
         let state = made.map_err(|error| error.to_string())?;
         let state = state.ok_or("`quarantine` has no database that the log continues")?;
@@ -142,7 +143,7 @@ fn make(
     damaged: &Path,
     log: &RangeInclusive<u64>,
     mut others: Vec<RemoteKeys>,
-    pace: &ReceivePace,
+    throttle: &ReceiveThrottle,
 ) -> Result<Option<DbState>, StoreError> {
     let found = DbInspector::open(&*mend.disk, damaged, &mut Findings::default())?;
     let Some(damaged) = found else { return Ok(None) };
@@ -157,5 +158,5 @@ fn make(
     );
     let mut others: Vec<&mut dyn KeySource> =
         others.iter_mut().map(|other| other as &mut dyn KeySource).collect();
-    mend.run(&damaged, &mut others, pace).map(Some)
+    mend.run(&damaged, &mut others, throttle).map(Some)
 }

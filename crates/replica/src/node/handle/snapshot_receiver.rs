@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::{Handle, PeerError};
 use crate::node::messages::{Arrived, Event};
 use crate::node::runtime::task::Waiter;
-use crate::node::runtime::throttle::{DiskPace, ReceivePace};
+use crate::node::runtime::throttle::{DiskThrottle, ReceiveThrottle};
 use crate::peers::{Incoming, IncomingError, SnapshotHead, split_head};
 use crate::tasks;
 use raft::message::SnapshotMeta;
@@ -49,7 +49,7 @@ struct SnapshotFile {
     /// The last snapshot ran out of disk space. Kept for a sender that lost the connection before
     /// reading that response.
     is_full: bool,
-    pace: Arc<dyn Throttle>,
+    throttle: Arc<dyn Throttle>,
 }
 
 #[derive(Debug)]
@@ -60,9 +60,9 @@ struct Transfer {
 }
 
 impl SnapshotPlace {
-    pub(crate) fn new(path: PathBuf, pace: &Arc<DiskPace>) -> Self {
-        let pace = Arc::new(ReceivePace(Arc::clone(pace)));
-        let file = SnapshotFile { path, kept: None, is_full: false, pace };
+    pub(crate) fn new(path: PathBuf, throttle: &Arc<DiskThrottle>) -> Self {
+        let throttle = Arc::new(ReceiveThrottle(Arc::clone(throttle)));
+        let file = SnapshotFile { path, kept: None, is_full: false, throttle };
         Self { file: Arc::new(tokio::sync::Mutex::new(file)), last: Mutex::default() }
     }
 
@@ -120,7 +120,7 @@ impl Handle {
             Some(kept) => kept.resume(),
             None => {
                 let (disk, path) = (shared.disk.clone(), file.path.clone());
-                Incoming::new(shared.us, disk, path, shared.map_max, file.pace.clone())
+                Incoming::new(shared.us, disk, path, shared.map_max, file.throttle.clone())
             }
         };
         let this = self.clone();
@@ -136,7 +136,7 @@ impl Handle {
                 Err(why) => {
                     file.is_full = why == PeerError::NoRoom;
                     if file.is_full {
-                        this.shared.pace.snapshot(false);
+                        this.shared.throttle.snapshot(false);
                     }
                     // Free the space for the log.
                     discard(&*this.shared.disk, &file.path).map_err(IncomingError::Store)?;

@@ -247,7 +247,7 @@ impl Handle {
         deadline: Instant,
     ) -> Result<(), WriteError> {
         while !self.has_room(grows, only_renews) {
-            if self.shared.pace.must_lead() || Instant::now() >= deadline {
+            if self.shared.throttle.must_lead() || Instant::now() >= deadline {
                 return Err(WriteError::NoSpace);
             }
             tokio::time::sleep(LEADER_POLL).await;
@@ -258,15 +258,15 @@ impl Handle {
     /// Whether there is disk space for a command. Always true on a follower, which forwards the
     /// command to a leader that may have space.
     fn has_room(&self, grows: bool, only_renews: bool) -> bool {
-        let pace = &self.shared.pace;
-        if only_renews || !pace.no_space() {
+        let throttle = &self.shared.throttle;
+        if only_renews || !throttle.no_space() {
             return true;
         }
         let status = self.shared.status.borrow();
         let refuses = if grows {
-            pace.refuses_growth(status.db_size_bytes, status.db_live_bytes)
+            throttle.refuses_growth(status.db_size_bytes, status.db_live_bytes)
         } else {
-            pace.is_exhausted()
+            throttle.is_exhausted()
         };
         !refuses || status.role != RoleName::Leader
     }

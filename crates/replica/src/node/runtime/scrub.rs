@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::executor::Inbox;
 use super::task::Task;
-use super::throttle::DiskPace;
+use super::throttle::DiskThrottle;
 use crate::node::bootstrap::join::Joined;
 use crate::node::bootstrap::markers;
 use crate::node::messages::Event;
@@ -72,7 +72,7 @@ pub(crate) struct Scrubber {
     /// Whether a pass is running. The thread that changes it to `true` has to begin one.
     pub(crate) busy: Arc<AtomicBool>,
     pub(crate) inbox: Inbox,
-    pub(crate) pace: Arc<DiskPace>,
+    pub(crate) throttle: Arc<DiskThrottle>,
     pub(crate) metrics: &'static Metrics,
 }
 
@@ -155,7 +155,7 @@ impl Scrubber {
             }
             let bytes = progress.log_bytes + progress.db_bytes;
             let due = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-            if !self.pace.sleep(due.saturating_sub(start.elapsed())) {
+            if !self.throttle.sleep(due.saturating_sub(start.elapsed())) {
                 return Err(ScrubError::Stopping);
             }
         }

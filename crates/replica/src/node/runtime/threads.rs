@@ -29,7 +29,7 @@ use super::foreign_clusters::ForeignClusters;
 use super::scrub::{ScrubRequest, Scrubber};
 use super::status::{MetricsRecorder, Status, role_name};
 use super::task::{Task, Waiter};
-use super::throttle::{CheckpointPace, DiskPace};
+use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
 use crate::node::clock::Clock;
 use crate::node::core::compaction_job::CompactionJob;
@@ -105,7 +105,7 @@ pub(crate) struct Context {
     pub(crate) peers: Peers,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) recorder: MetricsRecorder,
-    pub(crate) pace: Arc<DiskPace>,
+    pub(crate) throttle: Arc<DiskThrottle>,
     pub(crate) foreign_clusters: Arc<ForeignClusters>,
     pub(crate) fatal: FatalSender,
     pub(crate) scrubs: std_mpsc::Sender<ScrubRequest>,
@@ -129,9 +129,9 @@ pub(crate) fn start(
     context: Context,
     scrubber: Scrubber,
 ) -> Result<thread::JoinHandle<()>, StoreError> {
-    let checkpoint_pace = Arc::new(CheckpointPace::new(Arc::clone(&context.pace)));
+    let checkpoint_throttle = Arc::new(CheckpointThrottle::new(Arc::clone(&context.throttle)));
     let syncs = spawn_sync(&context)?;
-    let checkpoints = spawn_checkpoint(&context, Arc::clone(&checkpoint_pace))?;
+    let checkpoints = spawn_checkpoint(&context, Arc::clone(&checkpoint_throttle))?;
     let compactions = spawn_compact(&context)?;
     spawn("scrub", &context.fatal, move || {
         scrubber.run();
@@ -143,7 +143,7 @@ pub(crate) fn start(
         context,
         syncs,
         checkpoints,
-        checkpoint_pace,
+        checkpoint_throttle,
         compactions,
         chore: None,
         members: BTreeMap::new(),
@@ -188,12 +188,12 @@ fn queue<J>() -> (Worker<J>, impl Iterator<Item = J>) {
 /// Starts the thread that makes the log durable.
 fn spawn_sync(context: &Context) -> Result<Worker<SyncJob>, StoreError> {
     let (syncs, sync_queue) = queue::<SyncJob>();
-    let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
+    let (inbox, throttle) = (context.inbox.clone(), Arc::clone(&context.throttle));
     spawn("sync", &context.fatal, move || {
         for job in sync_queue {
             let bytes = job.bytes();
             let done = Task::Event(Event::Synced(job.run()?));
-            pace.log_synced(bytes);
+            throttle.log_synced(bytes);
             if inbox.synced(done).is_err() {
                 break;
             }
@@ -206,7 +206,7 @@ fn spawn_sync(context: &Context) -> Result<Worker<SyncJob>, StoreError> {
 /// Starts the thread that writes checkpoints.
 fn spawn_checkpoint(
     context: &Context,
-    pace: Arc<CheckpointPace>,
+    throttle: Arc<CheckpointThrottle>,
 ) -> Result<Worker<CheckpointJob>, StoreError> {
     let (checkpoints, checkpoint_queue) = queue::<CheckpointJob>();
     let (inbox, recorder) = (context.inbox.clone(), context.recorder.clone());
@@ -214,7 +214,7 @@ fn spawn_checkpoint(
         let clock = Clock::new();
         for job in checkpoint_queue {
             let start = clock.now().mono_us;
-            let done = match job.run_paced(&pace) {
+            let done = match job.run_paced(&throttle) {
                 Ok(done) => done
                     .map_or(Event::CheckpointGivenUp, |done| Event::Checkpointed(Box::new(done))),
                 // Corruption is not fatal here: the core can rebuild the database from other nodes.
@@ -234,18 +234,18 @@ fn spawn_checkpoint(
 /// Starts the thread for long work that no client waits for.
 fn spawn_compact(context: &Context) -> Result<Worker<BackgroundJob>, StoreError> {
     let (compactions, compaction_queue) = queue::<BackgroundJob>();
-    let (inbox, pace) = (context.inbox.clone(), Arc::clone(&context.pace));
+    let (inbox, throttle) = (context.inbox.clone(), Arc::clone(&context.throttle));
     spawn("compact", &context.fatal, move || {
         for job in compaction_queue {
             match job {
                 BackgroundJob::Spare(job) => {
-                    let done = job.run(&*pace)?;
+                    let done = job.run(&*throttle)?;
                     if inbox.blocking_send(Task::Event(Event::SpareMade(done))).is_err() {
                         break;
                     }
                 }
                 BackgroundJob::Compact(job) => {
-                    let done = Task::Event(Event::Compacted(job.run(&*pace)?));
+                    let done = Task::Event(Event::Compacted(job.run(&*throttle)?));
                     if inbox.blocking_send(done).is_err() {
                         break;
                     }
@@ -271,7 +271,7 @@ pub(crate) struct NodeLoop {
     context: Context,
     syncs: Worker<SyncJob>,
     checkpoints: Worker<CheckpointJob>,
-    checkpoint_pace: Arc<CheckpointPace>,
+    checkpoint_throttle: Arc<CheckpointThrottle>,
     compactions: Worker<BackgroundJob>,
     /// A hook that the node thread has yet to run.
     chore: Option<fn()>,
@@ -356,10 +356,10 @@ impl NodeLoop {
         let ticks = self.ticks.take_elapsed(Instant::now(), runner);
         tasks.iter().for_each(|task| self.ticks.note_task(task));
         self.core.set_now(self.clock.now());
-        self.core.set_full(self.context.pace.no_space());
+        self.core.set_full(self.context.throttle.no_space());
         if self.handle_tasks(ticks, &mut tasks, &mut actions)? {
             self.stopping = true;
-            self.context.pace.end();
+            self.context.throttle.end();
             drop(self.context.scrubs.send(ScrubRequest::End));
         }
         self.core.begin_turn(&mut actions)?;
@@ -380,7 +380,7 @@ impl NodeLoop {
             self.context.applied.send_if_modified(update);
             self.perform(&mut actions);
         }
-        self.checkpoint_pace.set_late(self.core.is_checkpoint_late());
+        self.checkpoint_throttle.set_late(self.core.is_checkpoint_late());
         if actions.measured.applied > 0 {
             // A heartbeat does not count as activity, but it can commit entries.
             self.ticks.note_activity();
@@ -411,10 +411,10 @@ impl NodeLoop {
 
     /// Publishes the log's disk space state to the other threads.
     fn note_room(&self) {
-        let pace = &self.context.pace;
-        pace.spare(!self.core.log().lacks_spare());
-        pace.segment(!self.core.log_waits_for_room());
-        pace.lead_although_full(self.core.must_lead_although_full());
+        let throttle = &self.context.throttle;
+        throttle.spare(!self.core.log().lacks_spare());
+        throttle.segment(!self.core.log_waits_for_room());
+        throttle.lead_although_full(self.core.must_lead_although_full());
     }
 
     /// Passes the tasks of one step to the core, in this order:
@@ -564,9 +564,9 @@ impl NodeLoop {
             status.alarms.push("history-short".to_owned());
         }
         if status.caught_up {
-            self.context.pace.snapshot(true);
+            self.context.throttle.snapshot(true);
         }
-        if self.context.pace.no_space() {
+        if self.context.throttle.no_space() {
             status.alarms.push("no-space".to_owned());
         }
         if self.context.foreign_clusters.is_alarm() {

@@ -33,7 +33,7 @@ const FREE_PART: u64 = 4;
 
 /// Disk activity and free space, shared by the node's threads.
 #[derive(Debug)]
-pub(crate) struct DiskPace {
+pub(crate) struct DiskThrottle {
     start: Instant,
     /// Microseconds from `start` to the end of the last sync of the log; 0 before the first one.
     log_synced_us: AtomicU64,
@@ -58,7 +58,7 @@ pub(crate) struct DiskPace {
     ended: Condvar,
 }
 
-impl DiskPace {
+impl DiskThrottle {
     pub(crate) fn new(reserve: Option<Reserve>) -> Self {
         Self {
             start: Instant::now(),
@@ -152,8 +152,8 @@ impl DiskPace {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             if !self.has_reserve.load(Ordering::Relaxed) {
-                let pace = Arc::clone(&self);
-                if tasks::spawn_blocking(move || pace.hold_reserve()).await.is_err() {
+                let throttle = Arc::clone(&self);
+                if tasks::spawn_blocking(move || throttle.hold_reserve()).await.is_err() {
                     return;
                 }
             }
@@ -214,7 +214,7 @@ fn piece_beside(batch: u64) -> u64 {
     piece - piece % SYNC_EVERY_MIN
 }
 
-impl Throttle for DiskPace {
+impl Throttle for DiskThrottle {
     /// Leaves half of the time to the log while it is in use.
     fn rest(&self, took: Duration) {
         if self.log_is_busy() {
@@ -268,14 +268,14 @@ impl Throttle for DiskPace {
 
 /// Throttles checkpoints, unless one is so late that clients will soon block on it.
 #[derive(Debug)]
-pub(crate) struct CheckpointPace {
-    disk: Arc<DiskPace>,
+pub(crate) struct CheckpointThrottle {
+    disk: Arc<DiskThrottle>,
     /// Clients change pages faster than the running checkpoint writes them.
     is_late: AtomicBool,
 }
 
-impl CheckpointPace {
-    pub(crate) fn new(disk: Arc<DiskPace>) -> Self {
+impl CheckpointThrottle {
+    pub(crate) fn new(disk: Arc<DiskThrottle>) -> Self {
         Self { disk, is_late: AtomicBool::new(false) }
     }
 
@@ -288,7 +288,7 @@ impl CheckpointPace {
     }
 }
 
-impl Throttle for CheckpointPace {
+impl Throttle for CheckpointThrottle {
     fn rest(&self, took: Duration) {
         if !self.is_late() {
             self.disk.rest(took);
@@ -320,9 +320,9 @@ impl Throttle for CheckpointPace {
 /// processes may share the disk, and a snapshot is less urgent than a write. On a full disk the
 /// transfer fails immediately and the sender retries.
 #[derive(Debug)]
-pub(crate) struct ReceivePace(pub(crate) Arc<DiskPace>);
+pub(crate) struct ReceiveThrottle(pub(crate) Arc<DiskThrottle>);
 
-impl Throttle for ReceivePace {
+impl Throttle for ReceiveThrottle {
     fn rest(&self, took: Duration) {
         self.0.sleep(took.min(REST_MAX));
     }
@@ -346,12 +346,12 @@ mod tests {
     fn pieces_follow_the_batches_of_the_log_in_whole_pages() {
         let pieces = [0, 300, 5000, 8192, u64::MAX].map(piece_beside);
         assert_eq!(pieces, [128, 128, 256, 512, 512].map(|kib| kib << 10));
-        assert_eq!(DiskPace::new(None).sync_every(), u64::MAX, "the log is not in use");
+        assert_eq!(DiskThrottle::new(None).sync_every(), u64::MAX, "the log is not in use");
     }
 
     /// Its log stays busy, however slow a test is.
-    fn busy_disk() -> Arc<DiskPace> {
-        let disk = DiskPace::new(None);
+    fn busy_disk() -> Arc<DiskThrottle> {
+        let disk = DiskThrottle::new(None);
         disk.log_synced_us.store(u64::MAX, Ordering::Relaxed);
         Arc::new(disk)
     }
@@ -364,7 +364,7 @@ mod tests {
             job.rest(took);
             start.elapsed()
         };
-        assert!(rest_of(&CheckpointPace::new(Arc::clone(&disk))) >= took);
+        assert!(rest_of(&CheckpointThrottle::new(Arc::clone(&disk))) >= took);
         assert!(rest_of(&Background(&*disk)) >= took);
         disk.log_synced_bytes.store(SYNC_EVERY, Ordering::Relaxed);
         assert!(rest_of(&Background(&*disk)) >= 3 * took, "long pieces have longer rests");
@@ -373,14 +373,14 @@ mod tests {
     #[test]
     fn a_late_checkpoint_takes_long_turns_and_does_not_rest() {
         let disk = busy_disk();
-        let pace = CheckpointPace::new(Arc::clone(&disk));
-        assert_eq!(pace.sync_every(), SYNC_EVERY_MIN);
-        pace.set_late(true);
-        assert_eq!((pace.sync_every(), disk.sync_every()), (SYNC_EVERY, SYNC_EVERY_MIN));
+        let throttle = CheckpointThrottle::new(Arc::clone(&disk));
+        assert_eq!(throttle.sync_every(), SYNC_EVERY_MIN);
+        throttle.set_late(true);
+        assert_eq!((throttle.sync_every(), disk.sync_every()), (SYNC_EVERY, SYNC_EVERY_MIN));
         let (rested, returned) = std::sync::mpsc::channel();
         let _ending = disk.ending.lock().expect("not poisoned");
         std::thread::spawn(move || {
-            pace.rest(REST_MAX);
+            throttle.rest(REST_MAX);
             rested.send(())
         });
         returned.recv_timeout(Duration::from_mins(1)).expect("a rest would wait for the lock");
@@ -388,27 +388,27 @@ mod tests {
 
     #[test]
     fn the_end_ends_every_wait() {
-        let pace = DiskPace::new(None);
-        assert!(!pace.is_ending() && !pace.no_space());
-        pace.end();
-        assert!(!pace.wait_for_room(), "no wait begins any more");
-        assert!(pace.is_ending() && pace.no_space());
-        pace.has_room();
-        assert!(!pace.no_space(), "the alarm ends");
+        let throttle = DiskThrottle::new(None);
+        assert!(!throttle.is_ending() && !throttle.no_space());
+        throttle.end();
+        assert!(!throttle.wait_for_room(), "no wait begins any more");
+        assert!(throttle.is_ending() && throttle.no_space());
+        throttle.has_room();
+        assert!(!throttle.no_space(), "the alarm ends");
     }
 
     #[test]
     fn the_alarm_ends_when_all_have_room() {
-        let pace = DiskPace::new(None);
-        pace.end(); // no wait takes any time
-        pace.spare(true);
-        assert!(!pace.no_space());
-        pace.spare(false);
-        assert!(pace.no_space(), "the log's next segment has no room");
-        pace.wait_for_room();
-        pace.spare(true);
-        assert!(pace.no_space(), "a checkpoint still waits");
-        pace.has_room();
-        assert!(!pace.no_space());
+        let throttle = DiskThrottle::new(None);
+        throttle.end(); // no wait takes any time
+        throttle.spare(true);
+        assert!(!throttle.no_space());
+        throttle.spare(false);
+        assert!(throttle.no_space(), "the log's next segment has no room");
+        throttle.wait_for_room();
+        throttle.spare(true);
+        assert!(throttle.no_space(), "a checkpoint still waits");
+        throttle.has_room();
+        assert!(!throttle.no_space());
     }
 }
