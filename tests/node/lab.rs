@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use mmapd::node::{
     Actions, Answer, Arrived, CompactionJob, Core, CoreOptions, Event, MemberChange, Now,
-    OpenOptions, Shipment, open,
+    OpenOptions, SnapshotTransfer, open,
 };
 use mmapd::peers::Way;
 use raft::config::Config;
@@ -64,7 +64,7 @@ pub(crate) struct Count {
 
 pub(crate) enum Flight {
     Packet { from: u64, to: u64, way: Way, bytes: Vec<u8> },
-    Snapshot { from: u64, shipment: Box<Shipment> },
+    Snapshot { from: u64, transfer: Box<SnapshotTransfer> },
     Sent { from: u64, to: u64, installed: Option<LogId> },
 }
 
@@ -72,7 +72,7 @@ impl Flight {
     pub(crate) fn ends(&self) -> (u64, u64) {
         match self {
             Self::Packet { from, to, .. } | Self::Sent { from, to, .. } => (*from, *to),
-            Self::Snapshot { from, shipment } => (*from, shipment.to.0),
+            Self::Snapshot { from, transfer } => (*from, transfer.to.0),
         }
     }
 }
@@ -381,8 +381,8 @@ impl Lab {
                 self.net.push_back(Flight::Packet { from, to, way, bytes });
             }
         }
-        for shipment in work.snapshots {
-            let flight = Flight::Snapshot { from, shipment: Box::new(shipment) };
+        for transfer in work.snapshots {
+            let flight = Flight::Snapshot { from, transfer: Box::new(transfer) };
             if self.holds_snapshots { self.late.push(flight) } else { self.net.push_back(flight) }
         }
         for (waiter, answer) in work.answers {
@@ -417,14 +417,14 @@ impl Lab {
                 let arrived = self.try_packet(to, &bytes);
                 arrived.unwrap_or_else(|error| panic!("node {to} stopped: {error}"));
             }
-            Flight::Snapshot { from, shipment } => {
-                let to = shipment.to.0;
+            Flight::Snapshot { from, transfer } => {
+                let to = transfer.to.0;
                 if self.nodes.contains_key(&to) {
-                    let Shipment { term, meta, pinned, .. } = *shipment;
+                    let SnapshotTransfer { term, meta, pinned, .. } = *transfer;
                     let arrived = self.receive(from, to, term, meta, &pinned);
                     self.event(to, Event::SnapshotArrived(arrived));
                 } else {
-                    self.event(from, Event::SnapshotSent(shipment.to, None));
+                    self.event(from, Event::SnapshotSent(transfer.to, None));
                 }
             }
             Flight::Sent { from, to, installed } => {

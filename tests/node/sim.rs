@@ -31,7 +31,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use mmapd::node::{
     Actions, Answer, Arrived, CompactionJob, Core, CoreOptions, Event, NotCompacted, Now,
-    OpenOptions, Outgoing, Shipment, open,
+    OpenOptions, Outgoing, SnapshotTransfer, open,
 };
 use state::{
     Applied, Command, Conditions, Content, Idempotency, Keep, KeyRange, Lifetime, Limits, Op,
@@ -344,7 +344,7 @@ enum Happening {
     Checkpoint { node: usize, lifetime: u64, job: CheckpointJob },
     Compaction { node: usize, lifetime: u64, job: CompactionJob },
     Spare { node: usize, lifetime: u64, job: SpareJob },
-    Snapshot { node: usize, from: usize, from_life: u64, shipment: Shipment },
+    Snapshot { node: usize, from: usize, from_life: u64, transfer: SnapshotTransfer },
     SnapshotSent { node: usize, lifetime: u64, to: NodeId, installed: Option<LogId> },
     Client { client: usize },
     Command,
@@ -760,8 +760,8 @@ impl Sim {
                     Err(error) => self.failed(node, &error),
                 }
             }
-            Happening::Snapshot { node, from, from_life, shipment } => {
-                self.receive_snapshot(node, from, from_life, shipment)
+            Happening::Snapshot { node, from, from_life, transfer } => {
+                self.receive_snapshot(node, from, from_life, transfer)
             }
             Happening::SnapshotSent { node, lifetime, to, installed } => {
                 if self.lives(node, lifetime) {

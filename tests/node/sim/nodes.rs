@@ -160,8 +160,8 @@ impl Sim {
         }
         // Its connections break, which the senders of snapshots notice.
         for what in held {
-            if let Happening::Snapshot { from, from_life: lifetime, shipment, .. } = what {
-                let to = shipment.to;
+            if let Happening::Snapshot { from, from_life: lifetime, transfer, .. } = what {
+                let to = transfer.to;
                 let sent = Happening::SnapshotSent { node: from, lifetime, to, installed: None };
                 self.later(10_000, sent);
             }
@@ -300,14 +300,14 @@ impl Sim {
             let took = 500 + self.rng.below(20_000);
             self.later(took, Happening::Spare { node, lifetime, job });
         }
-        for shipment in work.snapshots {
-            let Some(to) = self.reached(node, shipment.to) else {
-                let to = shipment.to;
+        for transfer in work.snapshots {
+            let Some(to) = self.reached(node, transfer.to) else {
+                let to = transfer.to;
                 let what = Happening::SnapshotSent { node, lifetime, to, installed: None };
                 self.later(1_000, what);
                 continue;
             };
-            let what = Happening::Snapshot { node: to, from: node, from_life: lifetime, shipment };
+            let what = Happening::Snapshot { node: to, from: node, from_life: lifetime, transfer };
             self.later(20_000, what);
         }
         for (wait, answer) in work.answers {
@@ -423,10 +423,10 @@ impl Sim {
         node: usize,
         from: usize,
         from_life: u64,
-        shipment: Shipment,
+        transfer: SnapshotTransfer,
     ) -> Result<(), Violation> {
         self.report.snapshots += 1;
-        let Shipment { to, term, meta, pinned } = shipment;
+        let SnapshotTransfer { to, term, meta, pinned } = transfer;
         let failed =
             Happening::SnapshotSent { node: from, lifetime: from_life, to, installed: None };
         // Its header would say so, and be refused.

@@ -136,7 +136,7 @@ pub struct Outgoing {
 
 /// A snapshot to send.
 #[derive(Debug)]
-pub struct Shipment {
+pub struct SnapshotTransfer {
     pub to: NodeId,
     /// The sender's term.
     pub term: Term,
@@ -173,7 +173,7 @@ pub struct Actions<W> {
     pub garbage: Vec<Garbage>,
     /// Answers to send to waiting clients.
     pub answers: Vec<(W, Answer)>,
-    pub snapshots: Vec<Shipment>,
+    pub snapshots: Vec<SnapshotTransfer>,
     /// There is more to apply: run another step soon, with or without events.
     pub again: bool,
     /// Numbers for the metrics.

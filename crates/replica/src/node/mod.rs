@@ -44,7 +44,7 @@ pub use handle::{
 };
 pub use membership::{MemberChange, NotChanged};
 pub use messages::{
-    Actions, Answer, Arrived, Event, Garbage, Measured, Now, Outgoing, Replaced, Shipment,
+    Actions, Answer, Arrived, Event, Garbage, Measured, Now, Outgoing, Replaced, SnapshotTransfer,
 };
 pub use offline::{import, restore};
 pub use open::{OpenOptions, Parts, node_ids, open};
@@ -67,7 +67,7 @@ use bootstrap::initial_member::Founder;
 use bootstrap::markers;
 use handle::Shared;
 use handle::renewals::Renewals;
-use handle::snapshot_receiver::SnapshotPlace;
+use handle::snapshot_receiver::SnapshotReceiver;
 use options::{Locks, core_options, db_options, grow_step_within, lock, open_options};
 use runtime::executor::Inbox;
 use runtime::foreign_clusters::ForeignClusters;
@@ -170,7 +170,10 @@ impl Node {
                 released: sync::watch::Sender::new(false),
                 quota: config.storage.quota,
                 disk,
-                snapshots: SnapshotPlace::new(unfinished(&config.storage.db), &scrubber.throttle),
+                snapshots: SnapshotReceiver::new(
+                    unfinished(&config.storage.db),
+                    &scrubber.throttle,
+                ),
                 throttle: Arc::clone(&scrubber.throttle),
                 map_max: config.storage.map_max,
                 db: config.storage.db.clone(),

@@ -15,7 +15,7 @@ use super::random::{chance, draw_cluster};
 use settings::Config;
 
 /// How long the log retains entries for an unresponsive snapshot receiver.
-const SHIPMENT_PATIENCE: Duration = Duration::from_mins(5);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Bytes of changes in memory after which a checkpoint of a small store is due.
 const DIRTY: u64 = 24 << 20;
@@ -98,7 +98,7 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         checkpoint_dirty_bytes: DIRTY,
         checkpoint_ticks: u64::try_from(interval).unwrap_or(u64::MAX),
         active_ticks: 4 * config.raft.election_ticks(),
-        shipment_ticks: u32::try_from(SHIPMENT_PATIENCE.as_millis() / tick).unwrap_or(u32::MAX),
+        shipment_ticks: u32::try_from(SNAPSHOT_TIMEOUT.as_millis() / tick).unwrap_or(u32::MAX),
         clock_step_us: u64::try_from(config.raft.election_timeout.as_micros()).unwrap_or(u64::MAX),
         mark_ticks: u64::try_from(50_u128.div_ceil(tick)).map_or(2, |ticks| ticks.max(2)),
         log_retain_bytes: config.storage.log_retain,

@@ -25,7 +25,7 @@ mod join;
 mod lane;
 mod lost_keys;
 mod probe;
-mod ship;
+mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -40,7 +40,7 @@ pub use founder::{Asked, FounderAsker};
 pub use handover::{NotHandedOver, decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
-pub use ship::{Incoming, IncomingError, Shipped, SnapshotHead, split_head};
+pub use snapshot::{Incoming, IncomingError, SnapshotHead, SnapshotOutcome, split_head};
 
 use crate::repoll::SharedTask;
 use crate::tasks;
@@ -316,18 +316,18 @@ impl Peers {
     }
 
     /// Sends a snapshot, and continues it after a broken connection. `resumed` counts how often.
-    pub async fn ship(
+    pub async fn send_snapshot(
         &self,
         to: NodeId,
         term: Term,
         meta: &SnapshotMeta,
         pinned: PinnedCheckpoint,
         resumed: &::metrics::Counter,
-    ) -> Shipped {
-        let Some(peer) = self.peer(to) else { return Shipped::Lost };
+    ) -> SnapshotOutcome {
+        let Some(peer) = self.peer(to) else { return SnapshotOutcome::Lost };
         // A pool of its own, so that no transfer begins on the connection of one that failed.
         let (client, us) = (&self.inner.client.separate(), self.inner.us);
-        ship::ship(client, us, to, &peer.url, (term, meta), pinned, resumed).await
+        snapshot::send_snapshot(client, us, to, &peer.url, (term, meta), pinned, resumed).await
     }
 
     fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {

@@ -2,7 +2,7 @@
 
 use super::Core;
 use super::checkpoints::Usage;
-use crate::node::messages::{Actions, Answer, Arrived, Shipment};
+use crate::node::messages::{Actions, Answer, Arrived, SnapshotTransfer};
 use raft::message::{Input, SnapshotMeta};
 use raft::progress::Progress;
 use raft::types::{Index, NodeId};
@@ -65,7 +65,7 @@ impl<W> Core<W> {
             upto = upto.min(slowest);
         }
         if !self.is_disk_full()
-            && let Some(needed) = self.shipments_need(upto)
+            && let Some(needed) = self.transfers_need(upto)
         {
             upto = upto.min(needed);
         }
@@ -86,15 +86,15 @@ impl<W> Core<W> {
         let pinned = if may_send { self.db.pin()? } else { None };
         let pinned = pinned.filter(|pinned| pinned.state().rules <= knows);
         let Some(pinned) = pinned else {
-            self.shipments.end(to);
+            self.transfers.end(to);
             return self.step_raft(Input::SnapshotSent { to, installed: None }, actions);
         };
         let state = pinned.state();
         let membership = self.raft.membership_at(state.applied.index).clone();
         let meta = SnapshotMeta { last: state.applied, membership };
-        self.shipments.begin(to);
-        self.shipments.ends_with(to, meta.last.index);
-        actions.snapshots.push(Shipment { to, term: self.raft.term(), meta, pinned });
+        self.transfers.begin(to);
+        self.transfers.ends_with(to, meta.last.index);
+        actions.snapshots.push(SnapshotTransfer { to, term: self.raft.term(), meta, pinned });
         Ok(())
     }
 

@@ -108,7 +108,7 @@ impl<W> Core<W> {
             ("not-a-member", !self.is_member()),
             ("foreign-member", self.has_foreign_member()),
             ("peer-silent", self.silence.is_alarm()),
-            ("snapshot-refused", self.shipments.is_alarm()),
+            ("snapshot-refused", self.transfers.is_alarm()),
             ("apply-lag", self.apply_lag() >= APPLY_LAG_MAX),
             ("clock-differs", self.clock_differs()),
         ];
@@ -333,7 +333,7 @@ impl<W> Core<W> {
                 if self.db.durable().index < self.applied {
                     self.checkpoints.request();
                 }
-                if self.raft.is_leader() && self.shipments.begin(from) {
+                if self.raft.is_leader() && self.transfers.begin(from) {
                     return self.send_snapshot(from, actions);
                 }
                 Ok(())

@@ -46,8 +46,8 @@ mod replaced;
 mod replicate;
 mod rules;
 mod set_back;
-mod shipments;
 mod silence;
+mod snapshot_transfers;
 mod sweep;
 mod window;
 
@@ -64,8 +64,8 @@ use clock::ReplicatedClock;
 use health::Health;
 use members::Incarnations;
 use ready::Readiness;
-use shipments::Shipments;
 use silence::Silence;
+use snapshot_transfers::SnapshotTransfers;
 
 use super::messages::{Actions, Answer, Arrived, Event, Garbage, Now};
 use super::open::Parts;
@@ -191,7 +191,7 @@ pub struct Core<W> {
     sweep_state: sweep::SweepState,
     /// The hard state records that this node may have lost acknowledged entries.
     amnesia_noted: bool,
-    shipments: Shipments,
+    transfers: SnapshotTransfers,
     silence: Silence,
     /// Members whose committed entries were replaced.
     reports: replaced::Reports,
@@ -225,7 +225,7 @@ impl<W> Core<W> {
             amnesia_noted: raft.is_amnesiac(),
             health,
             readiness: Readiness::default(),
-            shipments: Shipments::default(),
+            transfers: SnapshotTransfers::default(),
             silence: Silence::default(),
             reports: replaced::Reports::load(&*disk, &db),
             ending: None,

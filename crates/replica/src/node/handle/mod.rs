@@ -40,7 +40,7 @@ use super::watch::{Changes, WatchPermit};
 use crate::peers::Peers;
 use raft::types::NodeId;
 use renewals::Renewals;
-use snapshot_receiver::SnapshotPlace;
+use snapshot_receiver::SnapshotReceiver;
 use store::{Disk, Published};
 use telemetry::logs::Trace;
 use wire::Address;
@@ -79,7 +79,7 @@ pub(super) struct Shared {
     pub(super) quota: u64,
     /// Where received snapshots are written.
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) snapshots: SnapshotPlace,
+    pub(super) snapshots: SnapshotReceiver,
     pub(super) throttle: Arc<DiskThrottle>,
     pub(super) map_max: u64,
     /// The database file.

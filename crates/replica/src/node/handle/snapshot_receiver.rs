@@ -34,7 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const YIELD_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(crate) struct SnapshotPlace {
+pub(crate) struct SnapshotReceiver {
     file: Arc<tokio::sync::Mutex<SnapshotFile>>,
     /// The last transfer that locked the file.
     last: Mutex<Option<Transfer>>,
@@ -59,7 +59,7 @@ struct Transfer {
     end: watch::Sender<bool>,
 }
 
-impl SnapshotPlace {
+impl SnapshotReceiver {
     pub(crate) fn new(path: PathBuf, throttle: &Arc<DiskThrottle>) -> Self {
         let throttle = Arc::new(ReceiveThrottle(Arc::clone(throttle)));
         let file = SnapshotFile { path, kept: None, is_full: false, throttle };

@@ -358,7 +358,7 @@ impl MetricsRecorder {
     }
 
     /// Counts a snapshot that was sent and installed.
-    pub(crate) fn shipped(&self, installed: bool) {
+    pub(crate) fn snapshot_sent(&self, installed: bool) {
         if installed {
             self.metrics.snapshots.sent.increment(1);
         }

@@ -34,8 +34,8 @@ use super::ticks::Ticks;
 use crate::node::clock::Clock;
 use crate::node::core::compaction_job::CompactionJob;
 use crate::node::core::{Core, Unavailable};
-use crate::node::messages::{Actions, Event, Garbage, Measured, Shipment};
-use crate::peers::{Peers, Shipped};
+use crate::node::messages::{Actions, Event, Garbage, Measured, SnapshotTransfer};
+use crate::peers::{Peers, SnapshotOutcome};
 use crate::tasks;
 use raft::types::NodeId;
 use store::{CheckpointJob, SpareJob, StoreError, SyncJob};
@@ -511,25 +511,26 @@ impl NodeLoop {
         for job in jobs.chain(actions.garbage.drain(..).map(BackgroundJob::Drop)) {
             drop(self.compactions.send(Work::Job(job)));
         }
-        for shipment in actions.snapshots.drain(..) {
+        for transfer in actions.snapshots.drain(..) {
             let (peers, inbox) = (self.context.peers.clone(), self.context.inbox.clone());
             let recorder = self.context.recorder.clone();
             let (scrubs, scrubbing) =
                 (self.context.scrubs.clone(), Arc::clone(&self.context.scrubbing));
             tasks::spawn_on(&self.context.runtime, async move {
-                let Shipment { to, term, meta, pinned } = shipment;
-                let shipped = peers.ship(to, term, &meta, pinned, recorder.resumes()).await;
+                let SnapshotTransfer { to, term, meta, pinned } = transfer;
+                let shipped =
+                    peers.send_snapshot(to, term, &meta, pinned, recorder.resumes()).await;
                 telemetry::log!(INFO, peer = %to, snapshot = %meta.last, ?shipped, "snapshot sent");
                 let outcome = match shipped {
-                    Shipped::Installed(last) => Event::SnapshotSent(to, Some(last)),
-                    Shipped::Lost => Event::SnapshotSent(to, None),
-                    Shipped::Refused => Event::SnapshotRefused(to),
-                    Shipped::Damaged => {
+                    SnapshotOutcome::Installed(last) => Event::SnapshotSent(to, Some(last)),
+                    SnapshotOutcome::Lost => Event::SnapshotSent(to, None),
+                    SnapshotOutcome::Refused => Event::SnapshotRefused(to),
+                    SnapshotOutcome::Damaged => {
                         Context::request_scrub(&scrubs, &scrubbing);
                         Event::SnapshotRefused(to)
                     }
                 };
-                recorder.shipped(matches!(shipped, Shipped::Installed(_)));
+                recorder.snapshot_sent(matches!(shipped, SnapshotOutcome::Installed(_)));
                 drop(inbox.send(Task::Event(outcome)).await);
             });
         }

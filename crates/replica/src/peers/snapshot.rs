@@ -35,7 +35,7 @@ const META_MAX: usize = 64 << 10;
 
 /// The result of sending a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shipped {
+pub enum SnapshotOutcome {
     /// The peer installed the snapshot, which ends with this entry.
     Installed(LogId),
     /// The peer found corruption in the snapshot, so the database of this node must be corrupt.
@@ -52,7 +52,7 @@ enum Sent {
     Broken,
 }
 
-pub(super) async fn ship(
+pub(super) async fn send_snapshot(
     client: &Dialer,
     us: Address,
     to: NodeId,
@@ -60,7 +60,7 @@ pub(super) async fn ship(
     (term, meta): (Term, &SnapshotMeta),
     pinned: PinnedCheckpoint,
     resumed: &::metrics::Counter,
-) -> Shipped {
+) -> SnapshotOutcome {
     let head = head(us, to, (term, pinned.state().rules), meta);
     let pinned = Arc::new(pinned);
     let url = format!("{url}/v1/raft/snapshot");
@@ -71,28 +71,28 @@ pub(super) async fn ship(
         match send(client, &format!("{url}{query}"), &head, &pinned, next).await {
             Sent::Answered(mut answer) => {
                 let (term, index) = (answer.try_get_u64_le(), answer.try_get_u64_le());
-                let (Ok(term), Ok(index)) = (term, index) else { return Shipped::Lost };
-                return Shipped::Installed(LogId { term: Term(term), index: Index(index) });
+                let (Ok(term), Ok(index)) = (term, index) else { return SnapshotOutcome::Lost };
+                return SnapshotOutcome::Installed(LogId { term: Term(term), index: Index(index) });
             }
-            Sent::Refused(StatusCode::UNPROCESSABLE_ENTITY) => return Shipped::Damaged,
-            Sent::Refused(_) => return Shipped::Refused,
+            Sent::Refused(StatusCode::UNPROCESSABLE_ENTITY) => return SnapshotOutcome::Damaged,
+            Sent::Refused(_) => return SnapshotOutcome::Refused,
             Sent::Broken => {}
         }
         let before = next;
         next = loop {
             if idle_attempts == ATTEMPTS {
-                return Shipped::Lost;
+                return SnapshotOutcome::Lost;
             }
             tokio::time::sleep(RETRY_PAUSE * 2_u32.pow(idle_attempts)).await;
             idle_attempts += 1;
             match answered(client.post(format!("{url}?ask=true")).body(head.clone())).await {
                 Sent::Answered(mut kept) => {
-                    let Ok(kept) = kept.try_get_u64_le() else { return Shipped::Lost };
+                    let Ok(kept) = kept.try_get_u64_le() else { return SnapshotOutcome::Lost };
                     break kept;
                 }
                 // The peer has not noticed yet that the old connection broke.
                 Sent::Refused(StatusCode::SERVICE_UNAVAILABLE) | Sent::Broken => {}
-                Sent::Refused(_) => return Shipped::Refused,
+                Sent::Refused(_) => return SnapshotOutcome::Refused,
             }
         };
         if next > before {

@@ -22,7 +22,7 @@ const DOUBLINGS: u32 = 5;
 const ALARM: u32 = 3;
 
 #[derive(Debug, Default)]
-pub(super) struct Shipments {
+pub(super) struct SnapshotTransfers {
     /// Peers with a transfer in progress or in backoff.
     under_way: BTreeSet<NodeId>,
     refused: BTreeMap<NodeId, Refused>,
@@ -38,7 +38,7 @@ struct Refused {
     again_at: Option<u64>,
 }
 
-impl Shipments {
+impl SnapshotTransfers {
     /// Registers a transfer. Returns `false` if one is already in progress or in backoff.
     pub(super) fn begin(&mut self, to: NodeId) -> bool {
         self.under_way.insert(to)
@@ -70,17 +70,17 @@ impl Shipments {
 impl<W> Core<W> {
     /// The index after which the log must keep entries for snapshot receivers. `droppable` is how
     /// far the log could be truncated otherwise.
-    pub(super) fn shipments_need(&mut self, droppable: Index) -> Option<Index> {
+    pub(super) fn transfers_need(&mut self, droppable: Index) -> Option<Index> {
         let (raft, patience) = (&self.raft, self.options.shipment_ticks);
         let matched = |id: &NodeId| {
             let (_, progress) = raft.progress().find(|(other, _)| other == id)?;
             (progress.silent_ticks < patience).then_some(progress.matched)
         };
-        self.shipments.catching_up.retain(|id, last| {
+        self.transfers.catching_up.retain(|id, last| {
             // `matched` reaches `last` only once the peer has installed the snapshot.
             matched(id).is_some_and(|matched| matched < droppable.max(*last))
         });
-        let catching_up = self.shipments.catching_up.iter();
+        let catching_up = self.transfers.catching_up.iter();
         let needed = catching_up.filter_map(|(id, last)| Some(matched(id)?.max(*last))).min()?;
         // Filling the disk is worse than sending another snapshot.
         let room = self.log.free_bytes().map_or(u64::MAX, |free| free / 2);
@@ -96,9 +96,9 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
         if installed.is_some() {
-            self.shipments.refused.remove(&to);
+            self.transfers.refused.remove(&to);
         }
-        self.shipments.end(to);
+        self.transfers.end(to);
         self.step_raft(Input::SnapshotSent { to, installed }, actions)
     }
 
@@ -109,7 +109,7 @@ impl<W> Core<W> {
         to: NodeId,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        if self.raft.is_leader() && !self.shipments.refuse(to, self.ticks) {
+        if self.raft.is_leader() && !self.transfers.refuse(to, self.ticks) {
             return Ok(());
         }
         self.snapshot_sent(to, None, actions)
@@ -117,19 +117,19 @@ impl<W> Core<W> {
 
     /// Reports the failed transfers whose backoff has ended. Runs at every tick.
     pub(super) fn end_pauses(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.shipments.refused.is_empty() {
+        if self.transfers.refused.is_empty() {
             return Ok(());
         }
         let (leads, ticks, members) = (self.raft.is_leader(), self.ticks, self.others());
         let is_over = |again_at: u64| !leads || ticks >= again_at;
         let mut over = Vec::new();
-        for (to, refused) in &mut self.shipments.refused {
+        for (to, refused) in &mut self.transfers.refused {
             if refused.again_at.take_if(|again_at| is_over(*again_at)).is_some() {
                 over.push(*to);
             }
         }
         // Backoff state is dropped when leadership is lost or the peer is removed.
-        self.shipments.refused.retain(|to, _| leads && members.contains(to));
+        self.transfers.refused.retain(|to, _| leads && members.contains(to));
         for to in over {
             self.snapshot_sent(to, None, actions)?;
         }

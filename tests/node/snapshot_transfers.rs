@@ -1,6 +1,6 @@
 //! What a leader does when a member refuses snapshots, and when it is silent.
 
-use mmapd::node::{CoreOptions, Event, NodeId, Shipment};
+use mmapd::node::{CoreOptions, Event, NodeId, SnapshotTransfer};
 
 use super::lab::{Files, Flight, Lab};
 
@@ -93,8 +93,8 @@ fn a_late_snapshot_sets_nobody_back() {
     let mut lab = behind();
     lab.go_on(&[1, 2, 3], 5);
     let snapshot = lab.late.pop().expect("it needs one");
-    let Flight::Snapshot { from, shipment } = snapshot else { panic!("a snapshot") };
-    let Shipment { term, meta, pinned, .. } = *shipment;
+    let Flight::Snapshot { from, transfer } = snapshot else { panic!("a snapshot") };
+    let SnapshotTransfer { term, meta, pinned, .. } = *transfer;
     let (last, generation) = (meta.last.index, lab.nodes[&3].core.db().generation());
     for _ in 0..2 {
         let arrived = lab.receive(from, 3, term, meta.clone(), &pinned);
