@@ -144,10 +144,10 @@ impl Handle {
         self.trace.clone()
     }
 
-    /// Runs `chore` once on each thread that steps the node, unless the node is overloaded or
+    /// Runs `hook` once on each thread that steps the node, unless the node is overloaded or
     /// stopped.
-    pub fn run_on_each_thread(&self, chore: fn()) {
-        drop(self.shared.inbox.try_send(Task::Chore(chore)));
+    pub fn run_on_each_thread(&self, hook: fn()) {
+        drop(self.shared.inbox.try_send(Task::ThreadHook(hook)));
     }
 
     /// See [`Published::written_bytes`].

@@ -203,7 +203,7 @@ fn batch_of(task: &Task) -> u8 {
         | Task::Event(_)
         | Task::Backup(..)
         | Task::Freeze(_)
-        | Task::Chore(_)
+        | Task::ThreadHook(_)
         | Task::Stop => 0,
     }
 }
@@ -339,7 +339,7 @@ mod tests {
                         }
                     }
                     Task::Stop => self.stopped = true,
-                    Task::Event(_) | Task::Backup(..) | Task::Freeze(_) | Task::Chore(_) => {
+                    Task::Event(_) | Task::Backup(..) | Task::Freeze(_) | Task::ThreadHook(_) => {
                         unreachable!("no test sends these")
                     }
                 }

@@ -29,7 +29,7 @@ pub(crate) enum Task {
     /// A long-running reader needs a snapshot.
     Freeze(Sender<Option<Frozen>>),
     /// A callback to run once on each node thread.
-    Chore(fn()),
+    ThreadHook(fn()),
     /// Finish the running jobs and stop.
     Stop,
 }

@@ -145,7 +145,7 @@ pub(crate) fn start(
         checkpoints,
         checkpoint_throttle,
         compactions,
-        chore: None,
+        hook: None,
         members: BTreeMap::new(),
         clock: Clock::new(),
         tasks: Vec::with_capacity(STEP_TASKS),
@@ -165,8 +165,8 @@ pub(crate) fn start(
 
 enum Work<J> {
     Job(J),
-    /// See [`Task::Chore`].
-    Chore(fn()),
+    /// See [`Task::ThreadHook`].
+    ThreadHook(fn()),
 }
 
 /// The sending end of a worker's queue.
@@ -177,8 +177,8 @@ fn queue<J>() -> (Worker<J>, impl Iterator<Item = J>) {
     let (worker, queue) = std_mpsc::channel();
     let jobs = queue.into_iter().filter_map(|work| match work {
         Work::Job(job) => Some(job),
-        Work::Chore(chore) => {
-            chore();
+        Work::ThreadHook(hook) => {
+            hook();
             None
         }
     });
@@ -274,7 +274,7 @@ pub(crate) struct NodeLoop {
     checkpoint_throttle: Arc<CheckpointThrottle>,
     compactions: Worker<BackgroundJob>,
     /// A hook that the node thread has yet to run.
-    chore: Option<fn()>,
+    hook: Option<fn()>,
     /// The members that packets can go to, and their addresses.
     members: BTreeMap<NodeId, String>,
     clock: Clock,
@@ -395,8 +395,8 @@ impl NodeLoop {
             (false, false) => Remaining::Nothing,
         };
         (self.tasks, self.actions) = (tasks, actions);
-        if let Some(chore) = self.chore.take_if(|_| runner == Runner::NodeThread) {
-            chore();
+        if let Some(hook) = self.hook.take_if(|_| runner == Runner::NodeThread) {
+            hook();
         }
         let wakes_node_thread = self.ticks.plan(runner, || self.core.quiet_ticks());
         if wakes_node_thread || self.stopping && runner != Runner::NodeThread {
@@ -448,11 +448,11 @@ impl NodeLoop {
                     drop(reply.send(self.core.pin_for_backup(upto)?));
                 }
                 Task::Freeze(reply) => drop(reply.send(self.core.freeze())),
-                Task::Chore(chore) => {
-                    drop(self.syncs.send(Work::Chore(chore)));
-                    drop(self.checkpoints.send(Work::Chore(chore)));
-                    drop(self.compactions.send(Work::Chore(chore)));
-                    self.chore = Some(chore);
+                Task::ThreadHook(hook) => {
+                    drop(self.syncs.send(Work::ThreadHook(hook)));
+                    drop(self.checkpoints.send(Work::ThreadHook(hook)));
+                    drop(self.compactions.send(Work::ThreadHook(hook)));
+                    self.hook = Some(hook);
                 }
                 Task::Stop => stop = true,
             }
