@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use lab::{Files, Flight, Lab, corrupt, url};
 use mmapd::node::{Answer, Event, MemberChange, Replaced, open};
-use mmapd::peers::Way;
+use mmapd::peers::Channel;
 use raft::RoleKind;
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId};
@@ -269,8 +269,9 @@ fn an_acknowledgement_of_another_life_counts_nothing() {
     lab.no_entries.clear();
     lab.cut(1, &[2]);
     let put = lab.put(1, "color", "blue");
-    let append =
-        |flight: &Flight| matches!(flight, Flight::Packet { from: 1, to: 3, way: Way::Bulk, .. });
+    let append = |flight: &Flight| {
+        matches!(flight, Flight::Packet { from: 1, to: 3, way: Channel::Bulk, .. })
+    };
     for _ in 0..8 {
         lab.tick(1, 1);
         lab.deliver_until(&[1, 3], |lab| lab.net.iter().any(append));

@@ -1,6 +1,6 @@
 //! How entries flow to a follower: within a limit, and each of them once.
 
-use mmapd::peers::Way;
+use mmapd::peers::Channel;
 use raft::message::{Envelope, Message};
 use wire::Content;
 
@@ -13,7 +13,8 @@ fn overhear(lab: &mut Lab, ends: (u64, u64), go: impl FnOnce(&mut Lab)) -> (usiz
     lab.tapped = Some((ends, Vec::new()));
     go(lab);
     let (_, heard) = lab.tapped.take().expect("nobody else took it");
-    let bulk = heard.iter().filter(|(way, _)| *way == Way::Bulk).map(|(_, packet)| packet.len());
+    let bulk =
+        heard.iter().filter(|(way, _)| *way == Channel::Bulk).map(|(_, packet)| packet.len());
     let is_refusal = |packet: &[u8]| {
         let Content::Protocol(Envelope { message, .. }) = content(ends.1, packet) else {
             return false;

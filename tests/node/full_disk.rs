@@ -1,7 +1,7 @@
 //! A node whose disk is full goes on, and lets others lead.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
-use mmapd::peers::Way;
+use mmapd::peers::Channel;
 
 use super::lab::{Files, Flight, Lab};
 
@@ -32,7 +32,7 @@ fn a_full_leader_hands_over() {
 /// Node 1 goes on to lead, because the others never hear that they may. Returns how often it asked
 /// them. The caller of a node says at each step whether the disk is full.
 fn lead_on(lab: &mut Lab, is_full: bool, ticks: u64) -> usize {
-    let is_vote = |flight: &Flight| matches!(flight, Flight::Packet { way: Way::Vote, .. });
+    let is_vote = |flight: &Flight| matches!(flight, Flight::Packet { way: Channel::Vote, .. });
     let mut offers = 0;
     for _ in 0..ticks {
         set_full(lab, 1, is_full);

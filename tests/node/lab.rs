@@ -12,7 +12,7 @@ use mmapd::node::{
     Actions, Answer, Arrived, CompactionJob, Core, CoreOptions, Event, MemberChange, Now,
     OpenOptions, SnapshotTransfer, open,
 };
-use mmapd::peers::Way;
+use mmapd::peers::Channel;
 use raft::config::Config;
 use raft::message::{Message, SnapshotMeta};
 use raft::types::{LogId, Membership, NodeId, Rules, Term};
@@ -63,7 +63,7 @@ pub(crate) struct Count {
 }
 
 pub(crate) enum Flight {
-    Packet { from: u64, to: u64, way: Way, bytes: Vec<u8> },
+    Packet { from: u64, to: u64, way: Channel, bytes: Vec<u8> },
     Snapshot { from: u64, transfer: Box<SnapshotTransfer> },
     Sent { from: u64, to: u64, installed: Option<LogId> },
 }
@@ -78,7 +78,7 @@ impl Flight {
 }
 
 /// Sender and receiver, and what was sent.
-pub(crate) type Tapped = ((u64, u64), Vec<(Way, Vec<u8>)>);
+pub(crate) type Tapped = ((u64, u64), Vec<(Channel, Vec<u8>)>);
 
 pub(crate) struct Lab {
     pub(crate) founders: u64,
@@ -368,7 +368,7 @@ impl Lab {
 
     pub(crate) fn send(&mut self, from: u64, work: Actions<u64>) {
         for packet in work.packets {
-            let (to, way, mut bytes) = (packet.to.0, packet.way, packet.head);
+            let (to, way, mut bytes) = (packet.to.0, packet.channel, packet.head);
             packet.frames.iter().for_each(|part| bytes.extend_from_slice(part));
             if let Some((_, heard)) = self.tapped.as_mut().filter(|(ends, _)| *ends == (from, to)) {
                 heard.push((way, bytes.clone()));
@@ -377,7 +377,7 @@ impl Lab {
             if self.rules[&from] == Rules::FIRST && is_acknowledged(to, &bytes) {
                 continue;
             }
-            if way != Way::Bulk || !self.no_entries.contains(&(from, to)) {
+            if way != Channel::Bulk || !self.no_entries.contains(&(from, to)) {
                 self.net.push_back(Flight::Packet { from, to, way, bytes });
             }
         }
@@ -497,7 +497,7 @@ impl Lab {
     }
 
     /// The same for nodes 1 to 3. Returns the packets from one to the other.
-    pub(crate) fn overhear(&mut self, ticks: u64, ends: (u64, u64)) -> Vec<(Way, Vec<u8>)> {
+    pub(crate) fn overhear(&mut self, ticks: u64, ends: (u64, u64)) -> Vec<(Channel, Vec<u8>)> {
         let mut heard = Vec::new();
         for _ in 0..ticks {
             (1..=3).for_each(|id| self.tick(id, 1));

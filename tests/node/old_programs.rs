@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use mmapd::node::NodeId;
-use mmapd::peers::Way;
+use mmapd::peers::Channel;
 use raft::types::{Index, Rules};
 use state::RULES;
 use wire::{Address, Maintenance, WireError};
@@ -40,7 +40,7 @@ fn entries_say_which_rules_they_need() {
     let heard = lab.overhear(4, (1, 3));
     let old = Address { cluster: 7, node: NodeId(3), incarnation: 0, rules: RULES.prev() };
     let mut entries = 0;
-    for (_, packet) in heard.iter().filter(|(way, _)| *way == Way::Bulk) {
+    for (_, packet) in heard.iter().filter(|(way, _)| *way == Channel::Bulk) {
         let has_entries = !decode(3, packet).frames.is_empty();
         let read = wire::decode(old, &mut BytesMut::from(&packet[..]));
         assert_eq!(matches!(read, Err(WireError::Newer(_))), has_entries, "{read:?}");
@@ -80,7 +80,7 @@ fn go_back(rules: Rules) -> (Lab, usize, Index) {
     lab.rules.insert(3, rules);
     lab.start(3);
     lab.no_entries.clear();
-    let is_told = |(_, packet): &(Way, Vec<u8>)| {
+    let is_told = |(_, packet): &(Channel, Vec<u8>)| {
         maintenance(3, packet) == Some(Maintenance::Outdated { rules: RULES })
     };
     // The notice would end it.

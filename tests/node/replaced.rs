@@ -1,7 +1,7 @@
 //! A majority lost committed entries and has others in their place. The node that still has them ends.
 
 use mmapd::node::{Event, NodeId};
-use mmapd::peers::Way;
+use mmapd::peers::Channel;
 use raft::types::Index;
 use store::StoreError;
 use store::testing::Survival;
@@ -55,7 +55,7 @@ fn each_committed_entry_counts_from_the_first_message_on() {
     for count in [1, 3] {
         let (mut lab, first, last) = rewritten(count);
         let is_append =
-            |flight: &Flight| matches!(flight, Flight::Packet { to: 3, way: Way::Bulk, .. });
+            |flight: &Flight| matches!(flight, Flight::Packet { to: 3, way: Channel::Bulk, .. });
         let at = lab.net.iter().position(is_append).expect("a new leader writes to all");
         let append = lab.net.remove(at).expect("it was there");
         assert!(lab.raft(3).term() < lab.raft(1).term());

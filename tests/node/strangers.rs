@@ -2,7 +2,7 @@
 //! copy of one.
 
 use mmapd::node::{Event, NodeId};
-use mmapd::peers::Way;
+use mmapd::peers::Channel;
 
 use wire::Maintenance;
 
@@ -89,7 +89,7 @@ fn a_node_that_hears_that_it_is_no_member_says_so_until_a_leader_writes_to_it() 
 fn a_member_that_moved_and_hears_no_leader_says_where_it_is() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     lab.cut.extend([(1, 3), (2, 3)]);
-    let is_other = |(way, _): &(Way, Vec<u8>)| *way != Way::Vote;
+    let is_other = |(way, _): &(Channel, Vec<u8>)| *way != Channel::Vote;
     lab.overhear(60, (3, 1));
     assert!(!lab.overhear(100, (3, 1)).iter().any(is_other), "it has not moved");
     lab.event(3, Event::Located(NodeId(3), 30, url(13)));

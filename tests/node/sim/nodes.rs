@@ -343,7 +343,7 @@ impl Sim {
         for _ in 0..copies {
             let extra = if self.chaos { faults.delay_us } else { 500 };
             // Rival candidates in one term need requests that take their time.
-            let vote = packet.way == mmapd::peers::Way::Vote && self.chaos;
+            let vote = packet.channel == mmapd::peers::Channel::Vote && self.chaos;
             let extra = if vote { extra.max(15_000) } else { extra };
             let delay = 100 + self.rng.below(extra);
             self.later(delay, Happening::Deliver { node: to, bytes: bytes.clone() });

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
 use super::membership::{MemberChange, NotChanged};
-use crate::peers::{NotHandedOver, Way};
+use crate::peers::{Channel, NotHandedOver};
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
 use state::Applied;
@@ -127,7 +127,7 @@ pub enum Answer {
 #[derive(Clone, Debug)]
 pub struct Outgoing {
     pub to: NodeId,
-    pub way: Way,
+    pub channel: Channel,
     /// The encoded packet without its frames.
     pub head: Vec<u8>,
     /// Frames exactly as they are in the log.

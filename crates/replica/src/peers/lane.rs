@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use super::connection::Connection;
 use super::dialer::{Dialer, describe};
-use super::{Lost, PacketParts, Way};
+use super::{Channel, Lost, PacketParts};
 use crate::repoll::SharedTask;
 use raft::types::NodeId;
 use telemetry::metrics::VERSION;
@@ -200,20 +200,20 @@ impl Lane {
     /// is dropped.
     pub(super) async fn run(
         self,
-        way: Way,
+        channel: Channel,
         queue: mpsc::Receiver<PacketParts>,
         task: Arc<SharedTask>,
     ) {
         let connection = Connection::new(Arc::clone(&task));
         tokio::select! {
-            () = self.send_streams(way, queue, connection) => {}
+            () = self.send_streams(channel, queue, connection) => {}
             () = task.run() => {}
         }
     }
 
     async fn send_streams(
         &self,
-        way: Way,
+        channel: Channel,
         mut queue: mpsc::Receiver<PacketParts>,
         mut connection: Connection,
     ) {
@@ -224,7 +224,7 @@ impl Lane {
             let first = if next.is_some() { next } else { queue.recv().await };
             let Some(first) = first else { return };
             let shared =
-                Arc::new(Mutex::new(Stream::new(way, network.stream_time(), queue, first)));
+                Arc::new(Mutex::new(Stream::new(channel, network.stream_time(), queue, first)));
             let body = reqwest::Body::wrap(StreamBody(shared.clone()));
             let url = self.next_url(failures);
             let request = self.request(url, "append").body(body);
@@ -337,7 +337,7 @@ struct Progress {
 }
 
 struct Stream {
-    way: Way,
+    channel: Channel,
     /// The age at which it ends.
     lasts: Duration,
     /// The first packet of the next stream.
@@ -352,7 +352,7 @@ struct Stream {
 
 impl Stream {
     fn new(
-        way: Way,
+        channel: Channel,
         lasts: Duration,
         queue: mpsc::Receiver<PacketParts>,
         first: PacketParts,
@@ -360,7 +360,7 @@ impl Stream {
         let begun_at = Instant::now();
         let progress = Progress { begun_at, taken_at: None, ended_at: None, bytes: 0 };
         Self {
-            way,
+            channel,
             lasts,
             next: None,
             queue,
@@ -389,12 +389,12 @@ impl Body for StreamBody {
             // The bulk lane ends a stream after a packet, so that a rare write is not delayed. The
             // control lane ends it before one, so that a stream is open when this process dies: its
             // end tells the followers.
-            if is_old && stream.is_behind_packet && stream.way == Way::Bulk {
+            if is_old && stream.is_behind_packet && stream.channel == Channel::Bulk {
                 stream.progress.ended_at = Some(now);
                 return Poll::Ready(None);
             }
             match stream.queue.poll_recv(context) {
-                Poll::Ready(Some(packet)) if is_old && stream.way == Way::Control => {
+                Poll::Ready(Some(packet)) if is_old && stream.channel == Channel::Control => {
                     (stream.next, stream.progress.ended_at) = (Some(packet), Some(now));
                     return Poll::Ready(None);
                 }

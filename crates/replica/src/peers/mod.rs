@@ -108,7 +108,7 @@ struct Peer {
 
 /// The lane of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Channel {
     /// Heartbeats and responses.
     Control,
     /// Log entries.
@@ -178,16 +178,17 @@ impl Peers {
             sender_url: self.inner.url.clone(),
             lost: self.inner.lost.clone(),
         };
-        let [control, bulk] =
-            [(Way::Control, CONTROL_QUEUE), (Way::Bulk, BULK_QUEUE)].map(|(way, capacity)| {
+        let [control, bulk] = [(Channel::Control, CONTROL_QUEUE), (Channel::Bulk, BULK_QUEUE)].map(
+            |(channel, capacity)| {
                 let ((packets, queue), task) =
                     (mpsc::channel(capacity), Arc::<SharedTask>::default());
                 tasks::spawn_on(
                     &self.inner.runtime,
-                    lane.clone().run(way, queue, Arc::clone(&task)),
+                    lane.clone().run(channel, queue, Arc::clone(&task)),
                 );
                 lane::Queue { packets, task }
-            });
+            },
+        );
         tasks::spawn_on(&self.inner.runtime, lane.run_votes(vote_queue));
         let peer = Peer { url, link, control, bulk, vote };
         self.write().insert(id, Arc::new(peer));
@@ -233,16 +234,16 @@ impl Peers {
     }
 
     /// Queues one packet, given as its parts. This never waits.
-    pub fn send(&self, to: NodeId, way: Way, head: Vec<u8>, frames: Vec<Bytes>) {
+    pub fn send(&self, to: NodeId, channel: Channel, head: Vec<u8>, frames: Vec<Bytes>) {
         let Some(peer) = self.peer(to) else { return };
         let packet = packet_parts(head, frames);
-        let is_queued = match way {
-            Way::Control => peer.control.push(packet),
-            Way::Bulk => peer.bulk.push(packet),
-            Way::Vote => peer.vote.try_send(packet).is_ok(),
+        let is_queued = match channel {
+            Channel::Control => peer.control.push(packet),
+            Channel::Bulk => peer.bulk.push(packet),
+            Channel::Vote => peer.vote.try_send(packet).is_ok(),
         };
         self.inner.lost.counted(to, is_queued);
-        if !is_queued && way == Way::Bulk {
+        if !is_queued && channel == Channel::Bulk {
             self.inner.lost.lost(to);
         }
     }

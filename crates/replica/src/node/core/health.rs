@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::Core;
 use crate::node::messages::{APPLY_LAG_MAX, Actions, Outgoing};
-use crate::peers::Way;
+use crate::peers::Channel;
 use raft::message::{Input, NodeHealth};
 use raft::types::{EntryKind, Index, NodeId};
 use store::StoreError;
@@ -354,10 +354,10 @@ impl<W> Core<W> {
         message: Maintenance,
         frames: Vec<Bytes>,
     ) -> Outgoing {
-        let way = if frames.is_empty() { Way::Control } else { Way::Bulk };
+        let channel = if frames.is_empty() { Channel::Control } else { Channel::Bulk };
         let bytes = frames.iter().map(Bytes::len).sum();
         let head = wire::encode_maintenance(self.us, to, message, bytes);
-        Outgoing { to, way, head, frames }
+        Outgoing { to, channel, head, frames }
     }
 
     /// Moves the database away and begins to rebuild it, because it is corrupt or differs from that

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Core;
 use crate::node::messages::{Actions, Outgoing};
-use crate::peers::Way;
+use crate::peers::Channel;
 use raft::message::{Effects, Envelope, Message, Replicate};
 use raft::progress::ReplicationState;
 use raft::types::{LogId, Rules};
@@ -155,7 +155,7 @@ impl<W> Core<W> {
             // need newer rules than it supports.
             let needs = if bytes == 0 { Rules::FIRST } else { self.rules_after(last) };
             let head = wire::encode(self.us, &envelope, bytes, needs);
-            actions.packets.push(Outgoing { to, way: Way::Bulk, head, frames });
+            actions.packets.push(Outgoing { to, channel: Channel::Bulk, head, frames });
             if last >= upto {
                 return None;
             }
@@ -165,20 +165,20 @@ impl<W> Core<W> {
 
     pub(super) fn outgoing(&self, envelope: &Envelope) -> Outgoing {
         telemetry::log!(target: RAFT, TRACE, ?envelope, "message sent");
-        let way = match envelope.message {
+        let channel = match envelope.message {
             Message::PreVote { .. }
             | Message::PreVoteReply { .. }
             | Message::Vote { .. }
             | Message::VoteReply { .. }
-            | Message::TimeoutNow => Way::Vote,
-            Message::Append { .. } => Way::Bulk,
+            | Message::TimeoutNow => Channel::Vote,
+            Message::Append { .. } => Channel::Bulk,
             Message::Accepted { .. }
             | Message::Rejected { .. }
             | Message::Acknowledged { .. }
             | Message::Heartbeat { .. }
             | Message::HeartbeatReply { .. }
             | Message::ReadIndex { .. }
-            | Message::ReadIndexReply { .. } => Way::Control,
+            | Message::ReadIndexReply { .. } => Channel::Control,
         };
         let is_heartbeat = matches!(envelope.message, Message::Heartbeat { .. });
         let head = if is_heartbeat && self.is_newer_than_first(envelope.to) {
@@ -187,7 +187,7 @@ impl<W> Core<W> {
         } else {
             wire::encode(self.us, envelope, 0, Rules::FIRST)
         };
-        Outgoing { to: envelope.to, way, head, frames: Vec::new() }
+        Outgoing { to: envelope.to, channel, head, frames: Vec::new() }
     }
 }
 

@@ -493,7 +493,7 @@ impl NodeLoop {
             drop(self.syncs.send(Work::Job(job)));
         }
         for packet in actions.packets.drain(..) {
-            self.context.peers.send(packet.to, packet.way, packet.head, packet.frames);
+            self.context.peers.send(packet.to, packet.channel, packet.head, packet.frames);
         }
         for (waiter, answer) in actions.answers.drain(..) {
             self.context.recorder.answered(&answer);
