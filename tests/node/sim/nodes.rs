@@ -233,8 +233,8 @@ impl Sim {
             )));
         }
         result = result.and_then(|()| match half {
-            Half::First => core.begin_turn(&mut work),
-            Half::Second => core.end_turn(&mut work),
+            Half::First => core.begin_step(&mut work),
+            Half::Second => core.end_step(&mut work),
             Half::Both => core.turn(&mut work),
         });
         while half != Half::First && result.is_ok() && work.again {

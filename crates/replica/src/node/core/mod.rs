@@ -445,13 +445,13 @@ impl<W> Core<W> {
     }
 
     /// Completes a step: writes, sends and applies what the events since the last call led to. It
-    /// runs both halves, [`Core::begin_turn`] and [`Core::end_turn`].
+    /// runs both halves, [`Core::begin_step`] and [`Core::end_step`].
     ///
     /// # Errors
     /// Those of the store. All of them are fatal: the process must end without answering anyone.
     pub fn turn(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        self.begin_turn(actions)?;
-        self.end_turn(actions)
+        self.begin_step(actions)?;
+        self.end_step(actions)
     }
 
     /// The first half: writes what is staged and sends entries to the followers. The caller may
@@ -460,7 +460,7 @@ impl<W> Core<W> {
     ///
     /// # Errors
     /// As [`Core::turn`].
-    pub fn begin_turn(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub fn begin_step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.repair(actions)?;
         self.install_arrived(actions)?;
         self.write(actions)?;
@@ -474,7 +474,7 @@ impl<W> Core<W> {
     ///
     /// # Errors
     /// As [`Core::turn`].
-    pub fn end_turn(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub fn end_step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.apply(actions)?;
         if self.sweep_state.more {
             self.sweep_when_due(actions)?;
@@ -489,10 +489,10 @@ impl<W> Core<W> {
         Ok(())
     }
 
-    /// Would [`Core::end_turn`] now take no longer than applying `entries` entries? A thread that
+    /// Would [`Core::end_step`] now take no longer than applying `entries` entries? A thread that
     /// has other work uses this to decide whether to leave the second half to the node's own
     /// thread.
-    pub fn end_turn_is_short(&self, entries: u64) -> bool {
+    pub fn end_step_is_short(&self, entries: u64) -> bool {
         let applies = if self.can_apply() { self.commit.0 - self.applied.0 } else { 0 };
         applies <= entries && !self.is_swapping() && !self.is_checkpoint_due()
     }

@@ -362,19 +362,19 @@ impl NodeLoop {
             self.context.throttle.end();
             drop(self.context.scrubs.send(ScrubRequest::End));
         }
-        self.core.begin_turn(&mut actions)?;
+        self.core.begin_step(&mut actions)?;
         self.note_room();
         let syncs = actions.sync.is_some();
         self.perform(&mut actions);
         let runs_second_half = match runner {
             Runner::NodeThread => true,
-            Runner::Caller => self.core.end_turn_is_short(CALLER_APPLIES),
+            Runner::Caller => self.core.end_step_is_short(CALLER_APPLIES),
             Runner::SyncThread => {
-                self.core.end_turn_is_short(if syncs { 0 } else { CALLER_APPLIES })
+                self.core.end_step_is_short(if syncs { 0 } else { CALLER_APPLIES })
             }
         };
         if runs_second_half {
-            self.core.end_turn(&mut actions)?;
+            self.core.end_step(&mut actions)?;
             let applied = self.core.applied().0;
             let update = |newest: &mut u64| std::mem::replace(newest, applied) != applied;
             self.context.applied.send_if_modified(update);
