@@ -47,7 +47,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The polling interval while waiting for an operator.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 /// If a cluster has this node as a member, its nodes connect within this time.
-const LISTENS: Duration = Duration::from_secs(2);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A permanent failure to bootstrap or join a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -292,7 +292,7 @@ pub async fn settle(need: Need, config: &Config, waiting: &Waiting) -> Result<()
         Need::Found(founder) => found(*founder, config, waiting).await,
         Need::Alone { listens } => {
             if listens {
-                listen(config, waiting).await?;
+                wait_for_claims(config, waiting).await?;
             }
             // Remove the marker of any earlier attempt to bootstrap with other nodes.
             discard(&LinuxDisk::new(None), &note(config, "founder"))?;
@@ -336,8 +336,8 @@ async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(
 
 /// Waits to see whether other nodes address this one as a member. If they do, a second cluster
 /// would accept writes that they never see.
-async fn listen(config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
-    let until = Instant::now() + LISTENS;
+async fn wait_for_claims(config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
+    let until = Instant::now() + CLAIM_TIMEOUT;
     while Instant::now() < until {
         let claimed = waiting.state().claimed;
         if let Some(cluster) = claimed {

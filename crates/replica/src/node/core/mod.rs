@@ -412,7 +412,7 @@ impl<W> Core<W> {
         self.check_readiness(actions)?;
         self.check_availability(actions);
         self.end_pauses(actions)?;
-        self.listen(actions);
+        self.detect_silent_peers(actions);
         self.clock.count(self.raft.term(), self.raft.served_until());
         self.record_members(actions)?;
         self.announce_address(actions);

@@ -38,7 +38,7 @@ impl<W> Core<W> {
     }
 
     /// Updates the set of unreachable members and reports changes. Runs at every tick.
-    pub(super) fn listen(&mut self, actions: &mut Actions<W>) {
+    pub(super) fn detect_silent_peers(&mut self, actions: &mut Actions<W>) {
         let expected = match self.raft.leader() {
             Some(leader) if leader == self.us.node => self.others(),
             Some(_) => Vec::new(),
