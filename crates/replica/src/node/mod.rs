@@ -35,7 +35,7 @@ use tokio::sync::{self, mpsc};
 
 pub use self::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
 pub use self::core::{Core, CoreOptions, Unavailable};
-pub use bootstrap::{self as founding, join};
+pub use bootstrap::join;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
@@ -63,7 +63,7 @@ use crate::tasks;
 use settings::Config;
 use telemetry::metrics::Metrics;
 
-use bootstrap::initial_member::Founder;
+use bootstrap::initial_member::InitialMember;
 use bootstrap::markers;
 use handle::Shared;
 use handle::renewals::Renewals;
@@ -79,6 +79,11 @@ use store::disk::map::name_faults;
 use store::disk::{LinuxDisk, beside};
 use store::{Disk, Recovered, Reserve, StoreError, resident_bytes};
 use watch::Changes;
+
+/// The previous names of [`bootstrap`].
+pub mod founding {
+    pub use super::bootstrap::{InitialMember as Founder, *};
+}
 
 /// Tasks that may wait for a step.
 const INBOX: usize = 8192;
@@ -165,7 +170,8 @@ impl Node {
                 leader_revision: AtomicU64::new(0),
                 peers: peers.clone(),
                 foreign_clusters: foreign_clusters.clone(),
-                founder: Founder::load(config)?.filter(|founder| founder.founded),
+                initial_member: InitialMember::load(config)?
+                    .filter(|initial_member| initial_member.bootstrapped),
                 draining: sync::watch::Sender::new(false),
                 released: sync::watch::Sender::new(false),
                 quota: config.storage.quota,

@@ -85,14 +85,14 @@ pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recover
         ));
     }
     let (mut log, mut recovered) = Log::open(disk.clone(), log, fresh.node, || fresh)?;
-    let founding = joined.unwrap_or_else(|| Membership::of(members));
-    let noted = log.members().map(|noted| membership_of(&noted.membership, &founding));
-    let alone = noted.as_ref().unwrap_or(&founding).members().len() < 2;
+    let initial = joined.unwrap_or_else(|| Membership::of(members));
+    let noted = log.members().map(|noted| membership_of(&noted.membership, &initial));
+    let alone = noted.as_ref().unwrap_or(&initial).members().len() < 2;
     let asked = log.rules().last_key_value().map_or(Rules::FIRST, |(_, newest)| *newest);
     refuse_newer(asked, rules, log_dir.display())?;
     let (db, lost) = open_db(&disk, db, &recovered, asked, alone)?;
     refuse_newer(db.promised(), rules, db_path.display())?;
-    let (base_membership, as_of) = base_members(&log, &recovered, &db, &founding);
+    let (base_membership, as_of) = base_members(&log, &recovered, &db, &initial);
     let alone = alone && base_membership.members().len() < 2;
     agree(&mut log, &mut recovered, &db, &log_dir, alone)?;
     discard(&*disk, &unfinished(&db_path))?;
@@ -136,14 +136,14 @@ fn base_members(
     log: &Log,
     recovered: &Recovered,
     db: &Db,
-    founding: &Membership,
+    initial: &Membership,
 ) -> (Membership, Index) {
     let (applied, stored) = (db.state().applied.index, &db.state().membership);
     match log.members() {
         Some(noted) if applied < recovered.base.index => {
-            (membership_of(&noted.membership, founding), noted.at.index)
+            (membership_of(&noted.membership, initial), noted.at.index)
         }
-        Some(_) | None => (membership_of(stored, founding), applied),
+        Some(_) | None => (membership_of(stored, initial), applied),
     }
 }
 

@@ -15,10 +15,10 @@
 //! Packets are never retried. If a connection breaks, its queue is dropped, and the protocol sends
 //! again what is still needed.
 
+mod bootstrap;
 mod connection;
 mod dialer;
 mod forward;
-mod founder;
 mod handover;
 mod identify;
 mod join;
@@ -35,8 +35,8 @@ use bytes::Bytes;
 use reqwest::Method;
 use tokio::sync::mpsc;
 
+pub use bootstrap::{Asked, BootstrapClient};
 pub use forward::{ForwardError, Relayed, Reply, Seen, decode_forwarded, encode_reply};
-pub use founder::{Asked, FounderAsker};
 pub use handover::{NotHandedOver, decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};

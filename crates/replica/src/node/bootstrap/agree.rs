@@ -18,15 +18,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::initial_member::Founder;
+use super::initial_member::InitialMember;
 
 /// The response from another initial member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FounderReply {
+pub enum BootstrapReply {
     /// No usable response. The text completes a sentence that starts with the member's name.
     Nothing(String),
     /// The member's state, before or after bootstrap.
-    Founder(Box<Founder>),
+    InitialMember(Box<InitialMember>),
     /// The node has data but no bootstrap state: it joined later, or runs version 0.1.0.
     Data,
 }
@@ -36,7 +36,7 @@ pub enum Decision {
     /// Poll again. Contains one reason per member that is missing or disagrees.
     Wait(Vec<String>),
     /// Bootstrap is complete and includes this node.
-    Founded,
+    Bootstrapped,
     /// The cluster was bootstrapped without this node, which may join it.
     Join,
     /// There is a cluster, and this directory does not belong to it. The text names the node that
@@ -44,7 +44,7 @@ pub enum Decision {
     Elsewhere(String),
 }
 
-impl Founder {
+impl InitialMember {
     /// The other initial members, except excluded ones.
     pub fn others(&self) -> impl Iterator<Item = (u64, &String)> {
         let others = self.members.iter().map(|(id, url)| (*id, url));
@@ -72,31 +72,31 @@ impl Founder {
     }
 
     /// Merges the responses of the other members and decides the next step.
-    pub fn decide(&mut self, all: &BTreeMap<u64, FounderReply>) -> Decision {
+    pub fn decide(&mut self, all: &BTreeMap<u64, BootstrapReply>) -> Decision {
         self.incarnations.insert(self.id, self.incarnation);
-        let mut founded: Vec<&Self> = Vec::new();
+        let mut bootstrapped: Vec<&Self> = Vec::new();
         for reply in all.values() {
-            if let FounderReply::Founder(other) = reply {
-                founded.extend(other.founded.then_some(&**other));
+            if let BootstrapReply::InitialMember(other) = reply {
+                bootstrapped.extend(other.bootstrapped.then_some(&**other));
             }
         }
-        let ours = founded
+        let ours = bootstrapped
             .iter()
             .find(|other| other.incarnations.get(&self.id) == Some(&self.incarnation));
         if let Some(first) = ours {
             (self.without, self.incarnations) = (first.without.clone(), first.incarnations.clone());
             (self.name, self.members) = (first.name.clone(), first.members.clone());
             self.agree_on_first(first);
-            self.founded = true;
-            return Decision::Founded;
+            self.bootstrapped = true;
+            return Decision::Bootstrapped;
         }
-        if founded.iter().any(|other| other.without.contains(&self.id)) {
+        if bootstrapped.iter().any(|other| other.without.contains(&self.id)) {
             return Decision::Join;
         }
-        let holds_data = |(id, reply): (&u64, &FounderReply)| match reply {
-            FounderReply::Founder(other) => other.founded.then_some(*id),
-            FounderReply::Data => Some(*id),
-            FounderReply::Nothing(_) => None,
+        let holds_data = |(id, reply): (&u64, &BootstrapReply)| match reply {
+            BootstrapReply::InitialMember(other) => other.bootstrapped.then_some(*id),
+            BootstrapReply::Data => Some(*id),
+            BootstrapReply::Nothing(_) => None,
         };
         if let Some(id) = all.iter().find_map(holds_data) {
             return Decision::Elsewhere(self.named(id));
@@ -104,20 +104,20 @@ impl Founder {
         self.note(all);
         let missing: Vec<String> =
             self.others().filter_map(|(id, _)| self.misses(id, all.get(&id))).collect();
-        self.founded = missing.is_empty();
-        if self.founded { Decision::Founded } else { Decision::Wait(missing) }
+        self.bootstrapped = missing.is_empty();
+        if self.bootstrapped { Decision::Bootstrapped } else { Decision::Wait(missing) }
     }
 
     /// Merges the exclusions and incarnations that the other members report.
-    fn note(&mut self, all: &BTreeMap<u64, FounderReply>) {
+    fn note(&mut self, all: &BTreeMap<u64, BootstrapReply>) {
         for reply in all.values() {
-            let FounderReply::Founder(other) = reply else { continue };
+            let BootstrapReply::InitialMember(other) = reply else { continue };
             if other.members == self.members && !other.without.contains(&self.id) {
                 self.without.extend(&other.without);
             }
         }
         for (id, reply) in all {
-            let FounderReply::Founder(other) = reply else { continue };
+            let BootstrapReply::InitialMember(other) = reply else { continue };
             if other.id == *id {
                 self.incarnations.insert(*id, other.incarnation);
                 self.agree_on_first(other);
@@ -134,11 +134,11 @@ impl Founder {
     }
 
     /// Why member `id` still blocks the bootstrap, if it does.
-    fn misses(&self, id: u64, reply: Option<&FounderReply>) -> Option<String> {
+    fn misses(&self, id: u64, reply: Option<&BootstrapReply>) -> Option<String> {
         let other = match reply {
-            Some(FounderReply::Founder(other)) => other,
-            Some(FounderReply::Nothing(why)) => return Some(format!("{} {why}", self.named(id))),
-            Some(FounderReply::Data) | None => {
+            Some(BootstrapReply::InitialMember(other)) => other,
+            Some(BootstrapReply::Nothing(why)) => return Some(format!("{} {why}", self.named(id))),
+            Some(BootstrapReply::Data) | None => {
                 return Some(format!("{} was not asked yet", self.named(id)));
             }
         };
@@ -196,25 +196,31 @@ mod tests {
         (1..=count).map(|id| (id, format!("http://n{id}:1"))).collect()
     }
 
-    fn founder(id: u64, incarnation: u64, count: u64) -> Founder {
+    fn member(id: u64, incarnation: u64, count: u64) -> InitialMember {
         let incarnations = BTreeMap::from([(id, incarnation)]);
-        Founder { id, incarnation, members: members(count), incarnations, ..Founder::default() }
+        InitialMember {
+            id,
+            incarnation,
+            members: members(count),
+            incarnations,
+            ..InitialMember::default()
+        }
     }
 
-    fn reply_of(founder: &Founder) -> FounderReply {
-        FounderReply::Founder(Box::new(founder.clone()))
+    fn reply_of(member: &InitialMember) -> BootstrapReply {
+        BootstrapReply::InitialMember(Box::new(member.clone()))
     }
 
     /// Every founder asks all others in turn until nothing changes. Returns the last decisions.
-    fn talk(all: &mut BTreeMap<u64, Founder>) -> BTreeMap<u64, Decision> {
+    fn talk(all: &mut BTreeMap<u64, InitialMember>) -> BTreeMap<u64, Decision> {
         let mut decisions = BTreeMap::new();
         for _ in 0..4 {
             for id in all.keys().copied().collect::<Vec<_>>() {
-                if all[&id].founded {
+                if all[&id].bootstrapped {
                     continue;
                 }
                 let replies = all[&id].others().map(|(other, _)| {
-                    let silent = || FounderReply::Nothing("does not answer".into());
+                    let silent = || BootstrapReply::Nothing("does not answer".into());
                     (other, all.get(&other).map_or_else(silent, reply_of))
                 });
                 let replies = replies.collect();
@@ -233,8 +239,8 @@ mod tests {
     #[test]
     fn all_founders_found_the_same_cluster_and_no_later_founding_does() {
         let ids = [0, 10].map(|more| {
-            let mut all = (1..=3).map(|id| (id, founder(id, id + more, 3))).collect();
-            assert!(talk(&mut all).values().all(|decision| *decision == Decision::Founded));
+            let mut all = (1..=3).map(|id| (id, member(id, id + more, 3))).collect();
+            assert!(talk(&mut all).values().all(|decision| *decision == Decision::Bootstrapped));
             let ids: BTreeSet<u128> = all.values().map(|it| it.place().cluster).collect();
             assert_eq!(ids.len(), 1);
             ids
@@ -244,26 +250,27 @@ mod tests {
 
     #[test]
     fn a_founder_waits_for_all_and_names_the_missing_ones() {
-        let mut all = BTreeMap::from([(1, founder(1, 1, 3)), (2, founder(2, 2, 3))]);
+        let mut all = BTreeMap::from([(1, member(1, 1, 3)), (2, member(2, 2, 3))]);
         waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not answer");
-        all.insert(3, founder(3, 3, 2));
+        all.insert(3, member(3, 3, 2));
         waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 has another list of members: 1=http");
-        all.insert(3, Founder { name: "b".into(), ..founder(3, 3, 3) });
+        all.insert(3, InitialMember { name: "b".into(), ..member(3, 3, 3) });
         waits_for(&talk(&mut all)[&2], "names the cluster \"b\", and this one \"\"");
         let restored = Source { backup: "x".into(), revision: 7, first: 9, settled: false };
-        all.insert(3, Founder { restored: Some(restored), ..founder(3, 3, 3) });
+        all.insert(3, InitialMember { restored: Some(restored), ..member(3, 3, 3) });
         waits_for(&talk(&mut all)[&2], "has restored a backup of revision 7, and this one nothing");
-        all.insert(3, founder(3, 3, 3));
-        assert_eq!(talk(&mut all)[&3], Decision::Founded);
+        all.insert(3, member(3, 3, 3));
+        assert_eq!(talk(&mut all)[&3], Decision::Bootstrapped);
     }
 
     #[test]
     fn an_empty_folder_founds_nothing_beside_a_cluster() {
-        let mut all: BTreeMap<u64, Founder> = (1..=3).map(|id| (id, founder(id, id, 3))).collect();
+        let mut all: BTreeMap<u64, InitialMember> =
+            (1..=3).map(|id| (id, member(id, id, 3))).collect();
         talk(&mut all);
         // Two of three come back without their volumes.
-        all.insert(1, founder(1, 11, 3));
-        all.insert(2, founder(2, 12, 3));
+        all.insert(1, member(1, 11, 3));
+        all.insert(2, member(2, 12, 3));
         let decisions = talk(&mut all);
         let there = Decision::Elsewhere("node 3 at http://n3:1".into());
         assert_eq!((&decisions[&1], &decisions[&2]), (&there, &there));
@@ -271,32 +278,32 @@ mod tests {
         all.remove(&3);
         waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not answer");
         // A node of version 0.1.0 does not know foundings, but it has data.
-        let replies = BTreeMap::from([(2, FounderReply::Data), (3, reply_of(&founder(3, 3, 3)))]);
+        let replies = BTreeMap::from([(2, BootstrapReply::Data), (3, reply_of(&member(3, 3, 3)))]);
         let elsewhere = Decision::Elsewhere("node 2 at http://n2:1".into());
-        assert_eq!(founder(1, 1, 3).decide(&replies), elsewhere);
+        assert_eq!(member(1, 1, 3).decide(&replies), elsewhere);
     }
 
     #[test]
     fn a_founder_that_was_left_out_joins_later() {
-        let mut all = BTreeMap::from([(1, founder(1, 1, 3)), (2, founder(2, 2, 3))]);
+        let mut all = BTreeMap::from([(1, member(1, 1, 3)), (2, member(2, 2, 3))]);
         talk(&mut all);
         let first = all.get_mut(&1).expect("it is there");
         assert!(first.leave_out(&[4].into()).is_err(), "no member");
         assert!(first.leave_out(&[1].into()).is_err(), "itself");
         assert!(first.leave_out(&[2, 3].into()).is_err(), "one of three is no majority");
         first.leave_out(&[3].into()).expect("two of three are");
-        assert!(talk(&mut all).values().all(|decision| *decision == Decision::Founded));
+        assert!(talk(&mut all).values().all(|decision| *decision == Decision::Bootstrapped));
         assert_eq!(all[&1].place().cluster, all[&2].place().cluster);
-        all.insert(3, founder(3, 3, 3));
+        all.insert(3, member(3, 3, 3));
         assert_eq!(talk(&mut all)[&3], Decision::Join);
     }
 
     #[test]
     fn a_restored_cluster_begins_after_all_that_its_founders_ask_for() {
         let source = |first| Source { backup: "x".into(), revision: 7, first, settled: false };
-        let restored = |id| Founder { restored: Some(source(100 + id)), ..founder(id, id, 3) };
+        let restored = |id| InitialMember { restored: Some(source(100 + id)), ..member(id, id, 3) };
         let mut all = (1..=3).map(|id| (id, restored(id))).collect();
-        assert!(talk(&mut all).values().all(|decision| *decision == Decision::Founded));
+        assert!(talk(&mut all).values().all(|decision| *decision == Decision::Bootstrapped));
         let firsts: Vec<u64> =
             all.values().flat_map(|it| &it.restored).map(|it| it.first).collect();
         assert_eq!(firsts, [103; 3]);
@@ -317,9 +324,9 @@ mod tests {
             };
             let count = 3;
             let mut newest = count;
-            let mut all: BTreeMap<u64, Founder> =
-                (1..=count).map(|id| (id, founder(id, id, count))).collect();
-            let mut asking: BTreeMap<u64, BTreeMap<u64, FounderReply>> = BTreeMap::new();
+            let mut all: BTreeMap<u64, InitialMember> =
+                (1..=count).map(|id| (id, member(id, id, count))).collect();
+            let mut asking: BTreeMap<u64, BTreeMap<u64, BootstrapReply>> = BTreeMap::new();
             // Clusters that could accept writes at some time.
             let mut served = BTreeSet::new();
             for _ in 0..60 {
@@ -329,24 +336,24 @@ mod tests {
                         // A process that restarts keeps its folder and the notes in it.
                         asking.remove(&id);
                         let old = &all[&id];
-                        if !old.founded {
+                        if !old.bootstrapped {
                             let without = old.without.clone();
                             all.insert(
                                 id,
-                                Founder { without, ..founder(id, old.incarnation, count) },
+                                InitialMember { without, ..member(id, old.incarnation, count) },
                             );
                         }
                     }
                     1 if below(3) == 0 => {
                         newest += 1;
                         asking.remove(&id);
-                        all.insert(id, founder(id, newest, count));
+                        all.insert(id, member(id, newest, count));
                     }
-                    2 if below(3) == 0 && !all[&id].founded => {
+                    2 if below(3) == 0 && !all[&id].bootstrapped => {
                         let other = 1 + below(count);
                         let _ = all.get_mut(&id).map(|it| it.leave_out(&[other].into()));
                     }
-                    _ if all[&id].founded => {}
+                    _ if all[&id].bootstrapped => {}
                     _ => {
                         let replies = asking.entry(id).or_default();
                         let mut others = all[&id].others().map(|(other, _)| other);
@@ -357,11 +364,11 @@ mod tests {
                         drop(others);
                         let replies = asking.remove(&id).unwrap_or_default();
                         let mut next = all[&id].clone();
-                        let founds = next.decide(&replies) == Decision::Founded;
-                        late += u32::from(founds && all.values().any(|it| it.founded));
+                        let founds = next.decide(&replies) == Decision::Bootstrapped;
+                        late += u32::from(founds && all.values().any(|it| it.bootstrapped));
                         foundings += u32::from(founds);
                         all.insert(id, next);
-                        let held = all.values().filter(|it| it.founded);
+                        let held = all.values().filter(|it| it.bootstrapped);
                         let held: Vec<u128> = held.map(|it| it.place().cluster).collect();
                         let holders = |cluster| held.iter().filter(|it| **it == cluster).count();
                         served.extend(held.iter().filter(|it| 2 * holders(**it) > all.len()));

@@ -15,7 +15,7 @@ use store::disk::{LinuxDisk, beside};
 
 /// The bootstrap state of one initial member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founder {
+pub struct InitialMember {
     pub id: u64,
     /// The incarnation of its data directory.
     #[serde(rename = "life")]
@@ -32,7 +32,8 @@ pub struct Founder {
     /// The backup that its data comes from, if any.
     pub restored: Option<Source>,
     /// Bootstrap is complete, so this state is final.
-    pub founded: bool,
+    #[serde(rename = "founded")]
+    pub bootstrapped: bool,
 }
 
 /// A restored backup, and the earliest revision at which the new cluster may begin.
@@ -55,7 +56,7 @@ pub(crate) fn note(config: &Config, name: &str) -> PathBuf {
     beside(&config.storage.db, name)
 }
 
-impl Founder {
+impl InitialMember {
     /// Reads the marker file. Returns `None` if this node has not started a bootstrap.
     pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
         let path = note(config, "founder");
@@ -95,7 +96,7 @@ impl Founder {
     /// If bootstrap is not complete.
     #[must_use]
     pub fn place(&self) -> Joined {
-        assert!(self.founded, "the id of a cluster names all of its founders");
+        assert!(self.bootstrapped, "the id of a cluster names all of its founders");
         let mut hash = xxhash_rust::xxh3::Xxh3::new();
         let mut add = |bytes: &[u8]| {
             hash.update(&(bytes.len() as u64).to_le_bytes());

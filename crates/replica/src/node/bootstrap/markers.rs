@@ -8,7 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::initial_member::Founder;
+use super::initial_member::InitialMember;
 use super::join::Joined;
 use settings::Config;
 use store::db::discard;
@@ -20,8 +20,8 @@ const NAMES: [&str; 5] = ["started", "claimed", "joined", "founder", "replaced"]
 
 /// The cluster that this node has joined or bootstrapped with others.
 pub(crate) fn place(config: &Config) -> Result<Option<Joined>, StoreError> {
-    let founded = Founder::load(config)?.filter(|founder| founder.founded);
-    Ok(Joined::load(config)?.or_else(|| founded.map(|founder| founder.place())))
+    let bootstrapped = InitialMember::load(config)?.filter(|member| member.bootstrapped);
+    Ok(Joined::load(config)?.or_else(|| bootstrapped.map(|member| member.place())))
 }
 
 /// The name and the path of each marker beside `db` that does not match its checksum.

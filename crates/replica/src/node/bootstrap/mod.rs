@@ -25,12 +25,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-pub use agree::FounderReply;
-pub use initial_member::{Founder, Source};
+pub use agree::BootstrapReply;
+pub use initial_member::{InitialMember, Source};
 pub(super) use restored::settle_files;
 
 use super::random::chance;
-use crate::peers::{Asked, FounderAsker};
+use crate::peers::{Asked, BootstrapClient};
 use initial_member::note;
 use join::{JoinError, JoinRequest, Joined, ask};
 use settings::Config;
@@ -69,7 +69,7 @@ pub enum Need {
     Nothing,
     Join,
     /// Bootstrap a cluster with other nodes.
-    Found(Box<Founder>),
+    Found(Box<InitialMember>),
     /// Bootstrap a single-node cluster.
     Alone {
         /// Other nodes can reach this one, so first wait to see whether they address it as a
@@ -89,7 +89,7 @@ pub struct Waiting {
 #[derive(Debug, Default)]
 struct WaitingState {
     id: u64,
-    founder: Option<Founder>,
+    member: Option<InitialMember>,
     /// Members that an operator has excluded. Takes effect in the next round.
     left_out: BTreeSet<u64>,
     why: String,
@@ -108,9 +108,9 @@ impl Waiting {
         match need {
             Need::Nothing | Need::Alone { listens: false } => {}
             Need::Join => waiting.say(asks_to_join(&config.cluster.join_urls())),
-            Need::Found(founder) => {
-                waiting.publish(founder, config)?;
-                let others: Vec<_> = founder.others().map(|(id, _)| founder.named(id)).collect();
+            Need::Found(member) => {
+                waiting.publish(member, config)?;
+                let others: Vec<_> = member.others().map(|(id, _)| member.named(id)).collect();
                 waiting.say(if others.is_empty() {
                     "it founds a cluster of one node".into()
                 } else {
@@ -145,25 +145,25 @@ impl Waiting {
 
     /// This node's bootstrap state, if it is bootstrapping with other nodes.
     #[must_use]
-    pub fn founder(&self) -> Option<Founder> {
-        self.state().founder.clone()
+    pub fn founder(&self) -> Option<InitialMember> {
+        self.state().member.clone()
     }
 
     /// Publishes the bootstrap state. It is made durable first, because the other members rely on
     /// it.
-    fn publish(&self, founder: &mut Founder, config: &Config) -> Result<(), StoreError> {
+    fn publish(&self, member: &mut InitialMember, config: &Config) -> Result<(), StoreError> {
         let left_out = {
             let mut state = self.state();
-            state.decided = founder.founded;
+            state.decided = member.bootstrapped;
             state.left_out.clone()
         };
-        if !founder.founded {
+        if !member.bootstrapped {
             // The request was checked when it arrived, and the list has not changed since.
-            let _ = founder.leave_out(&left_out);
+            let _ = member.leave_out(&left_out);
         }
-        if self.founder().as_ref() != Some(founder) {
-            founder.save(config)?;
-            self.state().founder = Some(founder.clone());
+        if self.founder().as_ref() != Some(member) {
+            member.save(config)?;
+            self.state().member = Some(member.clone());
         }
         Ok(())
     }
@@ -184,33 +184,33 @@ impl Waiting {
     /// members.
     pub fn leave_out(&self, ids: &BTreeSet<u64>) -> Result<Vec<u64>, String> {
         let mut state = self.state();
-        let Some(mut founder) = state.founder.clone() else {
+        let Some(mut member) = state.member.clone() else {
             return Err("this node does not found a cluster with others".into());
         };
         if state.decided {
             return Err("the cluster is founded".into());
         }
-        founder.leave_out(&state.left_out.union(ids).copied().collect())?;
-        state.left_out.clone_from(&founder.without);
-        Ok(founder.without.into_iter().collect())
+        member.leave_out(&state.left_out.union(ids).copied().collect())?;
+        state.left_out.clone_from(&member.without);
+        Ok(member.without.into_iter().collect())
     }
 }
 
 /// Chooses the startup action from the files and the settings.
 pub fn need(config: &Config) -> Result<Need, NoPlace> {
     let cluster = &config.cluster;
-    let (noted, joined) = (Founder::load(config)?, Joined::load(config)?.is_some());
-    let founded = noted.as_ref().is_some_and(|founder| founder.founded);
+    let (noted, joined) = (InitialMember::load(config)?, Joined::load(config)?.is_some());
+    let bootstrapped = noted.as_ref().is_some_and(|member| member.bootstrapped);
     if has_data(config)? {
         return match noted {
             // A node that was excluded from the bootstrap may have joined since.
-            Some(founder) if !founded && !joined => restored::need(config, founder),
+            Some(member) if !bootstrapped && !joined => restored::need(config, member),
             Some(_) | None => Ok(Need::Nothing),
         };
     }
     // A node that ran before has voted and acknowledged entries, and lost that with its files.
     let was_started = read_note(&LinuxDisk::new(None), &note(config, "started"))?.is_some();
-    if (joined || founded) && !was_started {
+    if (joined || bootstrapped) && !was_started {
         return Ok(Need::Nothing);
     }
     if !cluster.join.is_empty() {
@@ -220,15 +220,15 @@ pub fn need(config: &Config) -> Result<Need, NoPlace> {
         return Ok(Need::Data(lost(config)));
     }
     if !cluster.peers.is_empty() {
-        let mut founder = Founder::new(config);
+        let mut member = InitialMember::new(config);
         if let Some(noted) = noted {
-            founder.incarnation = noted.incarnation;
+            member.incarnation = noted.incarnation;
             // The others may have bootstrapped with the state that this node published earlier.
-            founder.without = noted.without;
-            founder.without.retain(|id| founder.members.contains_key(id));
+            member.without = noted.without;
+            member.without.retain(|id| member.members.contains_key(id));
         }
-        founder.incarnations = BTreeMap::from([(founder.id, founder.incarnation)]);
-        return Ok(Need::Found(Box::new(founder)));
+        member.incarnations = BTreeMap::from([(member.id, member.incarnation)]);
+        return Ok(Need::Found(Box::new(member)));
     }
     Ok(Need::Alone { listens: config.is_networked() })
 }
@@ -289,7 +289,7 @@ pub async fn settle(need: Need, config: &Config, waiting: &Waiting) -> Result<()
     match need {
         Need::Nothing => Ok(()),
         Need::Join => join(config, config.cluster.join_urls(), waiting).await,
-        Need::Found(founder) => found(*founder, config, waiting).await,
+        Need::Found(member) => bootstrap(*member, config, waiting).await,
         Need::Alone { listens } => {
             if listens {
                 wait_for_claims(config, waiting).await?;
@@ -351,29 +351,34 @@ async fn wait_for_claims(config: &Config, waiting: &Waiting) -> Result<(), NoPla
     Ok(())
 }
 
-fn reply_of(asked: Asked<Founder>) -> FounderReply {
+fn reply_of(asked: Asked<InitialMember>) -> BootstrapReply {
     match asked {
-        Asked::Nothing(why) => FounderReply::Nothing(why),
-        Asked::Told(founder) => FounderReply::Founder(Box::new(founder)),
-        Asked::Serves => FounderReply::Data,
+        Asked::Nothing(why) => BootstrapReply::Nothing(why),
+        Asked::Told(member) => BootstrapReply::InitialMember(Box::new(member)),
+        Asked::Serves => BootstrapReply::Data,
     }
 }
 
 /// Bootstraps a cluster with the other initial members.
-async fn found(mut founder: Founder, config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
+async fn bootstrap(
+    mut member: InitialMember,
+    config: &Config,
+    waiting: &Waiting,
+) -> Result<(), NoPlace> {
     let had_data = has_data(config)?;
-    let asker = FounderAsker::new(config).map_err(|error| NoPlace::Settings(error.to_string()))?;
+    let client =
+        BootstrapClient::new(config).map_err(|error| NoPlace::Settings(error.to_string()))?;
     loop {
-        waiting.publish(&mut founder, config)?;
+        waiting.publish(&mut member, config)?;
         let mut asked = JoinSet::new();
-        for (id, url) in founder.others() {
-            let (asker, url) = (asker.clone(), url.clone());
-            asked.spawn(async move { (id, reply_of(asker.ask(&url).await)) });
+        for (id, url) in member.others() {
+            let (client, url) = (client.clone(), url.clone());
+            asked.spawn(async move { (id, reply_of(client.ask(&url).await)) });
         }
-        let decision = founder.decide(&asked.join_all().await.into_iter().collect());
+        let decision = member.decide(&asked.join_all().await.into_iter().collect());
         let pause = match decision {
-            Decision::Founded => {
-                waiting.publish(&mut founder, config)?;
+            Decision::Bootstrapped => {
+                waiting.publish(&mut member, config)?;
                 return Ok(());
             }
             Decision::Join if had_data => {
@@ -384,7 +389,7 @@ async fn found(mut founder: Founder, config: &Config, waiting: &Waiting) -> Resu
                 LONG_PAUSE
             }
             Decision::Join => {
-                let urls = founder.others().map(|(_, url)| url.clone()).collect();
+                let urls = member.others().map(|(_, url)| url.clone()).collect();
                 match join(config, urls, waiting).await {
                     // This node has joined before, with another data directory.
                     Err(NoPlace::Refused(why)) => waiting.say(format!("{why}. {}", lost(config))),

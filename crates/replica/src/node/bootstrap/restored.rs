@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use super::{Founder, Need, NoPlace};
+use super::{InitialMember, Need, NoPlace};
 use crate::node::offline::import::DraftFiles;
 use crate::node::offline::restore::{Beginning, make_log, rebase};
 use crate::node::open::OpenOptions;
@@ -21,7 +21,7 @@ use store::{Db, Disk, Identity, StoreError};
 const DRAFT: &str = "restoring";
 
 /// Decides what a restored node needs before it can start.
-pub(super) fn need(config: &Config, mut founder: Founder) -> Result<Need, NoPlace> {
+pub(super) fn need(config: &Config, mut member: InitialMember) -> Result<Need, NoPlace> {
     let settings = |why: &str| Err(NoPlace::Settings(why.to_owned()));
     let cluster = &config.cluster;
     if !cluster.join.is_empty() {
@@ -36,37 +36,37 @@ pub(super) fn need(config: &Config, mut founder: Founder) -> Result<Need, NoPlac
              taken from: remove cluster.id; the new one is logged when it is founded",
         );
     }
-    let given = std::mem::take(&mut founder.members);
-    founder.members = config.members();
+    let given = std::mem::take(&mut member.members);
+    member.members = config.members();
     if !given.is_empty() {
-        if !cluster.peers.is_empty() && given != founder.members {
-            let (given, listed) = (super::agree::listed(&given), founder.list());
+        if !cluster.peers.is_empty() && given != member.members {
+            let (given, listed) = (super::agree::listed(&given), member.list());
             return settings(&format!(
                 "the backup was restored for the members {given}, and the settings name {listed}: \
                  make them equal, or restore it again"
             ));
         }
-        founder.members = given;
+        member.members = given;
     }
-    if founder.members.len() > 1 {
-        founder.name.clone_from(&cluster.name);
-        return Ok(Need::Found(Box::new(founder)));
+    if member.members.len() > 1 {
+        member.name.clone_from(&cluster.name);
+        return Ok(Need::Found(Box::new(member)));
     }
     Ok(Need::Alone { listens: config.is_networked() && cluster.peers.is_empty() })
 }
 
 /// Rewrites a restored node's files for its new cluster, unless that is already done.
 pub(crate) fn settle_files(disk: &Arc<dyn Disk>, config: &Config) -> Result<(), StoreError> {
-    let Some(mut founder) = Founder::load(config)? else { return Ok(()) };
-    let Some(source) = &mut founder.restored else { return Ok(()) };
-    if !founder.founded || source.settled {
+    let Some(mut member) = InitialMember::load(config)? else { return Ok(()) };
+    let Some(source) = &mut member.restored else { return Ok(()) };
+    if !member.bootstrapped || source.settled {
         return Ok(());
     }
     source.settled = true;
     let index = raft::types::Index(source.first);
-    let mut place = founder.place();
+    let mut place = member.place();
     // This database names the members, so no leader has to add this node.
-    place.membership.incarnations.insert(NodeId(founder.id), founder.incarnation);
+    place.membership.incarnations.insert(NodeId(member.id), member.incarnation);
     let OpenOptions { db, mut log, .. } = open_options(config)?;
     let identity = Identity {
         cluster: place.cluster,
@@ -92,5 +92,5 @@ pub(crate) fn settle_files(disk: &Arc<dyn Disk>, config: &Config) -> Result<(), 
         }
     }
     files.publish_log(&**disk)?;
-    founder.save(config)
+    member.save(config)
 }

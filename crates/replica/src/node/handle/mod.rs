@@ -28,7 +28,7 @@ pub use members::RelayError;
 pub use reads::{Consistency, ReadError};
 pub use writes::{FORWARDED_MAX, WriteError};
 
-use super::bootstrap::Founder;
+use super::bootstrap::InitialMember;
 use super::core::Unavailable;
 use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
@@ -71,7 +71,7 @@ pub(super) struct Shared {
     pub(super) peers: Peers,
     pub(super) foreign_clusters: Arc<ForeignClusters>,
     /// The final bootstrap state, served to initial members that start late.
-    pub(super) founder: Option<Founder>,
+    pub(super) initial_member: Option<InitialMember>,
     /// Becomes `true` when the node begins to shut down.
     pub(super) draining: watch::Sender<bool>,
     /// Becomes `true` when client streams must end.
@@ -134,8 +134,8 @@ impl Handle {
 
     /// The state that the initial members agreed on at bootstrap.
     #[must_use]
-    pub fn founder(&self) -> Option<Founder> {
-        self.shared.founder.clone()
+    pub fn founder(&self) -> Option<InitialMember> {
+        self.shared.initial_member.clone()
     }
 
     /// The request that uses this handle, for log lines that are written after it.

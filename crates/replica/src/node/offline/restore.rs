@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use super::import::{DraftFiles, ImportError, claim};
 use crate::node::backup::{BackupError, BackupReader, Description};
-use crate::node::bootstrap::initial_member::{Founder, Source};
+use crate::node::bootstrap::initial_member::{InitialMember, Source};
 use crate::node::bootstrap::join::Joined;
 use crate::node::clock::wall_ms;
 use crate::node::open::OpenOptions;
@@ -120,7 +120,7 @@ pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored,
     make_log(&disk, log, &beginning)?;
     // The marker file must exist before the data. Without it, the data would look like that of a
     // running cluster.
-    founder(config, reader.description(), &beginning).save(config)?;
+    initial_member(config, reader.description(), &beginning).save(config)?;
     files.publish(&*disk)?;
     Ok(Restored {
         keys,
@@ -146,21 +146,21 @@ pub fn verify(
 }
 
 /// The bootstrap state for the node's first start.
-fn founder(config: &Config, old: &Description, beginning: &Beginning) -> Founder {
+fn initial_member(config: &Config, old: &Description, beginning: &Beginning) -> InitialMember {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     hash.update(&old.cluster.to_le_bytes());
     hash.update(&old.digest.to_le_bytes());
     hash.update(&old.chain.to_le_bytes());
     hash.update(&old.applied.index.0.to_le_bytes());
-    let mut founder = Founder::new(config);
-    founder.incarnation = beginning.identity.incarnation;
+    let mut initial_member = InitialMember::new(config);
+    initial_member.incarnation = beginning.identity.incarnation;
     if config.cluster.peers.is_empty() {
-        founder.members.clear(); // the settings of the first start may name them
+        initial_member.members.clear(); // the settings of the first start may name them
     }
     let (backup, revision) = (format!("{:032x}", hash.digest128()), old.revision);
-    founder.restored =
+    initial_member.restored =
         Some(Source { backup, revision, first: beginning.base.index.0, settled: false });
-    founder
+    initial_member
 }
 
 impl Beginning {

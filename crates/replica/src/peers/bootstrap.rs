@@ -8,14 +8,14 @@ use serde::de::DeserializeOwned;
 use super::Dialer;
 use settings::Config;
 
-const FOUNDER_ROUTE: &str = "/v1/raft/founder";
+const BOOTSTRAP_ROUTE: &str = "/v1/raft/founder";
 /// Request timeout. The caller retries.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// A header that only nodes with a cluster send.
 const NODE: &str = "mmapd-node";
 
 #[derive(Clone, Debug)]
-pub struct FounderAsker(Dialer);
+pub struct BootstrapClient(Dialer);
 
 /// The result of polling an initial member.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub enum Asked<T> {
     Serves,
 }
 
-impl FounderAsker {
+impl BootstrapClient {
     /// Uses the credentials of this node.
     ///
     /// # Errors
@@ -41,7 +41,7 @@ impl FounderAsker {
     pub async fn ask<T: DeserializeOwned>(&self, url: &str) -> Asked<T> {
         // The host name may have resolved to another node before.
         self.0.forget_connections();
-        let request = self.0.request(Method::GET, format!("{url}{FOUNDER_ROUTE}"));
+        let request = self.0.request(Method::GET, format!("{url}{BOOTSTRAP_ROUTE}"));
         let response = match request.timeout(TIMEOUT).send().await {
             Ok(response) => response,
             Err(error) if error.is_connect() || error.is_timeout() => {
