@@ -82,7 +82,9 @@ use watch::Changes;
 
 /// The previous names of [`bootstrap`].
 pub mod founding {
-    pub use super::bootstrap::{InitialMember as Founder, *};
+    pub use super::bootstrap::{
+        InitialMember as Founder, StartupAction as Need, startup_action as need, *,
+    };
 }
 
 /// Tasks that may wait for a step.

@@ -64,7 +64,7 @@ pub enum NoPlace {
 
 /// What a node must do before it can start.
 #[derive(Debug)]
-pub enum Need {
+pub enum StartupAction {
     /// The node already belongs to a cluster.
     Nothing,
     Join,
@@ -102,13 +102,13 @@ struct WaitingState {
 impl Waiting {
     /// Publishes the initial state, so that even the first request gets a reason for the wait and
     /// can exclude members.
-    pub fn begin(need: &mut Need, config: &Config) -> Result<Self, NoPlace> {
+    pub fn begin(action: &mut StartupAction, config: &Config) -> Result<Self, NoPlace> {
         let state = WaitingState { id: config.node.id, ..WaitingState::default() };
         let waiting = Self { state: Mutex::new(state) };
-        match need {
-            Need::Nothing | Need::Alone { listens: false } => {}
-            Need::Join => waiting.say(asks_to_join(&config.cluster.join_urls())),
-            Need::Found(member) => {
+        match action {
+            StartupAction::Nothing | StartupAction::Alone { listens: false } => {}
+            StartupAction::Join => waiting.say(asks_to_join(&config.cluster.join_urls())),
+            StartupAction::Found(member) => {
                 waiting.publish(member, config)?;
                 let others: Vec<_> = member.others().map(|(id, _)| member.named(id)).collect();
                 waiting.say(if others.is_empty() {
@@ -117,10 +117,10 @@ impl Waiting {
                     format!("it asks the other founders: {}", others.join("; "))
                 });
             }
-            Need::Alone { listens: true } => waiting.say(
+            StartupAction::Alone { listens: true } => waiting.say(
                 "it waits to see whether other nodes take it for a member of their cluster".into(),
             ),
-            Need::Data(why) => waiting.say(why.clone()),
+            StartupAction::Data(why) => waiting.say(why.clone()),
         }
         Ok(waiting)
     }
@@ -197,27 +197,27 @@ impl Waiting {
 }
 
 /// Chooses the startup action from the files and the settings.
-pub fn need(config: &Config) -> Result<Need, NoPlace> {
+pub fn startup_action(config: &Config) -> Result<StartupAction, NoPlace> {
     let cluster = &config.cluster;
     let (noted, joined) = (InitialMember::load(config)?, Joined::load(config)?.is_some());
     let bootstrapped = noted.as_ref().is_some_and(|member| member.bootstrapped);
     if has_data(config)? {
         return match noted {
             // A node that was excluded from the bootstrap may have joined since.
-            Some(member) if !bootstrapped && !joined => restored::need(config, member),
-            Some(_) | None => Ok(Need::Nothing),
+            Some(member) if !bootstrapped && !joined => restored::startup_action(config, member),
+            Some(_) | None => Ok(StartupAction::Nothing),
         };
     }
     // A node that ran before has voted and acknowledged entries, and lost that with its files.
     let was_started = read_note(&LinuxDisk::new(None), &note(config, "started"))?.is_some();
     if (joined || bootstrapped) && !was_started {
-        return Ok(Need::Nothing);
+        return Ok(StartupAction::Nothing);
     }
     if !cluster.join.is_empty() {
-        return Ok(Need::Join);
+        return Ok(StartupAction::Join);
     }
     if !cluster.id.is_empty() || was_started {
-        return Ok(Need::Data(lost(config)));
+        return Ok(StartupAction::Data(lost(config)));
     }
     if !cluster.peers.is_empty() {
         let mut member = InitialMember::new(config);
@@ -228,9 +228,9 @@ pub fn need(config: &Config) -> Result<Need, NoPlace> {
             member.without.retain(|id| member.members.contains_key(id));
         }
         member.incarnations = BTreeMap::from([(member.id, member.incarnation)]);
-        return Ok(Need::Found(Box::new(member)));
+        return Ok(StartupAction::Found(Box::new(member)));
     }
-    Ok(Need::Alone { listens: config.is_networked() })
+    Ok(StartupAction::Alone { listens: config.is_networked() })
 }
 
 /// Tells the operator what to do about an empty directory of a node that has a cluster. What helps
@@ -285,12 +285,16 @@ pub(super) fn note_start(config: &Config) -> Result<(), StoreError> {
 }
 
 /// Performs the startup action. The node may start when this returns.
-pub async fn settle(need: Need, config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
-    match need {
-        Need::Nothing => Ok(()),
-        Need::Join => join(config, config.cluster.join_urls(), waiting).await,
-        Need::Found(member) => bootstrap(*member, config, waiting).await,
-        Need::Alone { listens } => {
+pub async fn settle(
+    action: StartupAction,
+    config: &Config,
+    waiting: &Waiting,
+) -> Result<(), NoPlace> {
+    match action {
+        StartupAction::Nothing => Ok(()),
+        StartupAction::Join => join(config, config.cluster.join_urls(), waiting).await,
+        StartupAction::Found(member) => bootstrap(*member, config, waiting).await,
+        StartupAction::Alone { listens } => {
             if listens {
                 wait_for_claims(config, waiting).await?;
             }
@@ -298,7 +302,7 @@ pub async fn settle(need: Need, config: &Config, waiting: &Waiting) -> Result<()
             discard(&LinuxDisk::new(None), &note(config, "founder"))?;
             Ok(())
         }
-        Need::Data(_) => until_data(config).await,
+        StartupAction::Data(_) => until_data(config).await,
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use super::{InitialMember, Need, NoPlace};
+use super::{InitialMember, NoPlace, StartupAction};
 use crate::node::offline::import::DraftFiles;
 use crate::node::offline::restore::{Beginning, make_log, rebase};
 use crate::node::open::OpenOptions;
@@ -21,7 +21,10 @@ use store::{Db, Disk, Identity, StoreError};
 const DRAFT: &str = "restoring";
 
 /// Decides what a restored node needs before it can start.
-pub(super) fn need(config: &Config, mut member: InitialMember) -> Result<Need, NoPlace> {
+pub(super) fn startup_action(
+    config: &Config,
+    mut member: InitialMember,
+) -> Result<StartupAction, NoPlace> {
     let settings = |why: &str| Err(NoPlace::Settings(why.to_owned()));
     let cluster = &config.cluster;
     if !cluster.join.is_empty() {
@@ -50,9 +53,9 @@ pub(super) fn need(config: &Config, mut member: InitialMember) -> Result<Need, N
     }
     if member.members.len() > 1 {
         member.name.clone_from(&cluster.name);
-        return Ok(Need::Found(Box::new(member)));
+        return Ok(StartupAction::Found(Box::new(member)));
     }
-    Ok(Need::Alone { listens: config.is_networked() && cluster.peers.is_empty() })
+    Ok(StartupAction::Alone { listens: config.is_networked() && cluster.peers.is_empty() })
 }
 
 /// Rewrites a restored node's files for its new cluster, unless that is already done.
