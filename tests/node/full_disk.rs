@@ -74,20 +74,20 @@ fn writes_wait_for_room_in_the_log() {
     let value = "x".repeat(3000);
     let mut puts = vec![lab.put(1, "k", &value)];
     while lab.is_written(*puts.last().unwrap()) {
-        assert!(!lab.nodes[&1].core.log_waits_for_room());
+        assert!(!lab.nodes[&1].core.log_waits_for_space());
         puts.push(lab.put(1, "k", &value));
         assert!(puts.len() < 50, "a segment has room for four");
     }
-    assert!(puts.len() > 2 && lab.nodes[&1].core.log_waits_for_room());
+    assert!(puts.len() > 2 && lab.nodes[&1].core.log_waits_for_space());
     assert_eq!(lab.nodes[&1].count.spares, 1, "it does not ask for a spare segment at each write");
     let waiting = *puts.last().unwrap();
     lab.tick(1, 60);
-    assert!(!lab.is_written(waiting) && lab.nodes[&1].core.log_waits_for_room());
+    assert!(!lab.is_written(waiting) && lab.nodes[&1].core.log_waits_for_space());
     disk.limit(None);
     lab.tick(1, 1);
     assert!(!lab.is_written(waiting), "it does not try all the time");
     lab.tick(1, 45);
-    assert!(lab.is_written(waiting) && !lab.nodes[&1].core.log_waits_for_room());
+    assert!(lab.is_written(waiting) && !lab.nodes[&1].core.log_waits_for_space());
     lab.tick(1, 200);
     lab.put(1, "k", "v");
     assert_eq!(lab.nodes[&1].count.spares, 1, "too soon after it found no room");

@@ -19,7 +19,7 @@ const OVERHEAD: usize = 64;
 /// history is reread only past the cached keys or for another view.
 #[derive(Clone, Debug)]
 pub struct ChangedKeys {
-    room: usize,
+    max_bytes: usize,
     /// The view's applied index and the past revision that the cache is valid for.
     of: Option<(Index, u64)>,
     keys: BTreeSet<Bytes>,
@@ -34,10 +34,10 @@ impl Default for ChangedKeys {
 }
 
 impl ChangedKeys {
-    /// Limits the cache to about `room` bytes.
+    /// Limits the cache to about `max_bytes` bytes.
     #[must_use]
-    pub fn with_room(room: usize) -> Self {
-        Self { room, of: None, keys: BTreeSet::new(), has_more: false }
+    pub fn with_room(max_bytes: usize) -> Self {
+        Self { max_bytes, of: None, keys: BTreeSet::new(), has_more: false }
     }
 
     /// The known keys of a range, in its direction.
@@ -102,7 +102,7 @@ impl ChangedKeys {
             }
             self.keys.insert(Bytes::copy_from_slice(event.key));
             bytes += event.key.len() + OVERHEAD;
-            while bytes > self.room && self.keys.len() > 1 {
+            while bytes > self.max_bytes && self.keys.len() > 1 {
                 let last = if range.reverse { self.keys.pop_first() } else { self.keys.pop_last() };
                 bytes -= last.map_or(0, |last| last.len() + OVERHEAD);
                 self.has_more = true;

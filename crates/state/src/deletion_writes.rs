@@ -25,7 +25,7 @@ impl State<'_, '_> {
         if range.is_empty() {
             return Ok((0, Vec::new()));
         }
-        if self.defers() && !self.has_room_for(range)? {
+        if self.defers() && !self.has_budget_for(range)? {
             return self.delete_later(range, answers);
         }
         let (mut answers, mut deleted, mut before) = (answers, 0, Vec::new());
@@ -51,22 +51,22 @@ impl State<'_, '_> {
     }
 
     /// Whether the budget allows deleting the range immediately. If so, charges for it.
-    fn has_room_for(&mut self, range: &KeyRange) -> Result<bool, StoreError> {
-        let most = self.room.keys as u64;
+    fn has_budget_for(&mut self, range: &KeyRange) -> Result<bool, StoreError> {
+        let most = self.budget.keys as u64;
         if range.only_key().is_none() && self.txn.count(Tree::Kv, range.bounds(), most + 1)? > most
         {
             return Ok(false);
         }
-        let (mut room, mut fits) = (self.room, true);
+        let (mut budget, mut fits) = (self.budget, true);
         self.txn.visit_sizes(Tree::Kv, range.bounds(), |_, len| {
-            fits = room.take(len);
+            fits = budget.take(len);
             fits
         })?;
         if fits {
-            self.room = room;
+            self.budget = budget;
         } else if self.is_bounded() {
             // Otherwise each step of a transaction could repeat this walk.
-            self.room.keys = 0;
+            self.budget.keys = 0;
         }
         Ok(fits)
     }
@@ -176,7 +176,7 @@ impl State<'_, '_> {
     pub(super) fn end(&mut self, id: u64) -> Result<Option<u64>, StoreError> {
         let lease = self.any_lease(id)?.filter(|_| !self.deletions.has_lease(id));
         let Some(lease) = lease else { return Ok(None) };
-        if !self.defers() || self.has_room_for_lease(id)? {
+        if !self.defers() || self.has_budget_for_lease(id)? {
             return self.end_lease(id, usize::MAX);
         }
         if !self.is_bounded() {
@@ -198,21 +198,21 @@ impl State<'_, '_> {
         Ok(Some(deleted))
     }
 
-    fn has_room_for_lease(&mut self, id: u64) -> Result<bool, StoreError> {
-        let (prefix, mut room) = (attached_prefix(id), self.room);
-        for (attached, _) in self.collect_prefix(Tree::Meta, &prefix, room.keys + 1)? {
+    fn has_budget_for_lease(&mut self, id: u64) -> Result<bool, StoreError> {
+        let (prefix, mut budget) = (attached_prefix(id), self.budget);
+        for (attached, _) in self.collect_prefix(Tree::Meta, &prefix, budget.keys + 1)? {
             let key = attached.get(prefix.len()..).unwrap_or_default();
             let len = self.txn.size(Tree::Kv, key)?.unwrap_or(0);
-            if !room.take(len) {
+            if !budget.take(len) {
                 return Ok(false);
             }
         }
-        for _ in self.collect_prefix(Tree::Meta, &lease_locks_prefix(id), room.keys + 1)? {
-            if !room.take(0) {
+        for _ in self.collect_prefix(Tree::Meta, &lease_locks_prefix(id), budget.keys + 1)? {
+            if !budget.take(0) {
                 return Ok(false);
             }
         }
-        self.room = room;
+        self.budget = budget;
         Ok(true)
     }
 
@@ -260,15 +260,15 @@ impl State<'_, '_> {
 
     /// Removes keys of the first range of a deletion. Returns whether none is left.
     fn remove_range(&mut self, nth: usize, range: &KeyRange) -> Result<bool, StoreError> {
-        let (mut room, mut keys, mut fits) = (self.room, Vec::new(), true);
+        let (mut budget, mut keys, mut fits) = (self.budget, Vec::new(), true);
         self.txn.visit_sizes(Tree::Kv, range.bounds(), |key, len| {
-            fits = room.take(len);
+            fits = budget.take(len);
             if fits {
                 keys.push(key.to_vec());
             }
             fits
         })?;
-        self.room = room;
+        self.budget = budget;
         for key in &keys {
             let Some(current) = self.unfiltered(key)? else { continue };
             let place = self.deletions.find(key, &current.record(key)?);
@@ -299,7 +299,7 @@ impl State<'_, '_> {
                 for (stored_key, _) in pairs {
                     let name = stored_key.get(prefix.len()..).unwrap_or_default();
                     let current = if is_key { self.unfiltered(name)? } else { None };
-                    if !self.room.take(current.as_ref().map_or(0, Current::len)) {
+                    if !self.budget.take(current.as_ref().map_or(0, Current::len)) {
                         return Ok(Some(next));
                     }
                     if !is_key {
@@ -328,7 +328,7 @@ impl State<'_, '_> {
             for (attached, _) in attached {
                 let key = attached.get(prefix.len()..).unwrap_or_default();
                 let current = self.unfiltered(key)?.ok_or_else(|| corrupt("key of a lease"))?;
-                if !self.room.take(current.len()) {
+                if !self.budget.take(current.len()) {
                     return Ok(false);
                 }
                 let place = self.deletions.find(key, &current.record(key)?);
@@ -337,7 +337,7 @@ impl State<'_, '_> {
             }
         }
         while !self.collect_prefix(Tree::Meta, &lease_locks_prefix(id), 1)?.is_empty() {
-            if !self.room.take(0) {
+            if !self.budget.take(0) {
                 return Ok(false);
             }
             self.release_claims(id, 1)?;

@@ -1,7 +1,7 @@
 //! Deferred deletions.
 //!
 //! One entry may delete millions of keys, and no other client may wait for that. So an entry
-//! deletes only a few keys at once ([`Room`]). Beyond that it records which range or which lease
+//! deletes only a few keys at once ([`DeleteBudget`]). Beyond that it records which range or which lease
 //! it deletes. For every reader the keys are gone from then on (`deletion_reads.rs`). The next
 //! sweeps remove them in pieces, and an entry that needs such a key earlier removes it first
 //! (`deletion_writes.rs`).
@@ -42,13 +42,13 @@ pub(super) const UNCOUNTED: u64 = u64::MAX;
 
 /// How many keys, and bytes of records, one entry may still delete at once.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct DeleteBudget {
     pub(super) keys: usize,
     pub(super) bytes: usize,
     pub(super) is_unused: bool,
 }
 
-impl Room {
+impl DeleteBudget {
     pub(super) fn new(limits: &Limits) -> Self {
         Self { keys: limits.delete_keys, bytes: limits.delete_bytes, is_unused: true }
     }

@@ -186,16 +186,16 @@ struct Found {
 
 impl Found {
     /// Counts the next event, which is of `revision`. `false`: the budget is used up.
-    fn has_room(&mut self, revision: u64, budget: ChangeBudget) -> bool {
+    fn has_budget(&mut self, revision: u64, budget: ChangeBudget) -> bool {
         let is_next = self.at.next.0 < revision
             || (self.at.next == (revision, 0) && self.at.unfinished.is_none());
         let (events, bytes) = if is_next { budget.between } else { budget.within };
         if is_next {
             self.at.reach(revision);
         }
-        let has_room = self.looked == 0 || (self.looked < events && self.weight < bytes);
-        self.looked += usize::from(has_room);
-        has_room
+        let has_budget = self.looked == 0 || (self.looked < events && self.weight < bytes);
+        self.looked += usize::from(has_budget);
+        has_budget
     }
 
     fn push(&mut self, change: Change) {
@@ -593,7 +593,7 @@ impl<'a> History<'a> {
                     }
                 }
                 let Some(((at, event), after)) = event else { break };
-                if !found.has_room(at.0, budget) {
+                if !found.has_budget(at.0, budget) {
                     return Ok((found.changes, found.at));
                 }
                 if wanted(event.key) {
@@ -625,7 +625,7 @@ impl<'a> History<'a> {
         for (part_nth, part) in parts.iter().enumerate().skip(first) {
             let range = KeyRange { start: std::mem::take(&mut start), end: None };
             let mut add = |key: &[u8], record: Record<'_>| {
-                if !found.has_room(*revision, budget) {
+                if !found.has_budget(*revision, budget) {
                     return false;
                 }
                 if wanted(key) {

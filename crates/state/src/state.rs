@@ -28,7 +28,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::{Content, Keep, Lifetime, Request, Written};
-use super::deletions::{Deletions, Room};
+use super::deletions::{DeleteBudget, Deletions};
 use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
 use super::leases::{self, corrupt};
 use super::limits::Limits;
@@ -55,7 +55,7 @@ pub(super) struct State<'t, 'd> {
     /// The unfinished deletions of this entry and of earlier ones.
     pub(super) deletions: Deletions,
     /// What this entry may still delete at once.
-    pub(super) room: Room,
+    pub(super) budget: DeleteBudget,
     pub(super) limits: &'t Limits,
 }
 
@@ -106,7 +106,7 @@ impl<'t, 'd> State<'t, 'd> {
     ) -> Result<Self, StoreError> {
         let (wall_ms, owner) = (request.wall_ms, request.owner.clone());
         let now_ms = txn.state().time_ms;
-        let (deletions, room) = (Deletions::read(txn)?, Room::new(limits));
+        let (deletions, budget) = (Deletions::read(txn)?, DeleteBudget::new(limits));
         Ok(Self {
             txn,
             revision,
@@ -116,7 +116,7 @@ impl<'t, 'd> State<'t, 'd> {
             new_lease: revision,
             events: 0,
             deletions,
-            room,
+            budget,
             limits,
         })
     }

@@ -7,7 +7,7 @@
 use std::ops::Bound;
 
 use super::command::{Applied, Sweep};
-use super::deletions::{Deletions, Room};
+use super::deletions::{DeleteBudget, Deletions};
 use super::history::{self, Before, Kind, Reason};
 use super::leases::corrupt;
 use super::rules;
@@ -20,7 +20,7 @@ impl State<'_, '_> {
     pub(super) fn sweep(&mut self, sweep: &Sweep) -> Result<Applied, StoreError> {
         let mut more = self.continue_deletions()?;
         // Expiry gets its own budget, so that large deletions cannot starve it.
-        self.room = Room::new(self.limits);
+        self.budget = DeleteBudget::new(self.limits);
         more |= sweep.expire && if self.defers() { self.expire_some()? } else { self.expire()? };
         more |= self.trim_history(sweep)?;
         let before = self.now_ms.saturating_sub(sweep.once_ms);
@@ -47,13 +47,13 @@ impl State<'_, '_> {
         let due = self.txn.collect(Tree::Ttl, bounds, self.limits.sweep_pairs)?;
         let more = due.len() == self.limits.sweep_pairs;
         for (at, _) in due {
-            if self.room.is_used_up() {
+            if self.budget.is_used_up() {
                 return Ok(true);
             }
             match at.get(8..) {
                 Some([0, key @ ..]) => {
                     let Some(current) = self.current(key)? else { continue };
-                    if !self.room.take(current.len()) {
+                    if !self.budget.take(current.len()) {
                         return Ok(true);
                     }
                     self.erase(key, &current, Reason::Ttl)?;
@@ -82,24 +82,24 @@ impl State<'_, '_> {
         let bounds = (Bound::Unbounded, Bound::Excluded(&end[..]));
         let due = self.txn.collect(Tree::Ttl, bounds, self.limits.sweep_pairs)?;
         let more = due.len() == self.limits.sweep_pairs;
-        let mut room = self.limits.expire_keys as u64;
+        let mut budget = self.limits.expire_keys as u64;
         for (at, _) in due {
-            if room == 0 {
+            if budget == 0 {
                 return Ok(true);
             }
             match at.get(8..) {
                 Some([0, key @ ..]) => {
                     let current = self.current(key)?.ok_or_else(|| corrupt("expiry"))?;
                     self.erase(key, &current, Reason::Ttl)?;
-                    room -= 1;
+                    budget -= 1;
                 }
                 Some([1, id @ ..]) => {
                     let id = <[u8; 8]>::try_from(id).map_err(|_| corrupt("expiry"))?;
-                    let most = usize::try_from(room).unwrap_or(usize::MAX);
+                    let most = usize::try_from(budget).unwrap_or(usize::MAX);
                     let Some(deleted) = self.end_lease(u64::from_be_bytes(id), most)? else {
                         return Ok(true);
                     };
-                    room -= deleted;
+                    budget -= deleted;
                 }
                 Some(_) | None => return Err(corrupt("expiry")),
             }

@@ -46,20 +46,20 @@ fn holds(compare: &Compare, record: Option<&Record<'_>>) -> bool {
 
 /// Limits the size of the answer to [`ANSWER_MAX`] bytes.
 pub(super) struct Answers {
-    room: usize,
+    bytes_left: usize,
 }
 
 impl Answers {
     fn of(txn: &Txn) -> Self {
-        Self { room: if txn.whole { usize::MAX } else { ANSWER_MAX } }
+        Self { bytes_left: if txn.whole { usize::MAX } else { ANSWER_MAX } }
     }
 
     /// Charges for a record and returns whether it fits.
     pub(super) fn fits(&mut self, key: &[u8], record_len: usize) -> bool {
         let weight = key.len() + record_len + 16;
         // The first record always fits.
-        let fits = self.room == ANSWER_MAX || weight <= self.room;
-        self.room = self.room.saturating_sub(weight);
+        let fits = self.bytes_left == ANSWER_MAX || weight <= self.bytes_left;
+        self.bytes_left = self.bytes_left.saturating_sub(weight);
         fits
     }
 }

@@ -13,7 +13,7 @@ use store::StoreError;
 const RETRY_TICKS: u64 = 40;
 
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(super) struct DiskSpace {
     is_full: bool,
     /// The tick of the leadership transfer that was attempted after the disk filled up.
     offered_at: Option<u64>,
@@ -23,33 +23,33 @@ pub(super) struct Room {
 
 impl<W> Core<W> {
     pub fn set_full(&mut self, is_full: bool) {
-        self.room.is_full = is_full;
+        self.disk_space.is_full = is_full;
         if !is_full {
-            self.room.offered_at = None;
+            self.disk_space.offered_at = None;
         }
     }
 
     /// Whether this node is still the leader with a full disk, because no other node took over.
     pub fn must_lead_although_full(&self) -> bool {
         let patience = u64::from(self.options.active_ticks);
-        let offered = self.room.offered_at.is_some_and(|at| self.ticks >= at + patience);
-        self.room.is_full && self.raft.is_leader() && (offered || self.others().is_empty())
+        let offered = self.disk_space.offered_at.is_some_and(|at| self.ticks >= at + patience);
+        self.disk_space.is_full && self.raft.is_leader() && (offered || self.others().is_empty())
     }
 
-    pub fn log_waits_for_room(&self) -> bool {
-        self.room.write_at.is_some()
+    pub fn log_waits_for_space(&self) -> bool {
+        self.disk_space.write_at.is_some()
     }
 
     pub(super) fn is_disk_full(&self) -> bool {
-        self.room.is_full
+        self.disk_space.is_full
     }
 
     /// Runs at every tick.
-    pub(super) fn make_room_when_full(
+    pub(super) fn reclaim_space_when_full(
         &mut self,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
-        if !self.room.is_full {
+        if !self.disk_space.is_full {
             return Ok(());
         }
         if self.ticks.is_multiple_of(RETRY_TICKS) {
@@ -60,10 +60,10 @@ impl<W> Core<W> {
             }
         }
         if self.raft.is_leader()
-            && self.room.offered_at.is_none()
+            && self.disk_space.offered_at.is_none()
             && let Some(to) = self.raft.most_caught_up()
         {
-            self.room.offered_at = Some(self.ticks);
+            self.disk_space.offered_at = Some(self.ticks);
             telemetry::log!(WARN, %to, "the disk is full: another node is asked to lead");
             self.step_raft(Input::Transfer { to }, actions)?;
         }
@@ -72,10 +72,10 @@ impl<W> Core<W> {
 
     /// May the log try to write what is staged?
     pub(super) fn may_write(&self) -> bool {
-        self.room.write_at.is_none_or(|at| self.ticks >= at)
+        self.disk_space.write_at.is_none_or(|at| self.ticks >= at)
     }
 
-    pub(super) fn found_room(&mut self, found: bool) {
-        self.room.write_at = (!found).then_some(self.ticks + RETRY_TICKS);
+    pub(super) fn found_space(&mut self, found: bool) {
+        self.disk_space.write_at = (!found).then_some(self.ticks + RETRY_TICKS);
     }
 }

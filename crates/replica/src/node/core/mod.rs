@@ -177,7 +177,7 @@ pub struct Core<W> {
     arrived: Option<Arrived<W>>,
     /// No spare segment is made before this tick, because the disk had no space for the last one.
     spare_at_tick: u64,
-    room: full_disk::Room,
+    disk_space: full_disk::DiskSpace,
     clock: ReplicatedClock,
     /// By how much the leader's wall-clock time was ahead of this node's at its last heartbeat.
     leader_ahead_ms: i64,
@@ -221,7 +221,7 @@ impl<W> Core<W> {
             leader_ahead_ms: 0,
             clock: ReplicatedClock::new(time_ms, options.clock_step_us),
             spare_at_tick: 0,
-            room: full_disk::Room::default(),
+            disk_space: full_disk::DiskSpace::default(),
             amnesia_noted: raft.is_amnesiac(),
             health,
             readiness: Readiness::default(),
@@ -405,7 +405,7 @@ impl<W> Core<W> {
     fn tick(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.ticks += 1;
         self.check_health(actions)?;
-        self.make_room_when_full(actions)?;
+        self.reclaim_space_when_full(actions)?;
         // The tick may send heartbeats, and a lease is counted from the time when they are sent.
         self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
         self.step_raft(Input::Tick, actions)?;

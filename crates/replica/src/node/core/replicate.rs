@@ -40,9 +40,9 @@ impl<W> Core<W> {
         let before = self.log.written().index;
         self.log.set_commit(self.commit);
         let written = self.log.write(self.io);
-        let found_room = !written.as_ref().is_err_and(is_no_space);
-        self.found_room(found_room);
-        if !found_room {
+        let found_space = !written.as_ref().is_err_and(is_no_space);
+        self.found_space(found_space);
+        if !found_space {
             return Ok(());
         }
         if let Some(job) = written? {
@@ -133,7 +133,7 @@ impl<W> Core<W> {
             let Replicate { to, prev, upto, .. } = order;
             if prev.index < upto {
                 let (batch, limit) = (self.options.batch_bytes, self.options.inflight_bytes);
-                if !self.windows.has_room(to, batch, limit) {
+                if !self.windows.has_capacity(to, batch, limit) {
                     return Some(order);
                 }
                 let found = self.reader.frames(prev.index.next(), upto, batch);

@@ -83,8 +83,8 @@ impl<W> Core<W> {
         let catching_up = self.transfers.catching_up.iter();
         let needed = catching_up.filter_map(|(id, last)| Some(matched(id)?.max(*last))).min()?;
         // Filling the disk is worse than sending another snapshot.
-        let room = self.log.free_bytes().map_or(u64::MAX, |free| free / 2);
-        (self.log.size_bytes() <= room).then_some(needed)
+        let limit = self.log.free_bytes().map_or(u64::MAX, |free| free / 2);
+        (self.log.size_bytes() <= limit).then_some(needed)
     }
 
     /// Handles the end of a transfer. If the peer installed the snapshot, `installed` is the last

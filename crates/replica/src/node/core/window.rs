@@ -25,7 +25,7 @@ struct Window {
 
 impl Windows {
     /// May another message of up to `bytes` be sent to `to`?
-    pub(super) fn has_room(&self, to: NodeId, bytes: usize, limit: usize) -> bool {
+    pub(super) fn has_capacity(&self, to: NodeId, bytes: usize, limit: usize) -> bool {
         let used = self.0.get(&to).map_or(0, |window| window.bytes);
         used == 0 || used.saturating_add(bytes) <= limit
     }
@@ -82,19 +82,19 @@ mod tests {
     fn a_follower_gets_no_more_than_the_limit_and_one_message_of_any_size() {
         let (a, b) = (NodeId(1), NodeId(2));
         let mut windows = Windows::default();
-        assert!(windows.has_room(a, 1000, 100), "alone, it may be of any size");
+        assert!(windows.has_capacity(a, 1000, 100), "alone, it may be of any size");
         windows.sent(a, Index(5), 1000);
-        assert!(!windows.has_room(a, 1, 100), "full");
-        assert!(windows.has_room(b, 60, 100), "other followers are not limited by it");
+        assert!(!windows.has_capacity(a, 1, 100), "full");
+        assert!(windows.has_capacity(b, 60, 100), "other followers are not limited by it");
         windows.sent(b, Index(5), 60);
         windows.sent(b, Index(6), 40);
-        assert!(!windows.has_room(b, 1, 100));
+        assert!(!windows.has_capacity(b, 1, 100));
         windows.acknowledged(b, Index(5));
-        assert!(windows.has_room(b, 60, 100) && !windows.has_room(b, 61, 100));
+        assert!(windows.has_capacity(b, 60, 100) && !windows.has_capacity(b, 61, 100));
         windows.acknowledged(a, Index(4));
-        assert!(!windows.has_room(a, 1, 100), "only a part was acknowledged");
+        assert!(!windows.has_capacity(a, 1, 100), "only a part was acknowledged");
         windows.reset(a);
-        assert!(windows.has_room(a, 100, 100));
+        assert!(windows.has_capacity(a, 100, 100));
     }
 
     #[test]
@@ -104,8 +104,8 @@ mod tests {
         assert!(!windows.ordered(a, Index(5), Index(9)), "the first");
         windows.sent(a, Index(9), 100);
         assert!(windows.ordered(a, Index(9), Index(12)));
-        assert!(!windows.has_room(a, 1, 100), "what was sent still counts");
+        assert!(!windows.has_capacity(a, 1, 100), "what was sent still counts");
         assert!(!windows.ordered(a, Index(7), Index(12)), "back to 7: the rest was lost");
-        assert!(windows.has_room(a, 100, 100));
+        assert!(windows.has_capacity(a, 100, 100));
     }
 }

@@ -106,7 +106,7 @@ impl Handle {
         let mut status = self.shared.status.clone();
         loop {
             status.mark_unchanged();
-            self.wait_for_room(grows, renewed.is_some(), deadline).await?;
+            self.wait_for_space(grows, renewed.is_some(), deadline).await?;
             let proposed = self.propose_or_renew(payload.clone(), renewed.as_deref(), deadline);
             let leader = match proposed.await? {
                 Proposed::Applied(Applied::Postponed) => {
@@ -195,7 +195,7 @@ impl Handle {
         let deadline = Instant::now() + timeout;
         let renewed = self.renewed_by(&request);
         let grows = request.command.grows();
-        if self.wait_for_room(grows, renewed.is_some(), deadline).await.is_err() {
+        if self.wait_for_space(grows, renewed.is_some(), deadline).await.is_err() {
             return Ok(peers::encode_reply(&NO_SPACE));
         }
         let proposed = self.propose_or_renew(payload, renewed.as_deref(), deadline);
@@ -240,13 +240,13 @@ impl Handle {
 
     /// Rejects a write if the leader's disk is full. During a leadership transfer the write waits
     /// instead, so that it does not use up the remaining space.
-    async fn wait_for_room(
+    async fn wait_for_space(
         &self,
         grows: bool,
         only_renews: bool,
         deadline: Instant,
     ) -> Result<(), WriteError> {
-        while !self.has_room(grows, only_renews) {
+        while !self.has_space(grows, only_renews) {
             if self.shared.throttle.must_lead() || Instant::now() >= deadline {
                 return Err(WriteError::NoSpace);
             }
@@ -257,7 +257,7 @@ impl Handle {
 
     /// Whether there is disk space for a command. Always true on a follower, which forwards the
     /// command to a leader that may have space.
-    fn has_room(&self, grows: bool, only_renews: bool) -> bool {
+    fn has_space(&self, grows: bool, only_renews: bool) -> bool {
         let throttle = &self.shared.throttle;
         if only_renews || !throttle.no_space() {
             return true;

@@ -363,7 +363,7 @@ impl NodeLoop {
             drop(self.context.scrubs.send(ScrubRequest::End));
         }
         self.core.begin_step(&mut actions)?;
-        self.note_room();
+        self.publish_disk_space();
         let syncs = actions.sync.is_some();
         self.perform(&mut actions);
         let runs_second_half = match runner {
@@ -410,10 +410,10 @@ impl NodeLoop {
     }
 
     /// Publishes the log's disk space state to the other threads.
-    fn note_room(&self) {
+    fn publish_disk_space(&self) {
         let throttle = &self.context.throttle;
         throttle.spare(!self.core.log().lacks_spare());
-        throttle.segment(!self.core.log_waits_for_room());
+        throttle.segment(!self.core.log_waits_for_space());
         throttle.lead_although_full(self.core.must_lead_although_full());
     }
 

@@ -97,10 +97,10 @@ impl DiskThrottle {
     }
 
     /// Records whether there was space for a snapshot, or that none is needed any more.
-    pub(crate) fn snapshot(&self, has_room: bool) {
+    pub(crate) fn snapshot(&self, has_space: bool) {
         note(
             &self.no_snapshot,
-            has_room,
+            has_space,
             "the snapshot of the leader needs no more room",
             "the disk is full: the snapshot of the leader has no room",
         );
@@ -198,9 +198,9 @@ impl DiskThrottle {
 }
 
 /// Updates an out-of-space flag and logs transitions.
-fn note(lacks: &AtomicBool, has_room: bool, again: &str, full: &str) {
-    if lacks.swap(!has_room, Ordering::Relaxed) == has_room {
-        if has_room {
+fn note(lacks: &AtomicBool, has_space: bool, again: &str, full: &str) {
+    if lacks.swap(!has_space, Ordering::Relaxed) == has_space {
+        if has_space {
             telemetry::log!(INFO, "{again}");
         } else {
             telemetry::log!(ERROR, "{full}");
