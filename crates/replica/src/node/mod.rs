@@ -196,7 +196,7 @@ impl Node {
         };
         let stopping = handle.shared.stopping.subscribe();
         tasks::spawn_on(&runtime, Arc::clone(&scrubber.throttle).keep_reserve(stopping));
-        tasks::spawn_on(&runtime, handle.clone().mend_when_needed(db_options(config)));
+        tasks::spawn_on(&runtime, handle.clone().salvage_when_needed(db_options(config)));
         report_resident_bytes(&runtime, metrics, config, handle.shared.stopping.subscribe());
         let context = threads::Context {
             tasks,

@@ -77,7 +77,7 @@ impl Handle {
     }
 
     /// Salvages the database whenever a rebuild makes no progress.
-    pub(crate) async fn mend_when_needed(self, options: DbOptions) {
+    pub(crate) async fn salvage_when_needed(self, options: DbOptions) {
         let mut stopping = self.shared.stopping.subscribe();
         let (mut since, mut applied, mut pause) = (0, 0, PATIENCE);
         loop {
@@ -99,19 +99,19 @@ impl Handle {
                 continue;
             }
             since = 0;
-            if let Err(why) = self.mend(options.clone(), &status).await {
+            if let Err(why) = self.salvage(options.clone(), &status).await {
                 pause = (2 * pause).min(PAUSE_MAX);
                 telemetry::log!(WARN, %why, "no database could be made from the damaged ones");
             }
         }
     }
 
-    async fn mend(&self, options: DbOptions, status: &Status) -> Result<(), String> {
+    async fn salvage(&self, options: DbOptions, status: &Status) -> Result<(), String> {
         let us = self.shared.us;
         let damaged = quarantined(&options.path);
         let path = compacting(&options.path);
         let Address { cluster, node, incarnation, .. } = us;
-        let mend = Mend {
+        let salvage = Mend {
             disk: Arc::clone(&self.shared.disk),
             options: DbOptions { path: path.clone(), ..options },
             identity: Identity { cluster, node, incarnation },
@@ -122,7 +122,7 @@ impl Handle {
         let (others, throttle) =
             (others.collect(), ReceiveThrottle(Arc::clone(&self.shared.throttle)));
         let log = status.first_log_index..=status.commit_index;
-        let making = move || make(mend, &damaged, &log, others, &throttle);
+        let making = move || make(salvage, &damaged, &log, others, &throttle);
         let made = tasks::spawn_blocking(making).await.map_err(|error| error.to_string())?;
         let state = made.map_err(|error| error.to_string())?;
         let state = state.ok_or("`quarantine` has no database that the log continues")?;
@@ -139,13 +139,13 @@ impl Handle {
 /// Builds the database. Returns `None` if there is no quarantined file, or if the log does not
 /// continue from it.
 fn make(
-    mend: Mend,
+    salvage: Mend,
     damaged: &Path,
     log: &RangeInclusive<u64>,
     mut others: Vec<RemoteKeys>,
     throttle: &ReceiveThrottle,
 ) -> Result<Option<DbState>, StoreError> {
-    let found = DbInspector::open(&*mend.disk, damaged, &mut Findings::default())?;
+    let found = DbInspector::open(&*salvage.disk, damaged, &mut Findings::default())?;
     let Some(damaged) = found else { return Ok(None) };
     let last = damaged.state().map_or(0, |state| state.applied.index.0);
     if last + 1 < *log.start() || last > *log.end() {
@@ -158,5 +158,5 @@ fn make(
     );
     let mut others: Vec<&mut dyn KeySource> =
         others.iter_mut().map(|other| other as &mut dyn KeySource).collect();
-    mend.run(&damaged, &mut others, throttle).map(Some)
+    salvage.run(&damaged, &mut others, throttle).map(Some)
 }
