@@ -55,7 +55,7 @@ use ctl::linear::{Action, Expect, History, OpId, Outcome};
 /// One tick in microseconds.
 const TICK_US: u64 = 25_000;
 /// How long a client waits before it gives up on an operation.
-const PATIENCE_US: u64 = 1_500_000;
+const TIMEOUT_US: u64 = 1_500_000;
 /// How often a client asks for a write that it gave a name.
 const TRIES: u64 = 5;
 /// Keys that clients fight over.
@@ -349,7 +349,7 @@ enum Happening {
     Client { client: usize },
     Command,
     Keep { keeper: usize },
-    Patience { client: usize, attempt: u64 },
+    Timeout { client: usize, attempt: u64 },
     Again { client: usize, attempt: u64 },
     Restart { node: usize, lifetime: u64 },
     Resume { node: usize },
@@ -616,9 +616,9 @@ impl Sim {
         self.run_until(self.now + 1_000_000)?;
         // Changes under way at the end of the chaos have made members since, or do when a leader
         // is found at last.
-        for patience in [3_000_000, 1_000_000] {
+        for timeout in [3_000_000, 1_000_000] {
             self.heal_all()?;
-            self.run_until(self.now + patience)?;
+            self.run_until(self.now + timeout)?;
         }
         // Some elections fail, for example until damage is repaired.
         for _ in 0..10 {
@@ -772,7 +772,7 @@ impl Sim {
             Happening::Client { client } => self.client(client),
             Happening::Command => self.send_command(),
             Happening::Keep { keeper } => self.keep(keeper),
-            Happening::Patience { client, attempt } => {
+            Happening::Timeout { client, attempt } => {
                 if self.clients[client].attempt == attempt {
                     self.end(client, None);
                 }

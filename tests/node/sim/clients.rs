@@ -49,7 +49,7 @@ impl Sim {
         op.tries += 1;
         self.clients[client].attempt += 1;
         let attempt = self.clients[client].attempt;
-        self.later(PATIENCE_US, Happening::Patience { client, attempt });
+        self.later(TIMEOUT_US, Happening::Timeout { client, attempt });
         let node = self.someone();
         self.attempt(client, node)
     }

@@ -34,14 +34,14 @@ pub enum Unavailable {
 impl<W> Core<W> {
     #[must_use]
     pub fn unavailable(&self) -> Option<Unavailable> {
-        let patience = u64::from(self.options.active_ticks);
+        let timeout = u64::from(self.options.active_ticks);
         // A lagging peer may wrongly report a new member as removed, so allow time for an election.
-        if self.ticks - self.member_at_tick > patience / 2 {
+        if self.ticks - self.member_at_tick > timeout / 2 {
             return Some(Unavailable::Removed);
         }
         // The ticks do not count the time for which the process was paused.
         let is_stalled = self.syncing
-            && self.ticks - self.wrote_at_tick > patience
+            && self.ticks - self.wrote_at_tick > timeout
             && self.now.mono_us.saturating_sub(self.wrote_at_us) > STALL_US;
         let follows = self.raft.leader().is_some_and(|leader| leader != self.us.node);
         (is_stalled && follows).then_some(Unavailable::DiskStalled)

@@ -31,8 +31,8 @@ impl<W> Core<W> {
 
     /// Whether this node is still the leader with a full disk, because no other node took over.
     pub fn must_lead_although_full(&self) -> bool {
-        let patience = u64::from(self.options.active_ticks);
-        let offered = self.disk_space.offered_at.is_some_and(|at| self.ticks >= at + patience);
+        let timeout = u64::from(self.options.active_ticks);
+        let offered = self.disk_space.offered_at.is_some_and(|at| self.ticks >= at + timeout);
         self.disk_space.is_full && self.raft.is_leader() && (offered || self.others().is_empty())
     }
 

@@ -29,9 +29,9 @@ use store::{DbOptions, DbState, Identity, StoreError};
 use wire::Address;
 
 /// Interval for checking whether the node still lacks a database.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Consecutive checks without progress before salvaging. A healthy leader sends a snapshot sooner.
-const PATIENCE: u32 = 5;
+const STALLED_CHECKS: u32 = 5;
 /// Maximum backoff after a failed attempt, in checks.
 const PAUSE_MAX: u32 = 300;
 /// Bytes of keys and values that are sent as one piece.
@@ -79,10 +79,10 @@ impl Handle {
     /// Salvages the database whenever a rebuild makes no progress.
     pub(crate) async fn salvage_when_needed(self, options: DbOptions) {
         let mut stopping = self.shared.stopping.subscribe();
-        let (mut since, mut applied, mut pause) = (0, 0, PATIENCE);
+        let (mut since, mut applied, mut pause) = (0, 0, STALLED_CHECKS);
         loop {
             tokio::select! {
-                () = sleep(LOOK) => {}
+                () = sleep(CHECK_INTERVAL) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             let status = self.shared.status.borrow().clone();
@@ -92,7 +92,7 @@ impl Handle {
                 && !self.shared.snapshots.is_receiving();
             applied = status.applied_index;
             if !is_rebuilding {
-                pause = PATIENCE;
+                pause = STALLED_CHECKS;
             }
             since = if is_stuck { since + 1 } else { 0 };
             if since < pause {

@@ -26,7 +26,7 @@ const REST_MAX: Duration = Duration::from_millis(100);
 /// How often a writer tries again when the disk is full.
 const RETRY: Duration = Duration::from_millis(500);
 /// Interval between attempts to recreate the reserve.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A database file that cannot grow still accepts new keys while 1/`FREE_PART` of its pages are
 /// free.
 const FREE_PART: u64 = 4;
@@ -145,7 +145,7 @@ impl DiskThrottle {
 
     /// Recreates the reserve whenever it is missing and there is space. Runs until shutdown.
     pub(crate) async fn keep_reserve(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
-        let mut due = tokio::time::interval(LOOK);
+        let mut due = tokio::time::interval(CHECK_INTERVAL);
         loop {
             tokio::select! {
                 _ = due.tick() => {}
