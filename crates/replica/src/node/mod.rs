@@ -159,7 +159,7 @@ impl Node {
         };
         let recent = config.watch.recent;
         let changes = Changes::new(&core, applied.clone(), &metrics.watch, recent);
-        tasks::spawn_on(&runtime, Arc::clone(&changes).follow());
+        tasks::spawn_on(&runtime, Arc::clone(&changes).run());
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,

@@ -124,7 +124,7 @@ impl CompactionJob {
             if left <= APPLY_MAX {
                 break;
             }
-            if !follow(&mut copy, &log, left, &limits, throttle)? {
+            if !catch_up(&mut copy, &log, left, &limits, throttle)? {
                 return Ok(None);
             }
             if copy.dirty_bytes() >= dirty_max {
@@ -139,7 +139,7 @@ impl CompactionJob {
             if left <= LEFT_TO_SWAP {
                 break;
             }
-            if !follow(&mut copy, &log, left, &limits, throttle)? {
+            if !catch_up(&mut copy, &log, left, &limits, throttle)? {
                 return Ok(None);
             }
         }
@@ -148,7 +148,7 @@ impl CompactionJob {
 }
 
 /// Applies the next batch of the missing entries. Returns `false` if the log no longer has them.
-fn follow(
+fn catch_up(
     copy: &mut Db,
     log: &LogReader,
     missing: u64,

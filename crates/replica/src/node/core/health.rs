@@ -305,7 +305,7 @@ impl<W> Core<W> {
                 self.lift_hold();
                 Ok(())
             }
-            Maintenance::Outdated { rules } => self.follow_rules(rules),
+            Maintenance::Outdated { rules } => self.adopt_rules(rules),
             Maintenance::Replaced { first, last } => self.note_replaced(from, (first, last)),
             Maintenance::Fetch { first, last } => {
                 let found = self.reader.frames(first, last, self.options.batch_bytes);

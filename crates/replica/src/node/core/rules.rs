@@ -70,7 +70,7 @@ impl<W> Core<W> {
     }
 
     /// Handles the notice that the cluster has begun rules that this node has not announced.
-    pub(super) fn follow_rules(&mut self, rules: Rules) -> Result<(), StoreError> {
+    pub(super) fn adopt_rules(&mut self, rules: Rules) -> Result<(), StoreError> {
         refuse_newer(rules, self.program_rules, "the cluster")?;
         self.hold.take_if(|hold| hold.rules < rules);
         self.announce_rules();

@@ -154,7 +154,7 @@ pub(crate) fn start(
         stopping: false,
         ended: None,
     };
-    node.follow_members();
+    node.update_peers();
     spawn("node", &fatal, move || match inbox.run_until_end(node) {
         Ended::Stopped => Ok(()),
         Ended::Failed(error) => Err(error),
@@ -474,7 +474,7 @@ impl NodeLoop {
 
     /// Adds connections for new members and new addresses. Connections to former members stay: they
     /// cost nothing.
-    fn follow_members(&mut self) {
+    fn update_peers(&mut self) {
         let us = self.core.raft().id();
         for (id, url) in self.core.addresses() {
             if id != us && self.members.get(&id).is_none_or(|known| known != url) {
@@ -487,7 +487,7 @@ impl NodeLoop {
 
     /// Starts the actions of the core, the sync first, because the disk is the slowest part.
     fn perform(&mut self, actions: &mut Actions<Waiter>) {
-        self.follow_members();
+        self.update_peers();
         // If a worker thread has ended, it has reported why, and the process is about to end.
         if let Some(job) = actions.sync.take() {
             drop(self.syncs.send(Work::Job(job)));

@@ -249,7 +249,7 @@ impl Changes {
     }
 
     /// The background task: follows the applied entries while there are watches.
-    pub(super) async fn follow(self: Arc<Self>) {
+    pub(super) async fn run(self: Arc<Self>) {
         let mut demand = self.demand.subscribe();
         let mut applied = self.applied.clone();
         let mut reported = None;
