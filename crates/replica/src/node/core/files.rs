@@ -50,7 +50,7 @@ impl<W> Core<W> {
     }
 
     /// Drops log segments that are not needed for a restart or, within limits, by a follower.
-    pub(super) fn compact(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub(super) fn truncate_log(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let retained = if self.is_disk_full() { 0 } else { self.options.log_retain_bytes };
         if self.log.size_bytes() <= retained {
             return Ok(());

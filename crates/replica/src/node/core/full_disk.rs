@@ -53,7 +53,7 @@ impl<W> Core<W> {
             return Ok(());
         }
         if self.ticks.is_multiple_of(RETRY_TICKS) {
-            self.compact(actions)?;
+            self.truncate_log(actions)?;
             // A write normally requests the next segment, but writes are being rejected.
             if actions.spare.is_none() {
                 actions.spare = self.log.spare_wanted();

@@ -341,7 +341,7 @@ impl<W> Core<W> {
                 self.checkpoints.finish();
                 let pages = self.db.finish_checkpoint(*done)?;
                 actions.garbage.push(Garbage::Pages(pages));
-                self.compact(actions)
+                self.truncate_log(actions)
             }
             Event::CheckpointGivenUp => {
                 self.checkpoints.abort();
