@@ -246,11 +246,11 @@ impl State<'_, '_> {
                 Ok(Applied::Batch { outcomes })
             }
             Command::Sweep(sweep) => self.sweep(sweep),
-            Command::Compact { revision } => Ok(self.compact(*revision)),
+            Command::Compact { revision } => Ok(self.compact_history(*revision)),
             Command::CompactBefore { revision } => {
                 let revision = self.txn.state().revision.min(*revision);
                 self.raise(Mark::OldestRevision, revision)?;
-                Ok(self.compact(revision.saturating_sub(1)))
+                Ok(self.compact_history(revision.saturating_sub(1)))
             }
             Command::Alarm { member, raised } => self.alarm(*member, *raised),
         }

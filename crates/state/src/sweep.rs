@@ -34,7 +34,7 @@ impl State<'_, '_> {
     }
 
     /// Applies [`Command::Compact`](super::Command::Compact).
-    pub(super) fn compact(&mut self, revision: u64) -> Applied {
+    pub(super) fn compact_history(&mut self, revision: u64) -> Applied {
         let state = self.txn.state_mut();
         state.compact_revision = state.compact_revision.max(revision.min(state.revision));
         Applied::Tidied { more: true }
