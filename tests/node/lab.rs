@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use mmapd::node::{
-    Actions, Answer, Arrived, CompactionJob, Core, CoreOptions, Event, MemberChange, Now,
-    OpenOptions, SnapshotTransfer, open,
+    Actions, Answer, Arrived, Core, CoreOptions, DefragJob, Event, MemberChange, Now, OpenOptions,
+    SnapshotTransfer, open,
 };
 use mmapd::peers::Channel;
 use raft::config::Config;
@@ -39,8 +39,8 @@ pub(crate) struct Node {
     /// Its syncs take for ever.
     pub(crate) slow: bool,
     pub(crate) job: Option<SyncJob>,
-    /// Its compaction, if `holds_compactions`.
-    pub(crate) compaction: Option<CompactionJob>,
+    /// Its compaction, if `holds_defrags`.
+    pub(crate) compaction: Option<DefragJob>,
     /// Its checkpoint, if `holds_checkpoints`.
     pub(crate) checkpoint: Option<CheckpointJob>,
     /// What its scrubber has to read.
@@ -96,7 +96,7 @@ pub(crate) struct Lab {
     /// Snapshots take longer than anything else: they wait here while `holds_snapshots`.
     pub(crate) late: Vec<Flight>,
     pub(crate) holds_snapshots: bool,
-    pub(crate) holds_compactions: bool,
+    pub(crate) holds_defrags: bool,
     pub(crate) holds_checkpoints: bool,
     /// Other settings than those for `files`.
     tune: fn(&mut CoreOptions),
@@ -204,7 +204,7 @@ impl Lab {
             net: VecDeque::new(),
             late: Vec::new(),
             holds_snapshots: false,
-            holds_compactions: false,
+            holds_defrags: false,
             holds_checkpoints: false,
             tune,
             tapped: None,
@@ -353,7 +353,7 @@ impl Lab {
             }
             node.scrub = work.scrub.take().or_else(|| node.scrub.take());
             match work.compaction.take() {
-                Some(job) if self.holds_compactions => node.compaction = Some(job),
+                Some(job) if self.holds_defrags => node.compaction = Some(job),
                 Some(job) => events.push_back(Event::Compacted(job.run(&Unthrottled)?)),
                 None => {}
             }

@@ -30,8 +30,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use mmapd::node::{
-    Actions, Answer, Arrived, CompactionJob, Core, CoreOptions, Event, NotCompacted, Now,
-    OpenOptions, Outgoing, SnapshotTransfer, open,
+    Actions, Answer, Arrived, Core, CoreOptions, DefragJob, Event, NotCompacted, Now, OpenOptions,
+    Outgoing, SnapshotTransfer, open,
 };
 use state::{
     Applied, Command, Conditions, Content, Idempotency, Keep, KeyRange, Lifetime, Limits, Op,
@@ -342,7 +342,7 @@ enum Happening {
     Deliver { node: usize, bytes: Vec<u8> },
     Sync { node: usize, lifetime: u64, job: SyncJob },
     Checkpoint { node: usize, lifetime: u64, job: CheckpointJob },
-    Compaction { node: usize, lifetime: u64, job: CompactionJob },
+    Compaction { node: usize, lifetime: u64, job: DefragJob },
     Spare { node: usize, lifetime: u64, job: SpareJob },
     Snapshot { node: usize, from: usize, from_life: u64, transfer: SnapshotTransfer },
     SnapshotSent { node: usize, lifetime: u64, to: NodeId, installed: Option<LogId> },

@@ -175,9 +175,9 @@ impl Sim {
                 self.later(1_000, sent);
             }
             Wait::Operator => match answer {
-                Answer::Compacted(Ok(_)) => self.report.compactions += 1,
-                Answer::Compacted(Err(NotCompacted::Busy | NotCompacted::Superseded)) => {}
-                Answer::Compacted(Err(NotCompacted::Damaged(_))) if self.plan.rot => {}
+                Answer::Defragmented(Ok(_)) => self.report.compactions += 1,
+                Answer::Defragmented(Err(NotCompacted::Busy | NotCompacted::Superseded)) => {}
+                Answer::Defragmented(Err(NotCompacted::Damaged(_))) if self.plan.rot => {}
                 other => self.wrong = Some(format!("a compaction ended in {other:?}")),
             },
             Wait::Change { joins } => match answer {
@@ -237,7 +237,7 @@ impl Sim {
             | Answer::Unknown
             | Answer::Installed(_)
             | Answer::Changed(_)
-            | Answer::Compacted(_)
+            | Answer::Defragmented(_)
             | Answer::HandingOver(_) => Outcome::Unknown,
             Answer::NotLeader(_) | Answer::Overloaded | Answer::NotReadable(_) => Outcome::Failed,
             Answer::Readable => {

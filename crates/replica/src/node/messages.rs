@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
+use super::core::defrag_job::{DefragDone, DefragJob, Defragmented, NotCompacted};
 use super::membership::{MemberChange, NotChanged};
 use crate::peers::{Channel, NotHandedOver};
 use raft::message::SnapshotMeta;
@@ -50,8 +50,8 @@ pub enum Event<W> {
     SpareMade(SpareDone),
     /// An operator requests a defragmentation.
     Compact(W),
-    /// A [`CompactionJob`] is done.
-    Compacted(CompactionDone),
+    /// A [`DefragJob`] is done.
+    Compacted(DefragDone),
     /// The transport lost messages to this peer.
     Unreachable(NodeId),
     /// This peer led, and its address refuses connections now.
@@ -118,7 +118,7 @@ pub enum Answer {
     /// The entry that changed the membership, or why it was not changed.
     Changed(Result<Index, NotChanged>),
     /// The result of the compaction, or why there is none.
-    Compacted(Result<Compacted, NotCompacted>),
+    Defragmented(Result<Defragmented, NotCompacted>),
     /// The voter that leadership is being moved to, or why it is not moved.
     HandingOver(Result<NodeId, NotHandedOver>),
 }
@@ -166,7 +166,7 @@ pub struct Actions<W> {
     /// A job to run. Its result comes back as [`Event::SpareMade`].
     pub spare: Option<SpareJob>,
     /// A job to run. Its result comes back as [`Event::Compacted`].
-    pub compaction: Option<CompactionJob>,
+    pub compaction: Option<DefragJob>,
     /// A job to run. Each finding comes back as [`Event::Damaged`], and its end as
     /// [`Event::Scrubbed`].
     pub scrub: Option<Scrub>,
@@ -201,7 +201,7 @@ pub struct Measured {
     /// The reason for each database that was quarantined.
     pub lost_databases: Vec<String>,
     /// The duration of a defragmentation that finished in this step.
-    pub compaction_us: Option<u64>,
+    pub defrag_us: Option<u64>,
 }
 
 impl<W> Default for Actions<W> {

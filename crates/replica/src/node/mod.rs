@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use tokio::sync::{self, mpsc};
 
-pub use self::core::compaction_job::{Compacted, CompactionDone, CompactionJob, NotCompacted};
+pub use self::core::defrag_job::{DefragDone, DefragJob, Defragmented, NotCompacted};
 pub use self::core::{Core, CoreOptions, Unavailable};
 pub use bootstrap::join;
 pub use clock::wall_ms;

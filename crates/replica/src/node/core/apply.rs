@@ -2,7 +2,7 @@
 
 use super::Core;
 use super::checkpoints::{AHEAD, LATE};
-use super::compaction_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
+use super::defrag_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
 use crate::node::messages::{Actions, Answer};
 use raft::message::Input;
 use raft::types::{Index, LogId};
@@ -56,7 +56,7 @@ impl<W> Core<W> {
         if self.is_rebuilding() {
             return Ok(());
         }
-        self.advance_compaction();
+        self.advance_defrag();
         let applied = self.applied;
         let ready = self.readable.extract_if(.., |(index, _)| *index <= applied);
         actions.answers.extend(ready.map(|(_, waiter)| (waiter, Answer::Readable)));

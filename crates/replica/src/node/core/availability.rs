@@ -9,7 +9,7 @@
 //! can go to the next leader.
 
 use super::Core;
-use super::compaction_job::APPLY_MAX;
+use super::defrag_job::APPLY_MAX;
 use crate::node::messages::{Actions, Answer};
 use raft::types::Index;
 use state::Applied;

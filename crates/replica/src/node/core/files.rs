@@ -56,7 +56,7 @@ impl<W> Core<W> {
             return Ok(());
         }
         let mut upto = self.db.log_needed_from().index;
-        if let Some(needed) = self.compaction_needs() {
+        if let Some(needed) = self.defrag_needs() {
             upto = upto.min(needed);
         }
         if self.log.size_bytes() <= 4 * retained

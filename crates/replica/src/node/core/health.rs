@@ -133,7 +133,7 @@ impl<W> Core<W> {
     pub fn quiet_ticks(&self) -> u32 {
         let is_busy = self.syncing
             || self.checkpoints.is_running()
-            || self.compacting.is_some()
+            || self.defrag.is_some()
             || self.arrived.is_some()
             || self.can_apply()
             || self.next_rules().is_some();
@@ -237,9 +237,9 @@ impl<W> Core<W> {
             let why = bad_database("page", "a reader found it damaged".into());
             self.rebuild_database(why, actions)?;
         }
-        if self.health.rewrite_db && self.compacting.is_none() {
+        if self.health.rewrite_db && self.defrag.is_none() {
             self.health.rewrite_db = false;
-            self.begin_compaction(None, actions);
+            self.begin_defrag(None, actions);
         }
         self.request_repairs(actions);
         Ok(())

@@ -33,9 +33,9 @@ mod apply;
 mod availability;
 mod checkpoints;
 mod clock;
-mod compact;
-pub(super) mod compaction_job;
 mod damage;
+mod defrag;
+pub(super) mod defrag_job;
 mod files;
 mod full_disk;
 mod handover;
@@ -157,7 +157,7 @@ pub struct Core<W> {
     io: IoToken,
     syncing: bool,
     checkpoints: CheckpointScheduler,
-    compacting: Option<compact::Compacting<W>>,
+    defrag: Option<defrag::Defrag<W>>,
     /// The last entry that is committed and durable here.
     commit: Index,
     applied: Index,
@@ -251,7 +251,7 @@ impl<W> Core<W> {
             member_at_tick: 0,
             io: IoToken::default(),
             syncing: false,
-            compacting: None,
+            defrag: None,
             commit: applied,
             applied,
             orders: Vec::new(),
@@ -348,7 +348,7 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::Compact(waiter) => {
-                self.begin_compaction(Some(waiter), actions);
+                self.begin_defrag(Some(waiter), actions);
                 Ok(())
             }
             Event::SpareMade(done) => {
@@ -358,7 +358,7 @@ impl<W> Core<W> {
                 self.log.spare_ready(done);
                 Ok(())
             }
-            Event::Compacted(done) => self.compacted(done, actions),
+            Event::Compacted(done) => self.defragmented(done, actions),
             Event::Unreachable(peer) => self.step_raft(Input::Unreachable { peer }, actions),
             Event::LeaderGone(peer) => self.step_raft(Input::LeaderGone { peer }, actions),
             Event::Located(id, incarnation, url) => {
@@ -479,7 +479,7 @@ impl<W> Core<W> {
         if self.sweep_state.more {
             self.sweep_when_due(actions)?;
         }
-        self.swap_compacted(actions)?;
+        self.swap_defragmented(actions)?;
         self.checkpoint_when_due(actions)?;
         // Applying entries can lead the protocol to new decisions that must be written.
         self.write(actions)?;

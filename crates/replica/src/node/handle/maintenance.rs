@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
 use crate::node::backup::Backup;
-use crate::node::core::compaction_job::{Compacted, NotCompacted};
+use crate::node::core::defrag_job::{Defragmented, NotCompacted};
 use crate::node::messages::Event;
 use crate::node::runtime::scrub::{ScrubError, ScrubRequest, Scrubbed};
 use crate::node::runtime::task::{Task, Waiter};
@@ -40,8 +40,8 @@ pub enum BackupRefused {
 
 impl Handle {
     /// Defragments this node's database and waits for the result.
-    pub async fn compact(&self) -> Result<Compacted, CompactError> {
-        let (waiter, answer) = Waiter::new(Waiter::Compaction);
+    pub async fn compact(&self) -> Result<Defragmented, CompactError> {
+        let (waiter, answer) = Waiter::new(Waiter::Defrag);
         let task = Task::Event(Event::Compact(waiter));
         self.shared.inbox.send(task).await.map_err(|_| CompactError::Stopping)?;
         let mut stopping = self.shared.stopping.subscribe();

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use super::bootstrap::join::Joined;
 use super::bootstrap::markers;
-use super::core::compaction_job::APPLY_BATCH;
+use super::core::defrag_job::APPLY_BATCH;
 use super::open::{membership_of, refuse_newer};
 use import::is_data;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId};

@@ -9,7 +9,7 @@ use super::foreign_clusters::ForeignClusters;
 use super::task::Task;
 use crate::node::clock::wall_ms;
 use crate::node::core::Core;
-use crate::node::core::compaction_job::NotCompacted;
+use crate::node::core::defrag_job::NotCompacted;
 use crate::node::messages::{APPLY_LAG_MAX, Answer, Event, Measured, Replaced};
 use crate::peers::{Lost, Peers};
 use raft::types::NodeId;
@@ -257,7 +257,7 @@ impl MetricsRecorder {
         if measured.installed {
             metrics.snapshots.received.increment(1);
         }
-        if let Some(micros) = measured.compaction_us {
+        if let Some(micros) = measured.defrag_us {
             let took = Duration::from_micros(micros).as_secs_f64();
             metrics.db_compactions.duration.record(took);
         }
@@ -320,7 +320,7 @@ impl MetricsRecorder {
                 self.metrics.proposals_refused.increment(1);
             }
             Answer::Unknown => self.metrics.proposals_unknown.increment(1),
-            Answer::Compacted(Ok(done)) => {
+            Answer::Defragmented(Ok(done)) => {
                 self.metrics.db_compactions.done.increment(1);
                 telemetry::log!(
                     INFO,
@@ -330,8 +330,8 @@ impl MetricsRecorder {
                     "the database was compacted"
                 );
             }
-            Answer::Compacted(Err(NotCompacted::Busy)) => {}
-            Answer::Compacted(Err(why)) => {
+            Answer::Defragmented(Err(NotCompacted::Busy)) => {}
+            Answer::Defragmented(Err(why)) => {
                 self.metrics.db_compactions.failed.increment(1);
                 telemetry::log!(
                     ERROR,

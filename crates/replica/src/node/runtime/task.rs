@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
-use crate::node::core::compaction_job::{Compacted, NotCompacted};
+use crate::node::core::defrag_job::{Defragmented, NotCompacted};
 use crate::node::membership::NotChanged;
 use crate::node::messages::{Answer, Event};
 use crate::peers::NotHandedOver;
@@ -63,7 +63,7 @@ pub(crate) enum Waiter {
     /// The last entry of the installed snapshot; `None` if it was rejected as stale.
     Snapshot(Sender<Option<LogId>>),
     Change(Sender<Result<Index, NotChanged>>),
-    Compaction(Sender<Result<Compacted, NotCompacted>>),
+    Defrag(Sender<Result<Defragmented, NotCompacted>>),
     Handover(Sender<Result<NodeId, NotHandedOver>>),
 }
 
@@ -96,7 +96,7 @@ impl Waiter {
             (Self::Change(to), Answer::Unknown) => {
                 drop(to.send(Err(NotChanged::Unknown("leadership changed meanwhile"))));
             }
-            (Self::Compaction(to), Answer::Compacted(outcome)) => drop(to.send(outcome)),
+            (Self::Defrag(to), Answer::Defragmented(outcome)) => drop(to.send(outcome)),
             (Self::Handover(to), Answer::HandingOver(outcome)) => drop(to.send(outcome)),
             // Dropping the sender wakes the caller with an error.
             (waiter, answer) => {

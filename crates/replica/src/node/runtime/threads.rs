@@ -32,7 +32,7 @@ use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
 use crate::node::clock::Clock;
-use crate::node::core::compaction_job::CompactionJob;
+use crate::node::core::defrag_job::DefragJob;
 use crate::node::core::{Core, Unavailable};
 use crate::node::messages::{Actions, Event, Garbage, Measured, SnapshotTransfer};
 use crate::peers::{Peers, SnapshotOutcome};
@@ -132,7 +132,7 @@ pub(crate) fn start(
     let checkpoint_throttle = Arc::new(CheckpointThrottle::new(Arc::clone(&context.throttle)));
     let syncs = spawn_sync(&context)?;
     let checkpoints = spawn_checkpoint(&context, Arc::clone(&checkpoint_throttle))?;
-    let compactions = spawn_compact(&context)?;
+    let background = spawn_background(&context)?;
     spawn("scrub", &context.fatal, move || {
         scrubber.run();
         Ok(())
@@ -144,7 +144,7 @@ pub(crate) fn start(
         syncs,
         checkpoints,
         checkpoint_throttle,
-        compactions,
+        background,
         hook: None,
         members: BTreeMap::new(),
         clock: Clock::new(),
@@ -232,11 +232,11 @@ fn spawn_checkpoint(
 }
 
 /// Starts the thread for long work that no client waits for.
-fn spawn_compact(context: &Context) -> Result<Worker<BackgroundJob>, StoreError> {
-    let (compactions, compaction_queue) = queue::<BackgroundJob>();
+fn spawn_background(context: &Context) -> Result<Worker<BackgroundJob>, StoreError> {
+    let (background, jobs) = queue::<BackgroundJob>();
     let (inbox, throttle) = (context.inbox.clone(), Arc::clone(&context.throttle));
     spawn("compact", &context.fatal, move || {
-        for job in compaction_queue {
+        for job in jobs {
             match job {
                 BackgroundJob::Spare(job) => {
                     let done = job.run(&*throttle)?;
@@ -244,7 +244,7 @@ fn spawn_compact(context: &Context) -> Result<Worker<BackgroundJob>, StoreError>
                         break;
                     }
                 }
-                BackgroundJob::Compact(job) => {
+                BackgroundJob::Defrag(job) => {
                     let done = Task::Event(Event::Compacted(job.run(&*throttle)?));
                     if inbox.blocking_send(done).is_err() {
                         break;
@@ -255,13 +255,13 @@ fn spawn_compact(context: &Context) -> Result<Worker<BackgroundJob>, StoreError>
         }
         Ok(())
     })?;
-    Ok(compactions)
+    Ok(background)
 }
 
 /// Long work that no client waits for.
 enum BackgroundJob {
     Spare(SpareJob),
-    Compact(Box<CompactionJob>),
+    Defrag(Box<DefragJob>),
     Drop(Garbage),
 }
 
@@ -272,7 +272,7 @@ pub(crate) struct NodeLoop {
     syncs: Worker<SyncJob>,
     checkpoints: Worker<CheckpointJob>,
     checkpoint_throttle: Arc<CheckpointThrottle>,
-    compactions: Worker<BackgroundJob>,
+    background: Worker<BackgroundJob>,
     /// A hook that the node thread has yet to run.
     hook: Option<fn()>,
     /// The members that packets can go to, and their addresses.
@@ -451,7 +451,7 @@ impl NodeLoop {
                 Task::ThreadHook(hook) => {
                     drop(self.syncs.send(Work::ThreadHook(hook)));
                     drop(self.checkpoints.send(Work::ThreadHook(hook)));
-                    drop(self.compactions.send(Work::ThreadHook(hook)));
+                    drop(self.background.send(Work::ThreadHook(hook)));
                     self.hook = Some(hook);
                 }
                 Task::Stop => stop = true,
@@ -507,9 +507,9 @@ impl NodeLoop {
         }
         let spare = actions.spare.take().map(BackgroundJob::Spare).into_iter();
         let jobs =
-            spare.chain(actions.compaction.take().map(|job| BackgroundJob::Compact(Box::new(job))));
+            spare.chain(actions.compaction.take().map(|job| BackgroundJob::Defrag(Box::new(job))));
         for job in jobs.chain(actions.garbage.drain(..).map(BackgroundJob::Drop)) {
-            drop(self.compactions.send(Work::Job(job)));
+            drop(self.background.send(Work::Job(job)));
         }
         for transfer in actions.snapshots.drain(..) {
             let (peers, inbox) = (self.context.peers.clone(), self.context.inbox.clone());

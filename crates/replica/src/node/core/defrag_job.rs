@@ -46,7 +46,7 @@ pub(crate) fn apply_batch(
 
 /// The result of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Compacted {
+pub struct Defragmented {
     /// Size of the old file.
     pub before_bytes: u64,
     /// Size of the new file.
@@ -74,7 +74,7 @@ pub enum NotCompacted {
 
 /// The part of a defragmentation that runs on a background thread.
 #[derive(Debug)]
-pub struct CompactionJob {
+pub struct DefragJob {
     pub(crate) copying: CompactJob,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) log: LogReader,
@@ -84,16 +84,16 @@ pub struct CompactionJob {
 }
 
 #[derive(Debug)]
-pub struct CompactionDone {
+pub struct DefragDone {
     pub(crate) copy: Result<Box<Db>, NotCompacted>,
 }
 
-impl CompactionJob {
+impl DefragJob {
     /// Writes the new file, and applies entries to it until few are missing.
     ///
     /// # Errors
     /// Fatal errors of the store. A full disk is not fatal.
-    pub fn run(self, throttle: &dyn Throttle) -> Result<CompactionDone, StoreError> {
+    pub fn run(self, throttle: &dyn Throttle) -> Result<DefragDone, StoreError> {
         let (disk, path) = (Arc::clone(&self.disk), self.copying.path().to_owned());
         let copy = match self.copy(&Background(throttle)) {
             Ok(Some(copy)) => Ok(Box::new(copy)),
@@ -109,7 +109,7 @@ impl CompactionJob {
         if copy.is_err() {
             discard(&*disk, &path)?;
         }
-        Ok(CompactionDone { copy })
+        Ok(DefragDone { copy })
     }
 
     /// Returns `None` if the log no longer has the entries.

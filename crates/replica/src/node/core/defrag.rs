@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Core;
-use super::compaction_job::{
-    APPLY_BATCH, Compacted, CompactionDone, CompactionJob, NotCompacted, apply_batch,
+use super::defrag_job::{
+    APPLY_BATCH, DefragDone, DefragJob, Defragmented, NotCompacted, apply_batch,
 };
 use crate::node::messages::{Actions, Answer, Garbage};
 use raft::types::Index;
@@ -28,7 +28,7 @@ use store::{Db, StoreError};
 const SWAP_SLICE: u64 = 128;
 
 #[derive(Debug)]
-pub(super) struct Compacting<W> {
+pub(super) struct Defrag<W> {
     /// `None` if the node started the defragmentation itself to repair on-disk corruption.
     waiter: Option<W>,
     since_us: u64,
@@ -49,21 +49,21 @@ pub(super) struct Compacting<W> {
 /// Responds to the client that requested the defragmentation, if any.
 fn answer<W>(
     waiter: Option<W>,
-    outcome: Result<Compacted, NotCompacted>,
+    outcome: Result<Defragmented, NotCompacted>,
     actions: &mut Actions<W>,
 ) {
-    actions.answers.extend(waiter.map(|waiter| (waiter, Answer::Compacted(outcome))));
+    actions.answers.extend(waiter.map(|waiter| (waiter, Answer::Defragmented(outcome))));
 }
 
 impl<W> Core<W> {
     /// Starts a defragmentation unless one is running.
-    pub(super) fn begin_compaction(&mut self, waiter: Option<W>, actions: &mut Actions<W>) {
-        if self.compacting.is_some() {
+    pub(super) fn begin_defrag(&mut self, waiter: Option<W>, actions: &mut Actions<W>) {
+        if self.defrag.is_some() {
             return answer(waiter, Err(NotCompacted::Busy), actions);
         }
         let copying = self.db.begin_compaction();
         let applied = Arc::new(AtomicU64::new(self.applied.0));
-        self.compacting = Some(Compacting {
+        self.defrag = Some(Defrag {
             waiter,
             since_us: self.now.mono_us,
             after: copying.applied().index,
@@ -73,7 +73,7 @@ impl<W> Core<W> {
             copy: None,
             path: copying.path().to_owned(),
         });
-        actions.compaction = Some(CompactionJob {
+        actions.compaction = Some(DefragJob {
             limits: self.options.limits,
             copying,
             disk: Arc::clone(&self.disk),
@@ -84,26 +84,26 @@ impl<W> Core<W> {
     }
 
     /// Handles the end of the job.
-    pub(super) fn compacted(
+    pub(super) fn defragmented(
         &mut self,
-        done: CompactionDone,
+        done: DefragDone,
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
         match done.copy {
             Ok(copy) => {
-                if let Some(compacting) = &mut self.compacting {
-                    compacting.copy = Some(copy);
+                if let Some(defrag) = &mut self.defrag {
+                    defrag.copy = Some(copy);
                 }
                 Ok(())
             }
             Err(why) => {
-                let Some(compacting) = self.compacting.take() else { return Ok(()) };
-                if compacting.waiter.is_none()
+                let Some(defrag) = self.defrag.take() else { return Ok(()) };
+                if defrag.waiter.is_none()
                     && let NotCompacted::Damaged(why) = why
                 {
                     return self.cannot_rewrite(why, actions);
                 }
-                answer(compacting.waiter, Err(why), actions);
+                answer(defrag.waiter, Err(why), actions);
                 Ok(())
             }
         }
@@ -111,44 +111,43 @@ impl<W> Core<W> {
 
     /// Records that the copy may contain corruption, so that it does not replace the database.
     pub(super) fn distrust_copy(&mut self) {
-        if let Some(compacting) = &mut self.compacting {
-            compacting.distrusted = true;
+        if let Some(defrag) = &mut self.defrag {
+            defrag.distrusted = true;
         }
     }
 
     /// The log has to keep the entries after this one.
-    pub(super) fn compaction_needs(&self) -> Option<Index> {
-        self.compacting.as_ref().map(|compacting| compacting.after)
+    pub(super) fn defrag_needs(&self) -> Option<Index> {
+        self.defrag.as_ref().map(|defrag| defrag.after)
     }
 
     /// Is a copy about to replace the database?
     pub(super) fn is_swapping(&self) -> bool {
-        self.compacting.as_ref().is_some_and(|compacting| compacting.copy.is_some())
+        self.defrag.as_ref().is_some_and(|defrag| defrag.copy.is_some())
     }
 
     pub(super) fn is_copying(&self) -> bool {
-        self.compacting.as_ref().is_some_and(|compacting| compacting.copy.is_none())
+        self.defrag.as_ref().is_some_and(|defrag| defrag.copy.is_none())
     }
 
     /// Allows the job to apply the entries that are applied here.
-    pub(super) fn advance_compaction(&self) {
-        if let Some(compacting) = &self.compacting {
-            compacting.applied.store(self.applied.0, Ordering::Release);
+    pub(super) fn advance_defrag(&self) {
+        if let Some(defrag) = &self.defrag {
+            defrag.applied.store(self.applied.0, Ordering::Release);
         }
     }
 
     /// Applies some missing entries to the copy, and replaces the database with it when nothing is
     /// missing. The copy also catches up while a checkpoint keeps the database in place. Otherwise
     /// the backlog would grow too large for one step.
-    pub(super) fn swap_compacted(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub(super) fn swap_defragmented(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         if !self.is_swapping() || self.arrived.is_some() {
             return Ok(());
         }
-        let Some(mut compacting) = self.compacting.take() else { return Ok(()) };
-        let Some(mut copy) = compacting.copy.take() else { return Ok(()) };
-        let gone = compacting.generation != self.db.generation()
-            || compacting.distrusted
-            || self.is_rebuilding();
+        let Some(mut defrag) = self.defrag.take() else { return Ok(()) };
+        let Some(mut copy) = defrag.copy.take() else { return Ok(()) };
+        let gone =
+            defrag.generation != self.db.generation() || defrag.distrusted || self.is_rebuilding();
         let refusal = if gone {
             Some(NotCompacted::Superseded)
         } else {
@@ -160,13 +159,13 @@ impl<W> Core<W> {
                     .ok_or_else(|| super::apply::unreadable(copy.state().applied.index.next()))?;
             }
             if upto < self.applied.0 || self.checkpoints.is_running() {
-                compacting.copy = Some(copy);
-                self.compacting = Some(compacting);
+                defrag.copy = Some(copy);
+                self.defrag = Some(defrag);
                 return Ok(());
             }
             (copy.state() != self.db.state()).then_some(NotCompacted::Differs)
         };
-        let Compacting { waiter, since_us, path, .. } = compacting;
+        let Defrag { waiter, since_us, path, .. } = defrag;
         if let Some(why) = refusal {
             actions.garbage.push(Garbage::Db(copy));
             discard(&*self.disk, &path)?;
@@ -176,14 +175,14 @@ impl<W> Core<W> {
         let before_bytes = self.db.size_bytes();
         let old = self.db.adopt(*copy)?;
         actions.garbage.push(Garbage::Db(Box::new(old)));
-        actions.measured.compaction_us = Some(self.now.mono_us.saturating_sub(since_us));
-        let compacted = Compacted {
+        actions.measured.defrag_us = Some(self.now.mono_us.saturating_sub(since_us));
+        let defragmented = Defragmented {
             before_bytes,
             after_bytes: self.db.size_bytes(),
             live_bytes: self.db.live_bytes(),
             revision: self.db.state().revision,
         };
-        answer(waiter, Ok(compacted), actions);
+        answer(waiter, Ok(defragmented), actions);
         Ok(())
     }
 }

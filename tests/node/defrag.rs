@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use mmapd::node::{Answer, Compacted, Event, NotCompacted};
+use mmapd::node::{Answer, Defragmented, Event, NotCompacted};
 use store::{Disk, Finding, Throttle, Unthrottled};
 
 use super::lab::{Files, Lab, db_path};
@@ -23,9 +23,9 @@ fn run(lab: &mut Lab, id: u64, throttle: &dyn Throttle) -> Event<u64> {
     Event::Compacted(job.run(throttle).unwrap())
 }
 
-fn outcome(lab: &Lab, waiter: u64) -> Option<&Result<Compacted, NotCompacted>> {
+fn outcome(lab: &Lab, waiter: u64) -> Option<&Result<Defragmented, NotCompacted>> {
     let answer = lab.answers.get(&waiter)?;
-    let Answer::Compacted(outcome) = answer else { panic!("{answer:?}") };
+    let Answer::Defragmented(outcome) = answer else { panic!("{answer:?}") };
     Some(outcome)
 }
 
@@ -45,7 +45,7 @@ fn unfinished(lab: &Lab, id: u64) -> bool {
 fn what_is_written_meanwhile_is_in_the_new_file() {
     let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
     lab.write_much(1, &ALL);
-    lab.holds_compactions = true;
+    lab.holds_defrags = true;
     let waiter = compact(&mut lab, 1);
     let second = compact(&mut lab, 1);
     assert_eq!(outcome(&lab, second), Some(&Err(NotCompacted::Busy)));
@@ -95,7 +95,7 @@ fn a_compaction_that_ends_early_leaves_everything_as_it_was() {
     }
     let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
     lab.write_much(1, &ALL);
-    lab.holds_compactions = true;
+    lab.holds_defrags = true;
     let disk = lab.nodes[&1].disk.clone();
     let throttles: [(&dyn Throttle, Option<u64>, NotCompacted); 2] =
         [(&Unthrottled, Some(4096), NotCompacted::NoSpace), (&Ending, None, NotCompacted::Ended)];
@@ -120,7 +120,7 @@ fn a_compaction_that_ends_early_leaves_everything_as_it_was() {
 fn a_copy_of_a_damaged_database_is_not_used() {
     let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
     lab.write_much(1, &ALL);
-    lab.holds_compactions = true;
+    lab.holds_defrags = true;
     lab.event(1, Event::ScrubWanted);
     let waiter = compact(&mut lab, 1);
     let file = db_path().display().to_string();
