@@ -36,6 +36,7 @@ mod clock;
 mod damage;
 mod defrag;
 pub(super) mod defrag_job;
+mod disk_rollback;
 mod files;
 mod full_disk;
 mod handover;
@@ -45,7 +46,6 @@ mod ready;
 mod replaced;
 mod replicate;
 mod rules;
-mod set_back;
 mod silence;
 mod snapshot_transfers;
 mod sweep;
@@ -588,7 +588,7 @@ impl<W> Core<W> {
         // A node that forgets its vote could vote twice in one term. So term and vote come first
         // in the batch, and the protocol keeps back what depends on them until they are durable.
         if let Some(lost) = effects.amnesia.take() {
-            self.note_set_back(lost);
+            self.note_disk_rollback(lost);
         }
         if let Some(state) = effects.hard_state.take() {
             telemetry::log!(target: RAFT, TRACE, ?state, "term or vote changed");

@@ -12,7 +12,7 @@ use raft::types::{LogId, NodeId, Rules};
 impl<W> Core<W> {
     /// Records that acknowledged entries up to `lost` are missing. The next write persists this,
     /// and it is cleared when the log has caught up.
-    pub(super) fn note_set_back(&mut self, lost: LogId) {
+    pub(super) fn note_disk_rollback(&mut self, lost: LogId) {
         let last = self.raft.last();
         telemetry::log!(ERROR, %lost, %last, "entries that this node had acknowledged are not in its log: its \
             disk was set back to an older state. It gets them from the other nodes");
