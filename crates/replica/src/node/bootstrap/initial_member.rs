@@ -52,14 +52,14 @@ pub struct Source {
 }
 
 /// The path of a marker file beside the database.
-pub(crate) fn note(config: &Config, name: &str) -> PathBuf {
+pub(crate) fn marker_path(config: &Config, name: &str) -> PathBuf {
     beside(&config.storage.db, name)
 }
 
 impl InitialMember {
     /// Reads the marker file. Returns `None` if this node has not started a bootstrap.
     pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
-        let path = note(config, "founder");
+        let path = marker_path(config, "founder");
         let Some(bytes) = read_note(&LinuxDisk::new(None), &path)? else { return Ok(None) };
         serde_json::from_slice(&bytes).map(Some).map_err(|error| StoreError::Corrupt {
             file: path.display().to_string(),
@@ -72,7 +72,7 @@ impl InitialMember {
     /// Writes and syncs the marker file.
     pub fn save(&self, config: &Config) -> Result<(), StoreError> {
         let bytes = serde_json::to_vec(self).expect("it is plain data");
-        write_note(&LinuxDisk::new(None), &note(config, "founder"), &bytes)
+        write_note(&LinuxDisk::new(None), &marker_path(config, "founder"), &bytes)
     }
 
     /// Starts with the configured members and a new incarnation.

@@ -31,7 +31,7 @@ pub(super) use restored::settle_files;
 
 use super::random::chance;
 use crate::peers::{Asked, BootstrapClient};
-use initial_member::note;
+use initial_member::marker_path;
 use join::{JoinError, JoinRequest, Joined, ask};
 use settings::Config;
 use store::db::discard;
@@ -209,7 +209,7 @@ pub fn startup_action(config: &Config) -> Result<StartupAction, NoPlace> {
         };
     }
     // A node that ran before has voted and acknowledged entries, and lost that with its files.
-    let was_started = read_note(&LinuxDisk::new(None), &note(config, "started"))?.is_some();
+    let was_started = read_note(&LinuxDisk::new(None), &marker_path(config, "started"))?.is_some();
     if (joined || bootstrapped) && !was_started {
         return Ok(StartupAction::Nothing);
     }
@@ -280,7 +280,7 @@ fn has_log(disk: &LinuxDisk, config: &Config) -> Result<bool, StoreError> {
 
 /// Records that the node has files. If they are missing at a later start, they were lost.
 pub(super) fn note_start(config: &Config) -> Result<(), StoreError> {
-    let (disk, path) = (LinuxDisk::new(None), note(config, "started"));
+    let (disk, path) = (LinuxDisk::new(None), marker_path(config, "started"));
     if read_note(&disk, &path)?.is_none() { write_note(&disk, &path, &[]) } else { Ok(()) }
 }
 
@@ -299,7 +299,7 @@ pub async fn settle(
                 wait_for_claims(config, waiting).await?;
             }
             // Remove the marker of any earlier attempt to bootstrap with other nodes.
-            discard(&LinuxDisk::new(None), &note(config, "founder"))?;
+            discard(&LinuxDisk::new(None), &marker_path(config, "founder"))?;
             Ok(())
         }
         StartupAction::Data(_) => until_data(config).await,
@@ -333,7 +333,7 @@ async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(
     Joined { cluster, incarnation, membership }.save(&config.storage.db)?;
     // Remove the markers of the previous incarnation.
     for name in ["started", "founder"] {
-        discard(&LinuxDisk::new(None), &note(config, name))?;
+        discard(&LinuxDisk::new(None), &marker_path(config, name))?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ const ENDING_TICKS: u64 = 40;
 /// Ticks between two notices. They are repeated because a connection may only just have been made.
 const REPEAT_TICKS: u64 = 10;
 /// The suffix of the marker file.
-const NOTE: &str = "replaced";
+const MARKER: &str = "replaced";
 
 /// What members reported about their entries, with the incarnation of the data directory that
 /// contains them, if the cluster knew it.
@@ -38,7 +38,7 @@ pub(super) struct Ending {
 impl Reports {
     /// Loads the reports from the marker file.
     pub(super) fn load(disk: &dyn Disk, db: &Db) -> Self {
-        let noted = read_note(disk, &db.beside(NOTE)).unwrap_or_else(|error| {
+        let noted = read_note(disk, &db.beside(MARKER)).unwrap_or_else(|error| {
             telemetry::log!(ERROR, %error, "which committed entries of other nodes were replaced is not known");
             None
         });
@@ -160,7 +160,7 @@ impl<W> Core<W> {
         }
         telemetry::log!(ERROR, %node, %first, %last, "a node has ended because committed entries that it \
             holds were replaced: a majority had lost them. Do not empty its folder before they are saved");
-        write_note(&*self.disk, &self.db.beside(NOTE), &self.reports.encode())
+        write_note(&*self.disk, &self.db.beside(MARKER), &self.reports.encode())
     }
 }
 

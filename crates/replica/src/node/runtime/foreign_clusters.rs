@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::node::bootstrap::initial_member::note;
+use crate::node::bootstrap::initial_member::marker_path;
 use settings::Config;
 use store::StoreError;
 use store::db::discard;
@@ -35,7 +35,7 @@ pub(crate) struct ForeignClusters {
 impl ForeignClusters {
     /// Restores the isolation from its marker file, unless `cluster.id` has been set since.
     pub(crate) fn new(config: &Config) -> Result<Self, StoreError> {
-        let (disk, path) = (LinuxDisk::new(None), note(config, "claimed"));
+        let (disk, path) = (LinuxDisk::new(None), marker_path(config, "claimed"));
         let isolated = read_note(&disk, &path)?.is_some();
         if isolated && !config.cluster.id.is_empty() {
             discard(&disk, &path)?;
@@ -72,7 +72,7 @@ impl ForeignClusters {
              it serves no clients: if its volume is not mounted, stop it and mount that"
         );
         if let Err(error) =
-            write_note(&LinuxDisk::new(None), &note(&self.config, "claimed"), id.as_bytes())
+            write_note(&LinuxDisk::new(None), &marker_path(&self.config, "claimed"), id.as_bytes())
         {
             telemetry::log!(ERROR, %error, "this could not be saved, so a restart forgets it");
         }
