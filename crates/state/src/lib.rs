@@ -17,10 +17,8 @@
 #![allow(missing_docs, reason = "an internal crate: a comment should say more than the name")]
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
 
-mod agree;
 mod alarms;
 mod changed_keys;
-mod code;
 mod codec;
 mod command;
 mod deletion_reads;
@@ -28,12 +26,12 @@ mod deletion_writes;
 mod deletions;
 mod history;
 mod idempotency;
+mod index_check;
 mod leases;
 mod limits;
 mod locks;
 mod marks;
 mod meter;
-mod outcome;
 mod past;
 mod prefetch;
 mod query;
@@ -49,7 +47,6 @@ mod view;
 #[cfg(test)]
 mod tests;
 
-pub use agree::Indexes;
 pub use changed_keys::ChangedKeys;
 pub use command::{
     Applied, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, DELETE_MAX, Fence, Granted,
@@ -59,6 +56,7 @@ pub use command::{
 };
 pub use deletions::Deletions;
 pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind, Reason};
+pub use index_check::Indexes;
 pub use leases::Lease;
 pub use limits::Limits;
 pub use locks::Claim;

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::code::{Code, Input, put_bytes};
-use super::command::{
+use super::{Code, Input, put_bytes};
+use crate::command::{
     CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, Fence, Idempotency, KEY_MAX, Keep,
     KeyRange, LOCK_NAME_MAX, Lifetime, ONCE_MAX, OWNER_MAX, Op, Relation, Request, Subject, Sweep,
     Tags, Txn, Write,
 };
-use super::query::{Order, Query};
+use crate::query::{Order, Query};
 
 impl Code for Tags {
     fn put(&self, out: &mut Vec<u8>) {
@@ -459,20 +459,22 @@ impl Command {
 
 /// Tags of the optional fields that precede the command, in this order: wall-clock time, owner,
 /// [`Idempotency`], [`Fence`]. Version 0.1.0 supports neither time nor owner.
-const ONCE: u8 = 64;
+const IDEMPOTENCY: u8 = 64;
 const FENCE: u8 = 65;
 const WALL: u8 = 66;
 const OWNER: u8 = 67;
 
 /// Is this a sweep or a compaction? Other requests are not decoded.
-pub(super) fn trims_history(payload: &Bytes) -> bool {
+pub(crate) fn trims_history(payload: &Bytes) -> bool {
     let rest = if payload.first() == Some(&WALL) { payload.get(9..) } else { Some(&payload[..]) };
     let first = rest.and_then(<[u8]>::first);
-    matches!(first, Some(&(SWEEP | SWEEP_OF_OLD | COMPACT | COMPACT_BEFORE | OWNER | ONCE | FENCE)))
-        && Request::decode(payload).is_some_and(|request| {
-            use Command::{Compact, CompactBefore, Sweep};
-            matches!(request.command, Sweep(_) | Compact { .. } | CompactBefore { .. })
-        })
+    matches!(
+        first,
+        Some(&(SWEEP | SWEEP_OF_OLD | COMPACT | COMPACT_BEFORE | OWNER | IDEMPOTENCY | FENCE))
+    ) && Request::decode(payload).is_some_and(|request| {
+        use Command::{Compact, CompactBefore, Sweep};
+        matches!(request.command, Sweep(_) | Compact { .. } | CompactBefore { .. })
+    })
 }
 
 impl Request {
@@ -489,7 +491,7 @@ impl Request {
             owner.put(&mut out);
         }
         if let Some(Idempotency { key, fingerprint }) = &self.once {
-            out.push(ONCE);
+            out.push(IDEMPOTENCY);
             key.put(&mut out);
             fingerprint.put(&mut out);
         }
@@ -515,7 +517,7 @@ impl Request {
             input.at += 1;
             owner = Some(input.bytes_of(0..=OWNER_MAX)?);
         }
-        if payload.get(input.at) == Some(&ONCE) {
+        if payload.get(input.at) == Some(&IDEMPOTENCY) {
             input.at += 1;
             let key = input.bytes_of(1..=ONCE_MAX)?;
             once = Some(Idempotency { key, fingerprint: u128::parse(&mut input)? });

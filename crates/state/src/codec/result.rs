@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
-use super::code::{Code, Input, whole};
-use super::command::{Applied, Granted, OpResult, Written};
-use super::query::Found;
+use super::{Code, Input, whole};
+use crate::command::{Applied, Granted, OpResult, Written};
+use crate::query::Found;
 
 impl Code for Written {
     fn put(&self, out: &mut Vec<u8>) {

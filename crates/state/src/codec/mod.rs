@@ -4,38 +4,43 @@
 //! length (u32) in front. An enum begins with one byte for its variant. A decoder accepts any
 //! input: it returns a value or `None`, and it accepts no bytes after the value.
 
+mod command;
+mod result;
+
 use bytes::Bytes;
+
+pub(super) use command::trims_history;
 
 use super::command::{KEY_MAX, NESTING_MAX};
 use super::record::{OwnedRecord, Record};
 
 /// A value with a binary encoding.
-pub(super) trait Code: Sized {
+trait Code: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn parse(input: &mut Input<'_>) -> Option<Self>;
 }
 
 /// The input of a decoder. Each method checks that enough bytes are left.
-pub(super) struct Input<'a> {
-    pub(super) all: &'a Bytes,
-    pub(super) at: usize,
+struct Input<'a> {
+    all: &'a Bytes,
+    at: usize,
     depth: usize,
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn new(all: &'a Bytes) -> Self {
+    fn new(all: &'a Bytes) -> Self {
         Self { all, at: 0, depth: 1 }
     }
 
     /// Parses a nested transaction, enforcing the depth limit.
-    pub(super) fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+    fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         self.depth += 1;
         let value = if self.depth <= NESTING_MAX { parse(self) } else { None };
         self.depth -= 1;
         value
     }
 
-    pub(super) fn raw(&mut self, len: usize) -> Option<Bytes> {
+    fn raw(&mut self, len: usize) -> Option<Bytes> {
         let end = self.at.checked_add(len)?;
         if end > self.all.len() {
             return None;
@@ -45,28 +50,28 @@ impl<'a> Input<'a> {
         Some(bytes)
     }
 
-    pub(super) fn byte(&mut self) -> Option<u8> {
+    fn byte(&mut self) -> Option<u8> {
         let byte = *self.all.get(self.at)?;
         self.at += 1;
         Some(byte)
     }
 
     /// A key: 1 to [`KEY_MAX`] bytes.
-    pub(super) fn key(&mut self) -> Option<Bytes> {
+    fn key(&mut self) -> Option<Bytes> {
         self.bytes_of(1..=KEY_MAX)
     }
 
-    pub(super) fn bytes_of(&mut self, len: std::ops::RangeInclusive<usize>) -> Option<Bytes> {
+    fn bytes_of(&mut self, len: std::ops::RangeInclusive<usize>) -> Option<Bytes> {
         Bytes::parse(self).filter(|bytes| len.contains(&bytes.len()))
     }
 
-    pub(super) fn text(&mut self, most: usize) -> Option<String> {
+    fn text(&mut self, most: usize) -> Option<String> {
         String::from_utf8(self.bytes_of(0..=most)?.to_vec()).ok()
     }
 }
 
 /// Decodes a value that must take up all of `bytes`.
-pub(super) fn whole<T: Code>(bytes: &Bytes) -> Option<T> {
+fn whole<T: Code>(bytes: &Bytes) -> Option<T> {
     let mut input = Input::new(bytes);
     let value = T::parse(&mut input)?;
     (input.at == bytes.len()).then_some(value)
@@ -113,7 +118,7 @@ impl Code for Bytes {
     }
 }
 
-pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     let len = u32::try_from(bytes.len()).expect("values are far below 4 GiB");
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(bytes);
