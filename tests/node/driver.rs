@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use lab::{Files, Flight, Lab, corrupt, url};
-use mmapd::node::{Answer, Event, MemberChange, Replaced, open};
+use mmapd::node::{Answer, Event, MemberChange, Replaced, WriteError, open};
 use mmapd::peers::Channel;
 use raft::RoleKind;
 use raft::message::SnapshotMeta;
@@ -46,7 +46,7 @@ fn a_write_that_a_snapshot_jumped_over_is_not_called_undone() {
     lab.cut.clear();
     lab.go_on(&[1, 2, 3], 120);
     assert_eq!(lab.get(1, "color").as_deref(), Some("blue"));
-    assert_eq!(lab.answers.get(&put), Some(&Answer::Unknown));
+    assert_eq!(lab.answers.get(&put), Some(&Answer::Write(Err(WriteError::LEADER_CHANGED))));
 }
 
 /// Raft's figure 8 with five nodes. The entries of n1 were cut off its own log, and n1 leads again
@@ -77,7 +77,11 @@ fn a_write_whose_place_is_taken_may_still_happen() {
     lab.elect(3, &[4, 5]);
     lab.go_on(&[3, 4, 5], 8);
     assert_eq!(lab.get(3, "lost2").as_deref(), Some("1"), "it happened after all");
-    assert_eq!(told, Some(Answer::Unknown), "so nobody may have been told that it did not");
+    assert_eq!(
+        told,
+        Some(Answer::Write(Err(WriteError::LEADER_CHANGED))),
+        "so nobody may have been told that it did not"
+    );
 }
 
 // Damage.

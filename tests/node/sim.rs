@@ -31,7 +31,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use mmapd::node::{
     Actions, Answer, Arrived, Core, CoreOptions, DefragJob, Event, NotCompacted, Now, OpenOptions,
-    Outgoing, SnapshotTransfer, open,
+    Outgoing, SnapshotTransfer, WriteError, open,
 };
 use state::{
     Applied, Command, Conditions, Content, Idempotency, Keep, KeyRange, Lifetime, Limits, Op,

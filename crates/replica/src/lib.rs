@@ -10,3 +10,4 @@ pub mod node;
 pub mod peers;
 pub mod repoll;
 pub mod tasks;
+mod write;

@@ -183,19 +183,19 @@ impl Sim {
             Wait::Change { joins } => match answer {
                 Answer::Changed(outcome) => self.changed(node, joins, outcome),
                 // Another entry took its place.
-                Answer::NotLeader(_) => self.report.changes_refused += 1,
-                Answer::Unknown => self.report.changes_unknown += 1,
+                Answer::Write(Err(WriteError::NotLeader(_))) => self.report.changes_refused += 1,
+                Answer::Write(Err(WriteError::Unknown(_))) => self.report.changes_unknown += 1,
                 other => self.wrong = Some(format!("a change of members ended in {other:?}")),
             },
             Wait::Maintenance => {
-                if let Answer::Written(Applied::Granted(granted)) = answer {
+                if let Answer::Write(Ok(Applied::Granted(granted))) = answer {
                     self.report.leases += 1;
                     self.lease = granted.id;
                 }
             }
             Wait::Keeper { keeper, sent_us } => self.kept(keeper, sent_us, &answer),
             Wait::Command(nth) => self.check_result(nth, answer),
-            Wait::Fresh => self.fresh = matches!(answer, Answer::Written(_)),
+            Wait::Fresh => self.fresh = matches!(answer, Answer::Write(Ok(_))),
             Wait::Client { client, attempt } => {
                 if self.clients[client].attempt == attempt && self.clients[client].op.is_some() {
                     self.client_answered(client, node, answer);
@@ -208,18 +208,18 @@ impl Sim {
         let Some(Pending { key, .. }) = &self.clients[client].op else { return };
         let key = key.clone();
         let answer = match answer {
-            Answer::Written(Applied::Replayed(first)) => {
+            Answer::Write(Ok(Applied::Replayed(first))) => {
                 self.report.replays += 1;
-                Answer::Written(*first)
+                Answer::Write(Ok(*first))
             }
-            Answer::Written(Applied::OtherRequest) => {
+            Answer::Write(Ok(Applied::OtherRequest)) => {
                 self.wrong = Some("a name was given to two requests".into());
                 return;
             }
             other => other,
         };
         let outcome = match answer {
-            Answer::Written(Applied::Put(Written { revision, version, .. })) => {
+            Answer::Write(Ok(Applied::Put(Written { revision, version, .. }))) => {
                 let Some(Pending { action: Action::Put { value, .. }, .. }) =
                     &self.clients[client].op
                 else {
@@ -229,17 +229,17 @@ impl Sim {
                 self.clients[client].seen.insert(key, (revision, value));
                 Outcome::Done { revision: Some(revision), existed: Some(version > 1) }
             }
-            Answer::Written(Applied::Deleted { deleted, .. }) => {
+            Answer::Write(Ok(Applied::Deleted { deleted, .. })) => {
                 Outcome::Done { revision: None, existed: Some(deleted == 1) }
             }
-            Answer::Written(Applied::ConditionFailed { .. }) => Outcome::Mismatch,
-            Answer::Written(_)
-            | Answer::Unknown
+            Answer::Write(Ok(Applied::ConditionFailed { .. })) => Outcome::Mismatch,
+            Answer::Write(Ok(_))
+            | Answer::Write(Err(WriteError::Unknown(_)))
             | Answer::Installed(_)
             | Answer::Changed(_)
             | Answer::Defragmented(_)
             | Answer::HandingOver(_) => Outcome::Unknown,
-            Answer::NotLeader(_) | Answer::Overloaded | Answer::NotReadable(_) => Outcome::Failed,
+            Answer::Write(Err(_)) | Answer::NotReadable(_) => Outcome::Failed,
             Answer::Readable => {
                 let core = self.nodes[node].core.as_ref().expect("it answered");
                 let view = state::View::new(core.published().snapshot());

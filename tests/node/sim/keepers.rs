@@ -68,7 +68,7 @@ impl Sim {
     }
 
     pub(super) fn kept(&mut self, keeper: usize, sent_us: u64, answer: &Answer) {
-        let Answer::Written(applied) = answer else { return };
+        let Answer::Write(Ok(applied)) = answer else { return };
         let ttl_ms = TTLS_MS[keeper];
         let it = &mut self.keepers[keeper];
         match &batch(it.lease).split(applied.clone())(&[it.lease]) {

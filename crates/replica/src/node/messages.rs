@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::core::defrag_job::{DefragDone, DefragJob, Defragmented, NotCompacted};
 use super::membership::{MemberChange, NotChanged};
 use crate::peers::{Channel, NotHandedOver};
+use crate::write::WriteResult;
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
-use state::Applied;
 use store::{
     CheckpointDone, CheckpointJob, Db, Finding, HeapPages, PinnedCheckpoint, Scrub, SpareDone,
     SpareJob, StoreError, SyncJob, Synced,
@@ -100,15 +100,8 @@ pub struct Arrived<W> {
 /// The core's response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The command was applied here.
-    Written(Applied),
-    /// Nothing was changed, and nothing will be. The leader, if this node knows one.
-    NotLeader(Option<NodeId>),
-    /// Nothing was changed: too many proposals wait to be committed.
-    Overloaded,
-    /// The command may or may not have been applied: this node installed a snapshot that covers its
-    /// entry.
-    Unknown,
+    /// The result of a command. A membership change whose entry is lost also gets this error.
+    Write(WriteResult),
     /// This node has applied everything that a linearizable read must see.
     Readable,
     /// The read could not be confirmed. The leader, if this node knows one.

@@ -34,13 +34,14 @@ use std::time::Duration;
 use tokio::sync::{self, mpsc};
 
 pub use self::core::defrag_job::{DefragDone, DefragJob, Defragmented, NotCompacted};
-pub use self::core::{Core, CoreOptions, Unavailable};
+pub use self::core::{Core, CoreOptions};
+pub use crate::write::{Unavailable, WriteError};
 pub use bootstrap::join;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
     BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, HandoverError, PeerError,
-    ReadError, RelayError, WriteError,
+    ReadError,
 };
 pub use membership::{MemberChange, NotChanged};
 pub use messages::{
@@ -57,7 +58,8 @@ pub use runtime::threads::Fatal;
 
 use crate::peers::Peers;
 pub use crate::peers::{
-    CLUSTER, NotHandedOver, RELAYED, Relayed, SENDER_URL, SENDER_VERSION, STRANGER, Seen, Sender,
+    CLUSTER, NotHandedOver, RELAYED, RelayError, Relayed, SENDER_URL, SENDER_VERSION, STRANGER,
+    Seen, Sender,
 };
 use crate::tasks;
 use settings::Config;

@@ -13,6 +13,7 @@ use reqwest::RequestBuilder;
 use serde::Deserialize;
 
 use super::Dialer;
+use crate::write::{WriteError, WriteResult};
 use raft::types::NodeId;
 use state::Applied;
 use telemetry::logs::Trace;
@@ -30,30 +31,28 @@ pub struct Seen {
     pub time_ms: u64,
 }
 
-/// The leader's reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// The leader applied the command.
-    Applied(Applied, Seen),
-    /// The node does not lead. Nothing was changed.
-    NotLeader,
-    /// The leader is overloaded. Nothing was changed.
-    Overloaded,
-    /// The leader's database is full: the limit and the size in bytes. Nothing was changed.
-    Full(u64, u64),
-    /// The outcome of the command is unknown.
-    Unknown,
+/// Why there is no response from another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RelayError {
+    /// The request was not sent.
+    NotSent,
+    /// The request may have arrived.
+    Lost,
 }
 
-/// Why there is no reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ForwardError {
-    /// The command never left this node.
-    #[error("the leader cannot be reached")]
-    Unreachable,
-    /// The command may have arrived.
-    #[error("the leader did not answer")]
-    Lost,
+impl From<reqwest::Error> for RelayError {
+    fn from(error: reqwest::Error) -> Self {
+        if error.is_connect() { Self::NotSent } else { Self::Lost }
+    }
+}
+
+impl From<RelayError> for WriteError {
+    fn from(error: RelayError) -> Self {
+        match error {
+            RelayError::NotSent => Self::NotLeader(None),
+            RelayError::Lost => Self::Unknown("the leader did not answer"),
+        }
+    }
 }
 
 /// The response to a relayed request.
@@ -94,20 +93,18 @@ pub(super) async fn forward(
     command: Bytes,
     timeout: Duration,
     trace: Option<&Trace>,
-) -> Result<Reply, ForwardError> {
+) -> WriteResult<(Applied, Seen)> {
     let body = addressed(us, leader, timeout, &command);
     let url = format!("{url}/v1/raft/propose");
     let request = client.post(url).timeout(timeout).body(body);
     let response = client.send(leader, with_trace(request, trace)).await;
-    let response = response.map_err(|error| {
-        if error.is_connect() { ForwardError::Unreachable } else { ForwardError::Lost }
-    })?;
+    let response = response.map_err(RelayError::from)?;
     let is_refusal = !response.status().is_success();
-    let answer = response.bytes().await.map_err(|_| ForwardError::Lost)?;
+    let answer = response.bytes().await.map_err(|_| RelayError::Lost)?;
     match is_refusal {
-        true if says_not_applied(&answer) => Err(ForwardError::Unreachable),
-        true => Err(ForwardError::Lost),
-        false => decode_reply(answer).ok_or(ForwardError::Lost),
+        true if says_not_applied(&answer) => Err(RelayError::NotSent.into()),
+        true => Err(RelayError::Lost.into()),
+        false => decode_reply(answer).ok_or(RelayError::Lost)?,
     }
 }
 
@@ -160,39 +157,52 @@ pub fn decode_forwarded(us: Address, mut body: Bytes) -> Option<(Bytes, Duration
 
 /// Encodes the reply to a forwarded command.
 #[must_use]
-pub fn encode_reply(reply: &Reply) -> Bytes {
+pub fn encode_reply(reply: &WriteResult<(Applied, Seen)>) -> Bytes {
     let mut out = BytesMut::new();
     match reply {
-        Reply::Applied(applied, seen) => {
+        Ok((applied, seen)) => {
             out.put_u8(0);
             out.put_u64_le(seen.revision);
             out.put_u64_le(seen.time_ms);
             out.extend_from_slice(&applied.encode());
         }
-        Reply::NotLeader => out.put_u8(1),
-        Reply::Overloaded => out.put_u8(2),
-        Reply::Full(limit, actual) => {
+        Err(
+            WriteError::NotLeader(_)
+            | WriteError::NoLeader
+            | WriteError::Draining
+            | WriteError::Unavailable(_),
+        ) => out.put_u8(1),
+        Err(WriteError::Overloaded) => out.put_u8(2),
+        Err(WriteError::Full { limit, actual }) => {
             out.put_u8(3);
             out.put_u64_le(*limit);
             out.put_u64_le(*actual);
         }
-        Reply::Unknown => out.put_u8(4),
+        // Encoded as an unused quota of 0, for which version 0.1.0 also responds with 507.
+        Err(WriteError::NoSpace) => {
+            out.put_u8(3);
+            out.put_bytes(0, 16);
+        }
+        Err(WriteError::Unknown(_)) => out.put_u8(4),
     }
     out.freeze()
 }
 
-fn decode_reply(mut bytes: Bytes) -> Option<Reply> {
-    match bytes.try_get_u8().ok()? {
+fn decode_reply(mut bytes: Bytes) -> Option<WriteResult<(Applied, Seen)>> {
+    Some(match bytes.try_get_u8().ok()? {
         0 => {
             let (revision, time_ms) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
-            Some(Reply::Applied(Applied::decode(&bytes)?, Seen { revision, time_ms }))
+            Ok((Applied::decode(&bytes)?, Seen { revision, time_ms }))
         }
-        1 => Some(Reply::NotLeader),
-        2 => Some(Reply::Overloaded),
-        3 => Some(Reply::Full(bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?)),
-        4 => Some(Reply::Unknown),
-        _ => None,
-    }
+        1 => Err(WriteError::NotLeader(None)),
+        2 => Err(WriteError::Overloaded),
+        3 => match (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?) {
+            (0, 0) => Err(WriteError::NoSpace),
+            (limit, actual) => Err(WriteError::Full { limit, actual }),
+        },
+        4 => Err(WriteError::Unknown("the leader could not confirm it")),
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -210,19 +220,22 @@ mod tests {
     }
 
     #[test]
-    fn replies_survive_their_encoding() {
-        for reply in [
-            Reply::Applied(
-                Applied::ConditionFailed { current: Some(4) },
-                Seen { revision: 5, time_ms: 6 },
-            ),
-            Reply::NotLeader,
-            Reply::Overloaded,
-            Reply::Full(9, 10),
-            Reply::Unknown,
+    fn replies_keep_their_released_encoding() {
+        let pair = |tag, a: u64, b: u64| [&[tag][..], &a.to_le_bytes(), &b.to_le_bytes()].concat();
+        let applied = Applied::ConditionFailed { current: Some(4) };
+        let encoded = [pair(0, 5, 6), applied.encode().to_vec()].concat();
+        for (reply, bytes) in [
+            (Ok((applied, Seen { revision: 5, time_ms: 6 })), encoded),
+            (Err(WriteError::NotLeader(None)), vec![1]),
+            (Err(WriteError::Overloaded), vec![2]),
+            (Err(WriteError::Full { limit: 9, actual: 10 }), pair(3, 9, 10)),
+            (Err(WriteError::NoSpace), pair(3, 0, 0)),
+            (Err(WriteError::Unknown("the leader could not confirm it")), vec![4]),
         ] {
-            assert_eq!(decode_reply(encode_reply(&reply)), Some(reply));
+            assert_eq!(encode_reply(&reply), bytes);
+            assert_eq!(decode_reply(bytes.into()), Some(reply));
         }
+        assert_eq!(encode_reply(&Err(WriteError::Draining)), vec![1]);
         assert_eq!(decode_reply(Bytes::new()), None);
     }
 }

@@ -36,7 +36,7 @@ use reqwest::Method;
 use tokio::sync::mpsc;
 
 pub use bootstrap::{Asked, BootstrapClient};
-pub use forward::{ForwardError, Relayed, Reply, Seen, decode_forwarded, encode_reply};
+pub use forward::{RelayError, Relayed, Seen, decode_forwarded, encode_reply};
 pub use handover::{NotHandedOver, decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
@@ -44,10 +44,12 @@ pub use snapshot::{Incoming, IncomingError, SnapshotHead, SnapshotOutcome, split
 
 use crate::repoll::SharedTask;
 use crate::tasks;
+use crate::write::WriteResult;
 use dialer::Dialer;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use settings::Config;
+use state::Applied;
 use store::PinnedCheckpoint;
 use telemetry::logs::Trace;
 use wire::Address;
@@ -275,15 +277,16 @@ impl Peers {
         }
     }
 
-    /// Forwards a command to the leader, on behalf of a client's request, and returns the reply.
+    /// Forwards a command to the leader, on behalf of a client's request, and returns its result.
+    /// A leader that could not be reached counts as `NotLeader`, because a retry is safe.
     pub async fn forward(
         &self,
         leader: NodeId,
         command: Bytes,
         timeout: Duration,
         trace: Option<&Trace>,
-    ) -> Result<Reply, ForwardError> {
-        let peer = self.peer(leader).ok_or(ForwardError::Unreachable)?;
+    ) -> WriteResult<(Applied, Seen)> {
+        let peer = self.peer(leader).ok_or(RelayError::NotSent)?;
         let (client, us) = (&peer.link.requests, self.inner.us);
         forward::forward(client, us, leader, &peer.url, command, timeout, trace).await
     }
@@ -297,22 +300,18 @@ impl Peers {
         body: Bytes,
         timeout: Duration,
         trace: Option<&Trace>,
-    ) -> Result<Relayed, ForwardError> {
-        let peer = self.peer(to).ok_or(ForwardError::Unreachable)?;
+    ) -> Result<Relayed, RelayError> {
+        let peer = self.peer(to).ok_or(RelayError::NotSent)?;
         let (client, url) = (&peer.link.requests, &peer.url);
-        let method =
-            Method::from_bytes(method.as_bytes()).map_err(|_| ForwardError::Unreachable)?;
+        let method = Method::from_bytes(method.as_bytes()).map_err(|_| RelayError::NotSent)?;
         let request = client.request(method, format!("{url}{path}"));
         let request = request.timeout(timeout).header(RELAYED, "1").body(body);
-        let response =
-            client.send(to, forward::with_trace(request, trace)).await.map_err(|error| {
-                if error.is_connect() { ForwardError::Unreachable } else { ForwardError::Lost }
-            })?;
+        let response = client.send(to, forward::with_trace(request, trace)).await?;
         let status = response.status().as_u16();
         let content_type = response.headers().get("content-type");
         let content_type =
             content_type.and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
-        let body = response.bytes().await.map_err(|_| ForwardError::Lost)?;
+        let body = response.bytes().await.map_err(|_| RelayError::Lost)?;
         Ok(Relayed { status, content_type, body })
     }
 

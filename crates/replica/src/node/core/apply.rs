@@ -4,6 +4,7 @@ use super::Core;
 use super::checkpoints::{AHEAD, LATE};
 use super::defrag_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
 use crate::node::messages::{Actions, Answer};
+use crate::write::WriteError;
 use raft::message::Input;
 use raft::types::{Index, LogId};
 use store::StoreError;
@@ -114,10 +115,10 @@ impl<W> Core<W> {
                 actions.measured.commit_latency_us.push(latency);
                 // The only clients that wait for an entry without a command are those that change
                 // the membership.
-                applied.clone().map_or(Answer::Changed(Ok(id.index)), Answer::Written)
+                applied.clone().map_or(Answer::Changed(Ok(id.index)), |it| Answer::Write(Ok(it)))
             } else {
                 // Another entry was committed at this index, so this proposal never will be.
-                Answer::NotLeader(self.raft.leader())
+                Answer::Write(Err(WriteError::NotLeader(self.raft.leader())))
             };
             actions.answers.push((proposal.waiter, answer));
         }

@@ -11,25 +11,12 @@
 use super::Core;
 use super::defrag_job::APPLY_MAX;
 use crate::node::messages::{Actions, Answer};
+use crate::write::{Unavailable, WriteError};
 use raft::types::Index;
 use state::Applied;
 
 /// A sync that takes this long means that the disk is stalled, and not just slow.
 const STALL_US: u64 = 3_000_000;
-
-/// Why a node rejects all client requests, even if its cluster is healthy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unavailable {
-    #[error(
-        "this node was removed from the cluster, or its data directory is not the one that the \
-         cluster knows; use another node. To add it again, see \"Add a removed member again\" in \
-         docs/operations.md"
-    )]
-    Removed,
-    /// Its log cannot be synced, and another node leads.
-    #[error("this node's disk has not finished a sync for seconds; use another node")]
-    DiskStalled,
-}
 
 impl<W> Core<W> {
     #[must_use]
@@ -107,7 +94,9 @@ impl<W> Core<W> {
         while let Some(gone) =
             self.proposals.pop_back_if(|it| !it.is_written && it.id.index >= first)
         {
-            actions.answers.push((gone.waiter, Answer::NotLeader(self.raft.leader())));
+            actions
+                .answers
+                .push((gone.waiter, Answer::Write(Err(WriteError::NotLeader(self.raft.leader())))));
         }
     }
 }

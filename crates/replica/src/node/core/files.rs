@@ -3,6 +3,7 @@
 use super::Core;
 use super::checkpoints::Usage;
 use crate::node::messages::{Actions, Answer, Arrived, SnapshotTransfer};
+use crate::write::WriteError;
 use raft::message::{Input, SnapshotMeta};
 use raft::progress::Progress;
 use raft::types::{Index, NodeId};
@@ -180,7 +181,7 @@ impl<W> Core<W> {
     fn answer_skipped(&mut self, last: Index, actions: &mut Actions<W>) {
         while self.proposals.front().is_some_and(|first| first.id.index <= last) {
             let jumped = self.proposals.pop_front().expect("just seen");
-            actions.answers.push((jumped.waiter, Answer::Unknown));
+            actions.answers.push((jumped.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED))));
         }
     }
 

@@ -58,7 +58,6 @@ use std::sync::atomic::AtomicU64;
 use bytes::Bytes;
 
 use super::backlog::Backlog;
-pub use availability::Unavailable;
 use checkpoints::{CheckpointScheduler, Triggers};
 use clock::ReplicatedClock;
 use health::Health;
@@ -69,6 +68,7 @@ use snapshot_transfers::SnapshotTransfers;
 
 use super::messages::{Actions, Answer, Arrived, Event, Garbage, Now};
 use super::open::Parts;
+use crate::write::WriteError;
 use raft::Raft;
 use raft::message::{
     Append, AppendSource, Effects, EntryRun, Input, IoToken, Message, ReadOutcome, Refusal,
@@ -524,12 +524,12 @@ impl<W> Core<W> {
         match self.effects.proposed.take() {
             Some(Ok(first)) => self.wait_for(first, waiters, actions),
             Some(Err(refusal)) => {
-                let answer = match refusal {
-                    Refusal::NotLeader(leader) => Answer::NotLeader(leader),
-                    Refusal::Transferring => Answer::NotLeader(None),
-                    Refusal::Overloaded => Answer::Overloaded,
+                let error = match refusal {
+                    Refusal::NotLeader(leader) => WriteError::NotLeader(leader),
+                    Refusal::Transferring => WriteError::NotLeader(None),
+                    Refusal::Overloaded => WriteError::Overloaded,
                 };
-                let refused = waiters.into_iter().map(|waiter| (waiter, answer.clone()));
+                let refused = waiters.into_iter().map(|it| (it, Answer::Write(Err(error.clone()))));
                 actions.answers.extend(refused);
             }
             None => unreachable!("the protocol answers every proposal in the same step"),
@@ -560,7 +560,7 @@ impl<W> Core<W> {
         // Older proposals with these indexes were in a suffix of the log that was cut off.
         while self.proposals.back().is_some_and(|last| last.id.index >= first.index) {
             let gone = self.proposals.pop_back().expect("just seen");
-            actions.answers.push((gone.waiter, Answer::Unknown));
+            actions.answers.push((gone.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED))));
         }
         let since_us = self.now.mono_us;
         for (index, waiter) in (first.index.0..).zip(waiters) {

@@ -9,17 +9,8 @@ use super::{Consistency, Handle, ReadError, wait_for_leader};
 use crate::node::membership::{MemberChange, NotChanged};
 use crate::node::messages::Event;
 use crate::node::runtime::task::{Task, Waiter};
-use crate::peers::{ForwardError, Relayed};
+use crate::peers::{RelayError, Relayed};
 use raft::types::{Index, NodeId};
-
-/// Why there is no answer to a forwarded request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RelayError {
-    /// The request was not sent.
-    NotSent,
-    /// The request may have arrived.
-    Lost,
-}
 
 impl Handle {
     /// Forwards an operator's request to another node and returns its response.
@@ -31,12 +22,7 @@ impl Handle {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Relayed, RelayError> {
-        let relayed =
-            self.shared.peers.relay(to, method, path, body, timeout, self.trace.as_deref()).await;
-        relayed.map_err(|error| match error {
-            ForwardError::Unreachable => RelayError::NotSent,
-            ForwardError::Lost => RelayError::Lost,
-        })
+        self.shared.peers.relay(to, method, path, body, timeout, self.trace.as_deref()).await
     }
 
     /// Waits until the leader changes, or for a short while.

@@ -24,12 +24,10 @@ use tokio::time::{Instant, timeout_at};
 
 pub use handover::HandoverError;
 pub use maintenance::{BackupRefused, CompactError};
-pub use members::RelayError;
 pub use reads::{Consistency, ReadError};
-pub use writes::{FORWARDED_MAX, WriteError};
+pub use writes::FORWARDED_MAX;
 
 use super::bootstrap::InitialMember;
-use super::core::Unavailable;
 use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
 use super::runtime::scrub::ScrubRequest;
@@ -38,6 +36,7 @@ use super::runtime::task::Task;
 use super::runtime::throttle::DiskThrottle;
 use super::watch::{Changes, WatchPermit};
 use crate::peers::Peers;
+use crate::write::Unavailable;
 use raft::types::NodeId;
 use renewals::Renewals;
 use snapshot_receiver::SnapshotReceiver;

@@ -7,9 +7,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Handle, wait_for_leader};
-use crate::node::core::Unavailable;
 use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::task::{Readable, Task, Waiter};
+use crate::write::Unavailable;
 use state::View;
 use store::Frozen;
 

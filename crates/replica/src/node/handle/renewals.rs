@@ -10,10 +10,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Handle, WriteError};
-use crate::node::runtime::task::Proposed;
-use crate::peers::{ForwardError, Reply};
+use super::Handle;
+use crate::peers::Seen;
 use crate::tasks;
+use crate::write::{WriteError, WriteResult};
 use raft::types::NodeId;
 use state::{Applied, Command, Request};
 
@@ -51,8 +51,6 @@ impl RenewalBatch {
     }
 }
 
-type Outcome = Result<Proposed, WriteError>;
-
 /// Renewals that wait for the next entry.
 #[derive(Debug, Default)]
 pub(crate) struct Renewals(Mutex<Queue>);
@@ -68,7 +66,7 @@ struct Queue {
 struct Renewal {
     ids: Vec<u64>,
     deadline: Instant,
-    reply: oneshot::Sender<Outcome>,
+    reply: oneshot::Sender<WriteResult>,
 }
 
 impl Renewals {
@@ -110,7 +108,7 @@ impl Handle {
     }
 
     /// Renews leases on the leader, together with the renewals of other clients.
-    pub(super) async fn renew(&self, ids: Vec<u64>, deadline: Instant) -> Outcome {
+    pub(super) async fn renew(&self, ids: Vec<u64>, deadline: Instant) -> WriteResult {
         let (reply, outcome) = oneshot::channel();
         if self.shared.renewals.add(Renewal { ids, deadline, reply }) {
             // Use a separate task, because this future is dropped if the client disconnects.
@@ -130,34 +128,31 @@ impl Handle {
                 return;
             };
             let outcome = self.propose_here(batch.command().encode(), deadline).await;
-            let split = match &outcome {
-                Ok(Proposed::Applied(applied)) => Some(batch.split(applied.clone())),
-                Ok(_) | Err(_) => None,
-            };
+            let split = outcome.map(|applied| batch.split(applied));
             for Renewal { ids, reply, .. } in renewals {
-                let own = split.as_ref().map(|split| Ok(Proposed::Applied(split(&ids))));
+                let own = split.as_ref().map(|split| split(&ids)).map_err(WriteError::clone);
                 // The client may have disconnected.
-                drop(reply.send(own.unwrap_or_else(|| outcome.clone())));
+                drop(reply.send(own));
             }
         }
     }
 
-    /// Waits for a forwarded renewal. Returns `None` if its outcome is unknown or the leader has
-    /// changed. Renewals are safe to apply twice, so the caller retries.
+    /// Waits for a forwarded renewal. Returns [`WriteError::LEADER_CHANGED`], which the caller
+    /// retries, if the outcome is unknown or another node becomes leader first.
     pub(super) async fn unless_lost(
         &self,
-        forward: impl Future<Output = Result<Reply, ForwardError>>,
+        forward: impl Future<Output = WriteResult<(Applied, Seen)>>,
         leader: NodeId,
-    ) -> Option<Result<Reply, ForwardError>> {
+    ) -> WriteResult<(Applied, Seen)> {
         let mut status = self.shared.status.clone();
         let replaced = status.wait_for(|status| status.leader.is_some_and(|new| new != leader.0));
         tokio::select! {
             biased;
             reply = forward => match reply {
-                Ok(Reply::Unknown) | Err(ForwardError::Lost) => None,
-                reply => Some(reply),
+                Err(WriteError::Unknown(_)) => Err(WriteError::LEADER_CHANGED),
+                reply => reply,
             },
-            _ = replaced => None,
+            _ = replaced => Err(WriteError::LEADER_CHANGED),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Proposes commands: checks quota and disk space, forwards to the leader, and retries while that
 //! is safe.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,47 +10,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Handle, LEADER_POLL, PeerError, wait_for_leader};
 use crate::node::clock::wall_ms;
-use crate::node::core::Unavailable;
 use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::status::RoleName;
-use crate::node::runtime::task::{Proposed, Task, Waiter};
-use crate::peers::{self, ForwardError, Reply, Seen};
+use crate::node::runtime::task::{Task, Waiter};
+use crate::peers::{self, Seen};
+use crate::write::{Unavailable, WriteError, WriteResult};
+use raft::types::NodeId;
 use state::{Applied, Request};
-
-/// Why a write was not confirmed. Only after [`WriteError::Unknown`] may it have taken effect.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WriteError {
-    #[error("the cluster has no leader that this node can reach")]
-    NoLeader,
-    #[error("this node is shutting down")]
-    Draining,
-    #[error(transparent)]
-    Unavailable(Unavailable),
-    #[error("too many writes are in flight")]
-    Overloaded,
-    /// The database has reached its quota.
-    #[error("the database reached its quota of {limit} bytes with {actual}")]
-    Full {
-        /// Bytes allowed.
-        limit: u64,
-        /// Bytes used.
-        actual: u64,
-    },
-    /// The disk of the leader is full, and so are those of the others.
-    #[error("the disk is full")]
-    NoSpace,
-    /// The write was proposed but not confirmed in time. It may have taken effect, or may do so
-    /// later.
-    #[error("the write was proposed and not confirmed: {0}")]
-    Unknown(&'static str),
-}
 
 /// Largest body of `POST /v1/raft/propose`: a command with the longest key and value.
 pub const FORWARDED_MAX: u64 = wire::FRAMES_MAX as u64;
-
-/// The leader's disk is full. Version 0.1.0 takes it for a quota, of which nothing is in use, and
-/// answers 507 too.
-const NO_SPACE: Reply = Reply::Full(0, 0);
 
 impl Handle {
     /// Replicates a command and returns its result, once a majority has it on disk and the leader
@@ -108,64 +78,26 @@ impl Handle {
             status.mark_unchanged();
             self.wait_for_space(grows, renewed.is_some(), deadline).await?;
             let proposed = self.propose_or_renew(payload.clone(), renewed.as_deref(), deadline);
-            let leader = match proposed.await? {
-                Proposed::Applied(Applied::Postponed) => {
-                    let seen = self.seen();
+            let result = match proposed.await {
+                Ok(applied) => Ok((applied, self.seen())),
+                Err(WriteError::NotLeader(Some(leader))) if leader != self.shared.us.node => {
+                    // Boxed, so that writes on the leader do not pay for its size.
+                    Box::pin(self.forward(leader, &payload, renewed.is_some(), deadline)).await
+                }
+                Err(error) => Err(error),
+            };
+            match result {
+                Ok((Applied::Postponed, seen)) => {
                     if self.wait_for_deletions(seen, deadline).await {
                         continue;
                     }
                     return Ok((Applied::Postponed, seen));
                 }
-                Proposed::Applied(applied) => return Ok((applied, self.seen())),
-                Proposed::NotLeader(leader) => {
-                    leader.filter(|leader| *leader != self.shared.us.node)
-                }
-                Proposed::Overloaded => return Err(WriteError::Overloaded),
+                // The command was certainly not applied, so the next leader may get it.
+                Err(WriteError::NotLeader(_)) => {}
                 // Renewals are safe to retry.
-                Proposed::Unknown if renewed.is_some() => {
-                    *is_uncertain = true;
-                    None
-                }
-                Proposed::Unknown => {
-                    return Err(WriteError::Unknown("leadership changed while it was replicated"));
-                }
-            };
-            if let Some(leader) = leader {
-                let left = deadline.saturating_duration_since(Instant::now());
-                let (peers, trace) = (&self.shared.peers, self.trace.as_deref());
-                // Boxed, so that writes on the leader do not pay for its size.
-                let forward = Box::pin(peers.forward(leader, payload.clone(), left, trace));
-                let reply = if renewed.is_some() {
-                    let reply = Box::pin(self.unless_lost(forward, leader)).await;
-                    *is_uncertain |= reply.is_none();
-                    reply.unwrap_or(Ok(Reply::NotLeader))
-                } else {
-                    forward.await
-                };
-                match reply {
-                    Ok(Reply::Applied(applied, seen)) => {
-                        self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
-                        if applied == Applied::Postponed
-                            && self.wait_for_deletions(seen, deadline).await
-                        {
-                            continue;
-                        }
-                        return Ok((applied, seen));
-                    }
-                    Ok(Reply::Overloaded) => return Err(WriteError::Overloaded),
-                    Ok(Reply::Full(0, 0)) => return Err(WriteError::NoSpace),
-                    Ok(Reply::Full(limit, actual)) => {
-                        return Err(WriteError::Full { limit, actual });
-                    }
-                    Ok(Reply::Unknown) => {
-                        return Err(WriteError::Unknown("the leader could not confirm it"));
-                    }
-                    Err(ForwardError::Lost) => {
-                        return Err(WriteError::Unknown("the leader did not answer"));
-                    }
-                    // The command was certainly not applied, so the next leader may get it.
-                    Ok(Reply::NotLeader) | Err(ForwardError::Unreachable) => {}
-                }
+                Err(WriteError::LEADER_CHANGED) if renewed.is_some() => *is_uncertain = true,
+                result => return result,
             }
             if let Some(why @ Unavailable::Removed) = self.unavailable() {
                 return Err(WriteError::Unavailable(why));
@@ -174,6 +106,24 @@ impl Handle {
                 return Err(WriteError::NoLeader);
             }
         }
+    }
+
+    async fn forward(
+        &self,
+        leader: NodeId,
+        payload: &Bytes,
+        is_renewal: bool,
+        deadline: Instant,
+    ) -> WriteResult<(Applied, Seen)> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let trace = self.trace.as_deref();
+        let forward = pin!(self.shared.peers.forward(leader, payload.clone(), left, trace));
+        let result =
+            if is_renewal { self.unless_lost(forward, leader).await } else { forward.await };
+        if let Ok((_, seen)) = &result {
+            self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
+        }
+        result
     }
 
     /// Handles `POST /v1/raft/propose`, a command that a follower forwarded, and returns the
@@ -187,30 +137,16 @@ impl Handle {
             })?;
         let request = Request::decode(&payload)
             .ok_or_else(|| PeerError::Malformed("not a command of this version".into()))?;
-        if request.command.grows()
-            && let Err(WriteError::Full { limit, actual }) = self.within_quota()
-        {
-            return Ok(peers::encode_reply(&Reply::Full(limit, actual)));
-        }
-        let deadline = Instant::now() + timeout;
-        let renewed = self.renewed_by(&request);
-        let grows = request.command.grows();
-        if self.wait_for_space(grows, renewed.is_some(), deadline).await.is_err() {
-            return Ok(peers::encode_reply(&NO_SPACE));
-        }
-        let proposed = self.propose_or_renew(payload, renewed.as_deref(), deadline);
-        let reply = match proposed.await {
-            Ok(Proposed::Applied(applied)) => Reply::Applied(applied, self.seen()),
-            Ok(Proposed::NotLeader(_))
-            | Err(WriteError::NoLeader | WriteError::Draining | WriteError::Unavailable(_)) => {
-                Reply::NotLeader
+        let result = async {
+            let grows = request.command.grows();
+            if grows {
+                self.within_quota()?;
             }
-            Ok(Proposed::Overloaded) | Err(WriteError::Overloaded) => Reply::Overloaded,
-            Err(WriteError::Full { limit, actual }) => Reply::Full(limit, actual),
-            Err(WriteError::NoSpace) => NO_SPACE,
-            Ok(Proposed::Unknown) | Err(WriteError::Unknown(_)) => Reply::Unknown,
+            let (deadline, renewed) = (Instant::now() + timeout, self.renewed_by(&request));
+            self.wait_for_space(grows, renewed.is_some(), deadline).await?;
+            Ok((self.propose_or_renew(payload, renewed.as_deref(), deadline).await?, self.seen()))
         };
-        Ok(peers::encode_reply(&reply))
+        Ok(peers::encode_reply(&result.await))
     }
 
     /// Waits until the deletions that postponed a command are finished. Returns `false` if that
@@ -277,7 +213,7 @@ impl Handle {
         payload: Bytes,
         renewed: Option<&[u64]>,
         deadline: Instant,
-    ) -> Result<Proposed, WriteError> {
+    ) -> WriteResult {
         match renewed {
             Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
                 self.renew(ids.to_vec(), deadline).await
@@ -287,11 +223,7 @@ impl Handle {
     }
 
     /// Proposes a command to this node, without forwarding it.
-    pub(super) async fn propose_here(
-        &self,
-        payload: Bytes,
-        deadline: Instant,
-    ) -> Result<Proposed, WriteError> {
+    pub(super) async fn propose_here(&self, payload: Bytes, deadline: Instant) -> WriteResult {
         let (waiter, answer) = Waiter::new(Waiter::Command);
         let task = Task::Propose(waiter, payload);
         self.shared.inbox.submit(task).await.map_err(|error| match error {
@@ -299,7 +231,7 @@ impl Handle {
             SubmitError::Stopped => WriteError::Draining,
         })?;
         match timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(WriteError::Unknown("the node stopped")),
             Err(_) => Err(WriteError::Unknown("not confirmed in time")),
         }

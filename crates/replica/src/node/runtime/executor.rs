@@ -306,6 +306,7 @@ mod tests {
     use super::*;
     use crate::node::messages::{Answer, Event};
     use crate::node::runtime::task::Waiter;
+    use crate::write::WriteError;
 
     /// No deadline wakes the node in this test, so an overlooked task would wait for ever.
     const NEVER: Duration = Duration::from_secs(3600);
@@ -335,7 +336,7 @@ mod tests {
                     }
                     Task::Event(Event::StepDown) => {
                         for waiter in self.syncing.drain(..) {
-                            waiter.answer(Answer::Overloaded);
+                            waiter.answer(Answer::Write(Err(WriteError::Overloaded)));
                         }
                     }
                     Task::Stop => self.stopped = true,

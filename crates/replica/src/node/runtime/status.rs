@@ -12,6 +12,7 @@ use crate::node::core::Core;
 use crate::node::core::defrag_job::NotCompacted;
 use crate::node::messages::{APPLY_LAG_MAX, Answer, Event, Measured, Replaced};
 use crate::peers::{Lost, Peers};
+use crate::write::WriteError;
 use raft::types::NodeId;
 use raft::{Raft, RoleKind, WaitsFor};
 use settings::Config;
@@ -315,11 +316,11 @@ impl MetricsRecorder {
     /// Counts and logs an answer to a client.
     pub(crate) fn answered(&self, answer: &Answer) {
         match answer {
-            Answer::Written(_) => self.metrics.proposals_applied.increment(1),
-            Answer::NotLeader(_) | Answer::Overloaded => {
-                self.metrics.proposals_refused.increment(1);
+            Answer::Write(Ok(_)) => self.metrics.proposals_applied.increment(1),
+            Answer::Write(Err(WriteError::Unknown(_))) => {
+                self.metrics.proposals_unknown.increment(1)
             }
-            Answer::Unknown => self.metrics.proposals_unknown.increment(1),
+            Answer::Write(Err(_)) => self.metrics.proposals_refused.increment(1),
             Answer::Defragmented(Ok(done)) => {
                 self.metrics.db_compactions.done.increment(1);
                 telemetry::log!(

@@ -7,8 +7,8 @@ use crate::node::core::defrag_job::{Defragmented, NotCompacted};
 use crate::node::membership::NotChanged;
 use crate::node::messages::{Answer, Event};
 use crate::peers::NotHandedOver;
+use crate::write::{WriteError, WriteResult};
 use raft::types::{Index, LogId, NodeId};
-use state::Applied;
 use store::{Frozen, PinnedCheckpoint};
 
 /// What other threads submit to the inbox of a node.
@@ -34,19 +34,6 @@ pub(crate) enum Task {
     Stop,
 }
 
-/// How the proposal of a command ended.
-#[derive(Clone, Debug)]
-pub(crate) enum Proposed {
-    /// It was applied here.
-    Applied(Applied),
-    /// Nothing was changed, and nothing will be. The leader, if this node knows one.
-    NotLeader(Option<NodeId>),
-    /// Nothing was changed: too many proposals wait to be committed.
-    Overloaded,
-    /// It may or may not have been applied.
-    Unknown,
-}
-
 /// Whether this node can answer a linearizable read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Readable {
@@ -58,7 +45,7 @@ pub(crate) enum Readable {
 /// The response channel of one request.
 #[derive(Debug)]
 pub(crate) enum Waiter {
-    Command(Sender<Proposed>),
+    Command(Sender<WriteResult>),
     Read(Sender<Readable>),
     /// The last entry of the installed snapshot; `None` if it was rejected as stale.
     Snapshot(Sender<Option<LogId>>),
@@ -77,23 +64,16 @@ impl Waiter {
     /// Sends the response. The client may have disconnected.
     pub(crate) fn answer(self, answer: Answer) {
         match (self, answer) {
-            (Self::Command(to), Answer::Written(applied)) => {
-                drop(to.send(Proposed::Applied(applied)));
-            }
-            (Self::Command(to), Answer::NotLeader(leader)) => {
-                drop(to.send(Proposed::NotLeader(leader)));
-            }
-            (Self::Command(to), Answer::Overloaded) => drop(to.send(Proposed::Overloaded)),
-            (Self::Command(to), Answer::Unknown) => drop(to.send(Proposed::Unknown)),
+            (Self::Command(to), Answer::Write(result)) => drop(to.send(result)),
             (Self::Read(to), Answer::Readable) => drop(to.send(Readable::Yes)),
             (Self::Read(to), Answer::NotReadable(_)) => drop(to.send(Readable::No)),
             (Self::Snapshot(to), Answer::Installed(last)) => drop(to.send(last)),
             (Self::Change(to), Answer::Changed(outcome)) => drop(to.send(outcome)),
             // A membership change is a log entry, so it can be lost like a command.
-            (Self::Change(to), Answer::NotLeader(leader)) => {
+            (Self::Change(to), Answer::Write(Err(WriteError::NotLeader(leader)))) => {
                 drop(to.send(Err(NotChanged::NotLeader(leader))));
             }
-            (Self::Change(to), Answer::Unknown) => {
+            (Self::Change(to), Answer::Write(Err(WriteError::Unknown(_)))) => {
                 drop(to.send(Err(NotChanged::Unknown("leadership changed meanwhile"))));
             }
             (Self::Defrag(to), Answer::Defragmented(outcome)) => drop(to.send(outcome)),

@@ -32,11 +32,12 @@ use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
 use crate::node::clock::Clock;
+use crate::node::core::Core;
 use crate::node::core::defrag_job::DefragJob;
-use crate::node::core::{Core, Unavailable};
 use crate::node::messages::{Actions, Event, Garbage, Measured, SnapshotTransfer};
 use crate::peers::{Peers, SnapshotOutcome};
 use crate::tasks;
+use crate::write::Unavailable;
 use raft::types::NodeId;
 use store::{CheckpointJob, SpareJob, StoreError, SyncJob};
 

@@ -1,0 +1,57 @@
+//! The result of a write, shared by the core, forwarding and the handle.
+
+use raft::types::NodeId;
+use state::Applied;
+
+pub(crate) type WriteResult<T = Applied> = Result<T, WriteError>;
+
+/// Why a write was not confirmed. Only after [`WriteError::Unknown`] may it have taken effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    /// Not the leader. Contains the leader's id, if known. `Handle::propose` forwards or retries
+    /// instead of returning this.
+    #[error("this node is not the leader")]
+    NotLeader(Option<NodeId>),
+    #[error("the cluster has no leader that this node can reach")]
+    NoLeader,
+    #[error("this node is shutting down")]
+    Draining,
+    #[error(transparent)]
+    Unavailable(Unavailable),
+    #[error("too many writes are in flight")]
+    Overloaded,
+    /// The database has reached its quota.
+    #[error("the database reached its quota of {limit} bytes with {actual}")]
+    Full {
+        /// Bytes allowed.
+        limit: u64,
+        /// Bytes used.
+        actual: u64,
+    },
+    /// The disk of the leader is full, and so are those of the others.
+    #[error("the disk is full")]
+    NoSpace,
+    /// The write was proposed but not confirmed in time. It may have taken effect, or may do so
+    /// later.
+    #[error("the write was proposed and not confirmed: {0}")]
+    Unknown(&'static str),
+}
+
+impl WriteError {
+    /// The proposal's entry was truncated from this node's log, or skipped by a snapshot.
+    pub const LEADER_CHANGED: Self = Self::Unknown("leadership changed while it was replicated");
+}
+
+/// Why a node rejects all client requests, even if its cluster is healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unavailable {
+    #[error(
+        "this node was removed from the cluster, or its data directory is not the one that the \
+         cluster knows; use another node. To add it again, see \"Add a removed member again\" in \
+         docs/operations.md"
+    )]
+    Removed,
+    /// Its log cannot be synced, and another node leads.
+    #[error("this node's disk has not finished a sync for seconds; use another node")]
+    DiskStalled,
+}
