@@ -40,8 +40,8 @@ pub use bootstrap::join;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
-    BackupRefused, CompactError, Consistency, FORWARDED_MAX, Handle, HandoverError, PeerError,
-    ReadError,
+    BackupRefused, ByteStream, CompactError, Consistency, FORWARDED_MAX, Handle, HandoverError,
+    PeerError, ReadError,
 };
 pub use membership::{MemberChange, NotChanged};
 pub use messages::{

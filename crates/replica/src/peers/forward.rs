@@ -6,8 +6,6 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use reqwest::RequestBuilder;
 use serde::Deserialize;
@@ -70,18 +68,6 @@ impl Relayed {
     pub fn is_from_follower(&self) -> bool {
         let kinds = ["urn:mmapd:error:no-leader", "urn:mmapd:error:draining"];
         self.status == 503 && refusal(&self.body).is_some_and(|it| kinds.contains(&&*it.kind))
-    }
-}
-
-impl IntoResponse for Relayed {
-    fn into_response(self) -> Response {
-        let mut response = Response::new(self.body.into());
-        *response.status_mut() =
-            StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        if let Ok(kind) = HeaderValue::from_str(&self.content_type) {
-            response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        }
-        response
     }
 }
 

@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::TryStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -208,6 +210,11 @@ async fn wait_for_leader(status: &mut watch::Receiver<Arc<Status>>, deadline: In
     drop(timeout_at(until, changed).await);
     Instant::now() < deadline
 }
+
+/// The body of a peer's request. Any error means that the connection broke.
+pub trait ByteStream: TryStream<Ok = Bytes, Error: Send> + Unpin + Send + 'static {}
+
+impl<S: TryStream<Ok = Bytes, Error: Send> + Unpin + Send + 'static> ByteStream for S {}
 
 /// Why a request of a peer failed. The HTTP service turns it into a status code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

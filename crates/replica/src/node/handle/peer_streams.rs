@@ -2,12 +2,11 @@
 
 use std::pin::pin;
 
-use axum::body::BodyDataStream;
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
 
 use super::leader_probe::LeaderProbe;
-use super::{Handle, PeerError};
+use super::{ByteStream, Handle, PeerError};
 use crate::node::messages::Event;
 use crate::node::runtime::task::Task;
 use crate::peers::{IncomingError, Sender};
@@ -43,7 +42,7 @@ impl Handle {
     /// kernel's probes end the stream of a machine that is gone. Nothing waits for that.
     pub async fn peer_stream(
         &self,
-        mut body: BodyDataStream,
+        mut body: impl ByteStream,
         sender: Sender,
     ) -> Result<(), PeerError> {
         let mut sender = Some(sender);
@@ -52,20 +51,20 @@ impl Handle {
         let mut probe = LeaderProbe::new(self.clone());
         loop {
             let chunk = tokio::select! {
-                chunk = body.next() => chunk,
+                chunk = body.try_next() => chunk,
                 () = &mut stopped => return Ok(()),
             };
             let chunk = match chunk {
-                Some(Ok(chunk)) => chunk,
-                None if !buffer.is_empty() => {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) if !buffer.is_empty() => {
                     return Err(PeerError::Malformed("it ended within a packet".into()));
                 }
-                None => {
+                Ok(None) => {
                     // The stream ended cleanly, so the peer has not crashed.
                     probe.from = None;
                     return Ok(());
                 }
-                Some(Err(_)) => return Ok(()),
+                Err(_) => return Ok(()),
             };
             buffer.extend_from_slice(&chunk);
             while let Some(packet) = self.decode(&mut buffer)? {

@@ -9,13 +9,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::body::BodyDataStream;
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
 use tokio::sync::{OwnedMutexGuard, mpsc, watch};
 use tokio::time::timeout;
 
-use super::{Handle, PeerError};
+use super::{ByteStream, Handle, PeerError};
 use crate::node::messages::{Arrived, Event};
 use crate::node::runtime::task::Waiter;
 use crate::node::runtime::throttle::{DiskThrottle, ReceiveThrottle};
@@ -106,7 +105,7 @@ impl Handle {
     /// one whose connection broke. Returns the last entry in it once it is installed.
     pub async fn peer_snapshot(
         &self,
-        mut body: BodyDataStream,
+        mut body: impl ByteStream,
         resume: bool,
     ) -> Result<Bytes, PeerError> {
         let shared = self.shared.clone();
@@ -194,11 +193,9 @@ fn stopped() -> PeerError {
 }
 
 /// The next bytes of a body; `None` at its end.
-async fn chunk(body: &mut BodyDataStream) -> Result<Option<Bytes>, &'static str> {
-    match timeout(SILENCE_MAX, body.next()).await {
-        Ok(Some(Ok(chunk))) => Ok(Some(chunk)),
-        Ok(None) => Ok(None),
-        Ok(Some(Err(_))) => Err("the connection broke"),
+async fn chunk(body: &mut impl ByteStream) -> Result<Option<Bytes>, &'static str> {
+    match timeout(SILENCE_MAX, body.try_next()).await {
+        Ok(read) => read.map_err(|_| "the connection broke"),
         Err(_) => Err("nothing has arrived for 10 seconds"),
     }
 }
@@ -206,7 +203,7 @@ async fn chunk(body: &mut BodyDataStream) -> Result<Option<Bytes>, &'static str>
 /// Reads a body until its header is complete. Returns the header, and all bytes that were read.
 async fn read_head(
     us: wire::Address,
-    body: &mut BodyDataStream,
+    body: &mut impl ByteStream,
 ) -> Result<(SnapshotHead, Bytes), PeerError> {
     let mut begun = BytesMut::new();
     loop {
@@ -222,7 +219,7 @@ async fn read_head(
 /// Passes a body to the thread that writes it. The error says why the rest did not arrive.
 async fn pump(
     begun: Bytes,
-    mut body: BodyDataStream,
+    mut body: impl ByteStream,
     chunks: mpsc::Sender<Bytes>,
     mut ended: watch::Receiver<bool>,
 ) -> Result<(), &'static str> {
