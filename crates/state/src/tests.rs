@@ -198,3 +198,18 @@ fn the_digest_of_a_pair_is_one_hash_whatever_its_length() {
         assert_eq!(digest(Tree::History, b"key", &stored), hash.digest128(), "{len} bytes");
     }
 }
+
+impl View {
+    /// Returns the changes after `revision`, in order. It stops after `events` changes, or once
+    /// they take `bytes`, but never within a revision. The caller has checked the revision with
+    /// [`View::kept`].
+    fn changes(
+        &self,
+        revision: u64,
+        events: usize,
+        bytes: usize,
+    ) -> Result<Vec<Change>, StoreError> {
+        let budget = ChangeBudget { between: (events, bytes), within: (usize::MAX, usize::MAX) };
+        Ok(self.changes_of(&ChangePosition::after(revision), |_| true, budget)?.0)
+    }
+}

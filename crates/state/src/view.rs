@@ -334,19 +334,6 @@ impl View {
         error.map_or(Ok(going), Err)
     }
 
-    /// Returns the changes after `revision`, in order. It stops after `events` changes, or once
-    /// they take `bytes`, but never within a revision. The caller has checked the revision with
-    /// [`View::kept`].
-    pub fn changes(
-        &self,
-        revision: u64,
-        events: usize,
-        bytes: usize,
-    ) -> Result<Vec<Change>, StoreError> {
-        let budget = ChangeBudget { between: (events, bytes), within: (usize::MAX, usize::MAX) };
-        Ok(self.changes_of(&ChangePosition::after(revision), |_| true, budget)?.0)
-    }
-
     /// Returns the changes after `from` whose keys are `wanted`, in order, and the position up to
     /// which the result is complete. The caller has checked the revision of `from` with
     /// [`View::kept`], and the position with [`View::continues`].

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 
 use reference::{Keys, SMALL_LIMITS, found, succeeds};
 use state::{
-    Compare, Found, Granted, Kind, Meter, OpResult, Order, OwnedRecord, Query, Stopped, Subject,
-    View,
+    ChangeBudget, ChangePosition, Compare, Found, Granted, Kind, Meter, OpResult, Order,
+    OwnedRecord, Query, Stopped, Subject, View,
 };
 
 use super::*;
@@ -105,7 +105,10 @@ impl Model {
                 return Ok(Some(format!("{query:?} at {revision}: {actual:?}, not {expected:?}")));
             }
         }
-        let changes = view.changes(past, usize::MAX, usize::MAX)?.into_iter();
+        let unlimited = (usize::MAX, usize::MAX);
+        let budget = ChangeBudget { between: unlimited, within: unlimited };
+        let changes =
+            view.changes_of(&ChangePosition::after(past), |_| true, budget)?.0.into_iter();
         let mut actual: Vec<_> = changes
             .filter(|change| all.span.contains(&change.key))
             .map(|change| (change.revision, change.key, change.kind == Kind::Put))
