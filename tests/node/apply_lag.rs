@@ -1,9 +1,11 @@
 //! A node that applies entries later than the cluster commits them says so, until it has caught up.
 
+use mmapd::node::Alarm;
+
 use super::lab::{Files, Lab};
 
 fn lags(lab: &Lab, id: u64) -> bool {
-    lab.has_alarm(id, "apply-lag")
+    lab.has_alarm(id, Alarm::ApplyLag)
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Nodes compare the digests of their states. Here node 3 hears wrong ones.
 
+use mmapd::node::Alarm;
 use raft::types::Index;
 use wire::Maintenance;
 
@@ -55,14 +56,14 @@ fn digests_are_compared_at_regular_entries() {
 fn a_majority_with_another_state_is_believed() {
     let mut lab = comparing();
     let index = compare(&mut lab);
-    assert!(!lab.has_alarm(3, "digest-mismatch"));
+    assert!(!lab.has_alarm(3, Alarm::DigestMismatch));
     hear(&mut lab, 1, index + 1, 5);
-    assert!(!lab.has_alarm(3, "digest-mismatch"), "nobody compares there");
+    assert!(!lab.has_alarm(3, Alarm::DigestMismatch), "nobody compares there");
     hear(&mut lab, 1, index, 5);
-    assert!(lab.has_alarm(3, "digest-mismatch"), "one against one");
+    assert!(lab.has_alarm(3, Alarm::DigestMismatch), "one against one");
     assert_eq!(lab.nodes[&3].count.digest_mismatches, 1);
     compare(&mut lab);
-    assert!(!lab.has_alarm(3, "digest-mismatch"), "all agree again");
+    assert!(!lab.has_alarm(3, Alarm::DigestMismatch), "all agree again");
 
     let index = compare(&mut lab);
     let databases = |lab: &Lab| lab.nodes[&3].count.lost_databases;
@@ -72,6 +73,6 @@ fn a_majority_with_another_state_is_believed() {
     assert_eq!(lab.nodes[&3].count.digest_mismatches, 3);
     assert_eq!(databases(&lab), 1, "two against one");
     compare(&mut lab);
-    assert!(!lab.nodes[&3].core.is_rebuilding() && !lab.has_alarm(3, "digest-mismatch"));
+    assert!(!lab.nodes[&3].core.is_rebuilding() && !lab.has_alarm(3, Alarm::DigestMismatch));
     assert_eq!(lab.get(3, "color").as_deref(), Some("blue"));
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use lab::{Files, Flight, Lab, corrupt, url};
-use mmapd::node::{Answer, Event, MemberChange, Replaced, WriteError, open};
+use mmapd::node::{Alarm, Answer, Event, MemberChange, Replaced, WriteError, open};
 use mmapd::peers::Channel;
 use raft::RoleKind;
 use raft::message::SnapshotMeta;
@@ -108,7 +108,7 @@ fn a_damaged_entry_ends_the_making_of_a_state_until_somebody_sends_it() {
     assert_eq!(core.applied(), damaged.prev(), "as far as can be read");
     assert_eq!(lab.get(3, "k7"), None, "the state is older than what it has shown before");
     assert!(core.published().is_withheld(), "so nobody reads it");
-    assert!(core.alarms().contains(&"database-rebuilding"), "{:?}", core.alarms());
+    assert!(core.alarms().contains(&Alarm::DatabaseRebuilding), "{:?}", core.alarms());
 
     lab.cut.clear();
     lab.go_on(&[1, 2, 3], 60);
@@ -382,9 +382,9 @@ fn a_majority_that_was_set_back_does_not_cut_the_last_copy() {
     lab.go_on(&[1, 2], 8);
     lab.start(3);
     assert!(lab.raft(3).commit() >= held.prev(), "its log says what is committed");
-    lab.deliver_until(&[1, 2, 3], |lab| lab.has_alarm(3, "entries-replaced"));
+    lab.deliver_until(&[1, 2, 3], |lab| lab.has_alarm(3, Alarm::EntriesReplaced));
     for _ in 0..200 {
-        if lab.has_alarm(3, "entries-replaced") {
+        if lab.has_alarm(3, Alarm::EntriesReplaced) {
             break;
         }
         lab.go_on(&[1, 2], 1);
@@ -408,7 +408,7 @@ fn a_majority_that_was_set_back_does_not_cut_the_last_copy() {
         lab.start(id);
         let replaced = Replaced { node: NodeId(3), first, last };
         assert_eq!(lab.nodes[&id].core.replaced(), [replaced]);
-        assert!(lab.has_alarm(id, "entries-replaced"));
+        assert!(lab.has_alarm(id, Alarm::EntriesReplaced));
     }
     lab.start(3);
     assert_eq!(lab.get(3, "k7").as_deref(), Some("needle-7."), "all is still there");
@@ -430,14 +430,14 @@ fn a_member_that_was_set_back_notices_and_catches_up() {
     lab.crash(3);
     lab.down.insert(3, old);
     lab.start(3);
-    assert!(lab.raft(3).last() < acknowledged && !lab.has_alarm(3, "log-lost"));
+    assert!(lab.raft(3).last() < acknowledged && !lab.has_alarm(3, Alarm::LogLost));
     lab.tick(1, 4);
-    lab.deliver_until(&[1, 3], |lab| lab.has_alarm(3, "log-lost"));
-    assert!(lab.has_alarm(3, "log-lost"), "its leader told it");
+    lab.deliver_until(&[1, 3], |lab| lab.has_alarm(3, Alarm::LogLost));
+    assert!(lab.has_alarm(3, Alarm::LogLost), "its leader told it");
     lab.net.clear();
     lab.crash(3);
     lab.start(3);
-    assert!(lab.has_alarm(3, "log-lost"), "its files say so");
+    assert!(lab.has_alarm(3, Alarm::LogLost), "its files say so");
 
     // n2 has nothing of it, and gets no vote.
     lab.crash(1);
@@ -453,7 +453,7 @@ fn a_member_that_was_set_back_notices_and_catches_up() {
     }
     lab.crash(3);
     lab.start(3);
-    assert!(!lab.has_alarm(3, "log-lost"), "it is over for good");
+    assert!(!lab.has_alarm(3, Alarm::LogLost), "it is over for good");
 }
 
 // Members, and what is known of them after damage.
@@ -666,6 +666,6 @@ fn a_node_with_bad_sectors_gets_its_data_from_the_others() {
     assert!(lab.is_written(put));
     let core = &lab.nodes[&3].core;
     assert_eq!(core.applied(), lab.nodes[&1].core.applied(), "{:?}", core.alarms());
-    assert_eq!(core.alarms(), Vec::<&str>::new());
+    assert_eq!(core.alarms(), []);
     assert_eq!(lab.get(3, "k7").as_deref(), Some("needle-7."));
 }

@@ -1,6 +1,6 @@
 //! An idle node may leave out ticks. One with work to do, or with damage, may not.
 
-use mmapd::node::Event;
+use mmapd::node::{Alarm, Event};
 
 use super::lab::{Files, Lab};
 
@@ -46,7 +46,7 @@ fn a_follower_with_another_time_of_day_says_so_and_sleeps() {
         let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
         lab.ahead_ms.insert(3, ahead_ms);
         lab.go_on(&ALL, 100);
-        let says = |lab: &Lab| ALL.map(|id| lab.has_alarm(id, "clock-differs"));
+        let says = |lab: &Lab| ALL.map(|id| lab.has_alarm(id, Alarm::ClockDiffers));
         assert_eq!(says(&lab), [false, false, differs], "{ahead_ms}");
         assert!(sleeps(&mut lab, 3));
         lab.elect(3, &[1, 2]);

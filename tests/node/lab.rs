@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use mmapd::node::{
-    Actions, Answer, Arrived, Core, CoreOptions, DefragJob, Event, MemberChange, Now, OpenOptions,
-    SnapshotTransfer, open,
+    Actions, Alarm, Answer, Arrived, Core, CoreOptions, DefragJob, Event, MemberChange, Now,
+    OpenOptions, SnapshotTransfer, open,
 };
 use mmapd::peers::Channel;
 use raft::config::Config;
@@ -513,8 +513,8 @@ impl Lab {
         heard
     }
 
-    pub(crate) fn has_alarm(&self, id: u64, name: &str) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.core.alarms().contains(&name))
+    pub(crate) fn has_alarm(&self, id: u64, alarm: Alarm) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.core.alarms().contains(&alarm))
     }
 
     /// Ends the sync of a slow disk, which is not slow any more.

@@ -1,5 +1,6 @@
 //! A node with a damaged log asks its peers for the entries, and for a snapshot if nobody has them.
 
+use mmapd::node::Alarm;
 use state::View;
 use wire::Maintenance;
 
@@ -114,7 +115,7 @@ fn a_node_with_a_damaged_log_does_not_lead() {
     lab.no_entries.clear();
     lab.go_on(&[2, 3], 200);
     assert!(lab.leads(2) || lab.leads(3));
-    assert!(!lab.has_alarm(3, "log-damaged"));
+    assert!(!lab.has_alarm(3, Alarm::LogDamaged));
     lab.elect(3, &[2]);
 }
 

@@ -1,6 +1,6 @@
 //! A majority lost committed entries and has others in their place. The node that still has them ends.
 
-use mmapd::node::{Event, NodeId};
+use mmapd::node::{Alarm, Event, NodeId};
 use mmapd::peers::Channel;
 use raft::types::Index;
 use store::StoreError;
@@ -60,7 +60,7 @@ fn each_committed_entry_counts_from_the_first_message_on() {
         let append = lab.net.remove(at).expect("it was there");
         assert!(lab.raft(3).term() < lab.raft(1).term());
         lab.arrive(append);
-        assert!(lab.has_alarm(3, "entries-replaced"), "{count} entries");
+        assert!(lab.has_alarm(3, Alarm::EntriesReplaced), "{count} entries");
         let replaced = lab.nodes[&3].core.replaced();
         assert_eq!((replaced[0].first, replaced[0].last), (first, last));
     }
@@ -76,7 +76,7 @@ fn a_node_with_entries_that_were_replaced_tells_the_others_and_ends() {
             lab.tick(id, 1);
         }
         lab.deliver(&ALL);
-        ticks += u64::from(lab.has_alarm(3, "entries-replaced"));
+        ticks += u64::from(lab.has_alarm(3, Alarm::EntriesReplaced));
         let end = lab.try_event(3, Event::Tick);
         let is_notice = |flight: &Flight| match flight {
             Flight::Packet { to: 1, bytes, .. } => {
@@ -99,12 +99,12 @@ fn a_node_with_entries_that_were_replaced_tells_the_others_and_ends() {
     lab.nodes.remove(&3);
     lab.go_on(&[1, 2], 3);
     for id in [1, 2] {
-        assert!(lab.has_alarm(id, "entries-replaced"));
+        assert!(lab.has_alarm(id, Alarm::EntriesReplaced));
         let replaced = lab.nodes[&id].core.replaced();
         assert_eq!((replaced[0].node, replaced[0].first), (NodeId(3), first));
         lab.crash(id);
         lab.start(id);
-        assert!(lab.has_alarm(id, "entries-replaced"), "it is in a note");
+        assert!(lab.has_alarm(id, Alarm::EntriesReplaced), "it is in a note");
     }
 }
 
@@ -123,10 +123,10 @@ fn entries_that_were_not_committed_may_be_replaced() {
     lab.put(2, "kept", "1");
     lab.go_on(&[2, 3], 4);
     lab.arrive(late);
-    assert!(!lab.has_alarm(3, "entries-replaced"), "the message is from an earlier leader");
+    assert!(!lab.has_alarm(3, Alarm::EntriesReplaced), "the message is from an earlier leader");
     lab.cut.clear();
     lab.go_on(&ALL, 30);
     assert!(!lab.is_written(lost) && lab.get(1, "lost").is_none());
     assert_eq!(lab.get(1, "kept").as_deref(), Some("1"));
-    assert!(!lab.has_alarm(1, "entries-replaced"));
+    assert!(!lab.has_alarm(1, Alarm::EntriesReplaced));
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mmapd::node::{Event, open};
+use mmapd::node::{Alarm, Event, open};
 use store::{Disk, Finding};
 
 use super::lab::{Files, Lab, db_path};
@@ -60,11 +60,11 @@ fn entries_that_rotted_on_the_disk_are_written_again() {
     for (mut lab, all) in labs.into_iter().zip([&ALL[..1], &ALL]) {
         lab.write_needles(1, all);
         assert_eq!(scrub(&mut lab, 1), []);
-        assert!(!lab.has_alarm(1, "disk-damage"));
+        assert!(!lab.has_alarm(1, Alarm::DiskDamage));
         let files = segments(&lab, 1);
         assert_eq!(rot(&lab, 1, &files, "needle-3.") + rot(&lab, 1, &files, "needle-7."), 2);
         assert!(!scrub(&mut lab, 1).is_empty());
-        assert!(lab.has_alarm(1, "disk-damage") && lab.leads(1), "a leader goes on");
+        assert!(lab.has_alarm(1, Alarm::DiskDamage) && lab.leads(1), "a leader goes on");
         assert_eq!(lab.nodes[&1].count.repaired, 2);
         lab.go_on(all, 3);
         lab.crash(1);
@@ -87,7 +87,7 @@ fn a_database_that_rotted_on_the_disk_is_written_again() {
     lab.go_on(&ALL, 3);
     assert!(lab.nodes[&1].core.db().generation() > generation);
     assert_eq!(scrub(&mut lab, 1), []);
-    assert!(!lab.has_alarm(1, "disk-damage"));
+    assert!(!lab.has_alarm(1, Alarm::DiskDamage));
     // What was found in the file before does not concern this one.
     let generation = lab.nodes[&1].core.db().generation();
     lab.event(1, Event::Compact(0));

@@ -1,6 +1,6 @@
 //! What a leader does when a member refuses snapshots, and when it is silent.
 
-use mmapd::node::{CoreOptions, Event, NodeId, SnapshotTransfer};
+use mmapd::node::{Alarm, CoreOptions, Event, NodeId, SnapshotTransfer};
 
 use super::lab::{Files, Flight, Lab};
 
@@ -25,7 +25,7 @@ fn a_member_that_refuses_snapshots_gets_them_after_growing_pauses() {
             assert!(lab.late.is_empty(), "one at a time");
             sent_at.push(tick);
             lab.event(1, Event::SnapshotRefused(NodeId(3)));
-            assert_eq!(lab.has_alarm(1, "snapshot-refused"), sent_at.len() >= 3);
+            assert_eq!(lab.has_alarm(1, Alarm::SnapshotRefused), sent_at.len() >= 3);
         }
     }
     let pauses: Vec<i32> = sent_at.windows(2).map(|two| two[1] - two[0]).collect();
@@ -35,13 +35,13 @@ fn a_member_that_refuses_snapshots_gets_them_after_growing_pauses() {
     // The next leader has its own snapshots.
     lab.elect(2, &[1]);
     lab.go_on(&[1, 2], 10);
-    assert!(!lab.has_alarm(1, "snapshot-refused"));
+    assert!(!lab.has_alarm(1, Alarm::SnapshotRefused));
     lab.late.clear();
     lab.holds_snapshots = false;
     lab.event(2, Event::SnapshotSent(NodeId(3), None));
     lab.go_on(&[1, 2, 3], 1_400);
     assert_eq!(lab.nodes[&3].core.applied(), lab.nodes[&1].core.applied());
-    assert!(!lab.has_alarm(1, "snapshot-refused"));
+    assert!(!lab.has_alarm(1, Alarm::SnapshotRefused));
 }
 
 /// A snapshot of a large store takes longer than it takes to write as much as the log keeps.
@@ -154,16 +154,16 @@ fn a_silent_member_is_an_alarm_where_it_is_missed() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     lab.crash(3);
     lab.go_on(&[1, 2], 150);
-    assert!(!lab.has_alarm(1, "peer-silent"), "it may have been restarted");
+    assert!(!lab.has_alarm(1, Alarm::PeerSilent), "it may have been restarted");
     lab.go_on(&[1, 2], 100);
-    assert!(lab.has_alarm(1, "peer-silent") && !lab.has_alarm(2, "peer-silent"));
+    assert!(lab.has_alarm(1, Alarm::PeerSilent) && !lab.has_alarm(2, Alarm::PeerSilent));
     // Without a leader, each node misses those that do not answer it.
     lab.crash(1);
     lab.go_on(&[2], 300);
-    assert!(lab.raft(2).leader().is_none() && lab.has_alarm(2, "peer-silent"));
+    assert!(lab.raft(2).leader().is_none() && lab.has_alarm(2, Alarm::PeerSilent));
 
     lab.start(1);
     lab.start(3);
     lab.go_on(&[1, 2, 3], 300);
-    assert!((1..=3).all(|id| !lab.has_alarm(id, "peer-silent")));
+    assert!((1..=3).all(|id| !lab.has_alarm(id, Alarm::PeerSilent)));
 }

@@ -1,7 +1,7 @@
 //! Another data folder under the name of a member: a machine that returned with an empty disk, or a
 //! copy of one.
 
-use mmapd::node::{Event, NodeId};
+use mmapd::node::{Alarm, Event, NodeId};
 use mmapd::peers::Channel;
 
 use wire::Maintenance;
@@ -21,7 +21,7 @@ fn a_wiped_member_gets_nothing_and_is_told_why() {
     lab.overhear(100, (1, 3));
     let sent = lab.overhear(200, (1, 3)).len();
     assert!(sent < 50, "{sent} packets, where a member gets a heartbeat every few ticks");
-    assert!(lab.has_alarm(1, "foreign-member") && lab.has_alarm(3, "not-a-member"));
+    assert!(lab.has_alarm(1, Alarm::ForeignMember) && lab.has_alarm(3, Alarm::NotAMember));
     assert!(lab.get(3, "k1").is_none() && lab.leads(1));
 
     // The right folder is back. Packets of the other one are still on their way.
@@ -43,7 +43,7 @@ fn a_wiped_member_gets_nothing_and_is_told_why() {
         lab.go_on(&ALL, 2);
     }
     lab.go_on(&ALL, 300);
-    assert!(!lab.has_alarm(1, "foreign-member") && !lab.has_alarm(3, "not-a-member"));
+    assert!(!lab.has_alarm(1, Alarm::ForeignMember) && !lab.has_alarm(3, Alarm::NotAMember));
 }
 
 fn is_notice(flight: &Flight) -> bool {
@@ -66,7 +66,7 @@ fn another_folder_gets_no_snapshot_either() {
     lab.go_on(&ALL, 3);
     lab.write_much(1, &ALL);
     lab.go_on(&ALL, 100);
-    assert!(lab.late.is_empty() && lab.has_alarm(1, "foreign-member"));
+    assert!(lab.late.is_empty() && lab.has_alarm(1, Alarm::ForeignMember));
 }
 
 /// Whether that is true shows when a leader is heard.
@@ -75,13 +75,13 @@ fn a_node_that_hears_that_it_is_no_member_says_so_until_a_leader_writes_to_it() 
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
     lab.cut(3, &[1, 2]);
     lab.tick(3, 60);
-    assert!(!lab.has_alarm(3, "not-a-member"));
+    assert!(!lab.has_alarm(3, Alarm::NotAMember));
     lab.event(3, Event::Disowned);
     lab.tick(3, 5);
-    assert!(lab.has_alarm(3, "not-a-member"));
+    assert!(lab.has_alarm(3, Alarm::NotAMember));
     lab.cut.clear();
     lab.go_on(&ALL, 60);
-    assert!(!lab.has_alarm(3, "not-a-member"));
+    assert!(!lab.has_alarm(3, Alarm::NotAMember));
 }
 
 /// The others cannot connect to its old address, so it begins.

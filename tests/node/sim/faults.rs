@@ -1,5 +1,7 @@
 //! What goes wrong, and the end of it.
 
+use mmapd::node::Alarm;
+
 use super::nodes::db_path;
 use super::*;
 
@@ -10,7 +12,7 @@ fn is_whole(core: &Core<Wait>) -> bool {
 
 /// Does it know of nothing that is wrong with it? Its clock always is.
 pub(super) fn is_well(core: &Core<Wait>) -> bool {
-    core.alarms().iter().all(|alarm| *alarm == "clock-differs")
+    core.alarms().iter().all(|alarm| *alarm == Alarm::ClockDiffers)
 }
 
 impl Sim {

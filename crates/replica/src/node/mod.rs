@@ -11,6 +11,7 @@
 //!
 //! [`open()`] makes the files consistent before the core starts.
 
+mod alarm;
 mod backlog;
 pub mod backup;
 pub mod bootstrap;
@@ -36,6 +37,7 @@ use tokio::sync::{self, mpsc};
 pub use self::core::defrag_job::{DefragDone, DefragJob, Defragmented, NotCompacted};
 pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
+pub use alarm::Alarm;
 pub use bootstrap::join;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};

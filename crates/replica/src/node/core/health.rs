@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
+use crate::node::alarm::Alarm;
 use crate::node::messages::{APPLY_LAG_MAX, Actions, Outgoing};
 use crate::peers::Channel;
 use raft::message::{Input, NodeHealth};
@@ -96,23 +97,23 @@ enum DigestComparison {
 
 impl<W> Core<W> {
     /// The alarms that the core currently raises.
-    pub fn alarms(&self) -> Vec<&'static str> {
+    pub fn alarms(&self) -> Vec<Alarm> {
         let alarms = [
-            ("log-damaged", self.log.damaged().is_some()),
-            ("log-lost", self.raft.is_amnesiac()),
-            ("database-damaged", self.db.is_suspect()),
-            ("database-rebuilding", self.health.rebuild_to.is_some()),
-            ("disk-damage", self.health.disk_damage),
-            ("digest-mismatch", self.health.disputed.is_some()),
-            ("entries-replaced", !self.replaced().is_empty()),
-            ("not-a-member", !self.is_member()),
-            ("foreign-member", self.has_foreign_member()),
-            ("peer-silent", self.silence.is_alarm()),
-            ("snapshot-refused", self.transfers.is_alarm()),
-            ("apply-lag", self.apply_lag() >= APPLY_LAG_MAX),
-            ("clock-differs", self.clock_differs()),
+            (Alarm::LogDamaged, self.log.damaged().is_some()),
+            (Alarm::LogLost, self.raft.is_amnesiac()),
+            (Alarm::DatabaseDamaged, self.db.is_suspect()),
+            (Alarm::DatabaseRebuilding, self.health.rebuild_to.is_some()),
+            (Alarm::DiskDamage, self.health.disk_damage),
+            (Alarm::DigestMismatch, self.health.disputed.is_some()),
+            (Alarm::EntriesReplaced, !self.replaced().is_empty()),
+            (Alarm::NotAMember, !self.is_member()),
+            (Alarm::ForeignMember, self.has_foreign_member()),
+            (Alarm::PeerSilent, self.silence.is_alarm()),
+            (Alarm::SnapshotRefused, self.transfers.is_alarm()),
+            (Alarm::ApplyLag, self.apply_lag() >= APPLY_LAG_MAX),
+            (Alarm::ClockDiffers, self.clock_differs()),
         ];
-        alarms.into_iter().filter(|(_, raised)| *raised).map(|(name, _)| name).collect()
+        alarms.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm).collect()
     }
 
     /// Do this node and its leader disagree about the wall-clock time?
@@ -140,7 +141,7 @@ impl<W> Core<W> {
         // Clock skew needs no repair work.
         let is_ill = self.health.stateless
             || self.health.rewrite_db
-            || self.alarms().iter().any(|alarm| *alarm != "clock-differs");
+            || self.alarms().iter().any(|alarm| *alarm != Alarm::ClockDiffers);
         if is_busy || is_ill { 0 } else { self.raft.quiet_ticks().min(self.ticks_to_read()) }
     }
 

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Handle, PeerError};
+use crate::node::alarm::Alarm;
 use crate::node::runtime::status::Status;
 use crate::node::runtime::throttle::ReceiveThrottle;
 use crate::peers::{RemoteKeys, Wanted, decode_forwarded, encode_found};
@@ -86,7 +87,7 @@ impl Handle {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             let status = self.shared.status.borrow().clone();
-            let is_rebuilding = status.alarms.iter().any(|alarm| alarm == "database-rebuilding");
+            let is_rebuilding = status.alarms.contains(&Alarm::DatabaseRebuilding);
             let is_stuck = is_rebuilding
                 && status.applied_index == applied
                 && !self.shared.snapshots.is_receiving();

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::foreign_clusters::ForeignClusters;
 use super::task::Task;
+use crate::node::alarm::Alarm;
 use crate::node::clock::wall_ms;
 use crate::node::core::Core;
 use crate::node::core::defrag_job::NotCompacted;
@@ -106,7 +107,7 @@ pub struct Status {
     pub db_live_bytes: u64,
     /// Keys stored.
     pub keys: u64,
-    pub alarms: Vec<String>,
+    pub alarms: Vec<Alarm>,
     /// Whether it knows a leader and applies what is committed soon enough to serve clients.
     pub caught_up: bool,
     /// Milliseconds since it started.
@@ -131,7 +132,7 @@ impl Status {
     /// entry, so a stale one means that applying has fallen behind.
     pub(crate) fn now(self: Arc<Self>) -> Arc<Self> {
         let is_old = self.made_at.is_some_and(|made_at| made_at.elapsed() >= APPLY_LAG_MAX);
-        let alarm = "apply-lag".to_owned();
+        let alarm = Alarm::ApplyLag;
         if !is_old || self.alarms.contains(&alarm) {
             return self;
         }
@@ -437,7 +438,7 @@ impl MetricsRecorder {
             db_size_bytes: core.db().size_bytes(),
             db_live_bytes: core.db().live_bytes(),
             keys: state::keys(&snapshot),
-            alarms: core.alarms().into_iter().map(str::to_owned).collect(),
+            alarms: core.alarms(),
             caught_up,
             uptime_ms: now_us / 1000,
             joint: membership.is_joint(),
@@ -548,23 +549,14 @@ mod tests {
         };
         assert!(made(Duration::ZERO).caught_up);
         let old = made(APPLY_LAG_MAX);
-        assert_eq!((old.caught_up, &old.alarms[..]), (false, &["apply-lag".to_owned()][..]));
+        assert_eq!((old.caught_up, &old.alarms[..]), (false, &[Alarm::ApplyLag][..]));
     }
 
-    /// This test reads the source files: an alarm that no one declared would be missing in
-    /// `/metrics`.
+    /// Reads the source, so that a new alarm cannot be missing from `/metrics`.
     #[test]
     fn each_alarm_of_a_node_is_a_metric() {
         let mut named = vec!["quota", "audit"]; // raised by the HTTP service
-        for (source, before, after) in [
-            (include_str!("core/health.rs"), "let alarms = [", "];"),
-            (include_str!("threads.rs"), "status.alarms.push(", ")"),
-        ] {
-            for part in source.split(before).skip(1) {
-                let list = part.split(after).next().unwrap_or_default();
-                named.extend(list.split('"').skip(1).step_by(2));
-            }
-        }
+        named.extend(include_str!("../alarm.rs").split('"').skip(1).step_by(2));
         named.sort_unstable();
         let mut declared = metrics::ALARMS.to_vec();
         declared.sort_unstable();

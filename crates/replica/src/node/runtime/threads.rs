@@ -31,6 +31,7 @@ use super::status::{MetricsRecorder, Status, role_name};
 use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
+use crate::node::alarm::Alarm;
 use crate::node::clock::Clock;
 use crate::node::core::Core;
 use crate::node::core::defrag_job::DefragJob;
@@ -563,16 +564,16 @@ impl NodeLoop {
             status.leaderless_since = old.leaderless_since.or_else(|| Some(Instant::now()));
         }
         if self.core.is_history_short() {
-            status.alarms.push("history-short".to_owned());
+            status.alarms.push(Alarm::HistoryShort);
         }
         if status.caught_up {
             self.context.throttle.snapshot(true);
         }
         if self.context.throttle.no_space() {
-            status.alarms.push("no-space".to_owned());
+            status.alarms.push(Alarm::NoSpace);
         }
         if self.context.foreign_clusters.is_alarm() {
-            status.alarms.push("other-cluster".to_owned());
+            status.alarms.push(Alarm::OtherCluster);
         }
         if changed {
             telemetry::log!(
