@@ -1,9 +1,9 @@
 //! Deferred deletions.
 //!
 //! One entry may delete millions of keys, and no other client may wait for that. So an entry
-//! deletes only a few keys at once ([`DeleteBudget`]). Beyond that it records which range or which lease
-//! it deletes. For every reader the keys are gone from then on (`deletion_reads.rs`). The next
-//! sweeps remove them in pieces, and an entry that needs such a key earlier removes it first
+//! deletes only a few keys at once ([`DeleteBudget`]). Beyond that it records which range or which
+//! lease it deletes. For every reader the keys are gone from then on (`deletion_reads.rs`). The
+//! next sweeps remove them in pieces, and an entry that needs such a key earlier removes it first
 //! (`deletion_writes.rs`).
 //!
 //! A record belongs to the first deletion that covers it and is newer than it. Its event gets the

@@ -110,7 +110,6 @@ pub enum Answer {
     Installed(Option<LogId>),
     /// The entry that changed the membership, or why it was not changed.
     Changed(Result<Index, NotChanged>),
-    /// The result of the compaction, or why there is none.
     Defragmented(Result<Defragmented, NotCompacted>),
     /// The voter that leadership is being moved to, or why it is not moved.
     HandingOver(Result<NodeId, NotHandedOver>),

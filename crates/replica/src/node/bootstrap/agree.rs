@@ -211,7 +211,7 @@ mod tests {
         BootstrapReply::InitialMember(Box::new(member.clone()))
     }
 
-    /// Every founder asks all others in turn until nothing changes. Returns the last decisions.
+    /// Every member polls all others in turn until nothing changes. Returns the last decisions.
     fn talk(all: &mut BTreeMap<u64, InitialMember>) -> BTreeMap<u64, Decision> {
         let mut decisions = BTreeMap::new();
         for _ in 0..4 {
@@ -277,7 +277,7 @@ mod tests {
         // The third one is off, so no node knows of the cluster.
         all.remove(&3);
         waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not answer");
-        // A node of version 0.1.0 does not know foundings, but it has data.
+        // A node of version 0.1.0 has no bootstrap state, but it has data.
         let replies = BTreeMap::from([(2, BootstrapReply::Data), (3, reply_of(&member(3, 3, 3)))]);
         let elsewhere = Decision::Elsewhere("node 2 at http://n2:1".into());
         assert_eq!(member(1, 1, 3).decide(&replies), elsewhere);
@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(firsts, [103; 3]);
     }
 
-    /// Founders stop, start and lose their folders at any moment, also between two answers. As long
+    /// Members stop, start and lose their data at any moment, even between two responses. As long
     /// as any node has a cluster that can accept writes, no second one can.
     #[test]
     fn no_second_cluster_takes_writes_beside_the_first() {

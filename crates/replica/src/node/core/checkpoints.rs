@@ -3,9 +3,8 @@
 use store::Db;
 use store::disk::map::PAGE;
 
-/// A checkpoint is made early when 1/`CHEAP_PART` of the bytes that make one due have changed, and
-/// it writes at most `CHEAP_TIMES` times as many bytes as were written to the log since the last
-/// one.
+/// A checkpoint starts early at 1/`CHEAP_PART` of [`Triggers::dirty_bytes`], if it writes at most
+/// `CHEAP_TIMES` times the bytes appended to the log since the last one.
 const CHEAP_PART: u64 = 4;
 const CHEAP_TIMES: u64 = 4;
 

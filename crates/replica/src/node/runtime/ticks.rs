@@ -1,9 +1,9 @@
 //! Decides how many ticks, the units of logical time, each step passes to the core.
 //!
 //! While a node is busy, its own thread wakes for every tick. While it is idle, most ticks are
-//! no-ops ([`crate::node::core::Core::quiet_ticks`]). Waking a thread for each of them would cost more
-//! than everything else that an idle node does. So these ticks are passed together with the next
-//! one that matters, or with the tasks of a caller.
+//! no-ops ([`crate::node::core::Core::quiet_ticks`]). Waking a thread for each of them would cost
+//! more than everything else that an idle node does. So these ticks are passed together with the
+//! next one that matters, or with the tasks of a caller.
 //!
 //! After a pause of the process (it was stopped, or the machine was busy), only the ticks that were
 //! planned are passed, however much time has elapsed. Other nodes may have sent messages in the
