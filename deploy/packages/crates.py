@@ -28,7 +28,8 @@ def main() -> None:
         dashboard = source / "crates/dashboard"
         subprocess.run(["npm", "ci", "--omit=dev", "--no-audit", "--no-fund"], cwd=dashboard, check=True)
         subprocess.run(["node", "bundle.mjs", "dist"], cwd=dashboard, check=True)
-        subprocess.run(["cargo", "package", "--workspace", "--exclude", "mmapd-store-bench", "--locked",
+        subprocess.run(["cargo", "package", "--workspace", "--exclude", "mmapd-store-bench",
+                        "--exclude", "mmapd-testing", "--locked",
                         "--target-dir", BUILD, *sys.argv[1:]], cwd=source, check=True)
     for crate in sorted(BUILD.glob("package/*.crate")):
         shutil.copy(crate, OUT)

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use raft::types::NodeId;
 use store::Identity;
 use store::disk::{Disk, FileKind};
-use store::testing::SimDisk;
+use testing::SimDisk;
 
 const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 3 };
 

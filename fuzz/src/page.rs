@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use raft::types::{Index, LogId, Rules, Term};
-use store::testing::SimDisk;
 use store::{Db, DbOptions, DbState, Shrink, StoreError, Tree};
+use testing::SimDisk;
 
 use super::{Files, IDENTITY, Input, disk_of, files, set_blind};
 
@@ -30,13 +30,8 @@ pub(super) fn path() -> PathBuf {
 }
 
 pub(super) fn open(disk: &SimDisk) -> Result<Db, StoreError> {
-    let options = DbOptions {
-        path: path(),
-        map_max: MAP_MAX,
-        quota: MAP_MAX / 2,
-        grow_step: 4096,
-        shrink: Shrink::default(),
-    };
+    let options =
+        DbOptions { path: path(), map_max: MAP_MAX, grow_step: 4096, shrink: Shrink::default() };
     Db::open(Arc::new(disk.clone()), options, IDENTITY)
 }
 

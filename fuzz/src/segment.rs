@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use raft::message::IoToken;
 use raft::types::{EntryKind, HardState, Index, LogId, Term};
-use store::testing::SimDisk;
 use store::{Log, LogOptions, Recovered, StoreError};
+use testing::SimDisk;
 
 use super::{Files, IDENTITY, Input, disk_of, files, set_blind};
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use store::db::snapshot::Receiver;
 use store::disk::Disk;
-use store::testing::SimDisk;
+use testing::SimDisk;
 
 use super::page::{self, MAP_MAX};
 use super::{Files, IDENTITY, Input, disk_of, set_blind};
@@ -17,7 +17,7 @@ fn chunks(weak: bool) -> &'static [Vec<u8>] {
         set_blind(weak);
         let disk = disk_of(&Files::from([(page::path(), base.file.clone())]));
         let mut db = page::open(&disk).expect("whole");
-        let pinned = db.pin().expect("a simulated disk").expect("a checkpoint");
+        let pinned = db.pin().expect("a checkpoint");
         (0..pinned.chunks())
             .map(|n| pinned.chunk(n).expect("a simulated disk").expect("one of them").to_vec())
             .collect()

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use super::admission;
 use super::context::Edge;
 use super::error::ApiError;
-use crate::node::{MemberStatus, NodeId, RoleName, WaitsFor};
+use crate::node::{Alarm, MemberStatus, NodeId, RoleName, WaitsFor};
 use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
 use state::{PREVIOUS_RULES, RULES};
 
@@ -28,7 +28,7 @@ pub(crate) fn own_status(edge: &Edge) -> StatusBody {
         db_size_bytes: status.db_size_bytes,
         db_live_bytes: status.db_live_bytes,
         keys: status.keys,
-        alarms: alarms(&edge),
+        alarms: alarms(edge).iter().map(Alarm::to_string).collect(),
         replaced: status.replaced.iter().map(Replaced::from).collect(),
         version: api::VERSION.to_owned(),
         rules: status.rules,
@@ -74,14 +74,14 @@ pub(crate) async fn statuses_of_others(edge: &Edge) -> (Vec<StatusBody>, Vec<u64
 }
 
 /// The node's alarms, plus those for the quota and the audit log.
-pub(crate) fn alarms(edge: &Edge) -> Vec<String> {
+pub(crate) fn alarms(edge: &Edge) -> Vec<Alarm> {
     let status = edge.handle.status();
     let own = [
-        ("quota", edge.handle.within_quota().is_err()),
-        ("audit", edge.config.audit.problem().is_some()),
+        (Alarm::Quota, edge.handle.within_quota().is_err()),
+        (Alarm::Audit, edge.config.audit.problem().is_some()),
     ];
-    let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(name, _)| name.to_owned());
-    raised.chain(status.alarms.iter().cloned()).collect()
+    let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
+    raised.chain(status.alarms.iter().copied()).collect()
 }
 
 /// The cluster as this node knows it.

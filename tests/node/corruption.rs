@@ -27,10 +27,10 @@ use raft::types::{EntryKind, HardState, Index, LogId, Membership, NodeId, Term};
 use state::RULES;
 use store::disk::{Disk, FileKind};
 use store::log::frame;
-use store::testing::{Rng, SimDisk, Survival};
 use store::{
     Db, DbOptions, DbState, Identity, Log, LogOptions, Recovered, Shrink, StoreError, Tree,
 };
+use testing::{Rng, SimDisk, Survival};
 
 const PAGE: usize = 4096;
 const SECTOR: usize = 512;
@@ -94,13 +94,7 @@ fn log_options() -> LogOptions {
 }
 
 fn db_options() -> DbOptions {
-    DbOptions {
-        path: db_path(),
-        map_max: MAP_MAX,
-        quota: MAP_MAX / 2,
-        grow_step: 4096,
-        shrink: Shrink::default(),
-    }
+    DbOptions { path: db_path(), map_max: MAP_MAX, grow_step: 4096, shrink: Shrink::default() }
 }
 
 fn open_log(disk: &SimDisk, identity: Identity) -> Result<(Log, Recovered), StoreError> {

@@ -11,8 +11,8 @@ use mmapd::peers::Channel;
 use raft::RoleKind;
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId};
-use store::testing::{SimDisk, Survival};
 use store::{Disk, PendingInstall, StoreError};
+use testing::{SimDisk, Survival};
 
 fn lazy(_: u64) -> Files {
     Files::Lazy

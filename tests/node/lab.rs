@@ -17,11 +17,11 @@ use raft::config::Config;
 use raft::message::{Message, SnapshotMeta};
 use raft::types::{LogId, Membership, NodeId, Rules, Term};
 use state::{Command, Conditions, Lifetime, RULES, Sweep, View};
-use store::testing::{SimDisk, Survival};
 use store::{
     CheckpointJob, DbOptions, Disk, Identity, LogOptions, PinnedCheckpoint, Receiver, Scrub,
     Shrink, StoreError, SyncJob, Unthrottled,
 };
+use testing::{SimDisk, Survival};
 use wire::{Address, Content, Maintenance, Packet};
 
 /// How eagerly a node writes checkpoints and drops its log.
@@ -234,7 +234,6 @@ impl Lab {
             db: DbOptions {
                 path: db_path(),
                 map_max: 32 << 20,
-                quota: u64::MAX,
                 grow_step: 256 << 10,
                 shrink: Shrink { least: 512 << 10, part: 4 },
             },

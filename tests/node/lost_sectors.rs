@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use store::Disk;
-use store::testing::SimDisk;
+use testing::SimDisk;
 
 use super::lab::{Files, Lab};
 

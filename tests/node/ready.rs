@@ -21,7 +21,7 @@ fn an_empty_member_is_ready_once_it_has_the_data() {
     lab.change(1, add);
     lab.go_on(&all[..3], 4);
     lab.joined.insert(4, lab.raft(1).membership().clone());
-    lab.down.insert(4, store::testing::SimDisk::new(4));
+    lab.down.insert(4, testing::SimDisk::new(4));
     lab.start(4);
     for _ in 0..100 {
         lab.go_on(&all, 1);

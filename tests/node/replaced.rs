@@ -4,7 +4,7 @@ use mmapd::node::{Alarm, Event, NodeId};
 use mmapd::peers::Channel;
 use raft::types::Index;
 use store::StoreError;
-use store::testing::Survival;
+use testing::Survival;
 use wire::Maintenance;
 
 use super::lab::{Files, Flight, Lab, maintenance};

@@ -41,11 +41,11 @@ use state::{
 use raft::message::{Envelope, Message};
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId, Rules};
 use store::disk::FileKind;
-use store::testing::{Rng, SimDisk};
 use store::{
     CheckpointJob, Db, DbOptions, Disk, Identity, LogOptions, Receiver, Shrink, SpareJob,
     StoreError, SyncJob, Tree, Unthrottled,
 };
+use testing::{Rng, SimDisk};
 use wire::{Address, WireError};
 
 pub(crate) use model::SMALL;

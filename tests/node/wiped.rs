@@ -3,7 +3,7 @@
 use mmapd::node::NodeId;
 use raft::types::Rules;
 use state::RULES;
-use store::testing::Survival;
+use testing::Survival;
 
 use super::lab::{Files, Lab};
 

@@ -23,9 +23,9 @@ use crate::skip::require;
 use raft::types::{NodeId, Rules};
 use store::disk::LinuxDisk;
 use store::disk::throttle::Unthrottled;
-use store::testing::{CarryOut, Hook, HookedDisk, Op, SimDisk, Survival};
 use store::{CheckpointJob, Db, DbOptions, Disk, Identity, Log, LogOptions, Shrink, StoreError};
 use support::process::{Client, Node, free_port, wait};
+use testing::{CarryOut, Hook, HookedDisk, Op, SimDisk, Survival};
 
 /// Set for the process that is to be killed: directory, number of the operation, moment.
 const VICTIM: &str = "MMAPD_TEST_VICTIM";
@@ -93,7 +93,6 @@ fn open_options(dir: &Path) -> OpenOptions {
         db: DbOptions {
             path: dir.join("db.mmapd"),
             map_max: 32 << 20,
-            quota: u64::MAX,
             grow_step: 64 << 10,
             shrink: Shrink { least: 64 << 10, part: 4 },
         },

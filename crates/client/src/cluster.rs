@@ -320,7 +320,7 @@ impl Client {
     }
 
     /// Changes the log filter of the responding node, for example to
-    /// `mmapd=debug,mmapd_raft=trace`. The change lasts for the given time, or until the settings
+    /// `mmapd=debug,mmapd::raft=trace`. The change lasts for the given time, or until the settings
     /// are reloaded.
     ///
     /// # Errors

@@ -295,7 +295,7 @@ pub(super) async fn scrub(common: &Common) -> Result<(), Failure> {
 /// Shows or changes the log filter of the first endpoint.
 #[derive(Args, Debug)]
 pub struct Log {
-    /// The new filter, such as mmapd=debug,mmapd_raft=trace; without it, prints the current one.
+    /// The new filter, such as mmapd=debug,mmapd::raft=trace; without it, prints the current one.
     filter: Option<String>,
     /// How long the filter stays in effect; by default until the settings are reloaded.
     #[arg(long = "for", value_name = "TIME", value_parser = parse_time, requires = "filter")]

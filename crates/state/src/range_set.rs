@@ -32,7 +32,7 @@ impl RangeSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use store::testing::Rng;
+    use testing::Rng;
 
     #[test]
     fn it_has_the_keys_of_all_its_ranges() {

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use super::*;
 use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
 use reference::{Keys, SMALL_LIMITS, found, succeeds};
-use store::testing::SimDisk;
 use store::{Db, DbOptions, Identity, Shrink, Snapshot};
+use testing::SimDisk;
 
 /// A state machine with a database of its own.
 struct Machine {
@@ -36,7 +36,6 @@ fn open(disk: &Arc<SimDisk>) -> Db {
     let options = DbOptions {
         path: Path::new("/d/db").to_owned(),
         map_max: 1 << 30,
-        quota: u64::MAX,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };

@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
 use crate::http::request::layer::NoCredentials;
@@ -259,13 +260,7 @@ pub(super) fn write_json(error: &ApiError, problem: &Problem, response: &mut Res
 
 /// A text in a header, with the percent-encoding of gRPC.
 fn escaped(text: &str) -> HeaderValue {
-    let mut out = String::new();
-    for byte in text[..text.floor_char_boundary(TEXT_MAX)].trim().bytes() {
-        if matches!(byte, b' '..=b'~') && byte != b'%' {
-            out.push(char::from(byte));
-        } else {
-            out += &format!("%{byte:02X}");
-        }
-    }
-    HeaderValue::try_from(out).expect("visible ASCII")
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    let text = text[..text.floor_char_boundary(TEXT_MAX)].trim();
+    HeaderValue::try_from(utf8_percent_encode(text, ESCAPED).to_string()).expect("visible ASCII")
 }

@@ -6,7 +6,7 @@ use super::VERSION;
 use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, NO_LEADER, Result, Status};
 use crate::auth::{Need, Verb};
-use crate::node::RoleName;
+use crate::node::{Alarm, RoleName};
 use crate::service::{Edge, Operation, cluster, maintenance};
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
@@ -27,7 +27,10 @@ pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusR
         raft_index: status.commit_index,
         raft_term: status.term,
         raft_applied_index: status.applied_index,
-        errors: leaderless.into_iter().chain(cluster::alarms(&call)).collect(),
+        errors: leaderless
+            .into_iter()
+            .chain(cluster::alarms(&call).iter().map(Alarm::to_string))
+            .collect(),
         db_size_in_use: status.db_live_bytes.cast_signed(),
         is_learner: status.role == RoleName::Learner,
     }))
@@ -60,12 +63,14 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
 async fn all_alarms(call: &Call) -> Result<Vec<AlarmMember>> {
     let by_hand = call.view(false).await?.alarms()?;
     let (others, _) = cluster::statuses_of_others(&call).await;
-    let members = others.into_iter().map(|it| (it.id, it.alarms));
+    let members = others
+        .into_iter()
+        .map(|it| (it.id, it.alarms.iter().filter_map(|alarm| Alarm::parse(alarm)).collect()));
     let mut all: Vec<_> = by_hand.iter().map(|id| (*id, AlarmType::NoSpace)).collect();
-    for (id, names) in members.chain([(call.handle.id(), cluster::alarms(&call))]) {
+    for (id, alarms) in members.chain([(call.handle.id(), cluster::alarms(&call))]) {
         // An operator's alarm makes each member say that its quota is reached.
-        let own = names.iter().filter(|name| *name != "quota" || by_hand.is_empty());
-        all.extend(own.filter_map(|name| Some((id, kind_of(name)?))));
+        let own = alarms.into_iter().filter(|alarm| *alarm != Alarm::Quota || by_hand.is_empty());
+        all.extend(own.filter_map(|alarm| Some((id, kind_of(alarm)?))));
     }
     all.sort_by_key(|(id, alarm)| (*id, *alarm as u8));
     all.dedup();
@@ -73,17 +78,16 @@ async fn all_alarms(call: &Call) -> Result<Vec<AlarmMember>> {
 }
 
 /// etcd's name for an alarm of a node, if it has one.
-fn kind_of(alarm: &str) -> Option<AlarmType> {
-    match alarm {
-        "quota" | "no-space" => Some(AlarmType::NoSpace),
-        "database-damaged" | "digest-mismatch" => Some(AlarmType::Corrupt),
-        _ => None,
+fn kind_of(alarm: Alarm) -> Option<AlarmType> {
+    if matches!(alarm, Alarm::Quota | Alarm::NoSpace) {
+        return Some(AlarmType::NoSpace);
     }
+    matches!(alarm, Alarm::DatabaseDamaged | Alarm::DigestMismatch).then_some(AlarmType::Corrupt)
 }
 
 /// Does this node have an alarm of this kind?
 pub(super) fn has_alarm(edge: &Edge, kind: AlarmType) -> bool {
-    cluster::alarms(&edge).iter().any(|name| kind_of(name) == Some(kind))
+    cluster::alarms(&edge).into_iter().any(|alarm| kind_of(alarm) == Some(kind))
 }
 
 pub(super) async fn defragment(

@@ -113,7 +113,7 @@ pub(crate) async fn scrape(edge: Edge, request: Request) -> Result<Response, Api
     edge.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let alarms = cluster::alarms(&edge);
-    let raised: Vec<&str> = alarms.iter().map(String::as_str).collect();
+    let raised: Vec<&str> = alarms.iter().map(|alarm| alarm.as_str()).collect();
     metrics::install().alarms.set(&raised);
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     // Behind a load balancer, this header tells which node the numbers belong to.

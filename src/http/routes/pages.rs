@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -46,14 +47,7 @@ pub(crate) async fn read_page<P: Serialize>(
 
 /// Encodes a key or a name for the query of the next page.
 pub(crate) fn percent_encode(name: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in name {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => {
-                text.push(char::from(*byte));
-            }
-            byte => text.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+    percent_encoding::percent_encode(name, ESCAPED).to_string()
 }

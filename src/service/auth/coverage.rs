@@ -14,8 +14,8 @@ use state::{
     Applied, Command, Compare, Conditions, Content, Fence, Found, Keep, KeyRange, Lifetime, Op,
     OpResult, Query, RULES, Reason, Request, Subject, Tags, Txn, View, Write,
 };
-use store::testing::{Rng, empty_db};
 use store::{Db, Entry};
+use testing::{Rng, empty_db};
 
 /// A state machine and the newest view of it.
 struct Machine {

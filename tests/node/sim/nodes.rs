@@ -556,7 +556,6 @@ pub(super) fn db_options() -> DbOptions {
     DbOptions {
         path: db_path(),
         map_max: 32 << 20,
-        quota: u64::MAX,
         grow_step: 256 << 10,
         shrink: Shrink { least: 512 << 10, part: 4 },
     }

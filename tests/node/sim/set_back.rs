@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use raft::RoleKind;
-use store::testing::Survival;
+use testing::Survival;
 
 use super::*;
 

@@ -138,10 +138,7 @@ pub enum Caller {
     #[default]
     Anonymous,
     /// A client with a token.
-    Token {
-        name: Arc<str>,
-        hash: Hash,
-    },
+    Token { name: Arc<str>, hash: Hash },
     /// A client with a certificate.
     Certificate {
         /// The name in the certificate that has the roles.

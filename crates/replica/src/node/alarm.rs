@@ -2,49 +2,53 @@
 
 use std::fmt;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Alarm {
-    LogDamaged,
-    LogLost,
-    DatabaseDamaged,
-    DatabaseRebuilding,
-    DiskDamage,
-    DigestMismatch,
-    EntriesReplaced,
-    NotAMember,
-    ForeignMember,
-    PeerSilent,
-    SnapshotRefused,
-    ApplyLag,
-    ClockDiffers,
-    HistoryShort,
-    NoSpace,
-    OtherCluster,
+macro_rules! alarms {
+    ($($alarm:ident $name:literal,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Alarm {
+            $($alarm,)*
+        }
+
+        impl Alarm {
+            /// The released name, as in `/v1/status` and in metric labels.
+            #[must_use]
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$alarm => $name,)*
+                }
+            }
+
+            /// `None` for an alarm that only a newer release knows.
+            #[must_use]
+            pub fn parse(name: &str) -> Option<Self> {
+                match name {
+                    $($name => Some(Self::$alarm),)*
+                    _ => None,
+                }
+            }
+        }
+    };
 }
 
-impl Alarm {
-    /// The released name, as in `/v1/status` and in metric labels.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::LogDamaged => "log-damaged",
-            Self::LogLost => "log-lost",
-            Self::DatabaseDamaged => "database-damaged",
-            Self::DatabaseRebuilding => "database-rebuilding",
-            Self::DiskDamage => "disk-damage",
-            Self::DigestMismatch => "digest-mismatch",
-            Self::EntriesReplaced => "entries-replaced",
-            Self::NotAMember => "not-a-member",
-            Self::ForeignMember => "foreign-member",
-            Self::PeerSilent => "peer-silent",
-            Self::SnapshotRefused => "snapshot-refused",
-            Self::ApplyLag => "apply-lag",
-            Self::ClockDiffers => "clock-differs",
-            Self::HistoryShort => "history-short",
-            Self::NoSpace => "no-space",
-            Self::OtherCluster => "other-cluster",
-        }
-    }
+alarms! {
+    Quota "quota",
+    Audit "audit",
+    LogDamaged "log-damaged",
+    LogLost "log-lost",
+    DatabaseDamaged "database-damaged",
+    DatabaseRebuilding "database-rebuilding",
+    DiskDamage "disk-damage",
+    DigestMismatch "digest-mismatch",
+    EntriesReplaced "entries-replaced",
+    NotAMember "not-a-member",
+    ForeignMember "foreign-member",
+    PeerSilent "peer-silent",
+    SnapshotRefused "snapshot-refused",
+    ApplyLag "apply-lag",
+    ClockDiffers "clock-differs",
+    HistoryShort "history-short",
+    NoSpace "no-space",
+    OtherCluster "other-cluster",
 }
 
 impl fmt::Display for Alarm {

@@ -309,7 +309,7 @@ mod tests {
     use raft::message::IoToken;
     use raft::types::Term;
     use store::Shrink;
-    use store::testing::SimDisk;
+    use testing::SimDisk;
 
     fn options() -> OpenOptions {
         let node = NodeId(1);
@@ -322,7 +322,6 @@ mod tests {
             db: DbOptions {
                 path: "/db".into(),
                 map_max: 64 << 20,
-                quota: u64::MAX,
                 grow_step: 1 << 20,
                 shrink: Shrink::default(),
             },

@@ -75,8 +75,6 @@ pub(super) fn db_options(config: &Config) -> DbOptions {
     DbOptions {
         path: config.storage.db.clone(),
         map_max: config.storage.map_max,
-        // The HTTP service enforces the quota. A committed entry is always applied.
-        quota: u64::MAX,
         grow_step: DB_GROW,
         shrink: Shrink::default(),
     }

@@ -354,9 +354,9 @@ mod tests {
 
     use super::*;
     use raft::types::Membership;
-    use store::testing::SimDisk;
-    use store::testing::empty_db;
     use store::{Db, Tree, Unthrottled};
+    use testing::SimDisk;
+    use testing::empty_db;
 
     const PATH: &str = "/db.new";
 
@@ -405,7 +405,7 @@ mod tests {
     #[test]
     fn a_snapshot_goes_on_from_every_place() {
         let mut db = checkpoint();
-        let pinned = db.pin().expect("whole").expect("a checkpoint");
+        let pinned = db.pin().expect("a checkpoint");
         assert!(pinned.chunks() > 4, "{}", pinned.chunks());
         let all = stream(&pinned, 3, 0);
         let header = stream(&pinned, 3, pinned.chunks());
@@ -424,7 +424,7 @@ mod tests {
     #[test]
     fn only_the_same_snapshot_goes_on() {
         let mut db = checkpoint();
-        let pinned = db.pin().expect("whole").expect("a checkpoint");
+        let pinned = db.pin().expect("a checkpoint");
         let (all, chunks) = (stream(&pinned, 3, 0), pinned.chunks());
         let mut one = incoming();
         one.push(&all[..all.len() / 2]).expect("the beginning of it");

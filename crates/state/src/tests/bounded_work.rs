@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::deletions::sweep_all;
 use super::*;
 use store::Steps;
-use store::testing::Rng;
+use testing::Rng;
 
 /// Far more keys than an entry may step over.
 const KEYS: u64 = 12_000;

@@ -9,7 +9,7 @@
 
 use super::*;
 use crate::leases::drawn_ids;
-use store::testing::Rng;
+use testing::Rng;
 
 const TEAMS: [&str; 2] = ["red", "blue"];
 

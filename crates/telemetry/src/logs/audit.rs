@@ -46,6 +46,10 @@ pub struct Line {
     pub start: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub action: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
     pub allowed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<&'static str>,

@@ -144,8 +144,8 @@ mod tests {
 
     use super::*;
     use crate::service::admission::ByteBudget;
-    use store::testing::empty_db;
     use store::{Db, Snapshot, Tree};
+    use testing::empty_db;
 
     const KEY: Bytes = Bytes::from_static(b"k");
 

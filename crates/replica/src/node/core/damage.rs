@@ -17,7 +17,7 @@ impl<W> Core<W> {
     /// Gives the scrubber the log and a pinned checkpoint to verify.
     pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.health.scrubbed = self.db.generation();
-        actions.scrub = Some(Scrub::new(self.reader.clone(), self.db.pin()?));
+        actions.scrub = Some(Scrub::new(self.reader.clone(), self.db.pin()));
         Ok(())
     }
 

@@ -42,7 +42,7 @@ impl<W> Core<W> {
             self.checkpoints.request();
             return Ok(None);
         }
-        self.db.pin()
+        Ok(self.db.pin())
     }
 
     /// The newest state, for a reader that takes long. `None` while the database is being rebuilt.
@@ -84,7 +84,7 @@ impl<W> Core<W> {
     ) -> Result<(), StoreError> {
         let knows = self.known_rules(to).unwrap_or_default();
         let may_send = self.may_send_to(to) && !self.is_rebuilding();
-        let pinned = if may_send { self.db.pin()? } else { None };
+        let pinned = if may_send { self.db.pin() } else { None };
         let pinned = pinned.filter(|pinned| pinned.state().rules <= knows);
         let Some(pinned) = pinned else {
             self.transfers.end(to);

@@ -97,7 +97,7 @@ impl Files {
         if let Some(job) = db.begin_checkpoint()? {
             drop(db.finish_checkpoint(job.run()?)?);
         }
-        let pinned = db.pin()?.ok_or_else(|| self.nothing())?;
+        let pinned = db.pin().ok_or_else(|| self.nothing())?;
         let (state, keys) = (pinned.state().clone(), state::keys(&db.published().snapshot()));
         let (revision, last) = (state.revision, state.applied);
         let saved = Saved { keys, revision, last, committed, node: identity.node, voters };
@@ -139,7 +139,7 @@ impl Files {
         let identity = identity.ok_or_else(|| super::absent(&self.db, "there is no database"))?;
         let map_max = map_max.max(size.saturating_mul(2));
         let mut db = Db::open(self.disk.clone(), options(&self.db, map_max), identity)?;
-        Ok((db.pin()?, identity, map_max))
+        Ok((db.pin(), identity, map_max))
     }
 
     /// All voters of the newest configuration and of the newest committed one.
@@ -165,11 +165,5 @@ impl Files {
 }
 
 fn options(path: &Path, map_max: u64) -> DbOptions {
-    DbOptions {
-        path: path.to_owned(),
-        map_max,
-        quota: u64::MAX,
-        grow_step: 1 << 24,
-        shrink: Shrink::default(),
-    }
+    DbOptions { path: path.to_owned(), map_max, grow_step: 1 << 24, shrink: Shrink::default() }
 }

@@ -234,7 +234,6 @@ impl Files {
         let options = DbOptions {
             path: self.db.clone(),
             map_max: map_max.max(size.saturating_mul(2)),
-            quota: u64::MAX,
             grow_step: 1 << 24,
             shrink: Shrink::default(),
         };

@@ -16,7 +16,6 @@ fn store(dir: &Path, also: &[(Tree, &[u8], &[u8])]) -> PathBuf {
     let options = DbOptions {
         path: path.clone(),
         map_max: 64 << 20,
-        quota: u64::MAX,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };
