@@ -18,14 +18,16 @@
 
 pub mod cli;
 pub mod http;
+mod resources;
 mod service;
 
 #[doc(inline)]
 pub use ::client;
-pub use credentials::{auth, tls};
+pub use credentials::{Credentials, auth, tls};
 pub use ctl::linear;
 pub use replica::{node, peers};
 use replica::{repoll, tasks};
+pub use resources::Resources;
 pub use settings as config;
 pub use telemetry::{logs, metrics};
 

@@ -11,17 +11,17 @@ use rustix::io::Errno;
 
 use super::exit::{Exit, Fatal};
 use crate::config::Config;
+use crate::logs::Audit;
 use store::disk::parent;
 
 /// Opens the audit log, if one is configured, and starts its writer.
-pub(super) fn start(config: &Config) -> Result<(), Fatal> {
+pub(super) fn start(config: &Config, audit: &Audit) -> Result<(), Fatal> {
     let path = &config.log.audit;
     if path.as_os_str().is_empty() {
         return Ok(());
     }
     let mut file = AuditFile::open(path).map_err(|error| cannot_open(path, &error))?;
-    config
-        .audit
+    audit
         .start(move |lines| file.write(lines))
         .map_err(|error| Fatal::failure(format!("threads cannot be started: {error}")))
 }

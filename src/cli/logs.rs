@@ -11,10 +11,10 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, reload};
 
 use crate::config::{Config, Format};
-use crate::logs::Filter;
+use crate::logs::{Filter, Switch};
 
-pub(super) fn init(config: &Config) {
-    let (filter, switch) = reload::Layer::new(lines(&config.logs.now().filter));
+pub(super) fn init(config: &Config, log_filter: &Switch) {
+    let (filter, switch) = reload::Layer::new(lines(&log_filter.now().filter));
     let lines = tracing_subscriber::fmt::layer().with_writer(crate::logs::stderr);
     let colours = std::io::stderr().is_terminal();
     let lines = match config.log.format {
@@ -25,7 +25,7 @@ pub(super) fn init(config: &Config) {
     // This fails only if the process has a subscriber already, which then stays.
     let _ = registry.try_init();
     // This fails only if the subscriber is gone, and then there is nothing to filter.
-    config.logs.drives(move |filter| drop(switch.reload(self::lines(filter))));
+    log_filter.drives(move |filter| drop(switch.reload(self::lines(filter))));
 }
 
 fn lines(filter: &Filter) -> UncachedFilter {

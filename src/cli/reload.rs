@@ -14,8 +14,8 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use super::private;
 use super::serve::warn_of_settings;
 use crate::auth::Certificate;
-use crate::config::{Config, ConfigError, Sources, load};
-use crate::metrics;
+use crate::config::{Config, ConfigError, Loaded, Sources, load};
+use crate::{Credentials, Resources, metrics};
 
 const LOOK: Duration = Duration::from_mins(1);
 
@@ -31,9 +31,9 @@ fn stamp(path: &Path) -> Stamp {
 
 /// The files with credentials, as they were when the node read them last.
 #[derive(Debug)]
-struct Credentials(Vec<(PathBuf, Stamp)>);
+struct CredentialFiles(Vec<(PathBuf, Stamp)>);
 
-impl Credentials {
+impl CredentialFiles {
     fn of(config: &Config) -> Self {
         let named = config.paths().into_iter().filter(|(key, path)| {
             (key.starts_with("auth.") || key.starts_with("tls.")) && !path.as_os_str().is_empty()
@@ -60,18 +60,19 @@ impl Credentials {
 #[derive(Debug)]
 pub(super) struct Reloader {
     look: Interval,
-    credentials: Credentials,
+    resources: Resources,
+    files: CredentialFiles,
     /// The files that were inconsistent at the last poll, perhaps because they were being replaced.
     unfit: Option<Vec<Stamp>>,
 }
 
 impl Reloader {
     /// For a node that has just read `config`. Call it inside a tokio runtime.
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config, resources: Resources) -> Self {
         let mut look = interval(LOOK);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        show_end(config);
-        Self { look, credentials: Credentials::of(config), unfit: None }
+        export_expiry(&resources.credentials);
+        Self { look, resources, files: CredentialFiles::of(config), unfit: None }
     }
 
     /// Waits until it is time for [`Reloader::look`].
@@ -81,21 +82,21 @@ impl Reloader {
 
     /// Reloads the credential files if they were replaced.
     pub(super) fn look(&mut self, sources: &Sources, config: &Config) {
-        let stamps = self.credentials.stamps();
-        if self.credentials.are(&stamps) {
+        let stamps = self.files.stamps();
+        if self.files.are(&stamps) {
             return;
         }
         let reloads = &metrics::install().config_reloads;
-        match load_again(sources, config) {
+        match load_again(sources, config, &self.resources.credentials) {
             Ok(next) => {
-                self.take_over(&next, config);
+                self.apply(&next);
                 reloads.done.increment(1);
                 tracing::info!(
                     "tokens, peer secrets and certificates were replaced and taken over"
                 );
             }
             Err(error) if self.unfit.as_ref() == Some(&stamps) => {
-                self.credentials.note(stamps);
+                self.files.note(stamps);
                 self.unfit = None;
                 reloads.failed.increment(1);
                 tracing::error!("files with credentials were replaced and left alone: {error}");
@@ -108,48 +109,52 @@ impl Reloader {
     /// is any mistake, nothing changes.
     pub(super) fn reload(&mut self, sources: &Sources, config: &Config) {
         // Log rotation sends this signal, whatever the settings file has in it.
-        config.audit.reopen();
-        let stamps = self.credentials.stamps();
+        self.resources.audit.reopen();
+        let stamps = self.files.stamps();
         let reloads = &metrics::install().config_reloads;
-        match load_again(sources, config) {
+        match load_again(sources, config, &self.resources.credentials) {
             Ok(next) => {
-                let level = next.log.level;
-                config.logs.configure(level.filter());
-                self.take_over(&next, config);
+                let level = next.config.log.level;
+                self.resources.log_filter.configure(level.filter());
+                self.apply(&next);
                 reloads.done.increment(1);
                 tracing::info!(
                     level = level.as_str(),
-                    tokens = config.access.now().len(),
+                    tokens = self.resources.credentials.access.now().len(),
                     "settings read again; log level, tokens, peer secrets and certificates are taken over"
                 );
             }
             Err(error) => {
-                self.credentials.note(stamps); // the next look need not say it again
+                self.files.note(stamps); // the next look need not say it again
                 reloads.failed.increment(1);
                 tracing::error!("settings read again and left alone: {error}");
             }
         }
     }
 
-    fn take_over(&mut self, next: &Config, config: &Config) {
-        config.access.follow(&next.access);
-        config.certificates.follow(&next.certificates);
-        private::warn_of_readable(next);
-        show_end(next);
-        (self.credentials, self.unfit) = (Credentials::of(next), None);
+    fn apply(&mut self, next: &Loaded) {
+        self.resources.credentials.access.follow(&next.credentials.access);
+        self.resources.credentials.certificates.follow(&next.credentials.certificates);
+        private::warn_of_readable(&next.config);
+        export_expiry(&next.credentials);
+        (self.files, self.unfit) = (CredentialFiles::of(&next.config), None);
     }
 }
 
-fn load_again(sources: &Sources, config: &Config) -> Result<Config, ConfigError> {
+fn load_again(
+    sources: &Sources,
+    config: &Config,
+    credentials: &Credentials,
+) -> Result<Loaded, ConfigError> {
     let loaded = load(sources)?;
-    loaded.may_replace(config)?;
+    loaded.may_replace(config, credentials)?;
     warn_of_settings(&loaded.warnings);
-    Ok(loaded.config)
+    Ok(loaded)
 }
 
 /// Exports the expiry of this node's certificate as a metric.
-fn show_end(config: &Config) {
-    if let Some(material) = config.certificates.now() {
+fn export_expiry(credentials: &Credentials) {
+    if let Some(material) = credentials.certificates.now() {
         let end = Certificate::read(material.certificate()).end();
         metrics::install().certificate_end.set(end);
     }
@@ -172,15 +177,15 @@ mod tests {
         std::os::unix::fs::symlink("data/cert", at("cert")).expect("a link");
         let mut config = Config::default();
         config.tls.cert = at("cert");
-        let mut credentials = Credentials::of(&config);
-        assert!(credentials.are(&credentials.stamps()));
+        let mut files = CredentialFiles::of(&config);
+        assert!(files.are(&files.stamps()));
         std::os::unix::fs::symlink("new", at("next")).expect("a link");
         fs::rename(at("next"), at("data")).expect("exchanged");
-        let stamps = credentials.stamps();
-        assert!(!credentials.are(&stamps));
-        credentials.note(stamps);
-        assert!(credentials.are(&credentials.stamps()));
+        let stamps = files.stamps();
+        assert!(!files.are(&stamps));
+        files.note(stamps);
+        assert!(files.are(&files.stamps()));
         fs::remove_file(at("new/cert")).expect("it is gone");
-        assert!(!credentials.are(&credentials.stamps()));
+        assert!(!files.are(&files.stamps()));
     }
 }

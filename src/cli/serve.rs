@@ -34,7 +34,7 @@ use crate::logs::Audit;
 use crate::metrics::{self, Metrics};
 use crate::node::founding::{Need, Waiting, need, settle};
 use crate::node::{Node, offline};
-use crate::tasks;
+use crate::{Credentials, Resources, tasks};
 use store::StoreError;
 
 /// The grace period for requests that are still open when the node joins its cluster.
@@ -54,11 +54,11 @@ const NODE_WORKERS: usize = 2;
 
 /// Runs a node until a signal stops it.
 pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
-    let Loaded { mut config, warnings, .. } = loaded;
-    super::audit::start(&config)?;
-    super::logs::init(&config);
+    let Loaded { mut config, credentials, warnings, .. } = loaded;
+    let resources = Resources::new(&config, credentials);
+    super::audit::start(&config, &resources.audit)?;
+    super::logs::init(&config, &resources.log_filter);
     warn_of_settings(&warnings);
-    let audit = config.audit.clone();
     open_files::limit_connections(&mut config)?;
     let workers = match config.http.workers {
         0 => std::thread::available_parallelism().map_or(2, usize::from),
@@ -66,11 +66,11 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     };
     let runtime = start_threads("clients", workers)?;
     let nodes = start_threads("nodes", NODE_WORKERS)?;
-    let outcome = runtime.block_on(run(config, sources, nodes.handle()));
+    let outcome = runtime.block_on(run(config, &resources, sources, nodes.handle()));
     // All other tasks had time to finish.
     runtime.shutdown_timeout(Duration::from_millis(100));
     nodes.shutdown_timeout(Duration::from_millis(100));
-    audit.finish();
+    resources.audit.finish();
     outcome
 }
 
@@ -90,8 +90,14 @@ fn start_threads(name: &str, workers: usize) -> Result<Runtime, Fatal> {
 }
 
 /// Runs a node. Its traffic with other nodes is on the runtime `nodes`.
-async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<(), Fatal> {
-    let mut signals = Signals::new(&config)?;
+async fn run(
+    mut config: Config,
+    resources: &Resources,
+    sources: &Sources,
+    nodes: &Handle,
+) -> Result<(), Fatal> {
+    let credentials = &resources.credentials;
+    let mut signals = Signals::new(&config, resources)?;
     let listener = bind(&mut config)?;
     let numbers = metrics::install();
     let probes = start_probes(&config)?;
@@ -99,30 +105,28 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
     offline::repair_markers(&config)?;
     private::warn_of_readable(&config);
     private::close_folders(&config);
-    // The clones share their certificates and tokens, so a reload affects all of them.
-    let shared = config.clone();
-    tasks::spawn(run_upkeep(config.audit.clone()));
+    tasks::spawn(run_upkeep(resources.audit.clone()));
     let needed = need(&config)?;
     let is_new = !matches!(needed, Need::Nothing);
     let listener = tokio::select! {
-        listener = wait_for_cluster(listener, needed, &config, probes.as_ref()) => listener?,
-        () = signals.stop(sources, &shared) => return Ok(()),
+        listener = wait_for_cluster(listener, needed, &config, credentials, probes.as_ref()) => listener?,
+        () = signals.stop(sources, &config) => return Ok(()),
     };
     let listener = {
         let _context = nodes.enter();
         listener.into_std().and_then(TcpListener::from_std).map_err(port_failure)?
     };
     let mut node = tokio::select! {
-        node = start(&config, numbers, nodes) => {
+        node = start(&config, credentials, numbers, nodes) => {
             node.map_err(|error| super::check::explain(error, &config))?
         }
-        () = signals.stop(sources, &shared) => return Ok(()),
+        () = signals.stop(sources, &config) => return Ok(()),
     };
     let handle = node.handle();
     let runtimes = [Handle::current(), nodes.clone()];
     tasks::spawn(trim::when_idle(metrics::UPKEEP_INTERVAL, handle.clone(), runtimes));
     if let Some(probes) = &probes {
-        probes.show_node(handle.clone(), config.clone());
+        probes.show_node(handle.clone(), config.clone(), resources.clone());
     }
     if is_new {
         let id = handle.cluster_id();
@@ -131,7 +135,8 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
     let (stop, stopping) = watch::channel(false);
     let edge = tasks::spawn_on(nodes, {
         let (handle, config, clients) = (handle.clone(), config.clone(), Handle::current());
-        async move { serve_apart(listener, handle, config, stopping, Some(&clients)).await }
+        let resources = resources.clone();
+        async move { serve_apart(listener, handle, config, resources, stopping, Some(&clients)).await }
     });
     let url = &config.node.advertise;
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
@@ -152,7 +157,7 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
     );
     notify("READY=1");
     tokio::select! {
-        () = signals.stop(sources, &shared) => {}
+        () = signals.stop(sources, &config) => {}
         fatal = node.failed() => return Err(fatal.into()),
     }
     tracing::info!(timeout = ?config.http.drain_timeout, "draining");
@@ -171,7 +176,7 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
     };
     tokio::select! {
         stopped = shutdown => stopped?,
-        () = signals.stop(sources, &shared) => {
+        () = signals.stop(sources, &config) => {
             return Err(Fatal::failure("stopped at once by a second signal"));
         }
     }
@@ -182,6 +187,7 @@ async fn run(mut config: Config, sources: &Sources, nodes: &Handle) -> Result<()
 /// Starts the node. If a tool is reading its files, this waits until the tool is done.
 async fn start(
     config: &Config,
+    credentials: &Credentials,
     numbers: &'static Metrics,
     nodes: &Handle,
 ) -> Result<Node, StoreError> {
@@ -190,7 +196,7 @@ async fn start(
     loop {
         let started = {
             let _context = nodes.enter();
-            Node::start(config, numbers)
+            Node::start(config, credentials, numbers)
         };
         match started {
             Err(why @ StoreError::BeingRead { .. }) if begun.elapsed() < READER_MAX => {
@@ -210,6 +216,7 @@ async fn wait_for_cluster(
     listener: TcpListener,
     mut needed: Need,
     config: &Config,
+    credentials: &Credentials,
     probes: Option<&Probes>,
 ) -> Result<TcpListener, Fatal> {
     let waits = match needed {
@@ -218,21 +225,27 @@ async fn wait_for_cluster(
     };
     let waiting = Arc::new(Waiting::begin(&mut needed, config)?);
     if !waits {
-        settle(needed, config, &waiting).await?;
+        settle(needed, config, credentials, &waiting).await?;
         return Ok(listener);
     }
     if let Some(probes) = probes {
-        probes.show_waiting(waiting.clone(), config);
+        probes.show_waiting(waiting.clone(), config, credentials);
     }
     let listener = listener.into_std().map_err(port_failure)?;
     let other =
         TcpListener::from_std(listener.try_clone().map_err(port_failure)?).map_err(port_failure)?;
     let (stop, stopping) = watch::channel(false);
-    let answers = crate::http::serve_waiting(other, waiting.clone(), config.clone(), stopping);
+    let answers = crate::http::serve_waiting(
+        other,
+        waiting.clone(),
+        config.clone(),
+        credentials.clone(),
+        stopping,
+    );
     let answers = tasks::spawn(answers);
     // Without this, a supervisor would take the waiting process for one that hangs.
     notify("READY=1\nSTATUS=waits for its cluster");
-    settle(needed, config, &waiting).await?;
+    settle(needed, config, credentials, &waiting).await?;
     let _ = stop.send(true);
     // Finish the current requests, but do not wait for streams.
     let _ = tokio::time::timeout(LAST_ANSWERS, answers).await;
@@ -303,7 +316,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn new(config: &Config) -> Result<Self, Fatal> {
+    fn new(config: &Config, resources: &Resources) -> Result<Self, Fatal> {
         let listen =
             |kind| signal(kind).map_err(|error| Fatal::failure(format!("no signals: {error}")));
         Ok(Self {
@@ -311,7 +324,7 @@ impl Signals {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
             hang_up: listen(SignalKind::hangup())?,
-            reloader: Reloader::new(config),
+            reloader: Reloader::new(config, resources.clone()),
         })
     }
 

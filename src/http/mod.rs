@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::node::Handle;
 use crate::node::founding::Waiting;
 use crate::service::Edge;
-use crate::tasks;
+use crate::{Credentials, Resources, tasks};
 use connection::{Admission, accept};
 use router::{overload_router, router};
 use routes::waiting;
@@ -43,9 +43,10 @@ pub async fn serve(
     listener: TcpListener,
     handle: Handle,
     config: Config,
+    resources: Resources,
     stopping: watch::Receiver<bool>,
 ) {
-    serve_apart(listener, handle, config, stopping, None).await;
+    serve_apart(listener, handle, config, resources, stopping, None).await;
 }
 
 /// Like [`serve`], with the connections of clients on the runtime `clients`. Those of nodes stay on
@@ -54,19 +55,21 @@ pub async fn serve_apart(
     listener: TcpListener,
     handle: Handle,
     config: Config,
+    resources: Resources,
     stopping: watch::Receiver<bool>,
     clients: Option<&runtime::Handle>,
 ) {
-    if let Some(material) = config.certificates.now() {
+    if let Some(material) = resources.credentials.certificates.now() {
         material.warn_of_plain();
     }
-    config.access.now().warn();
-    let edge = Edge::new(handle.clone(), config);
+    resources.credentials.access.now().warn();
+    let edge = Edge::new(handle.clone(), config, resources.clone());
     let mut admission =
         Admission::new(&edge.config, router(edge.clone()), overload_router(edge.clone()));
     admission.availability = handle.availability();
     let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
-    let graceful = accept(listener, &edge.config, &admission, stopping, clients).await;
+    let graceful =
+        accept(listener, &edge.config, &resources.credentials, &admission, stopping, clients).await;
     refresh_task.abort();
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.
@@ -82,9 +85,10 @@ pub async fn serve_waiting(
     listener: TcpListener,
     waiting: Arc<Waiting>,
     config: Config,
+    credentials: Credentials,
     stopping: watch::Receiver<bool>,
 ) {
-    let router = waiting::router(waiting, &config);
+    let router = waiting::router(waiting, &config, credentials.access.clone());
     let admission = Admission::new(&config, router.clone(), router);
-    accept(listener, &config, &admission, stopping, None).await.shutdown().await;
+    accept(listener, &config, &credentials, &admission, stopping, None).await.shutdown().await;
 }

@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::node::Handle;
 use crate::node::founding::Waiting;
 use crate::service::{ApiError, Edge};
-use crate::tls::Tls;
+use crate::{Credentials, Resources};
 
 /// The connection limit. At the limit, the longest idle connection is evicted.
 const CONNECTIONS: u32 = 32;
@@ -46,7 +46,6 @@ impl Probes {
         let mut config = config.clone();
         config.limits.connections = CONNECTIONS;
         config.limits.connections_per_address = 0;
-        config.certificates = Tls::default();
         let starting = async || ApiError::Draining("not ready: the node is starting".into());
         let starting = Router::new().route("/livez", get(async || "ok\n")).fallback(starting);
         let current = Arc::new(RwLock::new(starting));
@@ -65,19 +64,26 @@ impl Probes {
         };
         std::thread::Builder::new().name("probes".into()).spawn(move || {
             let admission = Admission::new(&config, router.clone(), router);
-            runtime.block_on(accept(listener, &config, &admission, stopping, None));
+            runtime.block_on(accept(
+                listener,
+                &config,
+                &Credentials::default(),
+                &admission,
+                stopping,
+                None,
+            ));
         })?;
         Ok(Self { current, _stop: stop })
     }
 
     /// From now on, probes show a node that waits for its cluster.
-    pub fn show_waiting(&self, waiting: Arc<Waiting>, config: &Config) {
-        self.show(waiting::router(waiting, config));
+    pub fn show_waiting(&self, waiting: Arc<Waiting>, config: &Config, credentials: &Credentials) {
+        self.show(waiting::router(waiting, config, credentials.access.clone()));
     }
 
     /// From now on, probes show a node that runs.
-    pub fn show_node(&self, handle: Handle, config: Config) {
-        self.show(router(Edge::new(handle, config)));
+    pub fn show_node(&self, handle: Handle, config: Config, resources: Resources) {
+        self.show(router(Edge::new(handle, config, resources)));
     }
 
     fn show(&self, router: Router) {

@@ -119,11 +119,13 @@ mod tests {
         config.storage.map_max = 1 << 30;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
-            let node = Node::start(&config, metrics::install()).expect("a node");
+            let resources = crate::Resources::new(&config, crate::Credentials::default());
+            let node =
+                Node::start(&config, &resources.credentials, metrics::install()).expect("a node");
             let handle = node.handle();
             let timeout = Duration::from_secs(30);
             handle.view(Consistency::Linearizable, timeout).await.expect("it leads");
-            let mut edge = Edge::new(handle, config);
+            let mut edge = Edge::new(handle, config, resources);
             edge.denies = true;
             let router = router(edge);
             let description = serde_json::to_value(openapi()).expect("plain data");

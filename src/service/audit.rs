@@ -63,7 +63,7 @@ struct Pending {
 impl Trail {
     pub(crate) fn new(edge: &Edge, request: AuditedRequest) -> Self {
         Self {
-            audit: edge.config.audit.clone(),
+            audit: edge.audit.clone(),
             request,
             reads: edge.config.log.audit_reads,
             is_required: edge.config.log.audit_required,

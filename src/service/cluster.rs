@@ -70,7 +70,7 @@ pub(crate) async fn ask_others<T: DeserializeOwned>(
 pub(crate) async fn statuses_of_others(edge: &Edge) -> (Vec<StatusBody>, Vec<u64>) {
     let own = edge.handle.status();
     let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
-    ask_others(&edge, "/v1/status", |_| true, is_from).await
+    ask_others(edge, "/v1/status", |_| true, is_from).await
 }
 
 /// The node's alarms, plus those for the quota and the audit log.
@@ -78,7 +78,7 @@ pub(crate) fn alarms(edge: &Edge) -> Vec<Alarm> {
     let status = edge.handle.status();
     let own = [
         (Alarm::Quota, edge.handle.within_quota().is_err()),
-        (Alarm::Audit, edge.config.audit.problem().is_some()),
+        (Alarm::Audit, edge.audit.problem().is_some()),
     ];
     let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
     raised.chain(status.alarms.iter().copied()).collect()
@@ -147,8 +147,8 @@ pub(crate) async fn from_leader(edge: &Edge) -> ClusterBody {
 
 /// The checks of `/readyz`, each on a line, if all pass.
 pub(crate) fn readiness(edge: &Edge, wants_leader: bool) -> Result<String, ApiError> {
-    admission::check_cluster(&edge)?;
-    admission::check_available(&edge)?;
+    admission::check_cluster(edge)?;
+    admission::check_available(edge)?;
     let status = edge.handle.status();
     let checks = [
         ("not draining", !edge.handle.is_draining()),

@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 use super::admission::Budgets;
 use super::audit::Trail;
 use super::error::ApiError;
-use crate::auth::Caller;
+use crate::auth::{Access, Caller};
 use crate::config::Config;
-use crate::logs::Trace;
+use crate::logs::{Audit, Switch, Trace};
 use crate::metrics::load::Load;
 use crate::node::Handle;
+use crate::tls::Tls;
+use crate::{Credentials, Resources};
 
 /// The state of every handler. Each layer and each handler gets a copy, so it is cheap to clone.
 #[derive(Clone, Debug)]
@@ -31,6 +33,10 @@ pub(crate) struct Edge {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
+    pub(crate) access: Access,
+    pub(crate) certificates: Tls,
+    pub(crate) log_filter: Switch,
+    pub(crate) audit: Audit,
     pub(crate) budgets: Budgets,
     pub(crate) load: Load,
 }
@@ -44,9 +50,18 @@ impl Deref for Edge {
 }
 
 impl Edge {
-    pub(crate) fn new(handle: Handle, config: Config) -> Self {
-        let shared =
-            Shared { budgets: Budgets::new(&config), config, load: Load::new(Instant::now()) };
+    pub(crate) fn new(handle: Handle, config: Config, resources: Resources) -> Self {
+        let Resources { credentials: Credentials { access, certificates }, log_filter, audit } =
+            resources;
+        let shared = Shared {
+            access,
+            certificates,
+            log_filter,
+            audit,
+            budgets: Budgets::new(&config),
+            config,
+            load: Load::new(Instant::now()),
+        };
         Self {
             shared: Arc::new(shared),
             handle,

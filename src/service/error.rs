@@ -353,7 +353,9 @@ impl From<Stopped> for ApiError {
 impl From<WriteError> for ApiError {
     fn from(error: WriteError) -> Self {
         match error {
-            WriteError::NoLeader => Self::NoLeader("no leader could be reached in time"),
+            WriteError::NoLeader | WriteError::NotLeader(_) => {
+                Self::NoLeader("no leader could be reached in time")
+            }
             WriteError::Draining => Self::shutting_down(),
             WriteError::Unavailable(why) => why.into(),
             WriteError::Overloaded => Self::Overloaded,

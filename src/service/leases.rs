@@ -87,5 +87,5 @@ pub(super) async fn check_keys(
         })?;
         allowed
     };
-    long_read(&edge, until, check).await
+    long_read(edge, until, check).await
 }

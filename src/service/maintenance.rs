@@ -8,7 +8,7 @@ use super::operation::Operation;
 use super::writes::{Committed, WriteOptions, propose, typed};
 use super::{audit, cluster};
 use crate::logs::Filter;
-use crate::node::{CompactError, Compacted, NotCompacted, ScrubError, Scrubbed};
+use crate::node::{CompactError, Defragmented, NotCompacted, ScrubError, Scrubbed};
 use crate::tasks;
 use state::{Applied, Command, RULES};
 
@@ -50,7 +50,7 @@ pub(crate) async fn set_alarm(
 /// Rewrites this node's database file without gaps.
 pub(crate) async fn defragment(
     Operation { edge, .. }: &Operation<'_>,
-) -> Result<Compacted, ApiError> {
+) -> Result<Defragmented, ApiError> {
     audit::describe(edge, "defragment", || format!("member {}", edge.handle.id()));
     Ok(edge.handle.compact().await?)
 }
@@ -66,7 +66,7 @@ pub(crate) async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), Ap
     let (edge, timeout) = (operation.edge, operation.time_left());
     audit::describe(edge, "finalize", || format!("upgrade to feature version {}", RULES.0));
     if edge.handle.status().rules < RULES.0 {
-        let (others, missing) = cluster::statuses_of_others(&edge).await;
+        let (others, missing) = cluster::statuses_of_others(edge).await;
         let old = others.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
         let old = old.map(|it| format!("node {} runs version {}", it.id, it.version));
         let missing = missing.iter().map(|id| format!("node {id} is unreachable"));
@@ -91,7 +91,7 @@ pub(crate) fn set_log_filter(
     duration: Option<Duration>,
 ) {
     audit::describe(edge, "set", || format!("log filter {filter}"));
-    let switch = edge.config.logs.clone();
+    let switch = edge.log_filter.clone();
     // Logged before the change, since the new filter may suppress this line.
     tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "the log filter is changed");
     let change = switch.set(filter, duration);

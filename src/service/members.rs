@@ -22,7 +22,7 @@ pub(crate) async fn change(
     let edge = operation.edge;
     describe(edge, &change);
     let is_addition = matches!(change, MemberChange::Add { .. });
-    if is_addition && !edge.config.access.now().allows_peers() {
+    if is_addition && !edge.access.now().allows_peers() {
         return Err(ApiError::Unprocessable(
             "there are tokens, and nothing says who is a node: set auth.peer_secret or tls.ca first"
                 .into(),
@@ -136,7 +136,7 @@ pub(crate) fn checked_url(edge: &Edge, url: &str) -> Result<String, ApiError> {
     if let Some(problem) = crate::config::url_problem(url) {
         return refused(problem);
     }
-    if !edge.config.allows_url(url) {
+    if !edge.config.allows_url(&edge.certificates, url) {
         let scheme = edge.config.tls.scheme();
         return refused(format!("{url} does not begin with {scheme}://, as nodes here do"));
     }

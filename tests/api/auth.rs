@@ -53,7 +53,7 @@ fn access(tokens: &str, secret: &str) -> Access {
 }
 
 fn with_access(access: Access) -> Server {
-    Server::start(Config { access, ..Config::default() })
+    Server::with_access(Config::default(), access)
 }
 
 pub(crate) fn guarded() -> Server {

@@ -198,7 +198,7 @@ fn an_alarm_stops_all_writes_that_grow() {
 
 #[test]
 fn the_password_is_a_token() {
-    let server = Server::start(Config { access: access(""), ..Config::default() });
+    let server = Server::with_access(Config::default(), access(""));
     let mut grpc = Http2::to(server.address);
     let write = |grpc: &Http2| {
         grpc.call::<PutResponse>("KV/Put", &message::<PutRequest>(json!({"key": "a"})))

@@ -160,7 +160,7 @@ fn gzip_is_accepted_up_to_the_limit_of_the_plain_message() {
 
 #[test]
 fn a_grpc_call_without_credentials_gets_an_error_that_is_not_retried() {
-    let server = Server::start(Config { access: access(""), ..Config::default() });
+    let server = Server::with_access(Config::default(), access(""));
     let (mut grpc, request) =
         (Http2::to(server.address), message::<RangeRequest>(json!({"key": "a"})));
     let error = |grpc: &Http2| grpc.call::<RangeResponse>("KV/Range", &request).expect_err("no");

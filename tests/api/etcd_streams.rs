@@ -151,9 +151,10 @@ fn a_watch_of_the_gateway_outlives_its_request_and_ends_with_its_node() {
 
 #[test]
 fn streams_are_counted_and_end_with_their_token() {
-    let mut config = Config { access: access(""), ..Config::default() };
+    let mut config = Config::default();
     config.etcd.streams = 1;
-    let (known, server) = (config.access.clone(), Server::start(config));
+    let known = access("");
+    let server = Server::with_access(config, known.clone());
     let mut grpc = Http2::to(server.address);
     grpc.headers = vec![("token", "guest-token".into())];
     let stream = &mut grpc.stream("Watch/Watch").expect("a stream");

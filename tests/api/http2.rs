@@ -151,7 +151,7 @@ fn a_list_of_addresses_is_accepted_as_the_authority() {
 
 #[test]
 fn a_connection_without_credentials_cannot_pile_up_responses() {
-    let server = server(|config| config.access = super::revoked::access(""));
+    let server = Server::with_access(Config::default(), super::revoked::access(""));
     let no_window = frame(SETTINGS, 0, 0, b"\0\x04\0\0\0\0");
     for token in [None, Some(["authorization", "Bearer guest-token"])] {
         let get = head("GET", "/v1/keys/a", token.as_slice());

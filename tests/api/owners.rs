@@ -26,7 +26,7 @@ fn server() -> Server {
         token("admin", "admin", ""),
     ];
     let access = Access::new(Directory::parse(&file.concat()).expect("it is right"));
-    Server::start(Config { access, ..Config::default() })
+    Server::with_access(Config::default(), access)
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn begin_long(server: &Server, text: &str) -> TcpStream {
 /// Opens everything that lasts, takes the rights away, and looks how each ends.
 fn all_end(before: impl FnOnce() -> Access, take_away: impl FnOnce(&Access)) {
     let known = access("");
-    let server = Server::start(Config { access: known.clone(), ..Config::default() });
+    let server = Server::with_access(Config::default(), known.clone());
     let value = "x".repeat(VALUE);
     for number in 0..VALUES {
         let target = format!("/v1/keys/long/{number}");

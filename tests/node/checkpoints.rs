@@ -29,7 +29,7 @@ fn filled() -> Lab {
     let last = node.core.applied().0;
     assert_eq!((node.count.written, node.count.applied), (last, last), "each is counted once");
     let last = node.core.db().durable().index;
-    assert!(node.core.pin_for_backup(last).unwrap().is_some(), "it has all that is needed");
+    assert!(node.core.pin_for_backup(last).is_some(), "it has all that is needed");
     lab
 }
 

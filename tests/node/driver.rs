@@ -171,7 +171,7 @@ fn a_snapshot_that_ends_before_the_log_begins_is_refused() {
     let mut lab = Lab::settled(3, tiny, 1);
     lab.put(1, "color", "blue");
     lab.go_on(&[1, 2, 3], 100);
-    let old = lab.nodes.get_mut(&1).unwrap().core.pin_for_backup(Index(1)).unwrap().unwrap();
+    let old = lab.nodes.get_mut(&1).unwrap().core.pin_for_backup(Index(1)).unwrap();
     lab.write_much(1, &[1, 2, 3]);
     let last = old.state().applied;
     assert!(last.index.next() < lab.nodes[&3].core.log().first(), "there is a gap");
@@ -196,7 +196,7 @@ fn a_crash_during_an_installation_costs_no_memory() {
     let before = lab.down[&3].image(Survival::All);
     lab.write_much(1, &[1, 2]);
     let core = &mut lab.nodes.get_mut(&1).unwrap().core;
-    let pinned = core.pin_for_backup(Index(1)).unwrap().expect("there is a checkpoint");
+    let pinned = core.pin_for_backup(Index(1)).expect("there is a checkpoint");
     let last = pinned.state().applied;
     let membership = core.raft().membership_at(last.index).clone();
     let term = core.raft().term();

@@ -534,7 +534,7 @@ impl Lab {
     /// Asks for a checkpoint with all that a node has applied. The next tick begins it.
     pub(crate) fn want_checkpoint(&mut self, id: u64) {
         let core = &mut self.nodes.get_mut(&id).unwrap().core;
-        assert!(core.pin_for_backup(core.applied()).unwrap().is_none(), "the last one is older");
+        assert!(core.pin_for_backup(core.applied()).is_none(), "the last one is older");
     }
 
     /// `id` campaigns among `with`, who hear no leader any more. Did it win? What a new leader

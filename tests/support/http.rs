@@ -11,6 +11,7 @@ use mmapd::auth::Access;
 use mmapd::config::Config;
 use mmapd::metrics::{self, Metrics};
 use mmapd::node::{Consistency, Handle, Node};
+use mmapd::{Credentials, Resources};
 use state::{Applied, Command};
 use tokio::sync::watch;
 
@@ -29,7 +30,11 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts it and waits until it leads.
-    pub(crate) fn start(mut config: Config) -> Self {
+    pub(crate) fn start(config: Config) -> Self {
+        Self::with_access(config, Access::default())
+    }
+
+    pub(crate) fn with_access(mut config: Config, access: Access) -> Self {
         let (stop, stopping) = watch::channel(false);
         let (tell, started) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -42,7 +47,7 @@ impl Server {
                 .enable_all()
                 .build()
                 .expect("a runtime");
-            runtime.block_on(run(config, stopping, &tell));
+            runtime.block_on(run(config, access, stopping, &tell));
         });
         let (address, handle) = started.recv().expect("the server starts");
         Self { address, handle, stop, thread: Some(thread) }
@@ -85,6 +90,7 @@ impl Drop for Server {
 
 async fn run(
     mut config: Config,
+    access: Access,
     mut stopping: watch::Receiver<bool>,
     tell: &std::sync::mpsc::Sender<(SocketAddr, Handle)>,
 ) {
@@ -94,11 +100,19 @@ async fn run(
     config.node.advertise = format!("http://{address}");
     config.bound_to(address);
     // The requests of the tests address it by this name.
-    let named = config.access.now().as_ref().clone().with_hosts(vec!["x".into()], false);
-    config.access.follow(&Access::new(named));
-    let node = Node::start(&config, NUMBERS.get_or_init(metrics::install)).expect("a node");
+    let named = access.now().as_ref().clone().with_hosts(vec!["x".into()], false);
+    access.follow(&Access::new(named));
+    let resources = Resources::new(&config, Credentials { access, ..Credentials::default() });
+    let node = Node::start(&config, &resources.credentials, NUMBERS.get_or_init(metrics::install))
+        .expect("a node");
     let handle = node.handle();
-    let edge = tokio::spawn(mmapd::http::serve(listener, handle.clone(), config, stopping.clone()));
+    let edge = tokio::spawn(mmapd::http::serve(
+        listener,
+        handle.clone(),
+        config,
+        resources,
+        stopping.clone(),
+    ));
     while handle.view(Consistency::Linearizable, PATIENCE).await.is_err() {}
     // The picture that probes show is published a little later.
     while !handle.status().caught_up {

@@ -1,5 +1,7 @@
 //! Types and functions that the REST service and its clients share.
 
+#![warn(missing_docs)]
+
 pub mod answers;
 pub mod encoding;
 pub mod exported;

@@ -26,6 +26,8 @@
 //!
 //! The client contacts only the endpoints that you configure. It does not discover others.
 
+#![warn(missing_docs)]
+
 mod batch;
 mod body;
 mod clock;

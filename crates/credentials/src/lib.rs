@@ -6,3 +6,10 @@
 
 pub mod auth;
 pub mod tls;
+
+/// The live tokens, secrets and certificates of a node. All clones see a reload.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    pub access: auth::Access,
+    pub certificates: tls::Tls,
+}

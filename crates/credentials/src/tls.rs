@@ -271,13 +271,6 @@ pub struct Tls {
     material: Arc<RwLock<Option<Arc<Material>>>>,
 }
 
-/// Always equal, for the same reason as [`crate::auth::Access`].
-impl PartialEq for Tls {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 impl Tls {
     #[must_use]
     pub fn new(material: Material) -> Self {

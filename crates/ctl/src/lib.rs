@@ -1,7 +1,6 @@
 //! The client commands of `mmapctl`, for people at a terminal and for scripts. The program
 //! `mmapctl` adds commands that work on local files.
 
-#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
 #![forbid(unsafe_code)]
 
 mod bench;

@@ -4,8 +4,6 @@
 //! descriptor for reflection. Two bytes of input can decode to a struct of two hundred bytes, so
 //! the decoders count the fields and stop at a limit.
 
-#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
-
 mod authority;
 pub mod bolt;
 mod codec;

@@ -1,5 +1,7 @@
 //! Raft as a pure state machine: it decides what a node does, and its driver does it.
 //!
+
+#![warn(missing_docs)]
 #![doc = include_str!("../README.md")]
 //!
 //! # The protocol

@@ -3,7 +3,6 @@
 //!
 //! [`tasks`] and [`repoll`] spawn and poll the futures of both crates.
 
-#![allow(missing_docs, reason = "an internal crate: a comment should say more than the name")]
 #![forbid(unsafe_code)]
 
 pub mod node;

@@ -12,6 +12,7 @@ use credentials::auth::is_secret;
 
 use api::node_url;
 use api::units::{show_duration, show_size};
+use credentials::Credentials;
 
 /// The most bytes that a log entry has besides its value: key, content type, conditions and frame.
 const ENTRY_ROOM: u64 = 64 << 10;
@@ -162,7 +163,11 @@ fn check_hosts(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 /// Checks that a running process with the settings `running` can switch to these.
-pub(super) fn check_change(loaded: &Loaded, running: &Config) -> Result<(), ConfigError> {
+pub(super) fn check_change(
+    loaded: &Loaded,
+    running: &Config,
+    credentials: &Credentials,
+) -> Result<(), ConfigError> {
     let (tls, was) = (loaded.config.tls.is_on(), running.tls.is_on());
     rule(loaded, tls == was, &["tls.cert"], || {
         let now = if was { "speaks TLS" } else { "speaks no TLS" };
@@ -175,16 +180,20 @@ pub(super) fn check_change(loaded: &Loaded, running: &Config) -> Result<(), Conf
              any more; restart it to change that"
         )
     })?;
-    if let (Some(old), Some(new)) = (running.certificates.now(), loaded.config.certificates.now())
+    if let (Some(old), Some(new)) =
+        (credentials.certificates.now(), loaded.credentials.certificates.now())
         && old.is_for(url)
     {
         let problem = host_problem(running, &new);
         rule(loaded, problem.is_none(), &["tls.cert"], || problem.unwrap_or_default())?;
     }
-    let is_blank = |config: &Config| config.access.now().is_blank();
-    rule(loaded, !is_blank(&loaded.config) || is_blank(running), &["auth.tokens"], || {
-        "the file is empty, so nobody could do anything any more; write it again".into()
-    })?;
+    let is_blank = |it: &Credentials| it.access.now().is_blank();
+    rule(
+        loaded,
+        !is_blank(&loaded.credentials) || is_blank(credentials),
+        &["auth.tokens"],
+        || "the file is empty, so nobody could do anything any more; write it again".into(),
+    )?;
     // The new settings may have other addresses, which take effect only after a restart.
     check_guard(loaded, running.node.listen)?;
     check_probes(loaded, running.http.probe_listen)

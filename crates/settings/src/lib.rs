@@ -30,9 +30,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tracing::level_filters::LevelFilter;
 
-use credentials::auth::Access;
 use credentials::tls::Tls;
-use telemetry::logs::{Audit, Filter, Switch};
+use telemetry::logs::Filter;
 
 use api::units;
 pub use api::{parse_duration, parse_size, show_duration, show_size};
@@ -70,18 +69,6 @@ pub struct Config {
     pub auth: Auth,
     /// The paths of certificates.
     pub tls: TlsFiles,
-    /// The certificates loaded from the files of `tls`.
-    #[serde(skip)]
-    pub certificates: Tls,
-    /// The tokens, roles and secrets loaded from the files of `auth`.
-    #[serde(skip)]
-    pub access: Access,
-    /// The current log filter. It starts with `log.level`, and an operator can change it.
-    #[serde(skip)]
-    pub logs: Switch,
-    /// The audit log, which `log.audit` names.
-    #[serde(skip)]
-    pub audit: Audit,
 }
 
 /// `[node]`
@@ -649,9 +636,9 @@ impl Config {
 
     /// Whether nodes may have a URL with this scheme, according to the current certificates.
     #[must_use]
-    pub fn allows_url(&self, url: &str) -> bool {
+    pub fn allows_url(&self, certificates: &Tls, url: &str) -> bool {
         // A reload can change `tls.also_plain`.
-        let also_plain = self.certificates.now().is_some_and(|material| material.also_plain());
+        let also_plain = certificates.now().is_some_and(|material| material.also_plain());
         TlsFiles { also_plain, ..self.tls.clone() }.allows(url)
     }
 

@@ -15,11 +15,11 @@ use super::paths::{Settled, settle};
 use super::spelling::{bare, bare_word, flag, with_small_flags};
 use super::{Auth, Config, ConfigError, Peer};
 use api::text::read_text;
+use credentials::Credentials;
 use credentials::auth::{
     Access, Certificate, Directory, SECRET_MIN, is_secret, read_secrets, without_quotes,
 };
 use credentials::tls::{Files, Material, Tls, TlsError};
-use telemetry::logs::Switch;
 
 const DEFAULT: &str = "default";
 
@@ -66,6 +66,8 @@ impl Flag {
 #[derive(Clone, Debug)]
 pub struct Loaded {
     pub config: Config,
+    /// The contents of the files that `auth` and `tls` name.
+    pub credentials: Credentials,
     /// What the operator should correct, although the settings can be used.
     pub warnings: Vec<String>,
     origins: BTreeMap<String, String>,
@@ -106,7 +108,7 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
         .and_then(config::Config::try_deserialize::<Config>)
         .map_err(|error| ConfigError(format!("the settings do not fit together: {error}")))?;
     complete(&mut config);
-    let mut loaded = Loaded { config, warnings, origins };
+    let mut loaded = Loaded { config, credentials: Credentials::default(), warnings, origins };
     check_paths(&loaded)?;
     let Settled { warnings, wrong } = settle(&mut loaded.config);
     loaded.warnings.extend(warnings);
@@ -128,11 +130,10 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
             }
             loaded.warnings.push(format!("tls.cert: {problem}"));
         }
-        loaded.config.certificates = Tls::new(material);
+        loaded.credentials.certificates = Tls::new(material);
     }
     let hosts = loaded.config.http.host_names();
-    loaded.config.access = Access::new(access.with_hosts(hosts, loaded.config.auth.open));
-    loaded.config.logs = Switch::new(loaded.config.log.level.filter());
+    loaded.credentials.access = Access::new(access.with_hosts(hosts, loaded.config.auth.open));
     Ok(loaded)
 }
 
@@ -233,8 +234,12 @@ impl Loaded {
     /// # Errors
     /// The reason: TLS would be turned on or off, or other machines could connect without
     /// credentials.
-    pub fn may_replace(&self, running: &Config) -> Result<(), ConfigError> {
-        check_change(self, running)
+    pub fn may_replace(
+        &self,
+        running: &Config,
+        credentials: &Credentials,
+    ) -> Result<(), ConfigError> {
+        check_change(self, running, credentials)
     }
 
     /// The origin of a value: a file, a variable, a flag or `default`.

@@ -1,16 +1,13 @@
 //! The commands of the state machine and their results. `codec/` encodes them.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 
 use super::query::{Found, Query};
 use super::record::OwnedRecord;
 use super::rules;
+pub use keyrange::{KEY_MAX, KeyRange};
 use raft::types::Rules;
 
-/// Largest key in bytes.
-pub const KEY_MAX: usize = 4096;
 /// Largest content type in bytes.
 pub const CONTENT_TYPE_MAX: usize = 255;
 /// Largest `Idempotency-Key` in bytes.
@@ -191,90 +188,6 @@ pub struct Content {
     pub content_type: String,
     /// How long the key exists.
     pub lifetime: Lifetime,
-}
-
-/// A range of keys, in byte order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyRange {
-    /// The first key.
-    pub start: Bytes,
-    /// The end, which is not included; `None`: no limit.
-    pub end: Option<Bytes>,
-}
-
-impl KeyRange {
-    /// The range that contains only `key`.
-    #[must_use]
-    pub fn key(key: &[u8]) -> Self {
-        let end = Bytes::from([key, &[0]].concat());
-        Self { start: end.slice(..key.len()), end: Some(end) }
-    }
-
-    /// The reverse of [`KeyRange::key`], if that is a possible key.
-    #[must_use]
-    pub fn only_key(&self) -> Option<&Bytes> {
-        let is_one = self.end.as_ref()?.strip_suffix(&[0])? == self.start;
-        (is_one && (1..=KEY_MAX).contains(&self.start.len())).then_some(&self.start)
-    }
-
-    /// All keys that begin with `prefix`.
-    #[must_use]
-    pub fn prefix(prefix: &[u8]) -> Self {
-        let end = match store::db::scan::prefix_end(prefix) {
-            Bound::Excluded(end) => Some(end.into()),
-            Bound::Included(_) | Bound::Unbounded => None,
-        };
-        Self { start: Bytes::copy_from_slice(prefix), end }
-    }
-
-    /// Is `key` in the range?
-    #[must_use]
-    pub fn contains(&self, key: &[u8]) -> bool {
-        key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
-    }
-
-    /// The part of the range behind `key`, where the next page of a listing begins.
-    #[must_use]
-    pub fn after(&self, key: &[u8]) -> Self {
-        self.common(&Self { start: [key, &[0]].concat().into(), end: None })
-    }
-
-    pub(super) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
-        let end = self.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        (Bound::Included(&self.start[..]), end)
-    }
-
-    /// Does the range contain all of `other`?
-    pub(super) fn includes(&self, other: &Self) -> bool {
-        let ends_before = |end: &Bytes| other.end.as_ref().is_some_and(|other| other <= end);
-        self.start <= other.start && self.end.as_ref().is_none_or(ends_before)
-    }
-
-    /// Is a key in both ranges?
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
-        let start = (&self.start).max(&other.start);
-        self.end.iter().chain(&other.end).all(|end| start < end)
-    }
-
-    /// Both ranges as one, if one begins where the other ends.
-    pub(super) fn join(&self, other: &Self) -> Option<Self> {
-        let (low, high) = if self.start <= other.start { (self, other) } else { (other, self) };
-        let both = || Self { start: low.start.clone(), end: high.end.clone() };
-        (low.end.as_ref() == Some(&high.start)).then(both)
-    }
-
-    /// The keys that are in both ranges.
-    #[must_use]
-    pub fn common(&self, other: &Self) -> Self {
-        let ends = self.end.iter().chain(&other.end);
-        Self { start: (&self.start).max(&other.start).clone(), end: ends.min().cloned() }
-    }
-
-    /// Is `end` at or before `start`, so that no key fits?
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.end.as_ref().is_some_and(|end| self.start >= *end)
-    }
 }
 
 /// A transaction: if all comparisons hold it runs `then`, else `otherwise`.

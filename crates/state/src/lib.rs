@@ -14,7 +14,6 @@
 //!
 //! Authorization and timeouts belong to the HTTP layer, not here.
 
-#![allow(missing_docs, reason = "an internal crate: a comment should say more than the name")]
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
 
 mod alarms;

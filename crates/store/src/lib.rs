@@ -1,5 +1,7 @@
 //! A log and a copy-on-write B+tree in memory-mapped files. Only this crate opens, maps, writes
 //! and syncs data files.
+
+#![warn(missing_docs)]
 #![doc = include_str!("../README.md")]
 
 mod c_runtime;

@@ -2,7 +2,6 @@
 //!
 //! The library crates of `mmapd` log through [`log!`].
 
-#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
 #![forbid(unsafe_code)]
 
 pub mod logs;

@@ -22,8 +22,6 @@
 //! The frames have their own checksums (see `store::frame`). The receiver checks them before it
 //! writes them to its log.
 
-#![allow(missing_docs, reason = "internal crate: items are documented where that helps")]
-
 use bytes::{Buf, Bytes, BytesMut};
 
 use raft::message::{EntryRun, Envelope, Message, SnapshotMeta};

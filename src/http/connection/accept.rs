@@ -33,8 +33,8 @@ use crate::metrics;
 use crate::node::Unavailable;
 use crate::repoll::repolled;
 use crate::service::admission::limit_reached;
-use crate::tasks;
 use crate::tls::Material;
+use crate::{Credentials, tasks};
 
 /// Pause after `accept` failed, for example because the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -55,6 +55,7 @@ pub(crate) const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
 pub(crate) async fn accept(
     listener: TcpListener,
     config: &Config,
+    credentials: &Credentials,
     admission: &Admission,
     mut stopping: watch::Receiver<bool>,
     clients: Option<&Handle>,
@@ -65,7 +66,7 @@ pub(crate) async fn accept(
         .max_headers(usize::try_from(config.limits.headers).unwrap_or(100))
         .max_buf_size(buffer_size(config))
         .half_close(true);
-    let tls = &config.certificates;
+    let Credentials { access, certificates: tls } = credentials;
     let settings = Arc::new(config.clone());
     let graceful = GracefulShutdown::new();
     loop {
@@ -88,7 +89,7 @@ pub(crate) async fn accept(
         let watcher = graceful.watcher();
         let (router, http, settings, material) =
             (router.clone(), http.clone(), Arc::clone(&settings), tls.now());
-        let access = config.access.clone();
+        let access = access.clone();
         let connection = permit.connection();
         let (mut stops, mut availability) = (stopping.clone(), admission.availability.clone());
         let serve = async move |stream| {

@@ -21,7 +21,7 @@ pub(super) async fn authenticate(
     request: AuthenticateRequest,
 ) -> Result<Reply<AuthenticateResponse>> {
     call.allow(&[Need::all(Verb::Probe)])?;
-    let (access, token) = (call.config.access.now(), request.password.trim().to_owned());
+    let (access, token) = (call.access.now(), request.password.trim().to_owned());
     if !access.has_tokens() {
         return Err(AUTH_OFF.into());
     }
@@ -35,7 +35,7 @@ pub(super) async fn authenticate(
 
 pub(super) async fn status(call: Call, _: AuthStatusRequest) -> Result<Reply<AuthStatusResponse>> {
     call.allow(&[Need::all(Verb::Observe)])?;
-    let enabled = call.config.access.now().has_tokens();
+    let enabled = call.access.now().has_tokens();
     Ok(call.reply(&AuthStatusResponse { header: call.newest_header(), enabled }))
 }
 

@@ -101,7 +101,7 @@ pub(super) async fn move_leader(
 /// The members, for a caller that wants to change them.
 async fn current(call: &Call) -> Result<Vec<Member>> {
     call.handle.wait_for_members(call.timeout).await?;
-    Ok(shown(cluster::local(&call)))
+    Ok(shown(cluster::local(call)))
 }
 
 async fn member(call: &Call, id: u64) -> Result<Member> {

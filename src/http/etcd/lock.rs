@@ -69,13 +69,13 @@ pub(super) async fn acquire(
     call.allow(&[Need::new(Verb::Read, queue(&name))])?;
     if lease == 0 {
         lease = granted(call, LeaseGrantRequest { ttl: OWN_LEASE_TTL, id: 0 }).await?.id;
-        audit::flush(&call, None);
+        audit::flush(call, None);
     }
     let suffix = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
     let key = Bytes::from([&name, suffix.as_bytes()].concat());
     let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
     let (written, _) = write_key(call, &put).await?;
-    audit::flush(&call, None);
+    audit::flush(call, None);
     let mut place = Place(Some((call.clone(), key.clone(), written.revision)));
     let own = LeaderKey { name, key, rev: written.create_revision.cast_signed(), lease };
     let start = Instant::now();

@@ -62,12 +62,12 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
 /// The alarms of operators, and those of all members that answer.
 async fn all_alarms(call: &Call) -> Result<Vec<AlarmMember>> {
     let by_hand = call.view(false).await?.alarms()?;
-    let (others, _) = cluster::statuses_of_others(&call).await;
+    let (others, _) = cluster::statuses_of_others(call).await;
     let members = others
         .into_iter()
         .map(|it| (it.id, it.alarms.iter().filter_map(|alarm| Alarm::parse(alarm)).collect()));
     let mut all: Vec<_> = by_hand.iter().map(|id| (*id, AlarmType::NoSpace)).collect();
-    for (id, alarms) in members.chain([(call.handle.id(), cluster::alarms(&call))]) {
+    for (id, alarms) in members.chain([(call.handle.id(), cluster::alarms(call))]) {
         // An operator's alarm makes each member say that its quota is reached.
         let own = alarms.into_iter().filter(|alarm| *alarm != Alarm::Quota || by_hand.is_empty());
         all.extend(own.filter_map(|alarm| Some((id, kind_of(alarm)?))));
@@ -87,7 +87,7 @@ fn kind_of(alarm: Alarm) -> Option<AlarmType> {
 
 /// Does this node have an alarm of this kind?
 pub(super) fn has_alarm(edge: &Edge, kind: AlarmType) -> bool {
-    cluster::alarms(&edge).into_iter().any(|alarm| kind_of(alarm) == Some(kind))
+    cluster::alarms(edge).into_iter().any(|alarm| kind_of(alarm) == Some(kind))
 }
 
 pub(super) async fn defragment(

@@ -140,7 +140,7 @@ impl Stream {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
         }
         call.allow(&[Need::new(Verb::Read, span.clone())]).map_err(reason)?;
-        audit::flush(&call, None);
+        audit::flush(call, None);
         let first = given(request.start_revision);
         if first.is_none() {
             // The watch starts after all acknowledged writes. As in etcd, it also starts without a

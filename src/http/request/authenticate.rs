@@ -124,7 +124,7 @@ pub(crate) fn caller(edge: &Edge, request: &Request, log: &RequestLog) -> Result
         }
         ApiError::Unauthenticated
     };
-    let access = edge.config.access.now();
+    let access = edge.access.now();
     let caller = identify(&access, request).map_err(|()| refused("unknown credentials"))?;
     if access.has_no_rights(&caller) && !is_public(request.uri().path()) {
         return Err(refused("no credentials"));

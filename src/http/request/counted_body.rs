@@ -31,7 +31,7 @@ pub(crate) async fn read_body(
     body: Body,
     limit: u64,
 ) -> Result<(Bytes, ByteShare), ApiError> {
-    let mut share = admission::share(&edge);
+    let mut share = admission::share(edge);
     let bytes = read_body_into(edge, &mut share, headers, body, limit, WhenFull::Reject).await?;
     Ok((bytes, share))
 }

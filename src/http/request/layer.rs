@@ -174,7 +174,7 @@ impl Exchange {
     fn begin(route: &Arc<Route>, request: &mut Request) -> Self {
         (route.dialect.prepare)(request);
         let id = request_id(request.headers());
-        let log = RequestLog::begin(request, &id, &route.edge.config.audit);
+        let log = RequestLog::begin(request, &id, &route.edge.audit);
         Self {
             route: Arc::clone(route),
             id,
@@ -188,16 +188,16 @@ impl Exchange {
 
     /// Prepares the request for its handler, or rejects it.
     fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
-        let config = &self.route.edge.config;
+        let access = &self.route.edge.access;
         let caller = self.route.authenticate(request, &self.log);
         // A caller without any permission does not learn the revision either.
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
         self.learns_revision = request.uri().path().starts_with("/v1/")
-            && config.access.now().allows_any(known, &Verb::OF_CLIENTS, wall_ms());
+            && access.now().allows_any(known, &Verb::OF_CLIENTS, wall_ms());
         let arrival = request.extensions().get::<Arrival>();
         if let Some(streams) = arrival.and_then(|it| it.client.streams.as_ref())
             && !streams.is_authenticated()
-            && caller.as_ref().is_ok_and(|caller| !config.access.now().has_no_rights(caller))
+            && caller.as_ref().is_ok_and(|caller| !access.now().has_no_rights(caller))
         {
             streams.authenticate();
         }
@@ -225,11 +225,10 @@ impl Exchange {
     /// `None` if there is no audit log.
     fn audit_record(&self, request: &Request, caller: &Caller) -> Option<Box<Trail>> {
         let edge = &self.route.edge;
-        if !edge.config.audit.is_on() {
+        if !edge.audit.is_on() {
             return None;
         }
-        let is_peer =
-            || auth::check(&edge.config.access.now(), caller, &[Need::all(Verb::Peer)]).is_ok();
+        let is_peer = || auth::check(&edge.access.now(), caller, &[Need::all(Verb::Peer)]).is_ok();
         let request = AuditedRequest {
             line: self.log.line(caller.name(), Arrival::address(request.extensions())),
             path: request.uri().path().to_owned(),
@@ -310,7 +309,7 @@ impl Route {
             limit_reached("limits.header_bytes");
             return Err(ApiError::HeadTooLarge { limit, actual: head });
         }
-        let valid = authenticate::validate(request, &self.edge.config.access.now(), |host| {
+        let valid = authenticate::validate(request, &self.edge.access.now(), |host| {
             authenticate::is_own_host(&self.edge, host)
         });
         if let Err(refused @ (ApiError::Misdirected(_) | ApiError::FromPage(_))) = valid {

@@ -83,7 +83,7 @@ impl HistoryParameters {
         if self.limit == Some(0) || self.before == Some(0) {
             return Err(ApiError::BadRequest("limit and before are at least 1".into()));
         }
-        Ok((page_limit(&edge, self.limit.or(Some(LIMIT)))?, self.before))
+        Ok((page_limit(edge, self.limit.or(Some(LIMIT)))?, self.before))
     }
 }
 

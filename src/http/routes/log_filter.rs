@@ -45,7 +45,7 @@ fn shown(now: Now) -> LogBody {
 pub(crate) async fn look(edge: Edge, request: Request) -> Result<Json<LogBody>, ApiError> {
     edge.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    Ok(Json(shown(edge.config.logs.now())))
+    Ok(Json(shown(edge.log_filter.now())))
 }
 
 /// Change the log filter
@@ -66,7 +66,7 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Json<LogBody>, A
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
     let wanted: LogRequest = json_body::json(&body)?;
-    let configured = edge.config.logs.now().configured;
+    let configured = edge.log_filter.now().configured;
     let filter = Filter::parse(&wanted.filter, &configured)
         .map_err(|error| ApiError::BadRequest(format!("filter: {error}")))?;
     let duration = wanted.duration.as_deref().map(duration).transpose()?;

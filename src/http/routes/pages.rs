@@ -32,17 +32,17 @@ pub(crate) async fn read_page<P: Serialize>(
     reading: &Reading,
     read: impl FnOnce(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
 ) -> Result<Response, ApiError> {
-    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
+    if let Some(redirect) = leader_redirect(edge, reading.redirect, uri)? {
         return Ok(redirect);
     }
     let until = Instant::now() + edge.timeout(reading.timeout)?;
     let (view, mut share) =
-        (reads::view(&edge, reading.options(&edge)?).await?, admission::share(&edge));
+        (reads::view(edge, reading.options(edge)?).await?, admission::share(edge));
     let answer = move || {
         let page = read(&view, &mut share)?;
         Ok(counted_response(share, Json(page).into_response()))
     };
-    long_read(&edge, until, answer).await
+    long_read(edge, until, answer).await
 }
 
 /// Encodes a key or a name for the query of the next page.

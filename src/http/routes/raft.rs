@@ -107,8 +107,9 @@ pub(crate) async fn vote(edge: Edge, request: Request) -> Result<Response, ApiEr
 /// What a peer says about itself. Its address is ignored if nodes of this cluster cannot have it.
 fn sender(edge: &Edge, headers: &HeaderMap) -> Sender {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let is_valid =
-        |url: &&str| crate::config::url_problem(url).is_none() && edge.config.allows_url(url);
+    let is_valid = |url: &&str| {
+        crate::config::url_problem(url).is_none() && edge.config.allows_url(&edge.certificates, url)
+    };
     let is_short = |version: &&str| version.len() <= VERSION_MAX;
     Sender {
         url: header(SENDER_URL).filter(is_valid).map(str::to_owned),

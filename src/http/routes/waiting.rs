@@ -31,8 +31,8 @@ struct WaitingState {
 }
 
 /// All routes of a waiting node.
-pub(crate) fn router(waiting: Arc<Waiting>, config: &Config) -> Router {
-    let (access, http) = (config.access.clone(), config.http.clone());
+pub(crate) fn router(waiting: Arc<Waiting>, config: &Config, access: Access) -> Router {
+    let http = config.http.clone();
     let state = WaitingState { waiting, access, advertise: config.node.advertise.clone(), http };
     Router::new()
         .route("/livez", get(async || "ok\n"))

@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 pub(crate) async fn whoami(edge: Edge, request: Request) -> Result<Json<CallerBody>, ApiError> {
     edge.allow(&[])?;
     query::<()>(request.uri())?;
-    let (directory, caller) = (edge.config.access.now(), &edge.origin.caller);
+    let (directory, caller) = (edge.access.now(), &edge.origin.caller);
     Ok(Json(CallerBody {
         name: (!matches!(caller, Caller::Anonymous)).then(|| caller.name().to_owned()),
         expires_at: directory.expiry_of(caller).and_then(shown_time),

@@ -131,7 +131,7 @@ impl Edge {
     /// Checks that the caller may do one of these to at least one key. If not, the body need not be
     /// read.
     pub(crate) fn precheck_any(&self, verbs: &[Verb]) -> Result<(), ApiError> {
-        if self.config.access.now().allows_any(&self.origin.caller, verbs, wall_ms()) {
+        if self.access.now().allows_any(&self.origin.caller, verbs, wall_ms()) {
             return Ok(());
         }
         let needs: Vec<Need> = verbs.iter().copied().map(Need::all).collect();
@@ -144,7 +144,7 @@ impl Edge {
         &self,
         needs: Vec<Need>,
     ) -> impl Future<Output = ApiError> + Send + use<> {
-        let (access, caller) = (self.config.access.clone(), self.origin.caller.clone());
+        let (access, caller) = (self.access.clone(), self.origin.caller.clone());
         async move {
             let mut changes = access.changes();
             loop {
@@ -173,12 +173,12 @@ impl Edge {
 
     /// The owner of what the caller creates: see [`Request::owner`].
     pub(crate) fn owner(&self) -> Option<Bytes> {
-        let owner = self.config.access.now().owner_of(&self.origin.caller, wall_ms());
+        let owner = self.access.now().owner_of(&self.origin.caller, wall_ms());
         owner.map(|owner| Bytes::copy_from_slice(owner.as_bytes()))
     }
 
     pub(crate) fn check(&self, needs: &[Need]) -> Result<(), ApiError> {
-        check(&self.config.access.now(), &self.origin.caller, needs)
+        check(&self.access.now(), &self.origin.caller, needs)
     }
 }
 

@@ -15,7 +15,7 @@ use super::hosts::Hosts;
 use super::secret::{is_secret, shown, without_quotes};
 use super::token::Hash;
 use super::{Caller, Right, Verb};
-use state::KeyRange;
+use keyrange::KeyRange;
 
 /// Shortest accepted peer secret, in bytes.
 pub const SECRET_MIN: usize = 32;

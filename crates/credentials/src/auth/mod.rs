@@ -29,7 +29,7 @@ pub use hosts::is_same_host;
 pub use secret::{is_secret, without_quotes};
 pub use token::{Hash, new_token};
 
-use state::KeyRange;
+use keyrange::KeyRange;
 
 /// An action that needs permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
@@ -173,13 +173,6 @@ impl Caller {
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     directory: Arc<watch::Sender<Arc<Directory>>>,
-}
-
-/// Always equal, so that settings with the same file paths are equal whatever the files hold.
-impl PartialEq for Access {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
 }
 
 impl Access {

@@ -69,6 +69,7 @@ use telemetry::metrics::Metrics;
 
 use bootstrap::initial_member::InitialMember;
 use bootstrap::markers;
+use credentials::Credentials;
 use handle::Shared;
 use handle::renewals::Renewals;
 use handle::snapshot_receiver::SnapshotReceiver;
@@ -109,7 +110,11 @@ pub struct Node {
 
 impl Node {
     /// Opens the files of a node and starts it. Call it inside a tokio runtime.
-    pub fn start(config: &Config, metrics: &'static Metrics) -> Result<Self, StoreError> {
+    pub fn start(
+        config: &Config,
+        credentials: &Credentials,
+        metrics: &'static Metrics,
+    ) -> Result<Self, StoreError> {
         name_faults();
         let observer = Arc::new(FileObserver(metrics));
         let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(Some(observer)));
@@ -126,7 +131,7 @@ impl Node {
         }
         log_recovery(&parts, &recovered, metrics);
         let us = parts.us;
-        let foreign_clusters = Arc::new(ForeignClusters::new(config)?);
+        let foreign_clusters = Arc::new(ForeignClusters::new(config, credentials.access.clone())?);
         let (inbox, tasks) = Inbox::new(INBOX);
         let runtime = tokio::runtime::Handle::current();
         let recorder = MetricsRecorder::new(metrics, us.cluster, config);
@@ -135,8 +140,8 @@ impl Node {
             inbox: inbox.clone(),
             foreign_clusters: Arc::clone(&foreign_clusters),
         };
-        let peers =
-            Peers::new(us, config, Arc::new(observer), runtime.clone()).map_err(|error| {
+        let peers = Peers::new(us, config, credentials, Arc::new(observer), runtime.clone())
+            .map_err(|error| {
                 StoreError::io("make the HTTP client of", "peers")(std::io::Error::other(error))
             })?;
         let mut core = Core::new(parts, core_options(config));

@@ -6,7 +6,7 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
 use super::Dialer;
-use settings::Config;
+use credentials::Credentials;
 
 const BOOTSTRAP_ROUTE: &str = "/v1/raft/founder";
 /// Request timeout. The caller retries.
@@ -33,8 +33,8 @@ impl BootstrapClient {
     ///
     /// # Errors
     /// The HTTP client cannot be created.
-    pub fn new(config: &Config) -> Result<Self, reqwest::Error> {
-        Dialer::new(config).map(Self)
+    pub fn new(credentials: &Credentials) -> Result<Self, reqwest::Error> {
+        Dialer::new(credentials).map(Self)
     }
 
     /// Fetches the bootstrap state from `url`.

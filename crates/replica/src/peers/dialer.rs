@@ -8,10 +8,10 @@ use client::Names;
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
+use credentials::Credentials;
 use credentials::auth::Access;
 use credentials::tls::{Material, Tls};
 use raft::types::NodeId;
-use settings::Config;
 
 /// A DNS lookup continues after this timeout, so the next attempt can use its result.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -84,10 +84,10 @@ impl CachedClient {
 }
 
 impl Dialer {
-    pub(super) fn new(config: &Config) -> Result<Self, reqwest::Error> {
-        let certificates = config.certificates.clone();
+    pub(super) fn new(credentials: &Credentials) -> Result<Self, reqwest::Error> {
+        let certificates = credentials.certificates.clone();
         let cached = Arc::new(Mutex::new(CachedClient::new(certificates.now())?));
-        Ok(Self { cached, access: config.access.clone(), certificates })
+        Ok(Self { cached, access: credentials.access.clone(), certificates })
     }
 
     /// The client with the current certificates.

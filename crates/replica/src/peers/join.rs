@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Dialer;
+use credentials::Credentials;
 use raft::types::{Membership, NodeId};
-use settings::Config;
 
 /// How long a member may take to answer. It has to commit the change first.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -57,9 +57,9 @@ struct Refusal {
 pub async fn join(
     urls: &[String],
     request: &JoinRequest,
-    config: &Config,
+    credentials: &Credentials,
 ) -> Result<(u128, Membership), JoinError> {
-    let client = Dialer::new(config).map_err(|error| JoinError(error.to_string()))?;
+    let client = Dialer::new(credentials).map_err(|error| JoinError(error.to_string()))?;
     loop {
         for url in urls {
             let url = url.trim_end_matches('/');

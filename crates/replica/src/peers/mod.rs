@@ -45,6 +45,7 @@ pub use snapshot::{Incoming, IncomingError, SnapshotHead, SnapshotOutcome, split
 use crate::repoll::SharedTask;
 use crate::tasks;
 use crate::write::WriteResult;
+use credentials::Credentials;
 use dialer::Dialer;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
@@ -156,11 +157,12 @@ impl Peers {
     pub fn new(
         us: Address,
         config: &Config,
+        credentials: &Credentials,
         lost: Arc<dyn Lost>,
         runtime: tokio::runtime::Handle,
     ) -> Result<Self, reqwest::Error> {
         let url = config.node.advertise.clone();
-        let client = Dialer::new(config)?;
+        let client = Dialer::new(credentials)?;
         let (peers, versions) = (RwLock::default(), RwLock::default());
         let listed = config.members().into_iter().map(|(id, url)| (NodeId(id), url)).collect();
         let inner = Inner { us, url, client, lost, runtime, peers, listed, versions };

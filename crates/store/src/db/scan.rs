@@ -12,6 +12,7 @@ use super::meta::Root;
 use super::page::{Kind, Value, View};
 use super::tree::{self, PageSource};
 use crate::error::StoreError;
+pub use keyrange::prefix_end;
 
 /// A key and its value.
 pub type Pair<'a> = (&'a [u8], &'a [u8]);
@@ -175,17 +176,4 @@ impl<'a, S: PageSource> Cursor<'a, S> {
             Ok(index) => index + usize::from(included == self.reverse),
         })
     }
-}
-
-/// The upper bound of all keys with this prefix.
-#[must_use]
-pub fn prefix_end(prefix: &[u8]) -> Bound<Vec<u8>> {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            return Bound::Excluded(end);
-        }
-    }
-    Bound::Unbounded
 }

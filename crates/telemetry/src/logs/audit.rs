@@ -72,13 +72,6 @@ struct Missing {
 #[derive(Clone, Debug, Default)]
 pub struct Audit(Arc<OnceLock<Log>>);
 
-/// Always equal: the log is not a setting, so it must not make settings differ.
-impl PartialEq for Audit {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 #[derive(Debug)]
 struct Log {
     queue: Queue,

@@ -49,13 +49,6 @@ impl Default for Switch {
     }
 }
 
-/// Always equal: the switch is not a setting, so it must not make settings differ.
-impl PartialEq for Switch {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
 impl std::fmt::Debug for Switch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Switch").field(&self.now()).finish()

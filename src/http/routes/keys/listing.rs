@@ -357,7 +357,7 @@ pub(crate) async fn list_view(
     reading: &Reading,
     listing: &Listing,
 ) -> Result<(View, u64), ApiError> {
-    let mut view = reads::view(&edge, reading.options(&edge)?).await?;
+    let mut view = reads::view(edge, reading.options(edge)?).await?;
     let newest = view.revision();
     let Some(revision) = listing.pinned.or(listing.revision) else { return Ok((view, newest)) };
     if listing.pinned.is_some() && revision > newest {
@@ -370,7 +370,7 @@ pub(crate) async fn list_view(
         if !edge.handle.reached(revision, edge.timeout(reading.timeout)?).await {
             return Err(ApiError::NoLeader("this replica has not applied that page in time"));
         }
-        view = reads::view(&edge, reading.options(&edge)?).await?;
+        view = reads::view(edge, reading.options(edge)?).await?;
     }
     check_kept(&view, revision)?;
     edge.origin.viewed.set(revision);

@@ -117,7 +117,7 @@ async fn read(
         let answer = answer(&txn, read.try_into()?, view.time_ms());
         Ok(counted_response(share, Json(answer).into_response()))
     };
-    long_read(&edge, until, read).await
+    long_read(edge, until, read).await
 }
 
 /// `now_ms` is the clock of the log, which decides the remaining TTLs.

@@ -41,6 +41,7 @@ use store::log::is_log_file;
 use store::{Db, Disk, StoreError};
 
 use agree::Decision;
+use credentials::Credentials;
 
 /// Interval for polling the other initial members.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -288,12 +289,13 @@ pub(super) fn note_start(config: &Config) -> Result<(), StoreError> {
 pub async fn settle(
     action: StartupAction,
     config: &Config,
+    credentials: &Credentials,
     waiting: &Waiting,
 ) -> Result<(), NoPlace> {
     match action {
         StartupAction::Nothing => Ok(()),
-        StartupAction::Join => join(config, config.cluster.join_urls(), waiting).await,
-        StartupAction::Found(member) => bootstrap(*member, config, waiting).await,
+        StartupAction::Join => join(config, credentials, config.cluster.join_urls(), waiting).await,
+        StartupAction::Found(member) => bootstrap(*member, config, credentials, waiting).await,
         StartupAction::Alone { listens } => {
             if listens {
                 wait_for_claims(config, waiting).await?;
@@ -319,7 +321,12 @@ fn asks_to_join(urls: &[String]) -> String {
 }
 
 /// Joins through the members at `urls` and persists the result.
-async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(), NoPlace> {
+async fn join(
+    config: &Config,
+    credentials: &Credentials,
+    urls: Vec<String>,
+    waiting: &Waiting,
+) -> Result<(), NoPlace> {
     let incarnation = chance();
     let role = if config.cluster.learner { "learner" } else { "voter" };
     let request = JoinRequest {
@@ -329,7 +336,7 @@ async fn join(config: &Config, urls: Vec<String>, waiting: &Waiting) -> Result<(
         incarnation: format!("{incarnation:016x}"),
     };
     waiting.say(asks_to_join(&urls));
-    let (cluster, membership) = ask(&urls, &request, config).await?;
+    let (cluster, membership) = ask(&urls, &request, credentials).await?;
     Joined { cluster, incarnation, membership }.save(&config.storage.db)?;
     // Remove the markers of the previous incarnation.
     for name in ["started", "founder"] {
@@ -367,11 +374,12 @@ fn reply_of(asked: Asked<InitialMember>) -> BootstrapReply {
 async fn bootstrap(
     mut member: InitialMember,
     config: &Config,
+    credentials: &Credentials,
     waiting: &Waiting,
 ) -> Result<(), NoPlace> {
     let had_data = has_data(config)?;
     let client =
-        BootstrapClient::new(config).map_err(|error| NoPlace::Settings(error.to_string()))?;
+        BootstrapClient::new(credentials).map_err(|error| NoPlace::Settings(error.to_string()))?;
     loop {
         waiting.publish(&mut member, config)?;
         let mut asked = JoinSet::new();
@@ -394,7 +402,7 @@ async fn bootstrap(
             }
             Decision::Join => {
                 let urls = member.others().map(|(_, url)| url.clone()).collect();
-                match join(config, urls, waiting).await {
+                match join(config, credentials, urls, waiting).await {
                     // This node has joined before, with another data directory.
                     Err(NoPlace::Refused(why)) => waiting.say(format!("{why}. {}", lost(config))),
                     done => return done,

@@ -15,10 +15,9 @@ use store::{Finding, Scrub, StoreError};
 
 impl<W> Core<W> {
     /// Gives the scrubber the log and a pinned checkpoint to verify.
-    pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub(super) fn begin_scrub(&mut self, actions: &mut Actions<W>) {
         self.health.scrubbed = self.db.generation();
         actions.scrub = Some(Scrub::new(self.reader.clone(), self.db.pin()));
-        Ok(())
     }
 
     pub(super) fn handle_finding(&mut self, finding: &Finding) {

@@ -37,12 +37,12 @@ impl<W> Core<W> {
 
     /// Pins the last durable checkpoint if it contains entry `upto`. Otherwise it returns `None`,
     /// and a new checkpoint is made soon.
-    pub fn pin_for_backup(&mut self, upto: Index) -> Result<Option<PinnedCheckpoint>, StoreError> {
+    pub fn pin_for_backup(&mut self, upto: Index) -> Option<PinnedCheckpoint> {
         if self.db.durable().index < upto || self.is_rebuilding() {
             self.checkpoints.request();
-            return Ok(None);
+            return None;
         }
-        Ok(self.db.pin())
+        self.db.pin()
     }
 
     /// The newest state, for a reader that takes long. `None` while the database is being rebuilt.

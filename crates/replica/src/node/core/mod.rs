@@ -381,7 +381,10 @@ impl<W> Core<W> {
                 self.checkpoints.finish();
                 self.rebuild_database(why, actions)
             }
-            Event::ScrubWanted => self.begin_scrub(actions),
+            Event::ScrubWanted => {
+                self.begin_scrub(actions);
+                Ok(())
+            }
             Event::Damaged(finding) => {
                 self.handle_finding(&finding);
                 Ok(())

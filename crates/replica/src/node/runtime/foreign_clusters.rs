@@ -14,6 +14,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::node::bootstrap::initial_member::marker_path;
+use credentials::auth::Access;
 use settings::Config;
 use store::StoreError;
 use store::db::discard;
@@ -27,6 +28,7 @@ const ALARM: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct ForeignClusters {
     config: Config,
+    access: Access,
     last: Mutex<Option<Instant>>,
     /// Whether this node has stopped serving clients.
     isolated: AtomicBool,
@@ -34,14 +36,14 @@ pub(crate) struct ForeignClusters {
 
 impl ForeignClusters {
     /// Restores the isolation from its marker file, unless `cluster.id` has been set since.
-    pub(crate) fn new(config: &Config) -> Result<Self, StoreError> {
+    pub(crate) fn new(config: &Config, access: Access) -> Result<Self, StoreError> {
         let (disk, path) = (LinuxDisk::new(None), marker_path(config, "claimed"));
         let isolated = read_note(&disk, &path)?.is_some();
         if isolated && !config.cluster.id.is_empty() {
             discard(&disk, &path)?;
         }
         let isolated = AtomicBool::new(isolated && config.cluster.id.is_empty());
-        Ok(Self { config: config.clone(), last: Mutex::default(), isolated })
+        Ok(Self { config: config.clone(), access, last: Mutex::default(), isolated })
     }
 
     /// Records that a node of `cluster` sent a packet, or answered at the address of a member.
@@ -59,7 +61,7 @@ impl ForeignClusters {
 
     /// Isolates this single-node cluster, because a peer addresses it as a member of `cluster`.
     pub(crate) fn note_claim(&self, cluster: u128) {
-        let Config { cluster: settings, access, .. } = &self.config;
+        let (settings, access) = (&self.config.cluster, &self.access);
         let is_told = !settings.id.is_empty() || !settings.peers.is_empty();
         // Without authentication between nodes, any client could stop this node.
         if is_told || !access.now().knows_nodes() || self.isolated.swap(true, Ordering::AcqRel) {

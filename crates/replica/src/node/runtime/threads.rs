@@ -447,7 +447,7 @@ impl NodeLoop {
                 Task::Event(event) => self.core.handle(event, actions)?,
                 Task::Backup(upto, reply) => {
                     // If the requester is gone, this unpins the pages at once.
-                    drop(reply.send(self.core.pin_for_backup(upto)?));
+                    drop(reply.send(self.core.pin_for_backup(upto)));
                 }
                 Task::Freeze(reply) => drop(reply.send(self.core.freeze())),
                 Task::ThreadHook(hook) => {
