@@ -133,7 +133,7 @@ async fn run(
         tracing::info!("the node has a cluster; its settings may say so: cluster.id = \"{id}\"");
     }
     let (stop, stopping) = watch::channel(false);
-    let edge = tasks::spawn_on(nodes, {
+    let server = tasks::spawn_on(nodes, {
         let (handle, config, clients) = (handle.clone(), config.clone(), Handle::current());
         let resources = resources.clone();
         async move { serve_apart(listener, handle, config, resources, stopping, Some(&clients)).await }
@@ -167,7 +167,7 @@ async fn run(
             handle.drain().await;
             // This fails only if the HTTP server has already ended.
             let _ = stop.send(true);
-            let _ = edge.await;
+            let _ = server.await;
         });
         if drained.await.is_err() {
             tracing::warn!("requests were still in flight at the deadline");

@@ -8,31 +8,31 @@ use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::shared_answers;
 use crate::http::request::layer::{NeedsPermit, RouteLayer};
-use crate::service::Edge;
+use crate::service::RequestContext;
 
 /// The parameters of a path that may have any bytes, also a `/`.
 const NAMES: [&str; 2] = ["{key}", "{name}"];
 
 /// One path with its methods.
 pub(crate) struct Declared {
-    routes: UtoipaMethodRouter<Edge>,
+    routes: UtoipaMethodRouter<RequestContext>,
     is_data: bool,
     needs_permit: NeedsPermit,
 }
 
 impl Declared {
     /// A path of the data API. Each of its requests needs an in-flight permit.
-    pub(crate) fn data(routes: UtoipaMethodRouter<Edge>) -> Self {
+    pub(crate) fn data(routes: UtoipaMethodRouter<RequestContext>) -> Self {
         Self { routes, is_data: true, needs_permit: |_| true }
     }
 
     /// Like [`Self::data`], except for POST, whose handler takes the permit itself.
-    pub(crate) fn data_but_post(routes: UtoipaMethodRouter<Edge>) -> Self {
+    pub(crate) fn data_but_post(routes: UtoipaMethodRouter<RequestContext>) -> Self {
         Self { routes, is_data: true, needs_permit: |method| method != Method::POST }
     }
 
     /// Any other path.
-    pub(crate) fn other(routes: UtoipaMethodRouter<Edge>) -> Self {
+    pub(crate) fn other(routes: UtoipaMethodRouter<RequestContext>) -> Self {
         Self { routes, is_data: false, needs_permit: |_| false }
     }
 
@@ -56,10 +56,14 @@ impl Declared {
     }
 
     /// Adds the path to a router. The metrics count its requests under its pattern, never under a key.
-    pub(super) fn route(self, router: Router<Edge>, edge: &Edge) -> Router<Edge> {
+    pub(super) fn route(
+        self,
+        router: Router<RequestContext>,
+        context: &RequestContext,
+    ) -> Router<RequestContext> {
         let (_, paths, methods) = self.routes;
         let path = paths.paths.keys().next().expect("`routes!` takes a handler");
-        let methods = methods.layer(RouteLayer::of(edge, path, self.needs_permit, self.is_data));
+        let methods = methods.layer(RouteLayer::of(context, path, self.needs_permit, self.is_data));
         let Some(parent) = NAMES.iter().find_map(|name| path.strip_suffix(name)) else {
             return router.route(path, methods);
         };

@@ -15,7 +15,7 @@ use axum::routing::get;
 
 use crate::auth::{Need, Verb};
 use crate::http::request::extract::percent_decode;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 use utoipa_swagger_ui::{Config, Url};
 
 const FOLDER: &str = "/docs/";
@@ -31,10 +31,10 @@ static CONFIG: LazyLock<Arc<Config<'static>>> = LazyLock::new(|| {
     Arc::new(Config::new(descriptions).validator_url("none"))
 });
 
-pub(super) fn router(edge: &Edge) -> Router<Edge> {
+pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
     let paths = ["/docs", FOLDER, "/docs/{*rest}"];
     let router = paths.iter().fold(Router::new(), |router, path| router.route(path, get(file)));
-    router.layer(from_fn_with_state(edge.clone(), public))
+    router.layer(from_fn_with_state(context.clone(), public))
 }
 
 async fn file(uri: Uri) -> Result<Response, ApiError> {
@@ -51,8 +51,8 @@ async fn file(uri: Uri) -> Result<Response, ApiError> {
 }
 
 /// Everyone gets the same files. Browsers revalidate them, since the next version may have others.
-async fn public(edge: Edge, request: Request, next: Next) -> Response {
-    let mut response = match edge.allow(&[Need::all(Verb::Probe)]) {
+async fn public(context: RequestContext, request: Request, next: Next) -> Response {
+    let mut response = match context.allow(&[Need::all(Verb::Probe)]) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
     };

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::founding::Waiting;
-use crate::service::Edge;
+use crate::service::RequestContext;
 use crate::{Credentials, Resources, tasks};
 use connection::{Admission, accept};
 use router::{overload_router, router};
@@ -63,18 +63,19 @@ pub async fn serve_apart(
         material.warn_of_plain();
     }
     resources.credentials.access.now().warn();
-    let edge = Edge::new(handle.clone(), config, resources.clone());
+    let context = RequestContext::new(handle.clone(), config, resources.clone());
     let mut admission =
-        Admission::new(&edge.config, router(edge.clone()), overload_router(edge.clone()));
+        Admission::new(&context.config, router(context.clone()), overload_router(context.clone()));
     admission.availability = handle.availability();
     let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
     let graceful =
-        accept(listener, &edge.config, &resources.credentials, &admission, stopping, clients).await;
+        accept(listener, &context.config, &resources.credentials, &admission, stopping, clients)
+            .await;
     refresh_task.abort();
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.
     let drained = async {
-        crate::service::admission::drain(&edge).await;
+        crate::service::admission::drain(&context).await;
         handle.end_streams();
     };
     tokio::join!(graceful.shutdown(), drained);

@@ -23,7 +23,7 @@ use super::routes::waiting;
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::founding::Waiting;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 use crate::{Credentials, Resources};
 
 /// The connection limit. At the limit, the longest idle connection is evicted.
@@ -83,7 +83,7 @@ impl Probes {
 
     /// From now on, probes show a node that runs.
     pub fn show_node(&self, handle: Handle, config: Config, resources: Resources) {
-        self.show(router(Edge::new(handle, config, resources)));
+        self.show(router(RequestContext::new(handle, config, resources)));
     }
 
     fn show(&self, router: Router) {

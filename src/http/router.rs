@@ -9,33 +9,33 @@ use axum::response::Response;
 use super::request::layer::{RouteLayer, unmatched};
 use super::routes::{ops, raft};
 use super::{docs, etcd, routes, ui};
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 
-pub(super) fn router(edge: Edge) -> Router {
+pub(super) fn router(context: RequestContext) -> Router {
     routes::all()
-        .fold(Router::new(), |router, declared| declared.route(router, &edge))
-        .merge(etcd::router(&edge))
-        .merge(ui::slash(&edge))
-        .merge(docs::router(&edge).layer(RouteLayer::any(&edge)))
-        .fallback(no_route.layer(RouteLayer::any(&edge)))
-        .method_not_allowed_fallback(no_method.layer(RouteLayer::any(&edge)))
-        .with_state(edge)
+        .fold(Router::new(), |router, declared| declared.route(router, &context))
+        .merge(etcd::router(&context))
+        .merge(ui::slash(&context))
+        .merge(docs::router(&context).layer(RouteLayer::any(&context)))
+        .fallback(no_route.layer(RouteLayer::any(&context)))
+        .method_not_allowed_fallback(no_method.layer(RouteLayer::any(&context)))
+        .with_state(context)
 }
 
 /// The routes for connections beyond the limit: probes, metrics and the routes between nodes. Every
 /// other request is rejected as `overloaded`. Each of these connections serves one request.
-pub(super) fn overload_router(edge: Edge) -> Router {
+pub(super) fn overload_router(context: RequestContext) -> Router {
     let too_many = async |method: Method| unmatched(&method, ApiError::Overloaded);
     let served = ops::probes().into_iter().chain(raft::routes());
     served
-        .fold(Router::new(), |router, declared| declared.route(router, &edge))
-        .fallback(too_many.layer(RouteLayer::any(&edge)))
+        .fold(Router::new(), |router, declared| declared.route(router, &context))
+        .fallback(too_many.layer(RouteLayer::any(&context)))
         .layer(map_response(async |mut response: Response| {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);
             response
         }))
-        .with_state(edge)
+        .with_state(context)
 }
 
 async fn no_route(method: Method, uri: Uri) -> Response {
@@ -125,9 +125,9 @@ mod tests {
             let handle = node.handle();
             let timeout = Duration::from_secs(30);
             handle.view(Consistency::Linearizable, timeout).await.expect("it leads");
-            let mut edge = Edge::new(handle, config, resources);
-            edge.denies = true;
-            let router = router(edge);
+            let mut context = RequestContext::new(handle, config, resources);
+            context.denies = true;
+            let router = router(context);
             let description = serde_json::to_value(openapi()).expect("plain data");
             for (path, methods) in description["paths"].as_object().expect("paths") {
                 for method in methods.as_object().expect("methods").keys() {

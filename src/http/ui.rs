@@ -16,7 +16,7 @@ use super::request::layer::RouteLayer;
 use crate::auth::{Need, Verb};
 use crate::http::request::accept;
 use crate::http::request::parameters::query;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The content security policy: the page may load its own files and call this node.
@@ -68,8 +68,8 @@ fn is_in(tag: &str, given: &HeaderValue) -> bool {
 }
 
 /// Redirects `/ui/` to `/ui`.
-pub(crate) fn slash(edge: &Edge) -> Router<Edge> {
-    let layer = RouteLayer::of(edge, "/ui", |_| false, false);
+pub(crate) fn slash(context: &RequestContext) -> Router<RequestContext> {
+    let layer = RouteLayer::of(context, "/ui", |_| false, false);
     Router::new().route("/ui/", get(page_without_slash).layer(layer))
 }
 
@@ -77,8 +77,8 @@ pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::other(routes!(page)), Declared::other(routes!(file))]
 }
 
-async fn page_without_slash(State(edge): State<Edge>) -> Result<Redirect, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+async fn page_without_slash(State(context): State<RequestContext>) -> Result<Redirect, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     Ok(Redirect::to("/ui"))
 }
 
@@ -95,8 +95,11 @@ async fn page_without_slash(State(edge): State<Edge>) -> Result<Redirect, ApiErr
         (status = 304, description = "not changed"),
     ),
 )]
-pub(crate) async fn page(State(edge): State<Edge>, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+pub(crate) async fn page(
+    State(context): State<RequestContext>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     answer("index.html", request.headers())
 }
@@ -114,8 +117,11 @@ pub(crate) async fn page(State(edge): State<Edge>, request: Request) -> Result<R
         (status = 404, description = "`not-found`"),
     ),
 )]
-pub(crate) async fn file(State(edge): State<Edge>, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+pub(crate) async fn file(
+    State(context): State<RequestContext>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let name = request.uri().path().strip_prefix("/ui/").unwrap_or_default();
     answer(name, request.headers())

@@ -6,7 +6,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::auth::txn_needs;
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use crate::auth::{Need, Verb};
 use crate::logs::{Audit, Line};
@@ -61,12 +61,12 @@ struct Pending {
 }
 
 impl Trail {
-    pub(crate) fn new(edge: &Edge, request: AuditedRequest) -> Self {
+    pub(crate) fn new(context: &RequestContext, request: AuditedRequest) -> Self {
         Self {
-            audit: edge.audit.clone(),
+            audit: context.audit.clone(),
             request,
-            reads: edge.config.log.audit_reads,
-            is_required: edge.config.log.audit_required,
+            reads: context.config.log.audit_reads,
+            is_required: context.config.log.audit_required,
             pending: Mutex::default(),
         }
     }
@@ -144,8 +144,12 @@ impl Drop for Trail {
 }
 
 /// Names the action and the object of the change that was just allowed.
-pub(super) fn describe(edge: &Edge, action: &'static str, object: impl Fn() -> String) {
-    let Some(trail) = &edge.origin.trail else { return };
+pub(super) fn describe(
+    context: &RequestContext,
+    action: &'static str,
+    object: impl Fn() -> String,
+) {
+    let Some(trail) = &context.origin.trail else { return };
     for pending in trail.pending().iter_mut().filter(|it| !it.need.verb.has_keys()) {
         pending.change = Some((action, object()));
     }
@@ -153,19 +157,19 @@ pub(super) fn describe(edge: &Edge, action: &'static str, object: impl Fn() -> S
 
 /// Names the object of a command whose permissions name no keys. Returns the command's
 /// transaction if [`applied`] will need it.
-pub(super) fn proposing(edge: &Edge, command: &Command) -> Option<Txn> {
-    edge.origin.trail.as_ref()?;
+pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<Txn> {
+    context.origin.trail.as_ref()?;
     match command {
-        Command::Grant { id: 0, .. } => describe(edge, "grant", || "lease".into()),
-        Command::Grant { id, .. } => describe(edge, "grant", || lease_names(&[*id])),
-        Command::KeepAlive { ids } => describe(edge, "renew", || lease_names(ids)),
-        Command::Revoke { id } => describe(edge, "revoke", || lease_names(&[*id])),
+        Command::Grant { id: 0, .. } => describe(context, "grant", || "lease".into()),
+        Command::Grant { id, .. } => describe(context, "grant", || lease_names(&[*id])),
+        Command::KeepAlive { ids } => describe(context, "renew", || lease_names(ids)),
+        Command::Revoke { id } => describe(context, "revoke", || lease_names(&[*id])),
         Command::Compact { revision } | Command::CompactBefore { revision } => {
-            describe(edge, "compact", || format!("history before revision {revision}"));
+            describe(context, "compact", || format!("history before revision {revision}"));
         }
         Command::Alarm { member, raised } => {
             let action = if *raised { "raise" } else { "clear" };
-            describe(edge, action, || format!("alarm NOSPACE of member {member}"));
+            describe(context, action, || format!("alarm NOSPACE of member {member}"));
         }
         Command::Txn(txn) => return Some(txn.clone()),
         Command::Put { .. }
@@ -181,8 +185,8 @@ pub(super) fn proposing(edge: &Edge, command: &Command) -> Option<Txn> {
 }
 
 /// Adds what only the result reveals: the executed branches of `txn`, and the ids of new leases.
-pub(super) fn applied(edge: &Edge, txn: Option<Txn>, applied: &Applied) {
-    let Some(trail) = &edge.origin.trail else { return };
+pub(super) fn applied(context: &RequestContext, txn: Option<Txn>, applied: &Applied) {
+    let Some(trail) = &context.origin.trail else { return };
     let mut granted = Vec::new();
     if let Applied::Granted(lease) = applied {
         granted.push(lease.id);
@@ -192,7 +196,7 @@ pub(super) fn applied(edge: &Edge, txn: Option<Txn>, applied: &Applied) {
         trail.allowed(&txn_needs(&txn));
     }
     if !granted.is_empty() {
-        describe(edge, "grant", || lease_names(&granted));
+        describe(context, "grant", || lease_names(&granted));
     }
 }
 
@@ -213,15 +217,15 @@ fn lease_names(ids: &[u64]) -> String {
 }
 
 /// Writes the pending lines of a request that continues, such as a stream.
-pub(crate) fn flush(edge: &Edge, error: Option<&ApiError>) {
-    if let Some(trail) = &edge.origin.trail {
+pub(crate) fn flush(context: &RequestContext, error: Option<&ApiError>) {
+    if let Some(trail) = &context.origin.trail {
         trail.end(false, |_| Ending::of(error));
     }
 }
 
 /// Writes the pending lines of a batch, each with the outcome of its own write.
-pub(super) fn flush_batch<T>(edge: &Edge, results: &[Result<T, ApiError>]) {
-    let Some(trail) = &edge.origin.trail else { return };
+pub(super) fn flush_batch<T>(context: &RequestContext, results: &[Result<T, ApiError>]) {
+    let Some(trail) = &context.origin.trail else { return };
     // The write permissions are pending in the order of the writes.
     let mut endings = results.iter().map(|result| Ending::of(result.as_ref().err()));
     trail.end(false, |need| {
@@ -233,8 +237,8 @@ pub(super) fn flush_batch<T>(edge: &Edge, results: &[Result<T, ApiError>]) {
 }
 
 /// Records the rejection of credentials that were in the request body.
-pub(crate) fn unknown_credentials(edge: &Edge) {
-    if let Some(trail) = &edge.origin.trail {
+pub(crate) fn unknown_credentials(context: &RequestContext) {
+    if let Some(trail) = &context.origin.trail {
         let why = Some("unknown credentials".into());
         trail.audit.refuse(Line { why, ..trail.request.line.clone() });
     }

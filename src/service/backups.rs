@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::context::{Edge, log_late};
+use super::context::{RequestContext, log_late};
 use super::error::ApiError;
 use super::reads::ReadOptions;
 use super::{audit, reads};
@@ -33,27 +33,27 @@ pub(crate) fn permissions() -> [Need; 2] {
 }
 
 /// Checks the permissions for a backup, and records it in the audit log.
-pub(crate) fn authorize(edge: &Edge) -> Result<(), ApiError> {
-    edge.allow(&permissions())?;
-    audit::describe(edge, "backup", || format!("member {}", edge.handle.id()));
+pub(crate) fn authorize(context: &RequestContext) -> Result<(), ApiError> {
+    context.allow(&permissions())?;
+    audit::describe(context, "backup", || format!("member {}", context.handle.id()));
     Ok(())
 }
 
 /// Starts a backup after [`authorize`]. Returns its description, the number of pieces, and the pieces.
 pub(crate) async fn begin(
-    edge: &Edge,
+    context: &RequestContext,
     options: ReadOptions,
 ) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
     let needs = permissions();
-    edge.check(&needs)?;
-    drop(reads::view(edge, options).await?);
-    let mut backup = edge.handle.backup().await?;
+    context.check(&needs)?;
+    drop(reads::view(context, options).await?);
+    let mut backup = context.handle.backup().await?;
     // Verify first: once the body has begun, an error can only abort it.
     let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
     let backup = verified.await.map_err(|_| BackupRefused::Stopping)??;
     let (description, count) = (backup.description().clone(), backup.pieces());
     let (sender, pieces) = mpsc::channel(READ_AHEAD);
-    tasks::spawn(send(backup, sender, edge.handle.clone(), edge.until_revoked(needs.into())));
+    tasks::spawn(send(backup, sender, context.handle.clone(), context.until_revoked(needs.into())));
     Ok((description, count, pieces))
 }
 

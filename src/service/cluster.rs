@@ -5,16 +5,16 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use super::admission;
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use crate::node::{Alarm, MemberStatus, NodeId, RoleName, WaitsFor};
 use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
 use state::{PREVIOUS_RULES, RULES};
 
-pub(crate) fn own_status(edge: &Edge) -> StatusBody {
-    let status = edge.handle.status();
+pub(crate) fn own_status(context: &RequestContext) -> StatusBody {
+    let status = context.handle.status();
     StatusBody {
-        id: edge.handle.id(),
+        id: context.handle.id(),
         cluster_id: status.cluster_id.clone(),
         role: status.role.into(),
         term: status.term,
@@ -28,7 +28,7 @@ pub(crate) fn own_status(edge: &Edge) -> StatusBody {
         db_size_bytes: status.db_size_bytes,
         db_live_bytes: status.db_live_bytes,
         keys: status.keys,
-        alarms: alarms(edge).iter().map(Alarm::to_string).collect(),
+        alarms: alarms(context).iter().map(Alarm::to_string).collect(),
         replaced: status.replaced.iter().map(Replaced::from).collect(),
         version: api::VERSION.to_owned(),
         rules: status.rules,
@@ -41,15 +41,15 @@ pub(crate) fn own_status(edge: &Edge) -> StatusBody {
 /// Requests `path` from the wanted members in parallel. Returns their responses, and the ids of
 /// unreachable members. `is_from` detects a different node at a member's address.
 pub(crate) async fn ask_others<T: DeserializeOwned>(
-    edge: &Edge,
+    context: &RequestContext,
     path: &str,
     is_wanted: impl Fn(u64) -> bool,
     is_from: impl Fn(&T, u64) -> bool,
 ) -> (Vec<T>, Vec<u64>) {
-    let (status, timeout) = (edge.handle.status(), edge.config.raft.election_timeout);
+    let (status, timeout) = (context.handle.status(), context.config.raft.election_timeout);
     let mut asked = JoinSet::new();
     for member in status.members.iter().filter(|it| !it.is_self && is_wanted(it.id)) {
-        let (id, handle, path) = (member.id, edge.handle.clone(), path.to_owned());
+        let (id, handle, path) = (member.id, context.handle.clone(), path.to_owned());
         asked.spawn(async move {
             (id, handle.relay(NodeId(id), "GET", &path, Bytes::new(), timeout).await)
         });
@@ -67,30 +67,30 @@ pub(crate) async fn ask_others<T: DeserializeOwned>(
 }
 
 /// The statuses of the other members, and the ids of those that are unreachable.
-pub(crate) async fn statuses_of_others(edge: &Edge) -> (Vec<StatusBody>, Vec<u64>) {
-    let own = edge.handle.status();
+pub(crate) async fn statuses_of_others(context: &RequestContext) -> (Vec<StatusBody>, Vec<u64>) {
+    let own = context.handle.status();
     let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
-    ask_others(edge, "/v1/status", |_| true, is_from).await
+    ask_others(context, "/v1/status", |_| true, is_from).await
 }
 
 /// The node's alarms, plus those for the quota and the audit log.
-pub(crate) fn alarms(edge: &Edge) -> Vec<Alarm> {
-    let status = edge.handle.status();
+pub(crate) fn alarms(context: &RequestContext) -> Vec<Alarm> {
+    let status = context.handle.status();
     let own = [
-        (Alarm::Quota, edge.handle.within_quota().is_err()),
-        (Alarm::Audit, edge.audit.problem().is_some()),
+        (Alarm::Quota, context.handle.within_quota().is_err()),
+        (Alarm::Audit, context.audit.problem().is_some()),
     ];
     let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
     raised.chain(status.alarms.iter().copied()).collect()
 }
 
 /// The cluster as this node knows it.
-pub(crate) fn local(edge: &Edge) -> ClusterBody {
-    let status = edge.handle.status();
-    let election_ms = edge.config.raft.election_timeout.as_millis();
+pub(crate) fn local(context: &RequestContext) -> ClusterBody {
+    let status = context.handle.status();
+    let election_ms = context.config.raft.election_timeout.as_millis();
     let answers = |member: &MemberStatus| match (member.is_self, status.leader) {
         (true, _) => Some(true),
-        (false, Some(leader)) if leader == edge.handle.id() => {
+        (false, Some(leader)) if leader == context.handle.id() => {
             member.last_contact_ms.map(|ms| u128::from(ms) < election_ms)
         }
         (false, Some(leader)) => (member.id == leader).then_some(true),
@@ -122,21 +122,22 @@ pub(crate) fn local(edge: &Edge) -> ClusterBody {
     ClusterBody {
         changing: status.joint,
         cluster_id: status.cluster_id.clone(),
-        node: edge.handle.id(),
+        node: context.handle.id(),
         term: status.term,
         leader: status.leader,
         rules: status.rules,
-        told_by: edge.handle.id(),
+        told_by: context.handle.id(),
         members: members.collect(),
     }
 }
 
 /// The cluster with the members' progress, which only the leader knows. Falls back to [`local`].
-pub(crate) async fn from_leader(edge: &Edge) -> ClusterBody {
-    let own = local(edge);
+pub(crate) async fn from_leader(context: &RequestContext) -> ClusterBody {
+    let own = local(context);
     let Some(leader) = own.leader.filter(|id| *id != own.node) else { return own };
-    let timeout = edge.config.raft.election_timeout;
-    let response = edge.handle.relay(NodeId(leader), "GET", "/v1/cluster", Bytes::new(), timeout);
+    let timeout = context.config.raft.election_timeout;
+    let response =
+        context.handle.relay(NodeId(leader), "GET", "/v1/cluster", Bytes::new(), timeout);
     match response.await.ok().and_then(|response| serde_json::from_slice(&response.body).ok()) {
         Some(ClusterBody { node, leader, term, members, .. }) if leader == Some(node) => {
             ClusterBody { leader, told_by: node, term, members, ..own }
@@ -146,12 +147,12 @@ pub(crate) async fn from_leader(edge: &Edge) -> ClusterBody {
 }
 
 /// The checks of `/readyz`, each on a line, if all pass.
-pub(crate) fn readiness(edge: &Edge, wants_leader: bool) -> Result<String, ApiError> {
-    admission::check_cluster(edge)?;
-    admission::check_available(edge)?;
-    let status = edge.handle.status();
+pub(crate) fn readiness(context: &RequestContext, wants_leader: bool) -> Result<String, ApiError> {
+    admission::check_cluster(context)?;
+    admission::check_available(context)?;
+    let status = context.handle.status();
     let checks = [
-        ("not draining", !edge.handle.is_draining()),
+        ("not draining", !context.handle.is_draining()),
         ("leader known", status.leader.is_some()),
         ("caught up", status.caught_up),
         ("is the leader", !wants_leader || status.role == RoleName::Leader),
@@ -161,7 +162,7 @@ pub(crate) fn readiness(edge: &Edge, wants_leader: bool) -> Result<String, ApiEr
         text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
     }
     let Some((name, _)) = checks.iter().find(|(_, good)| !good) else { return Ok(text) };
-    let errors = edge.handle.peer_errors().into_iter();
+    let errors = context.handle.peer_errors().into_iter();
     let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
     Err(match *name {
         "leader known" => ApiError::NoCluster(format!("this node knows no leader{errors}")),

@@ -19,7 +19,7 @@ use crate::{Credentials, Resources};
 
 /// The state of every handler. Each layer and each handler gets a copy, so it is cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Edge {
+pub(crate) struct RequestContext {
     pub(crate) shared: Arc<Shared>,
     pub(crate) handle: Handle,
     /// Who sent the request.
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     pub(crate) load: Load,
 }
 
-impl Deref for Edge {
+impl Deref for RequestContext {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
@@ -49,7 +49,7 @@ impl Deref for Edge {
     }
 }
 
-impl Edge {
+impl RequestContext {
     pub(crate) fn new(handle: Handle, config: Config, resources: Resources) -> Self {
         let Resources { credentials: Credentials { access, certificates }, log_filter, audit } =
             resources;

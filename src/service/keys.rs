@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use super::writes::{Committed, WriteOptions, propose, typed};
 use super::{admission, audit};
@@ -68,63 +68,64 @@ impl From<Put> for Command {
 }
 
 pub(crate) async fn put(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     put: Put,
 ) -> Result<Committed<Written>, ApiError> {
-    let committed = propose(edge, options, put.into()).await?;
+    let committed = propose(context, options, put.into()).await?;
     typed!(committed, Applied::Put(written) => written)
 }
 
 pub(crate) async fn delete(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     key: Bytes,
     conditions: Conditions,
     prev: bool,
 ) -> Result<Committed<Deletion>, ApiError> {
-    let committed = propose(edge, options, Command::Delete { key, conditions, prev }).await?;
+    let committed = propose(context, options, Command::Delete { key, conditions, prev }).await?;
     typed!(committed, Applied::Deleted { deleted, revision, prev } =>
         Deletion { deleted, revision, prev })
 }
 
 pub(crate) async fn delete_range(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     span: KeyRange,
 ) -> Result<Committed<Deletion>, ApiError> {
-    let committed = propose(edge, options, Command::DeleteRange { span }).await?;
+    let committed = propose(context, options, Command::DeleteRange { span }).await?;
     typed!(committed, Applied::Deleted { deleted, revision, prev } =>
         Deletion { deleted, revision, prev })
 }
 
 /// Sets or removes a key's TTL.
 pub(crate) async fn set_ttl(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     key: Bytes,
     ttl_ms: Option<u64>,
     conditions: Conditions,
 ) -> Result<Committed<Expiry>, ApiError> {
-    let committed = propose(edge, options, Command::Touch { key, ttl_ms, conditions }).await?;
+    let committed = propose(context, options, Command::Touch { key, ttl_ms, conditions }).await?;
     typed!(committed, Applied::Touched { mod_revision, lease, ttl_ms } =>
         Expiry { mod_revision, lease, ttl_ms })
 }
 
 /// Executes a transaction that writes.
 pub(crate) async fn transact(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     txn: Txn,
 ) -> Result<Committed<TxnResult>, ApiError> {
-    let Committed { result, position, share } = propose(edge, options, Command::Txn(txn)).await?;
+    let Committed { result, position, share } =
+        propose(context, options, Command::Txn(txn)).await?;
     Ok(Committed { result: result.try_into()?, position, share })
 }
 
 /// Executes one operation of a transaction with the cheapest command that can. Returns its revision
 /// and result.
 pub(crate) async fn execute(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     op: Op,
 ) -> Result<Committed<(u64, OpResult)>, ApiError> {
@@ -135,7 +136,7 @@ pub(crate) async fn execute(
     } else {
         Command::Txn(Txn { then: vec![op], whole: true, ..Txn::default() })
     };
-    typed!(propose(edge, options, command).await?,
+    typed!(propose(context, options, command).await?,
         Applied::Put(written) => (written.revision, OpResult::Put(written)),
         Applied::Deleted { deleted, revision, .. } =>
             (revision, OpResult::Deleted { deleted, prev: Vec::new() }),
@@ -145,18 +146,18 @@ pub(crate) async fn execute(
 
 /// Executes independent writes in one log entry, and returns the result of each.
 pub(crate) async fn batch(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     writes: Vec<Write>,
 ) -> Result<Vec<Result<BatchWrite, ApiError>>, ApiError> {
     // A shutdown waits for this entry, not for the whole request.
-    let _permit = admission::request_permit(edge)?;
-    let committed = propose(edge, options, Command::Batch(writes))
+    let _permit = admission::request_permit(context)?;
+    let committed = propose(context, options, Command::Batch(writes))
         .await
         .and_then(|committed| typed!(committed, Applied::Batch { outcomes } => outcomes))
-        .inspect_err(|error| audit::flush(edge, Some(error)))?;
+        .inspect_err(|error| audit::flush(context, Some(error)))?;
     let results: Vec<_> = committed.result.into_iter().map(batch_write).collect();
-    audit::flush_batch(edge, &results);
+    audit::flush_batch(context, &results);
     Ok(results)
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use super::keys::Deletion;
 use super::reads::long_read;
@@ -16,51 +16,55 @@ use store::StoreError;
 
 /// With `id` 0 the cluster chooses the id.
 pub(crate) async fn grant(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     id: u64,
     ttl_ms: u64,
 ) -> Result<Committed<Granted>, ApiError> {
-    let committed = propose(edge, options, Command::Grant { id, ttl_ms }).await?;
+    let committed = propose(context, options, Command::Grant { id, ttl_ms }).await?;
     typed!(committed, Applied::Granted(granted) => granted)
 }
 
 /// Returns each lease's TTL in milliseconds, or `None` if it has expired.
 pub(crate) async fn renew(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     ids: Vec<u64>,
 ) -> Result<Committed<Vec<Option<u64>>>, ApiError> {
-    let committed = propose(edge, options, Command::KeepAlive { ids }).await?;
+    let committed = propose(context, options, Command::KeepAlive { ids }).await?;
     typed!(committed, Applied::KeptAlive { ttls_ms } => ttls_ms)
 }
 
 /// Revokes a lease and deletes its keys.
 pub(crate) async fn revoke(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     id: u64,
 ) -> Result<Committed<Deletion>, ApiError> {
-    edge.precheck(&[Need::all(Verb::Lease)])?;
-    check_keys(edge, options.timeout, move |_| Ok(Some(id))).await?;
-    let committed = propose(edge, options, Command::Revoke { id }).await?;
+    context.precheck(&[Need::all(Verb::Lease)])?;
+    check_keys(context, options.timeout, move |_| Ok(Some(id))).await?;
+    let committed = propose(context, options, Command::Revoke { id }).await?;
     typed!(committed, Applied::Revoked { deleted, revision } =>
         Deletion { deleted, revision, prev: None })
 }
 
 /// Finds a lease, unless it belongs to another owner.
-pub(crate) fn find(edge: &Edge, view: &View, id: u64) -> Result<Option<LeaseView>, StoreError> {
-    Ok(view.lease(id)?.filter(|it| it.lease.belongs_to(edge.owner().as_ref())))
+pub(crate) fn find(
+    context: &RequestContext,
+    view: &View,
+    id: u64,
+) -> Result<Option<LeaseView>, StoreError> {
+    Ok(view.lease(id)?.filter(|it| it.lease.belongs_to(context.owner().as_ref())))
 }
 
 /// Visits the attached keys that the caller may read, until `visit` returns `false`.
 pub(crate) fn readable_keys(
-    edge: &Edge,
+    context: &RequestContext,
     view: &View,
     id: u64,
     mut visit: impl FnMut(&[u8]) -> bool,
 ) -> Result<(), StoreError> {
-    let can_read = |key: &[u8]| edge.check(&[Need::new(Verb::Read, KeyRange::key(key))]).is_ok();
+    let can_read = |key: &[u8]| context.check(&[Need::new(Verb::Read, KeyRange::key(key))]).is_ok();
     view.lease_keys(id, |key| !can_read(key) || visit(key))
 }
 
@@ -68,16 +72,16 @@ pub(crate) fn readable_keys(
 /// that are attached later, before the lease ends, are not checked: their writer accepted that
 /// the lease deletes them.
 pub(super) async fn check_keys(
-    edge: &Edge,
+    context: &RequestContext,
     timeout: Duration,
     which: impl FnOnce(&View) -> Result<Option<u64>, ApiError> + Send + 'static,
 ) -> Result<(), ApiError> {
-    if edge.check(&[Need::all(Verb::Write)]).is_ok() {
+    if context.check(&[Need::all(Verb::Write)]).is_ok() {
         return Ok(());
     }
     let until = Instant::now() + timeout;
-    let view = edge.handle.view(Consistency::Linearizable, timeout).await?;
-    let caller = edge.clone();
+    let view = context.handle.view(Consistency::Linearizable, timeout).await?;
+    let caller = context.clone();
     let check = move || {
         let Some(id) = which(&view)? else { return Ok(()) };
         let mut allowed = Ok(());
@@ -87,5 +91,5 @@ pub(super) async fn check_keys(
         })?;
         allowed
     };
-    long_read(edge, until, check).await
+    long_read(context, until, check).await
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::Operation;
 use super::writes::{Committed, WriteOptions, propose, typed};
@@ -14,59 +14,59 @@ use state::{Applied, Command, RULES};
 
 /// Drops the changes up to and including `revision`. The state at that revision stays readable.
 pub(crate) async fn compact_history(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     revision: u64,
 ) -> Result<Committed<()>, ApiError> {
-    let committed = propose(edge, options, Command::Compact { revision }).await?;
+    let committed = propose(context, options, Command::Compact { revision }).await?;
     typed!(committed, Applied::Tidied { .. } => ())
 }
 
 /// Like [`compact_history`], but a watch can still start with the changes of `revision`, as in etcd.
 pub(crate) async fn compact_history_before(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     revision: u64,
 ) -> Result<Committed<()>, ApiError> {
     let mut command = Command::CompactBefore { revision };
-    if edge.handle.stale_view().rules() < command.rules() {
+    if context.handle.stale_view().rules() < command.rules() {
         command = Command::Compact { revision: revision.saturating_sub(1) };
     }
-    let committed = propose(edge, options, command).await?;
+    let committed = propose(context, options, command).await?;
     typed!(committed, Applied::Tidied { .. } => ())
 }
 
 /// Raises or clears an operator's alarm, which stops writes. Returns whether that changed anything.
 pub(crate) async fn set_alarm(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     member: u64,
     raised: bool,
 ) -> Result<Committed<bool>, ApiError> {
-    let committed = propose(edge, options, Command::Alarm { member, raised }).await?;
+    let committed = propose(context, options, Command::Alarm { member, raised }).await?;
     typed!(committed, Applied::Alarmed { changed } => changed)
 }
 
 /// Rewrites this node's database file without gaps.
 pub(crate) async fn defragment(
-    Operation { edge, .. }: &Operation<'_>,
+    Operation { context, .. }: &Operation<'_>,
 ) -> Result<Defragmented, ApiError> {
-    audit::describe(edge, "defragment", || format!("member {}", edge.handle.id()));
-    Ok(edge.handle.compact().await?)
+    audit::describe(context, "defragment", || format!("member {}", context.handle.id()));
+    Ok(context.handle.compact().await?)
 }
 
 /// Verifies all checksums on this node's disk.
-pub(crate) async fn scrub(Operation { edge, .. }: &Operation<'_>) -> Result<Scrubbed, ApiError> {
-    audit::describe(edge, "scrub", || format!("member {}", edge.handle.id()));
-    Ok(edge.handle.scrub().await?)
+pub(crate) async fn scrub(Operation { context, .. }: &Operation<'_>) -> Result<Scrubbed, ApiError> {
+    audit::describe(context, "scrub", || format!("member {}", context.handle.id()));
+    Ok(context.handle.scrub().await?)
 }
 
 /// Activates the newest rules although `cluster.hold_upgrade` is set.
 pub(crate) async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), ApiError> {
-    let (edge, timeout) = (operation.edge, operation.time_left());
-    audit::describe(edge, "finalize", || format!("upgrade to feature version {}", RULES.0));
-    if edge.handle.status().rules < RULES.0 {
-        let (others, missing) = cluster::statuses_of_others(edge).await;
+    let (context, timeout) = (operation.context, operation.time_left());
+    audit::describe(context, "finalize", || format!("upgrade to feature version {}", RULES.0));
+    if context.handle.status().rules < RULES.0 {
+        let (others, missing) = cluster::statuses_of_others(context).await;
         let old = others.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
         let old = old.map(|it| format!("node {} runs version {}", it.id, it.version));
         let missing = missing.iter().map(|id| format!("node {id} is unreachable"));
@@ -77,7 +77,7 @@ pub(crate) async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), Ap
                 reasons.join(", ")
             )));
         }
-        if !edge.handle.finalize_upgrade(timeout).await {
+        if !context.handle.finalize_upgrade(timeout).await {
             return Err(ApiError::OutcomeUnknown("the new rules did not begin in time"));
         }
     }
@@ -86,12 +86,12 @@ pub(crate) async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), Ap
 
 /// Changes this node's log filter, for `duration` or until the configuration is reloaded.
 pub(crate) fn set_log_filter(
-    Operation { edge, .. }: &Operation<'_>,
+    Operation { context, .. }: &Operation<'_>,
     filter: Filter,
     duration: Option<Duration>,
 ) {
-    audit::describe(edge, "set", || format!("log filter {filter}"));
-    let switch = edge.log_filter.clone();
+    audit::describe(context, "set", || format!("log filter {filter}"));
+    let switch = context.log_filter.clone();
     // Logged before the change, since the new filter may suppress this line.
     tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "the log filter is changed");
     let change = switch.set(filter, duration);

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::{Operation, Relay};
 use super::{audit, cluster};
@@ -19,21 +19,21 @@ pub(crate) async fn change(
     change: MemberChange,
     force: bool,
 ) -> Result<ClusterBody, ApiError> {
-    let edge = operation.edge;
-    describe(edge, &change);
+    let context = operation.context;
+    describe(context, &change);
     let is_addition = matches!(change, MemberChange::Add { .. });
-    if is_addition && !edge.access.now().allows_peers() {
+    if is_addition && !context.access.now().allows_peers() {
         return Err(ApiError::Unprocessable(
             "there are tokens, and nothing says who is a node: set auth.peer_secret or tls.ca first"
                 .into(),
         ));
     }
     if !is_addition && !force {
-        edge.handle.check_addresses(&change).await?;
+        context.handle.check_addresses(&change).await?;
     }
     loop {
-        match edge.handle.change_members(change.clone(), operation.time_left()).await {
-            Ok(()) => return Ok(cluster::local(edge)),
+        match context.handle.change_members(change.clone(), operation.time_left()).await {
+            Ok(()) => return Ok(cluster::local(context)),
             Err(NotChanged::NotLeader(leader)) => {
                 if let Some(cluster) = operation.relay(leader, &encode(&change, force)).await? {
                     return Ok(cluster);
@@ -44,7 +44,7 @@ pub(crate) async fn change(
     }
 }
 
-fn describe(edge: &Edge, change: &MemberChange) {
+fn describe(context: &RequestContext, change: &MemberChange) {
     let member = |id: &NodeId, voter: Option<bool>, url: Option<&String>| {
         let role = voter.map_or("", |voter| if voter { " as voter" } else { " as learner" });
         format!("member {}{role}{}", id.0, url.map(|url| format!(" at {url}")).unwrap_or_default())
@@ -60,7 +60,7 @@ fn describe(edge: &Edge, change: &MemberChange) {
             members.iter().map(|(id, url, voter)| member(id, Some(*voter), Some(url))).collect(),
         ),
     };
-    audit::describe(edge, action, || members.join(", "));
+    audit::describe(context, action, || members.join(", "));
 }
 
 fn encode(change: &MemberChange, force: bool) -> Relay {
@@ -96,8 +96,9 @@ pub(crate) async fn transfer_leadership(
     operation: &Operation<'_>,
     to: Option<u64>,
 ) -> Result<Leader, ApiError> {
-    let (edge, handle) = (operation.edge, &operation.edge.handle);
-    let describe = |id| audit::describe(edge, "transfer", || format!("leadership to member {id}"));
+    let (context, handle) = (operation.context, &operation.context.handle);
+    let describe =
+        |id| audit::describe(context, "transfer", || format!("leadership to member {id}"));
     to.into_iter().for_each(describe);
     if to == Some(0) {
         return Err(ApiError::NotFound("no member has the id 0".into()));
@@ -130,14 +131,14 @@ pub(crate) async fn transfer_leadership(
 
 /// Checks an address. It has only a host and a port, so that no node can be made to fetch
 /// another path.
-pub(crate) fn checked_url(edge: &Edge, url: &str) -> Result<String, ApiError> {
+pub(crate) fn checked_url(context: &RequestContext, url: &str) -> Result<String, ApiError> {
     let url = url.trim_end_matches('/');
     let refused = |why: String| Err(ApiError::BadRequest(format!("url: {why}")));
     if let Some(problem) = crate::config::url_problem(url) {
         return refused(problem);
     }
-    if !edge.config.allows_url(&edge.certificates, url) {
-        let scheme = edge.config.tls.scheme();
+    if !context.config.allows_url(&context.certificates, url) {
+        let scheme = context.config.tls.scheme();
         return refused(format!("{url} does not begin with {scheme}://, as nodes here do"));
     }
     match host(url) {

@@ -1,7 +1,7 @@
 //! The operations beneath both APIs: authorization, audit, admission, proposing, and relaying to
 //! the leader.
 //!
-//! Functions take an [`Edge`] and domain types, and fail with an [`ApiError`]. They know nothing
+//! Functions take an [`RequestContext`] and domain types, and fail with an [`ApiError`]. They know nothing
 //! about headers, URIs or response bodies. Every change is authorized and audited here, so an API
 //! cannot forget either.
 
@@ -24,7 +24,7 @@ mod response_size;
 pub(crate) mod watches;
 mod writes;
 
-pub(crate) use context::{Edge, Origin, Replay, log_late};
+pub(crate) use context::{Origin, Replay, RequestContext, log_late};
 pub(crate) use error::ApiError;
 pub(crate) use operation::Operation;
 pub(crate) use pinned_view::PinnedView;

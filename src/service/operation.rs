@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use crate::auth::{Need, Verb};
 use crate::node::{NodeId, RelayError};
@@ -17,7 +17,7 @@ use api::answers::{Outcome, Problem};
 /// request. Every function that changes the cluster or a node takes one.
 #[derive(Debug)]
 pub(crate) struct Operation<'a> {
-    pub(super) edge: &'a Edge,
+    pub(super) context: &'a RequestContext,
     start: Instant,
     /// The client's timeout. It is passed on to the leader.
     timeout: Option<Duration>,
@@ -48,13 +48,13 @@ impl Relay {
 }
 
 impl<'a> Operation<'a> {
-    pub(crate) fn authorize(edge: &'a Edge) -> Result<Self, ApiError> {
-        edge.allow(&[Need::all(Verb::Operate)])?;
-        Ok(Self { edge, start: Instant::now(), timeout: None, is_relayed: false })
+    pub(crate) fn authorize(context: &'a RequestContext) -> Result<Self, ApiError> {
+        context.allow(&[Need::all(Verb::Operate)])?;
+        Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
     }
 
     pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Result<Self, ApiError> {
-        self.edge.timeout(timeout)?;
+        self.context.timeout(timeout)?;
         Ok(Self { timeout, ..self })
     }
 
@@ -64,7 +64,7 @@ impl<'a> Operation<'a> {
 
     pub(super) fn time_left(&self) -> Duration {
         self.timeout
-            .unwrap_or(self.edge.config.limits.request_timeout)
+            .unwrap_or(self.context.config.limits.request_timeout)
             .saturating_sub(self.start.elapsed())
     }
 
@@ -75,7 +75,7 @@ impl<'a> Operation<'a> {
         leader: Option<NodeId>,
         request: &Relay,
     ) -> Result<Option<T>, ApiError> {
-        let handle = &self.edge.handle;
+        let handle = &self.context.handle;
         if let Some(leader) = leader.filter(|_| !self.is_relayed) {
             let query = self.timeout.map(|timeout| format!("?timeout={}ms", timeout.as_millis()));
             let target = format!("{}{}", request.path, query.unwrap_or_default());

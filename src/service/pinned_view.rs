@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::context::Edge;
+use super::context::RequestContext;
 use crate::node::Handle;
 use crate::tasks;
 use state::View;
@@ -62,8 +62,8 @@ impl Pinned {
 
 impl PinnedView {
     /// Pins `view` for reading the state at `revision`. With `None`, no newer view can replace it.
-    pub(crate) fn new(view: View, revision: Option<u64>, edge: &Edge) -> Self {
-        let (handle, limit) = (edge.handle.clone(), edge.config.limits.pinned_bytes);
+    pub(crate) fn new(view: View, revision: Option<u64>, context: &RequestContext) -> Self {
+        let (handle, limit) = (context.handle.clone(), context.config.limits.pinned_bytes);
         let (view, end) = (Some(view), handle.written_bytes().saturating_add(limit));
         let mut applied = handle.applied();
         let (is_given_up, is_within_value) = (false, true);

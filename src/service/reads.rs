@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::auth::needs;
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use crate::node::Consistency;
 use state::{Applied, Command, Fence, Request, Txn, View};
@@ -27,24 +27,24 @@ impl ReadOptions {
 }
 
 /// The state to read from, with the consistency and the revision that the client asks for.
-pub(crate) async fn view(edge: &Edge, options: ReadOptions) -> Result<View, ApiError> {
+pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Result<View, ApiError> {
     let ReadOptions { consistency, min_revision, timeout } = options;
-    if consistency == Consistency::Lease && !edge.config.raft.lease {
+    if consistency == Consistency::Lease && !context.config.raft.lease {
         return Err(ApiError::Unprocessable(
             "lease reads are not enabled; use linearizable or stale".into(),
         ));
     }
     if consistency == Consistency::Stale
         && let Some(revision) = min_revision
-        && !edge.handle.reached(revision, timeout).await
+        && !context.handle.reached(revision, timeout).await
     {
         return Err(ApiError::NoLeader("this replica has not applied that revision in time"));
     }
-    let view = edge.handle.view(consistency, timeout).await?;
+    let view = context.handle.view(consistency, timeout).await?;
     // The response names this revision: a client that watched from a newer one would miss changes.
-    edge.origin.viewed.set(view.revision());
+    context.origin.viewed.set(view.revision());
     // The token may have expired while we waited, so check it again.
-    edge.check(&[])?;
+    context.check(&[])?;
     // A linearizable view holds everything that was acknowledged before the request came.
     if let Some(revision) = min_revision
         && view.applied().0 < revision
@@ -59,28 +59,28 @@ pub(crate) async fn view(edge: &Edge, options: ReadOptions) -> Result<View, ApiE
 
 /// A view that needs no quorum. It waits briefly for the writes that this node has acknowledged,
 /// because a follower acknowledges a forwarded write before it applies it.
-pub(crate) async fn local_view(edge: &Edge) -> Result<View, ApiError> {
-    edge.handle.reached(edge.handle.known_revision(), OWN_WRITES_WAIT).await;
-    view(edge, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await
+pub(crate) async fn local_view(context: &RequestContext) -> Result<View, ApiError> {
+    context.handle.reached(context.handle.known_revision(), OWN_WRITES_WAIT).await;
+    view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await
 }
 
 /// Waits for all acknowledged writes, if a quorum confirms them within `timeout`.
-pub(crate) async fn try_catch_up(edge: &Edge, timeout: Duration) {
-    if edge.handle.status().leader.is_some() {
-        drop(edge.handle.view(Consistency::Linearizable, timeout).await);
+pub(crate) async fn try_catch_up(context: &RequestContext, timeout: Duration) {
+    if context.handle.status().leader.is_some() {
+        drop(context.handle.view(Consistency::Linearizable, timeout).await);
     }
 }
 
 /// Authorizes a read-only transaction, and returns a view in which its fence holds.
 pub(crate) async fn txn_view(
-    edge: &Edge,
+    context: &RequestContext,
     options: ReadOptions,
     txn: &Txn,
     fence: Option<Fence>,
 ) -> Result<View, ApiError> {
     let request = Request { fence, ..Command::Txn(txn.clone()).into() };
-    edge.allow(&needs(&request))?;
-    let view = view(edge, options).await?;
+    context.allow(&needs(&request))?;
+    let view = view(context, options).await?;
     if let Some(fence) = &request.fence {
         let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);
         if current != Some(fence.token) {
@@ -95,11 +95,11 @@ pub(crate) async fn txn_view(
 /// # Errors
 /// `OutOfTime`, or the error of `read`.
 pub(crate) async fn long_read<T: Send + 'static>(
-    edge: &Edge,
+    context: &RequestContext,
     until: Instant,
     read: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let done = timeout_at(until, edge.budgets.long_reads.run(read)).await;
+    let done = timeout_at(until, context.budgets.long_reads.run(read)).await;
     done.map_err(|_| ApiError::OutOfTime)?
 }
 

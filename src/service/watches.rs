@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::admission;
-use super::context::Edge;
+use super::context::RequestContext;
 use super::error::ApiError;
 use crate::auth::{Need, Verb};
 use crate::node::Consistency;
@@ -26,36 +26,36 @@ pub(crate) fn permissions(selectors: &[Selector]) -> Vec<Need> {
 /// The revision after which a watch starts: `after` if the history still has it, or by default the
 /// newest acknowledged one.
 pub(crate) async fn start_position(
-    edge: &Edge,
+    context: &RequestContext,
     after: Option<u64>,
     timeout: Duration,
 ) -> Result<u64, ApiError> {
-    if edge.handle.is_draining() {
+    if context.handle.is_draining() {
         return Err(ApiError::shutting_down());
     }
-    admission::check_available(edge)?;
+    admission::check_available(context)?;
     let Some(revision) = after else {
-        return Ok(edge.handle.view(Consistency::Linearizable, timeout).await?.revision());
+        return Ok(context.handle.view(Consistency::Linearizable, timeout).await?.revision());
     };
-    edge.handle.view(Consistency::Stale, timeout).await?.kept(revision)?;
+    context.handle.view(Consistency::Stale, timeout).await?.kept(revision)?;
     Ok(revision)
 }
 
 /// Opens a cursor after `position`, within `limits.watches`.
 pub(crate) fn open(
-    edge: &Edge,
+    context: &RequestContext,
     selectors: Vec<Selector>,
     position: u64,
 ) -> Result<Watch, ApiError> {
-    Ok(admission::watch_permit(edge)?.watch(selectors, position))
+    Ok(admission::watch_permit(context)?.watch(selectors, position))
 }
 
 /// Completes when the node must end a watch that needs these permissions.
 pub(crate) fn cut_off(
-    edge: &Edge,
+    context: &RequestContext,
     needs: Vec<Need>,
 ) -> impl Future<Output = CutOff> + Send + use<> {
-    let (revoked, mut availability) = (edge.until_revoked(needs), edge.handle.availability());
+    let (revoked, mut availability) = (context.until_revoked(needs), context.handle.availability());
     async move {
         tokio::select! {
             _ = revoked => CutOff::Denied,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::admission::ByteShare;
 use super::auth::needs;
-use super::context::{Edge, Replay};
+use super::context::{Replay, RequestContext};
 use super::error::ApiError;
 use super::response_size::ResponseSize;
 use super::{admission, audit};
@@ -60,7 +60,7 @@ pub(super) use typed;
 /// Replicates `command` on behalf of the caller. Memory for the response is reserved first, because
 /// an applied write can no longer be rejected.
 pub(super) async fn propose(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     command: Command,
 ) -> Result<Committed<Applied>, ApiError> {
@@ -71,13 +71,13 @@ pub(super) async fn propose(
         key,
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
-    edge.allow(&needs(&request))?;
-    let txn = audit::proposing(edge, &request.command);
-    let mut share = share.unwrap_or_else(|| admission::share(edge));
-    share.reserve(ResponseSize::of(&request.command, edge.handle.stale_view())?)?;
-    request.owner = edge.owner();
-    wait_for_rules(edge, request.command.rules(), timeout).await?;
-    let (mut result, position) = edge.handle.propose_seen(request, timeout).await?;
+    context.allow(&needs(&request))?;
+    let txn = audit::proposing(context, &request.command);
+    let mut share = share.unwrap_or_else(|| admission::share(context));
+    share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
+    request.owner = context.owner();
+    wait_for_rules(context, request.command.rules(), timeout).await?;
+    let (mut result, position) = context.handle.propose_seen(request, timeout).await?;
     if let Applied::Replayed(first) = result {
         let replay;
         (result, replay) = if let Applied::WithoutValues(rest) = *first {
@@ -85,18 +85,22 @@ pub(super) async fn propose(
         } else {
             (*first, Replay::Complete)
         };
-        edge.origin.replay.get_or_init(|| replay);
+        context.origin.replay.get_or_init(|| replay);
     }
-    audit::applied(edge, txn, &result);
+    audit::applied(context, txn, &result);
     Ok(Committed { result, position, share })
 }
 
 /// Waits for `rules`, which a cluster activates shortly after its last member supports them.
-async fn wait_for_rules(edge: &Edge, rules: Rules, timeout: Duration) -> Result<(), ApiError> {
-    if rules == Rules::FIRST || edge.handle.until(timeout, |view| view.rules() >= rules).await {
+async fn wait_for_rules(
+    context: &RequestContext,
+    rules: Rules,
+    timeout: Duration,
+) -> Result<(), ApiError> {
+    if rules == Rules::FIRST || context.handle.until(timeout, |view| view.rules() >= rules).await {
         return Ok(());
     }
-    let status = edge.handle.status();
+    let status = context.handle.status();
     status.leader.ok_or(WriteError::NoLeader)?;
     let remedy = if status.upgrade_held && rules > PREVIOUS_RULES {
         "the upgrade is held until `mmapctl cluster upgrade --finalize`"

@@ -106,7 +106,7 @@ async fn run(
     let node = Node::start(&config, &resources.credentials, NUMBERS.get_or_init(metrics::install))
         .expect("a node");
     let handle = node.handle();
-    let edge = tokio::spawn(mmapd::http::serve(
+    let server = tokio::spawn(mmapd::http::serve(
         listener,
         handle.clone(),
         config,
@@ -121,7 +121,7 @@ async fn run(
     tell.send((address, handle)).expect("the test waits");
     let _ = stopping.wait_for(|stopping| *stopping).await;
     // Tests leave connections open; nobody waits for those.
-    edge.abort();
+    server.abort();
     node.stop().await.expect("an orderly end");
 }
 

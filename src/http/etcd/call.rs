@@ -15,7 +15,7 @@ use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams
 use crate::node::{Consistency, ReadError};
 use crate::service::admission::{ByteShare, limit_reached};
 use crate::service::reads::{ReadOptions, long_read};
-use crate::service::{ApiError, Edge, WriteOptions, admission, reads};
+use crate::service::{ApiError, RequestContext, WriteOptions, admission, reads};
 use etcd::messages::ResponseHeader;
 use etcd::{Codec, Message};
 use state::{Command, Cost, Meter, Stopped, View};
@@ -33,7 +33,7 @@ pub(super) const SHORT: usize = 64 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct Call {
-    edge: Edge,
+    context: RequestContext,
     pub(super) codec: Codec,
     /// How long to wait for the leader, each time.
     pub(super) timeout: Duration,
@@ -48,10 +48,10 @@ pub(super) struct Call {
 }
 
 impl Deref for Call {
-    type Target = Edge;
+    type Target = RequestContext;
 
-    fn deref(&self) -> &Edge {
-        &self.edge
+    fn deref(&self) -> &RequestContext {
+        &self.context
     }
 }
 
@@ -75,8 +75,8 @@ impl<A> Reply<A> {
 }
 
 impl Call {
-    pub(super) fn new(edge: Edge, codec: Codec, head: &mut Parts) -> Result<Self> {
-        let limits = &edge.config.limits;
+    pub(super) fn new(context: RequestContext, codec: Codec, head: &mut Parts) -> Result<Self> {
+        let limits = &context.config.limits;
         let given = head.headers.get(TIMEOUT).map(|value| {
             let wrong =
                 || ApiError::BadRequest("header grpc-timeout: expected a time such as 5S".into());
@@ -85,7 +85,7 @@ impl Call {
         let patience = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
         let name = if codec == Codec::Grpc { HAS_LEADER } else { GATEWAY_HAS_LEADER };
         let requires_leader = head.headers.get(name).is_some_and(|value| value == "true");
-        if requires_leader && patience_for_leader(&edge).is_zero() {
+        if requires_leader && patience_for_leader(&context).is_zero() {
             return Err(ReadError::NoLeader.into());
         }
         let timeout = patience.min(limits.request_timeout);
@@ -93,7 +93,7 @@ impl Call {
         let (signals, streams) =
             arrival.map(|it| ((it.permit, it.disconnect), it.client.streams)).unzip();
         let ((permit, disconnect), streams) = (signals.unzip(), streams.flatten());
-        Ok(Self { edge, codec, timeout, patience, requires_leader, permit, disconnect, streams })
+        Ok(Self { context, codec, timeout, patience, requires_leader, permit, disconnect, streams })
     }
 
     pub(super) fn reply<A: Message>(&self, message: &A) -> Reply<A> {
@@ -206,10 +206,10 @@ impl Call {
 }
 
 /// The minimum time for which this node still serves calls that require a leader.
-fn patience_for_leader(edge: &Edge) -> Duration {
-    let since = edge.handle.status().leaderless_since;
+fn patience_for_leader(context: &RequestContext) -> Duration {
+    let since = context.handle.status().leaderless_since;
     let leaderless = since.map_or(Duration::ZERO, |since| since.elapsed());
-    (LEADERLESS_MAX * edge.config.raft.election_timeout).saturating_sub(leaderless)
+    (LEADERLESS_MAX * context.config.raft.election_timeout).saturating_sub(leaderless)
 }
 
 /// The revision as etcd reports it: an empty etcd has revision 1. No write here has revision 1,

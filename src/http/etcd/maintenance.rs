@@ -7,7 +7,7 @@ use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, NO_LEADER, Result, Status};
 use crate::auth::{Need, Verb};
 use crate::node::{Alarm, RoleName};
-use crate::service::{Edge, Operation, cluster, maintenance};
+use crate::service::{Operation, RequestContext, cluster, maintenance};
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, StatusRequest,
@@ -86,8 +86,8 @@ fn kind_of(alarm: Alarm) -> Option<AlarmType> {
 }
 
 /// Does this node have an alarm of this kind?
-pub(super) fn has_alarm(edge: &Edge, kind: AlarmType) -> bool {
-    cluster::alarms(edge).into_iter().any(|alarm| kind_of(alarm) == Some(kind))
+pub(super) fn has_alarm(context: &RequestContext, kind: AlarmType) -> bool {
+    cluster::alarms(context).into_iter().any(|alarm| kind_of(alarm) == Some(kind))
 }
 
 pub(super) async fn defragment(

@@ -23,7 +23,7 @@ use std::sync::LazyLock;
 use axum::Router;
 
 use crate::auth::{Need, Verb};
-use crate::service::Edge;
+use crate::service::RequestContext;
 use call::Call;
 use error::Result;
 use etcd::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};
@@ -91,15 +91,15 @@ fn calls() -> Vec<Rpc> {
 }
 
 /// All routes, or none without `etcd.enabled`.
-pub(super) fn router(edge: &Edge) -> Router<Edge> {
-    if !edge.config.etcd.enabled {
+pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
+    if !context.config.etcd.enabled {
         return Router::new();
     }
     let reflection = Rpc::both_ways("ServerReflection/ServerReflectionInfo", &[], reflect);
     let older = reflection.method.path().replace(".v1.", ".v1alpha.");
-    let router = probes::router(edge).route(&older, reflection.over_grpc(edge));
-    let router = rpc::refuse_others(router, edge);
-    calls().iter().chain([&reflection]).fold(router, |router, call| call.route(router, edge))
+    let router = probes::router(context).route(&older, reflection.over_grpc(context));
+    let router = rpc::refuse_others(router, context);
+    calls().iter().chain([&reflection]).fold(router, |router, call| call.route(router, context))
 }
 
 async fn reflect(

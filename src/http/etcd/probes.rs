@@ -15,10 +15,10 @@ use super::{CLUSTER_VERSION, VERSION, error};
 use crate::auth::{Need, Verb};
 use crate::http::request::layer::RouteLayer;
 use crate::node::{Consistency, RoleName};
-use crate::service::{ApiError, Edge, cluster};
+use crate::service::{ApiError, RequestContext, cluster};
 use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 
-pub(super) fn router(edge: &Edge) -> Router<Edge> {
+pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
     let routes = [
         ("/version", get(version)),
         ("/health", get(health)),
@@ -26,38 +26,38 @@ pub(super) fn router(edge: &Edge) -> Router<Edge> {
         ("/readyz/{check}", get(single)),
     ];
     routes.into_iter().fold(Router::new(), |router, (path, route)| {
-        router.route(path, route.layer(RouteLayer::of(edge, path, |_| false, false)))
+        router.route(path, route.layer(RouteLayer::of(context, path, |_| false, false)))
     })
 }
 
-async fn version(edge: Edge) -> Result<impl IntoResponse, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+async fn version(context: RequestContext) -> Result<impl IntoResponse, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     Ok(Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
 }
 
 /// Probes for liveness ask with `serializable=true`, and get a response that needs no other node.
-async fn health(edge: Edge, uri: Uri) -> Result<impl IntoResponse, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     let has = |pair: &str| uri.query().is_some_and(|it| it.split('&').any(|it| it == pair));
     let alarms = [(AlarmType::NoSpace, "exclude=NOSPACE"), (AlarmType::Corrupt, "exclude=CORRUPT")];
-    let is_raised = |(kind, excluded)| has_alarm(&edge, kind) && !has(excluded);
+    let is_raised = |(kind, excluded)| has_alarm(&context, kind) && !has(excluded);
     let is_healthy = has("serializable=true")
-        || cluster::readiness(&edge, false).is_ok() && !alarms.into_iter().any(is_raised);
+        || cluster::readiness(&context, false).is_ok() && !alarms.into_iter().any(is_raised);
     let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok((status, Json(json!({"health": is_healthy.to_string()}))))
 }
 
 /// One of etcd's checks, such as `/readyz/linearizable_read`.
-async fn single(edge: Edge, uri: Uri) -> Result<&'static str, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     let passes = match uri.path() {
         "/livez/serializable_read" => true,
         "/readyz/serializable_read" => {
-            edge.handle.view(Consistency::Stale, Duration::ZERO).await.is_ok()
+            context.handle.view(Consistency::Stale, Duration::ZERO).await.is_ok()
         }
-        "/readyz/linearizable_read" => cluster::readiness(&edge, false).map(|_| true)?,
-        "/readyz/data_corruption" => !has_alarm(&edge, AlarmType::Corrupt),
-        "/readyz/non_learner" => edge.handle.status().role != RoleName::Learner,
+        "/readyz/linearizable_read" => cluster::readiness(&context, false).map(|_| true)?,
+        "/readyz/data_corruption" => !has_alarm(&context, AlarmType::Corrupt),
+        "/readyz/non_learner" => context.handle.status().role != RoleName::Learner,
         _ => return Err(ApiError::NotFound("there is no such check".into())),
     };
     if passes { Ok("ok\n") } else { Err(ApiError::Draining("not ready: this check fails".into())) }

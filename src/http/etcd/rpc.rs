@@ -21,7 +21,7 @@ use crate::http::request::counted_body::{WhenFull, read_body_into};
 use crate::http::request::json_body;
 use crate::http::request::layer::{Dialect, RouteLayer, Waited};
 use crate::service::admission::ByteShare;
-use crate::service::{ApiError, Edge, admission};
+use crate::service::{ApiError, RequestContext, admission};
 use etcd::reflection::Method;
 use etcd::{Codec, Message};
 
@@ -133,33 +133,42 @@ impl Rpc {
     }
 
     /// Adds all its paths. The metrics have one name for gRPC, and one for the gateway.
-    pub(super) fn route(&self, mut router: Router<Edge>, edge: &Edge) -> Router<Edge> {
+    pub(super) fn route(
+        &self,
+        mut router: Router<RequestContext>,
+        context: &RequestContext,
+    ) -> Router<RequestContext> {
         if let Some(first) = self.gateway.first() {
-            let route = self.over(Codec::Json, &format!("/v3/{first}"), edge);
+            let route = self.over(Codec::Json, &format!("/v3/{first}"), context);
             for path in self.gateway {
                 for prefix in PREFIXES {
                     router = router.route(&format!("{prefix}/{path}"), route.clone());
                 }
             }
         }
-        router.route(&self.method.path(), self.over_grpc(edge))
+        router.route(&self.method.path(), self.over_grpc(context))
     }
 
-    pub(super) fn over_grpc(&self, edge: &Edge) -> MethodRouter<Edge> {
-        self.over(Codec::Grpc, &self.method.path(), edge)
+    pub(super) fn over_grpc(&self, context: &RequestContext) -> MethodRouter<RequestContext> {
+        self.over(Codec::Grpc, &self.method.path(), context)
     }
 
-    fn over(&self, codec: Codec, name: &str, edge: &Edge) -> MethodRouter<Edge> {
+    fn over(
+        &self,
+        codec: Codec,
+        name: &str,
+        context: &RequestContext,
+    ) -> MethodRouter<RequestContext> {
         let answer = Arc::clone(&self.answer);
-        let handler = move |edge: Edge, request: Request| async move {
+        let handler = move |context: RequestContext, request: Request| async move {
             if codec == Codec::Grpc && !is_grpc(&request) {
                 let wanted = "application/grpc over HTTP/2";
                 return Err(ApiError::UnsupportedType { wanted, header: "accept-post" }.into());
             }
             let (mut head, body) = request.into_parts();
-            answer(Call::new(edge, codec, &mut head)?, head.headers, body).await
+            answer(Call::new(context, codec, &mut head)?, head.headers, body).await
         };
-        post(handler).layer(layer(edge, name, codec, self.kind))
+        post(handler).layer(layer(context, name, codec, self.kind))
     }
 }
 
@@ -169,17 +178,20 @@ fn is_grpc(request: &Request) -> bool {
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-fn layer(edge: &Edge, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
+fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
     let dialect = Dialect {
         prepare: as_bearer,
         reject: if codec == Codec::Grpc { write_grpc } else { write_json },
         only_reads: kind == Kind::Read,
     };
-    RouteLayer::speaking(edge, name, dialect, kind != Kind::Other)
+    RouteLayer::speaking(context, name, dialect, kind != Kind::Other)
 }
 
 /// Answers the calls of etcd that this service does not have.
-pub(super) fn refuse_others(mut router: Router<Edge>, edge: &Edge) -> Router<Edge> {
+pub(super) fn refuse_others(
+    mut router: Router<RequestContext>,
+    context: &RequestContext,
+) -> Router<RequestContext> {
     let refuse = |codec, service: &str| {
         let why = if service.to_lowercase().ends_with("auth") {
             "this call is not supported; users and roles are in the file of auth.tokens"
@@ -187,7 +199,7 @@ pub(super) fn refuse_others(mut router: Router<Edge>, edge: &Edge) -> Router<Edg
             "this call is not supported; docs/etcd.md lists those that are"
         };
         let handler = move || async move { Error::from(Status::own(Code::Unimplemented, why)) };
-        post(handler).layer(layer(edge, "unmatched", codec, Kind::Other))
+        post(handler).layer(layer(context, "unmatched", codec, Kind::Other))
     };
     for prefix in PREFIXES {
         for service in ["auth", "maintenance"] {

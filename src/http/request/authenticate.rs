@@ -10,7 +10,7 @@ use super::is_probe;
 use crate::auth::{Caller, Directory, is_same_host};
 use crate::http::connection::Arrival;
 use crate::node::wall_ms;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 
 /// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -116,7 +116,11 @@ fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
 ///
 /// # Errors
 /// `Unauthenticated`: the credentials are unknown, expired or missing.
-pub(crate) fn caller(edge: &Edge, request: &Request, log: &RequestLog) -> Result<Caller, ApiError> {
+pub(crate) fn caller(
+    context: &RequestContext,
+    request: &Request,
+    log: &RequestLog,
+) -> Result<Caller, ApiError> {
     let refused = |why| {
         // Probes are answered without credentials.
         if !is_probe(request.uri().path()) {
@@ -124,7 +128,7 @@ pub(crate) fn caller(edge: &Edge, request: &Request, log: &RequestLog) -> Result
         }
         ApiError::Unauthenticated
     };
-    let access = edge.access.now();
+    let access = context.access.now();
     let caller = identify(&access, request).map_err(|()| refused("unknown credentials"))?;
     if access.has_no_rights(&caller) && !is_public(request.uri().path()) {
         return Err(refused("no credentials"));
@@ -163,10 +167,10 @@ pub(crate) fn is_login(path: &str) -> bool {
 }
 
 /// Whether the host is the one in the URL of this node or of another member.
-pub(crate) fn is_own_host(edge: &Edge, host: &str) -> bool {
+pub(crate) fn is_own_host(context: &RequestContext, host: &str) -> bool {
     let is_of = |url: &str| is_host_of(url, host);
-    let status = edge.handle.status();
-    is_of(&edge.config.node.advertise) || status.members.iter().any(|it| is_of(&it.url))
+    let status = context.handle.status();
+    is_of(&context.config.node.advertise) || status.members.iter().any(|it| is_of(&it.url))
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 
 use crate::http::connection::Arrival;
-use crate::service::{Edge, Origin};
+use crate::service::{Origin, RequestContext};
 
-impl FromRequestParts<Self> for Edge {
+impl FromRequestParts<Self> for RequestContext {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, server: &Self) -> Result<Self, Infallible> {

@@ -14,7 +14,7 @@ use hyper::body::{Frame, SizeHint};
 use super::extract;
 use crate::http::connection::Streams;
 use crate::service::admission::{ByteShare, limit_reached};
-use crate::service::{ApiError, Edge, admission};
+use crate::service::{ApiError, RequestContext, admission};
 
 /// What happens to a request body when the budget cannot take its next bytes.
 #[derive(Clone, Copy, Debug)]
@@ -26,26 +26,26 @@ pub(crate) enum WhenFull<'a> {
 
 /// Reads a body that may be large. Keep the share until the request is answered.
 pub(crate) async fn read_body(
-    edge: &Edge,
+    context: &RequestContext,
     headers: &HeaderMap,
     body: Body,
     limit: u64,
 ) -> Result<(Bytes, ByteShare), ApiError> {
-    let mut share = admission::share(edge);
-    let bytes = read_body_into(edge, &mut share, headers, body, limit, WhenFull::Reject).await?;
+    let mut share = admission::share(context);
+    let bytes = read_body_into(context, &mut share, headers, body, limit, WhenFull::Reject).await?;
     Ok((bytes, share))
 }
 
 /// Like [`read_body`], counting the body in an existing `share`.
 pub(crate) async fn read_body_into(
-    edge: &Edge,
+    context: &RequestContext,
     share: &mut ByteShare,
     headers: &HeaderMap,
     body: Body,
     limit: u64,
     when_full: WhenFull<'_>,
 ) -> Result<Bytes, ApiError> {
-    let mut reader = extract::BodyReader::new(headers, body, limit, &edge.config.http);
+    let mut reader = extract::BodyReader::new(headers, body, limit, &context.config.http);
     let mut waited = Duration::ZERO;
     let read = async {
         while let Some(bytes) = reader.next_length(waited).await? {
@@ -64,7 +64,7 @@ pub(crate) async fn read_body_into(
     };
     read.await.inspect_err(|error| {
         if let ApiError::TooLarge { .. } = error {
-            let is_value = limit == edge.config.limits.value;
+            let is_value = limit == context.config.limits.value;
             limit_reached(if is_value { "limits.value" } else { "limits.txn_bytes" });
         }
     })?;
@@ -92,9 +92,9 @@ impl HttpBody for CountedBody {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
+        cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let Some(share) = self.share.take() else { return Poll::Ready(frame) };
         Poll::Ready(
             frame.map(|frame| frame.map(|frame| frame.map_data(|bytes| share.count(bytes)))),

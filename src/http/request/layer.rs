@@ -29,7 +29,7 @@ use crate::metrics::HttpSeries;
 use crate::node::{RELAYED, wall_ms};
 use crate::service::admission::limit_reached;
 use crate::service::audit::{AuditedRequest, Ending, Trail};
-use crate::service::{ApiError, Edge, Origin, Replay, admission, auth};
+use crate::service::{ApiError, Origin, Replay, RequestContext, admission, auth};
 use api::answers::Problem;
 
 /// The longest request id that is accepted from a client.
@@ -75,7 +75,7 @@ const REST: Dialect = Dialect {
 pub(crate) struct RouteLayer(Arc<Route>);
 
 struct Route {
-    edge: Edge,
+    context: RequestContext,
     /// The name of the route in the metrics. `None`: the handler counts its requests itself.
     name: Option<String>,
     series: RouteSeries,
@@ -87,30 +87,40 @@ struct Route {
 
 impl RouteLayer {
     /// A layer for routes that are not measured.
-    pub(crate) fn any(edge: &Edge) -> Self {
-        Self::new(edge, None, |_| false, false, REST)
+    pub(crate) fn any(context: &RequestContext) -> Self {
+        Self::new(context, None, |_| false, false, REST)
     }
 
     /// A layer that counts and times requests under this name.
-    pub(crate) fn of(edge: &Edge, name: &str, needs_permit: NeedsPermit, is_data: bool) -> Self {
-        Self::new(edge, Some(name.to_owned()), needs_permit, is_data, REST)
+    pub(crate) fn of(
+        context: &RequestContext,
+        name: &str,
+        needs_permit: NeedsPermit,
+        is_data: bool,
+    ) -> Self {
+        Self::new(context, Some(name.to_owned()), needs_permit, is_data, REST)
     }
 
     /// The same for a route of another protocol.
-    pub(crate) fn speaking(edge: &Edge, name: &str, dialect: Dialect, is_data: bool) -> Self {
+    pub(crate) fn speaking(
+        context: &RequestContext,
+        name: &str,
+        dialect: Dialect,
+        is_data: bool,
+    ) -> Self {
         let needs_permit: NeedsPermit = if is_data { |_| true } else { |_| false };
-        Self::new(edge, Some(name.to_owned()), needs_permit, is_data, dialect)
+        Self::new(context, Some(name.to_owned()), needs_permit, is_data, dialect)
     }
 
     fn new(
-        edge: &Edge,
+        context: &RequestContext,
         name: Option<String>,
         needs_permit: NeedsPermit,
         is_data: bool,
         dialect: Dialect,
     ) -> Self {
-        let (edge, series) = (edge.clone(), RouteSeries::default());
-        Self(Arc::new(Route { edge, name, series, needs_permit, is_data, dialect }))
+        let (context, series) = (context.clone(), RouteSeries::default());
+        Self(Arc::new(Route { context, name, series, needs_permit, is_data, dialect }))
     }
 }
 
@@ -139,8 +149,8 @@ where
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, mut request: Request) -> Self::Future {
@@ -174,7 +184,7 @@ impl Exchange {
     fn begin(route: &Arc<Route>, request: &mut Request) -> Self {
         (route.dialect.prepare)(request);
         let id = request_id(request.headers());
-        let log = RequestLog::begin(request, &id, &route.edge.audit);
+        let log = RequestLog::begin(request, &id, &route.context.audit);
         Self {
             route: Arc::clone(route),
             id,
@@ -188,7 +198,7 @@ impl Exchange {
 
     /// Prepares the request for its handler, or rejects it.
     fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
-        let access = &self.route.edge.access;
+        let access = &self.route.context.access;
         let caller = self.route.authenticate(request, &self.log);
         // A caller without any permission does not learn the revision either.
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
@@ -224,23 +234,24 @@ impl Exchange {
 
     /// `None` if there is no audit log.
     fn audit_record(&self, request: &Request, caller: &Caller) -> Option<Box<Trail>> {
-        let edge = &self.route.edge;
-        if !edge.audit.is_on() {
+        let context = &self.route.context;
+        if !context.audit.is_on() {
             return None;
         }
-        let is_peer = || auth::check(&edge.access.now(), caller, &[Need::all(Verb::Peer)]).is_ok();
+        let is_peer =
+            || auth::check(&context.access.now(), caller, &[Need::all(Verb::Peer)]).is_ok();
         let request = AuditedRequest {
             line: self.log.line(caller.name(), Arrival::address(request.extensions())),
             path: request.uri().path().to_owned(),
             is_read_only: matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
             is_relayed: request.headers().contains_key(RELAYED) && is_peer(),
         };
-        Some(Box::new(Trail::new(edge, request)))
+        Some(Box::new(Trail::new(context, request)))
     }
 
     fn end(self, mut response: Response) -> Response {
         let Self { route, id, log, learns_revision, origin, is_measured, has_credentials } = self;
-        let (edge, origin, status) = (&route.edge, origin.as_deref(), response.status());
+        let (context, origin, status) = (&route.context, origin.as_deref(), response.status());
         if is_measured {
             route.measure(&log, &response);
         }
@@ -256,7 +267,7 @@ impl Exchange {
         }
         if let Some(error) = error {
             let mut problem = error.problem(log.trace().request_id());
-            name_unreachable(&error, &mut problem, &edge.handle.status().silent);
+            name_unreachable(&error, &mut problem, &context.handle.status().silent);
             if status == StatusCode::UNAUTHORIZED && !has_credentials {
                 response.extensions_mut().insert(NoCredentials);
             }
@@ -292,7 +303,7 @@ impl Route {
     /// Validates and authenticates the request.
     fn authenticate(&self, request: &Request, log: &RequestLog) -> Result<Caller, ApiError> {
         if let Some(cut) = request.extensions().get().and_then(|it: &Arrival| it.cut) {
-            let limits = &self.edge.config.limits;
+            let limits = &self.context.config.limits;
             return Err(match cut {
                 CutHead::Bytes(actual) => {
                     limit_reached("limits.header_bytes");
@@ -304,13 +315,13 @@ impl Route {
                 }
             });
         }
-        let (head, limit) = (head_bytes(request), self.edge.config.limits.header_bytes);
+        let (head, limit) = (head_bytes(request), self.context.config.limits.header_bytes);
         if head > limit {
             limit_reached("limits.header_bytes");
             return Err(ApiError::HeadTooLarge { limit, actual: head });
         }
-        let valid = authenticate::validate(request, &self.edge.access.now(), |host| {
-            authenticate::is_own_host(&self.edge, host)
+        let valid = authenticate::validate(request, &self.context.access.now(), |host| {
+            authenticate::is_own_host(&self.context, host)
         });
         if let Err(refused @ (ApiError::Misdirected(_) | ApiError::FromPage(_))) = valid {
             let why = if matches!(refused, ApiError::FromPage(_)) { "a page" } else { "the host" };
@@ -318,7 +329,7 @@ impl Route {
             return Err(refused);
         }
         valid?;
-        authenticate::caller(&self.edge, request, log)
+        authenticate::caller(&self.context, request, log)
     }
 
     /// `None`: the route has no name.
@@ -335,7 +346,7 @@ impl Route {
         series.record(status, took.as_secs_f64());
         if self.is_data {
             let is_read = self.dialect.only_reads || log.method().is_safe();
-            self.edge.load.record(now, is_read, status, took);
+            self.context.load.record(now, is_read, status, took);
         }
     }
 
@@ -344,7 +355,7 @@ impl Route {
         if !(self.needs_permit)(request.method()) {
             return Ok(());
         }
-        let permit = admission::request_permit(&self.edge)?;
+        let permit = admission::request_permit(&self.context)?;
         if let Some(arrival) = request.extensions().get::<Arrival>() {
             arrival.permit.hold(permit);
         }
@@ -353,7 +364,7 @@ impl Route {
 
     /// Names the node, its term and the revision: the one that was `viewed`, or else the newest.
     fn add_node_headers(&self, viewed: Option<u64>, headers: &mut HeaderMap) {
-        let handle = &self.edge.handle;
+        let handle = &self.context.handle;
         let revision = viewed.unwrap_or_else(|| handle.known_revision());
         headers.entry(NODE).or_insert_with(|| handle.id().into());
         headers.entry(TERM).or_insert_with(|| handle.term().into());

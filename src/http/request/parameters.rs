@@ -13,7 +13,7 @@ use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
 use super::extract::{name_parameter, percent_decode};
 use crate::node::Consistency;
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 use api::parse_duration;
 
 /// The largest number in a query: that of OpenAPI's `int64`.
@@ -266,11 +266,11 @@ parameters! {
 }
 
 impl Reading {
-    pub(crate) fn options(&self, edge: &Edge) -> Result<ReadOptions, ApiError> {
+    pub(crate) fn options(&self, context: &RequestContext) -> Result<ReadOptions, ApiError> {
         Ok(ReadOptions {
             consistency: self.consistency.unwrap_or_default(),
             min_revision: self.min_revision,
-            timeout: edge.timeout(self.timeout)?,
+            timeout: context.timeout(self.timeout)?,
         })
     }
 }

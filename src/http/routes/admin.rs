@@ -6,7 +6,7 @@ use utoipa_axum::routes;
 
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
-use crate::service::{ApiError, Edge, Operation, maintenance};
+use crate::service::{ApiError, Operation, RequestContext, maintenance};
 use api::answers::{Compaction, Finding, ScrubBody};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -28,8 +28,11 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 507, description = "`no-space`: the disk has no space for a second file"),
     ),
 )]
-pub(crate) async fn compact(edge: Edge, request: Request) -> Result<Json<Compaction>, ApiError> {
-    let operation = Operation::authorize(&edge)?;
+pub(crate) async fn compact(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<Compaction>, ApiError> {
+    let operation = Operation::authorize(&context)?;
     query::<()>(request.uri())?;
     let start = std::time::Instant::now();
     let done = maintenance::defragment(&operation).await?;
@@ -56,8 +59,11 @@ pub(crate) async fn compact(edge: Edge, request: Request) -> Result<Json<Compact
         (status = 503, description = "`draining`: the node is shutting down"),
     ),
 )]
-pub(crate) async fn scrub(edge: Edge, request: Request) -> Result<Json<ScrubBody>, ApiError> {
-    let operation = Operation::authorize(&edge)?;
+pub(crate) async fn scrub(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<ScrubBody>, ApiError> {
+    let operation = Operation::authorize(&context)?;
     query::<()>(request.uri())?;
     let start = std::time::Instant::now();
     let done = maintenance::scrub(&operation).await?;

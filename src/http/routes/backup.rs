@@ -17,7 +17,7 @@ use crate::http::request::parameters::{parameters, query};
 use crate::node::Consistency;
 use crate::node::backup::Description;
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, Edge, backups};
+use crate::service::{ApiError, RequestContext, backups};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::other(routes!(backup))]
@@ -56,11 +56,15 @@ parameters! {
         (status = 503, description = "`no-leader`, `rebuilding`; `draining`: the node is shutting down, or its disk is too slow"),
     ),
 )]
-pub(crate) async fn backup(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn backup(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let BackupParameters { consistency, timeout } = query(request.uri())?;
-    backups::authorize(&edge)?;
-    let options = ReadOptions::new(consistency.unwrap_or_default(), edge.timeout(timeout)?);
-    let (Description { revision, digest, .. }, _, pieces) = backups::begin(&edge, options).await?;
+    backups::authorize(&context)?;
+    let options = ReadOptions::new(consistency.unwrap_or_default(), context.timeout(timeout)?);
+    let (Description { revision, digest, .. }, _, pieces) =
+        backups::begin(&context, options).await?;
     let headers = [
         (HeaderName::from_static("mmapd-revision"), revision.to_string()),
         (HeaderName::from_static("mmapd-digest"), format!("{digest:032x}")),
@@ -76,10 +80,7 @@ pub(super) struct Pieces(pub(super) mpsc::Receiver<backups::Piece>);
 impl futures_util::Stream for Pieces {
     type Item = backups::Piece;
 
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<backups::Piece>> {
-        self.0.poll_recv(context)
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<backups::Piece>> {
+        self.0.poll_recv(cx)
     }
 }

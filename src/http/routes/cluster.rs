@@ -9,7 +9,7 @@ use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::node::RELAYED;
-use crate::service::{ApiError, Edge, cluster};
+use crate::service::{ApiError, RequestContext, cluster};
 use api::answers::{ClusterBody, ClusterStatus, Leader, StatusBody};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -29,10 +29,13 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 200, body = StatusBody, description = "this node"),
     ),
 )]
-pub(crate) async fn status(edge: Edge, request: Request) -> Result<Json<StatusBody>, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
+pub(crate) async fn status(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<StatusBody>, ApiError> {
+    context.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    Ok(Json(cluster::own_status(&edge)))
+    Ok(Json(cluster::own_status(&context)))
 }
 
 /// Status of all members
@@ -45,13 +48,13 @@ pub(crate) async fn status(edge: Edge, request: Request) -> Result<Json<StatusBo
     ),
 )]
 pub(crate) async fn statuses(
-    edge: Edge,
+    context: RequestContext,
     request: Request,
 ) -> Result<Json<ClusterStatus>, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let (mut members, missing) = cluster::statuses_of_others(&edge).await;
-    members.push(cluster::own_status(&edge));
+    let (mut members, missing) = cluster::statuses_of_others(&context).await;
+    members.push(cluster::own_status(&context));
     members.sort_by_key(|member| member.id);
     Ok(Json(ClusterStatus { members, missing }))
 }
@@ -63,11 +66,18 @@ pub(crate) async fn statuses(
         (status = 200, body = ClusterBody, description = "the cluster as this node knows it"),
     ),
 )]
-pub(crate) async fn cluster(edge: Edge, request: Request) -> Result<Json<ClusterBody>, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
+pub(crate) async fn cluster(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<ClusterBody>, ApiError> {
+    context.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let is_relayed = request.headers().contains_key(RELAYED);
-    Ok(Json(if is_relayed { cluster::local(&edge) } else { cluster::from_leader(&edge).await }))
+    Ok(Json(if is_relayed {
+        cluster::local(&context)
+    } else {
+        cluster::from_leader(&context).await
+    }))
 }
 
 /// Get the leader
@@ -78,10 +88,13 @@ pub(crate) async fn cluster(edge: Edge, request: Request) -> Result<Json<Cluster
         (status = 503, description = "`no-leader`"),
     ),
 )]
-pub(crate) async fn leader(edge: Edge, request: Request) -> Result<Json<Leader>, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
+pub(crate) async fn leader(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<Leader>, ApiError> {
+    context.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let status = edge.handle.status();
+    let status = context.handle.status();
     let member = status.members.iter().find(|member| Some(member.id) == status.leader);
     let member = member.ok_or(ApiError::NoLeader("this node knows no leader"))?;
     Ok(Json(Leader { id: member.id, url: member.url.clone(), term: status.term }))

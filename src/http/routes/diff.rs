@@ -13,7 +13,7 @@ use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, parameters, query};
 use crate::service::admission::ByteShare;
 use crate::service::reads::check_readable;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 use api::answers::{DiffPage, Difference};
 use state::{KeyRange, Record, View};
 
@@ -56,14 +56,14 @@ parameters! {
         (status = 422, description = "`unprocessable`, also if a revision is newer than the store"),
     ),
 )]
-pub(crate) async fn diff(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (wanted, reading) = query::<(DiffParameters, Reading)>(uri)?;
-    let limit = page_limit(&edge, wanted.limit)?;
+    let limit = page_limit(&context, wanted.limit)?;
     let range = KeyRange::prefix(wanted.prefix.as_deref().unwrap_or_default());
     let rest = range.after(wanted.after.as_deref().unwrap_or_default());
-    edge.allow(&[Need::new(Verb::Read, range)])?;
-    read_page(&edge, uri, &reading, move |view, share| page(view, &rest, &wanted, limit, share))
+    context.allow(&[Need::new(Verb::Read, range)])?;
+    read_page(&context, uri, &reading, move |view, share| page(view, &rest, &wanted, limit, share))
         .await
 }
 

@@ -10,7 +10,7 @@ use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{extract, json_body};
 use crate::node::founding::Founder;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 use api::requests::LeftOut;
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -33,13 +33,16 @@ pub(crate) const WITHOUT_MAX: u64 = 4 << 10;
         (status = 409, description = "`conflict`: the node belongs to a cluster already, or the other founders are no majority"),
     ),
 )]
-pub(crate) async fn found(edge: Edge, request: Request) -> Result<Json<LeftOut>, ApiError> {
-    edge.allow(&[Need::all(Verb::Operate)])?;
+pub(crate) async fn found(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<LeftOut>, ApiError> {
+    context.allow(&[Need::all(Verb::Operate)])?;
     query::<()>(request.uri())?;
     let (head, body) = request.into_parts();
-    let body = extract::body(&head.headers, body, WITHOUT_MAX, &edge.config.http).await?;
+    let body = extract::body(&head.headers, body, WITHOUT_MAX, &context.config.http).await?;
     read(&body)?;
-    let id = edge.handle.cluster_id();
+    let id = context.handle.cluster_id();
     Err(ApiError::Conflict(format!("this node belongs to cluster {id} already")))
 }
 
@@ -58,10 +61,13 @@ pub(crate) fn read(body: &[u8]) -> Result<LeftOut, ApiError> {
         (status = 404, description = "`not-found`: this node did not found its cluster with others"),
     ),
 )]
-pub(crate) async fn founder(edge: Edge, request: Request) -> Result<Json<Founder>, ApiError> {
-    edge.allow(&[Need::all(Verb::Peer)])?;
+pub(crate) async fn founder(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<Founder>, ApiError> {
+    context.allow(&[Need::all(Verb::Peer)])?;
     query::<()>(request.uri())?;
-    let founder = edge.handle.founder();
+    let founder = context.handle.founder();
     let none = || ApiError::NotFound("this node did not found its cluster with others".into());
     founder.map(Json).ok_or_else(none)
 }

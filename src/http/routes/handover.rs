@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::operator::read_operation;
 use crate::http::request::json_body;
-use crate::service::{ApiError, Edge, members};
+use crate::service::{ApiError, RequestContext, members};
 use api::answers::Leader;
 use api::requests::HandoverRequest;
 
@@ -29,8 +29,11 @@ use api::requests::HandoverRequest;
         (status = 503, description = "`no-leader`; `not-transferred`: the member did not become leader in time; `draining`"),
     ),
 )]
-pub(crate) async fn hand_over(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    let (operation, body) = read_operation(&edge, request).await?;
+pub(crate) async fn hand_over(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (operation, body) = read_operation(&context, request).await?;
     let HandoverRequest { to } =
         if body.is_empty() { HandoverRequest::default() } else { json_body::json(&body)? };
     Ok(Json(members::transfer_leadership(&operation, to).await?).into_response())

@@ -20,7 +20,7 @@ use crate::http::routes::keys::KeyInPath;
 use crate::http::routes::write::WriteHeaders;
 use crate::node::Consistency;
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, Edge, maintenance, reads};
+use crate::service::{ApiError, RequestContext, maintenance, reads};
 use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionPage};
 use api::encoding::{encode, encode_key, id_text};
 use state::{Change, KeyRange, Kind, RevisionSummary, View};
@@ -79,11 +79,11 @@ parameters! {
 
 impl HistoryParameters {
     /// The size of the page, and `before`.
-    fn checked(self, edge: &Edge) -> Result<(usize, Option<u64>), ApiError> {
+    fn checked(self, context: &RequestContext) -> Result<(usize, Option<u64>), ApiError> {
         if self.limit == Some(0) || self.before == Some(0) {
             return Err(ApiError::BadRequest("limit and before are at least 1".into()));
         }
-        Ok((page_limit(edge, self.limit.or(Some(LIMIT)))?, self.before))
+        Ok((page_limit(context, self.limit.or(Some(LIMIT)))?, self.before))
     }
 }
 
@@ -106,14 +106,17 @@ impl HistoryParameters {
         (status = 422, description = "`unprocessable`"),
     ),
 )]
-pub(crate) async fn history(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn history(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let uri = request.uri();
     let key = extract::key(uri, PREFIX)?;
     let (paging, reading) = query::<(HistoryParameters, Reading)>(uri)?;
-    let (limit, before) = paging.checked(&edge)?;
-    edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
-    let value_max = edge.config.limits.value;
-    read_page(&edge, uri, &reading, move |view, share| {
+    let (limit, before) = paging.checked(&context)?;
+    context.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
+    let value_max = context.config.limits.value;
+    read_page(&context, uri, &reading, move |view, share| {
         // The first value may be larger than a page.
         share.reserve(value_max.max(PAGE_BYTES as u64))?;
         page(view, &key, before, limit)
@@ -169,14 +172,17 @@ parameters! {
         (status = 422, description = "`unprocessable`"),
     ),
 )]
-pub(crate) async fn revisions(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn revisions(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let uri = request.uri();
     let ((RevisionsParameters { prefix, after }, paging), reading) =
         query::<((_, HistoryParameters), Reading)>(uri)?;
-    let (limit, before) = paging.checked(&edge)?;
+    let (limit, before) = paging.checked(&context)?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
-    edge.allow(&[Need::new(Verb::Read, range.clone())])?;
-    read_page(&edge, uri, &reading, move |view, share| {
+    context.allow(&[Need::new(Verb::Read, range.clone())])?;
+    read_page(&context, uri, &reading, move |view, share| {
         after.map_or(Ok(()), |after| view.kept(after))?;
         let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
         let found = view.revisions(&range, between, after.is_none(), limit + 1)?;
@@ -212,18 +218,21 @@ parameters! {
         (status = 422, description = "`unprocessable`: the revision is still to come"),
     ),
 )]
-pub(crate) async fn forget(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn forget(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (ForgetParameters { before }, Forwarding { timeout, redirect }) = query(&head.uri)?;
     let missing = || ApiError::BadRequest("before which revision? give before=REVISION".into());
     let revision = before.ok_or_else(missing)?;
-    edge.precheck(&[Need::all(Verb::Operate)])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck(&[Need::all(Verb::Operate)])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let timeout = edge.timeout(timeout)?;
-    let view = reads::view(&edge, ReadOptions::new(Consistency::Linearizable, timeout)).await?;
+    let timeout = context.timeout(timeout)?;
+    let view = reads::view(&context, ReadOptions::new(Consistency::Linearizable, timeout)).await?;
     let (newest, oldest_revision) = (view.revision(), view.oldest_revision()?.max(revision));
     drop(view);
     if revision > newest {
@@ -232,7 +241,7 @@ pub(crate) async fn forget(edge: Edge, request: Request) -> Result<Response, Api
         )));
     }
     let options = write_options(&head.headers, timeout)?;
-    maintenance::compact_history(&edge, options, revision).await?;
+    maintenance::compact_history(&context, options, revision).await?;
     Ok(Json(HistoryKept { oldest_revision }).into_response())
 }
 

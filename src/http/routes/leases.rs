@@ -20,7 +20,7 @@ use crate::http::request::{NUMBER_MAX, extract, json_body};
 use crate::http::routes::write::{FenceHeader, WriteHeaders, lease_ttl_ms};
 use crate::service::keys::Deletion;
 use crate::service::reads::long_read;
-use crate::service::{ApiError, Committed, Edge, leases, reads};
+use crate::service::{ApiError, Committed, RequestContext, leases, reads};
 use api::answers::{
     AttachedKey, KeptAlive, LeaseEnded, LeaseInfo, LeaseMade, LeasePage, MaybeAlive,
 };
@@ -76,16 +76,16 @@ fn shown(ms: u64) -> String {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn make(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn make(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let Forwarding { timeout, redirect } = query(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
-    edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    let timeout = context.timeout(timeout)?;
+    context.precheck(&[Need::all(Verb::Lease)])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
+    let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
     let LeaseRequest { ttl, id } = json_body::json(&body)?;
     if id.is_some_and(|id| !(1..=EXACT_MAX).contains(&id)) {
         return Err(ApiError::BadRequest(format!(
@@ -94,7 +94,7 @@ pub(crate) async fn make(edge: Edge, request: Request) -> Result<Response, ApiEr
     }
     let ttl_ms = lease_ttl_ms(&ttl)?;
     let options = write_options(&head.headers, timeout)?;
-    let granted = leases::grant(&edge, options, id.unwrap_or(0), ttl_ms).await?.result;
+    let granted = leases::grant(&context, options, id.unwrap_or(0), ttl_ms).await?.result;
     let location = [(header::LOCATION, format!("/v1/leases/{}", granted.id))];
     Ok((StatusCode::CREATED, location, Json(lease_made(granted))).into_response())
 }
@@ -121,17 +121,17 @@ parameters! {
         (status = 200, body = LeasePage, description = "a page"),
     ),
 )]
-pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (LeasesParameters { limit, after }, reading) = query::<(_, Reading)>(uri)?;
-    let (limit, after) = (page_limit(&edge, limit)?, after.unwrap_or(0));
-    edge.allow(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
+    let (limit, after) = (page_limit(&context, limit)?, after.unwrap_or(0));
+    context.allow(&[Need::all(Verb::Lease)])?;
+    if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
-    let until = Instant::now() + edge.timeout(reading.timeout)?;
-    let view = reads::view(&edge, reading.options(&edge)?).await?;
-    let owner = edge.owner();
+    let until = Instant::now() + context.timeout(reading.timeout)?;
+    let view = reads::view(&context, reading.options(&context)?).await?;
+    let owner = context.owner();
     // The number of keys of each lease is found by counting them.
     let read_leases = move || {
         let mut found = view.leases(after, limit + 1, owner.as_ref())?;
@@ -147,7 +147,7 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
             next_text: next.and_then(id_text),
         })
     };
-    Ok(Json(long_read(&edge, until, read_leases).await?).into_response())
+    Ok(Json(long_read(&context, until, read_leases).await?).into_response())
 }
 
 parameters! {
@@ -171,20 +171,20 @@ parameters! {
     ),
 )]
 pub(crate) async fn look(
-    edge: Edge,
+    context: RequestContext,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (LeaseParameters { keys }, reading) = query::<(_, Reading)>(uri)?;
     let (id, with_keys) = (path_id(&id)?, keys == Some(true));
-    edge.allow(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
+    context.allow(&[Need::all(Verb::Lease)])?;
+    if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
-    let until = Instant::now() + edge.timeout(reading.timeout)?;
-    let view = reads::view(&edge, reading.options(&edge)?).await?;
-    let caller = edge.clone();
+    let until = Instant::now() + context.timeout(reading.timeout)?;
+    let view = reads::view(&context, reading.options(&context)?).await?;
+    let caller = context.clone();
     let read_leases = move || {
         let lease = leases::find(&caller, &view, id)?.ok_or(ApiError::NoLease(id))?;
         let mut info = lease_info(&view, &lease);
@@ -200,7 +200,7 @@ pub(crate) async fn look(
         }
         Ok(info)
     };
-    Ok(Json(long_read(&edge, until, read_leases).await?).into_response())
+    Ok(Json(long_read(&context, until, read_leases).await?).into_response())
 }
 
 /// Keep a lease alive
@@ -220,20 +220,20 @@ pub(crate) async fn look(
     ),
 )]
 pub(crate) async fn keep_one(
-    edge: Edge,
+    context: RequestContext,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (head, _) = request.into_parts();
     let Forwarding { timeout, redirect } = query(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
+    let timeout = context.timeout(timeout)?;
     let id = path_id(&id)?;
-    edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck(&[Need::all(Verb::Lease)])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let options = write_options(&head.headers, timeout)?;
-    let ttls_ms = leases::renew(&edge, options, vec![id]).await?.result;
+    let ttls_ms = leases::renew(&context, options, vec![id]).await?.result;
     let ttl_ms = ttls_ms.first().copied().flatten().ok_or(ApiError::NoLease(id))?;
     Ok(Json(lease_made(Granted { id, ttl_ms })).into_response())
 }
@@ -255,15 +255,18 @@ pub(crate) async fn keep_one(
         (status = 422, description = "`unprocessable`: more than 1000 ids, or the `Idempotency-Key` was used for another request"),
     ),
 )]
-pub(crate) async fn keep_many(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn keep_many(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     let Forwarding { timeout, redirect } = query(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
-    edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    let timeout = context.timeout(timeout)?;
+    context.precheck(&[Need::all(Verb::Lease)])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
+    let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
     let KeepAliveRequest { ids } = json_body::json(&body)?;
     let actual = ids.len() as u64;
     if actual > KEEPALIVE_MAX {
@@ -274,7 +277,7 @@ pub(crate) async fn keep_many(edge: Edge, request: Request) -> Result<Response, 
         return Err(ApiError::BadRequest(format!("ids of leases go up to {NUMBER_MAX}, not {id}")));
     }
     let options = write_options(&head.headers, timeout)?;
-    let Committed { result, share, .. } = leases::renew(&edge, options, ids.clone()).await?;
+    let Committed { result, share, .. } = leases::renew(&context, options, ids.clone()).await?;
     let leases = ids.into_iter().zip(result);
     let leases = leases
         .map(|(id, ttl)| MaybeAlive { id, id_text: id_text(id), ttl: ttl.map(shown) })
@@ -300,21 +303,21 @@ pub(crate) async fn keep_many(edge: Edge, request: Request) -> Result<Response, 
     ),
 )]
 pub(crate) async fn end(
-    edge: Edge,
+    context: RequestContext,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let Forwarding { timeout, redirect } = query(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
+    let timeout = context.timeout(timeout)?;
     let id = path_id(&id)?;
-    edge.precheck(&[Need::all(Verb::Lease)])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck(&[Need::all(Verb::Lease)])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let options = write_options(&head.headers, timeout)?;
-    let Deletion { deleted, revision, .. } = leases::revoke(&edge, options, id).await?.result;
+    let Deletion { deleted, revision, .. } = leases::revoke(&context, options, id).await?.result;
     Ok(Json(LeaseEnded { deleted, revision }).into_response())
 }
 

@@ -17,7 +17,7 @@ use crate::http::request::extract;
 use crate::http::request::parameters::query;
 use crate::node::{Consistency, RoleName};
 use crate::service::keys::Put;
-use crate::service::{ApiError, Committed, Edge, admission, keys};
+use crate::service::{ApiError, Committed, RequestContext, admission, keys};
 use state::{Conditions, Content, KeyRange, Lifetime};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -65,7 +65,7 @@ fn text(bytes: Bytes) -> Response {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn set(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let key = extract::key(&head.uri, "/set/")?;
@@ -75,11 +75,11 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Response, ApiErr
     if kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("multipart/")) {
         return Err(ApiError::UnsupportedType { wanted: FORM, header: "accept-post" });
     }
-    edge.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
-    let limits = &edge.config.limits;
+    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    let limits = &context.config.limits;
     // Percent-encoding takes up to three bytes for each byte of the value.
     let limit = limits.value * 3 + FORM_EXTRA;
-    let (form, share) = read_body(&edge, &head.headers, body, limit).await?;
+    let (form, share) = read_body(&context, &head.headers, body, limit).await?;
     let value = Bytes::from(extract::form_field(&form, "value")?);
     extract::check_size(value.len(), limits.value)?;
     let content = Content {
@@ -89,7 +89,7 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Response, ApiErr
     };
     let put = Put { key, content, conditions: Conditions::default(), prev: false };
     let options = write_options(&head.headers, limits.request_timeout)?.with_share(share);
-    let Committed { share, .. } = keys::put(&edge, options, put).await?;
+    let Committed { share, .. } = keys::put(&context, options, put).await?;
     Ok(counted_response(share, text(value)))
 }
 
@@ -103,14 +103,14 @@ pub(crate) async fn set(edge: Edge, request: Request) -> Result<Response, ApiErr
         (status = 503, description = "`no-leader`, `draining`"),
     ),
 )]
-pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let key = extract::key(request.uri(), "/get/")?;
     query::<()>(request.uri())?;
-    edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
-    let timeout = edge.config.limits.request_timeout;
-    let view = edge.handle.view(Consistency::Linearizable, timeout).await?;
+    context.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
+    let timeout = context.config.limits.request_timeout;
+    let view = context.handle.view(Consistency::Linearizable, timeout).await?;
     let record = view.get(&key)?.ok_or(ApiError::NoKey)?;
-    let mut share = admission::share(&edge);
+    let mut share = admission::share(&context);
     share.reserve(record.value.len() as u64)?;
     Ok(counted_response(share, text(Bytes::copy_from_slice(record.value))))
 }
@@ -120,9 +120,9 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
     get, path = "/status", operation_id = "legacyStatus", tag = "legacy",
     responses((status = 200, body = Object, content_type = "application/json", description = "the fields `id`, `state`, `term`, `voted for`, `commit index`, `last applied`, `next index` and `match index`")),
 )]
-pub(crate) async fn status(edge: Edge) -> Result<Json<Value>, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
-    let status = edge.handle.status();
+pub(crate) async fn status(context: RequestContext) -> Result<Json<Value>, ApiError> {
+    context.allow(&[Need::all(Verb::Observe)])?;
+    let status = context.handle.status();
     let by_id = |number: fn(&crate::node::MemberStatus) -> Option<u64>| {
         let known = status.members.iter().filter(|member| !member.is_self);
         let known =
@@ -136,7 +136,7 @@ pub(crate) async fn status(edge: Edge) -> Result<Json<Value>, ApiError> {
         RoleName::Learner => "learner",
     };
     Ok(Json(json!({
-        "id": edge.handle.id(),
+        "id": context.handle.id(),
         "state": state,
         "term": status.term,
         "voted for": status.voted_for,

@@ -11,7 +11,7 @@ use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
 use crate::metrics::load::{Buckets, KEPT_SECONDS, Sample};
 use crate::node::RELAYED;
-use crate::service::{ApiError, Edge, cluster};
+use crate::service::{ApiError, RequestContext, cluster};
 use api::answers::{Latency, LoadBody, LoadSample};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -45,25 +45,28 @@ parameters! {
         (status = 404, description = "`not-found`: there is no such member"),
     ),
 )]
-pub(crate) async fn load(edge: Edge, request: Request) -> Result<Json<LoadBody>, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
+pub(crate) async fn load(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<LoadBody>, ApiError> {
+    context.allow(&[Need::all(Verb::Observe)])?;
     let LoadParameters { last, node, buckets } = query(request.uri())?;
     let last = last.map_or(KEPT_SECONDS, |last| last.as_secs());
     if !(1..=KEPT_SECONDS).contains(&last) {
         return Err(ApiError::BadRequest("query parameter \"last\" lies between 1s and 1h".into()));
     }
-    let (own, step) = (edge.handle.id(), last.div_ceil(SAMPLES_MAX));
+    let (own, step) = (context.handle.id(), last.div_ceil(SAMPLES_MAX));
     let node = if request.headers().contains_key(RELAYED) { Some(own) } else { node };
     let is_wanted = |id| node.is_none_or(|node| node == id);
     // Newest first. Samples of different nodes are aligned by age, so clock skew does not matter.
     let (mut sums, mut nodes) = (Vec::new(), Vec::new());
     if is_wanted(own) {
-        sums.extend(edge.load.samples(Instant::now(), step, last / step).into_iter().rev());
+        sums.extend(context.load.samples(Instant::now(), step, last / step).into_iter().rev());
         nodes.push(own);
     }
     let path = format!("/v1/cluster/load?last={last}s&buckets=true");
     let (others, missing) =
-        cluster::ask_others(&edge, &path, is_wanted, |it: &LoadBody, id| it.nodes == [id]).await;
+        cluster::ask_others(&context, &path, is_wanted, |it: &LoadBody, id| it.nodes == [id]).await;
     for other in others {
         sums.resize(sums.len().max(other.samples.len()), Sample::default());
         for (sum, one) in sums.iter_mut().zip(other.samples.into_iter().rev()) {

@@ -24,7 +24,7 @@ use crate::http::request::{extract, json_body};
 use crate::http::routes::pages::percent_encode;
 use crate::http::routes::write::{WriteHeaders, lease_ttl_ms};
 use crate::service::locks::LockOptions;
-use crate::service::{ApiError, Edge, admission, locks, reads};
+use crate::service::{ApiError, RequestContext, admission, locks, reads};
 use api::answers::{LockHeld, LockInfo, LockPage, LockReleased, Waiter};
 use api::encoding::{encode_key, id_text};
 use api::requests::LockRequest;
@@ -158,24 +158,24 @@ parameters! {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn take(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let (mut head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let name = lock_name(&head.uri)?;
     let TakeParameters { timeout, redirect } = query(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
-    edge.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    let timeout = context.timeout(timeout)?;
+    context.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     // A waiting request holds no in-flight permit. Otherwise, with many waiting clients, the holder
     // could not release the lock.
-    let permit = admission::request_permit(&edge)?;
-    let _shutdown = admission::shutdown_permit(&edge)?;
-    let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
-    let options = lock_options(json_body::json(&body)?, edge.config.limits.max_timeout)?;
+    let permit = admission::request_permit(&context)?;
+    let _shutdown = admission::shutdown_permit(&context)?;
+    let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
+    let options = lock_options(json_body::json(&body)?, context.config.limits.max_timeout)?;
     let write = write_options(&head.headers, timeout)?;
-    let attempt = locks::request(&edge, write, &name, &options).await?.result;
+    let attempt = locks::request(&context, write, &name, &options).await?.result;
     drop(permit);
     let disconnect = head.extensions.remove::<Arrival>().map(|arrival| arrival.disconnect);
     let disconnected = async {
@@ -185,7 +185,7 @@ pub(crate) async fn take(edge: Edge, request: Request) -> Result<Response, ApiEr
         }
     };
     let waiting = Instant::now();
-    let claim = locks::claim(&edge, &name, options, attempt, disconnected).await;
+    let claim = locks::claim(&context, &name, options, attempt, disconnected).await;
     let mut response = claim.map(|claim| Json(lock_held(&name, claim))).into_response();
     response.extensions_mut().insert(Waited(waiting.elapsed()));
     Ok(response)
@@ -206,15 +206,15 @@ pub(crate) async fn take(edge: Edge, request: Request) -> Result<Response, ApiEr
         (status = 503, description = "`no-leader`, `draining`, `rebuilding`"),
     ),
 )]
-pub(crate) async fn look(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let name = lock_name(uri)?;
     let reading: Reading = query(uri)?;
-    edge.allow(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
-    if let Some(redirect) = leader_redirect(&edge, reading.redirect, uri)? {
+    context.allow(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
+    if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
-    let view = reads::view(&edge, reading.options(&edge)?).await?;
+    let view = reads::view(&context, reading.options(&context)?).await?;
     let Some(lock) = view.lock(&name, WAITERS_MAX)? else {
         return Err(ApiError::NotFound("nobody holds this lock".into()));
     };
@@ -252,14 +252,14 @@ parameters! {
         (status = 200, body = LockPage, description = "a page"),
     ),
 )]
-pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (LocksParameters { limit, after, prefix, waiting }, reading) = query::<(_, Reading)>(uri)?;
-    let limit = page_limit(&edge, limit)?;
+    let limit = page_limit(&context, limit)?;
     let names = KeyRange::prefix(&prefix.unwrap_or_default());
     let rest = names.after(&after.unwrap_or_default());
-    edge.allow(&[Need::new(Verb::Lock, names)])?;
-    read_page(&edge, uri, &reading, move |view, share| {
+    context.allow(&[Need::new(Verb::Lock, names)])?;
+    read_page(&context, uri, &reading, move |view, share| {
         let mut found = view.locks(&rest, limit + 1)?;
         let more = found.len() > limit;
         found.truncate(limit);
@@ -310,24 +310,27 @@ parameters! {
         (status = 503, description = "`no-leader`, `draining`, `out-of-time`"),
     ),
 )]
-pub(crate) async fn release(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn release(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let name = lock_name(&head.uri)?;
     let (own, Forwarding { timeout, redirect }) = query::<(ReleaseParameters, _)>(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
+    let timeout = context.timeout(timeout)?;
     let ticket = match (own.token, own.ticket) {
         (Some(number), None) | (None, Some(number)) => number,
         (None, None) | (Some(_), Some(_)) => {
             return Err(ApiError::BadRequest("give token, or ticket: which one is yours?".into()));
         }
     };
-    edge.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let options = write_options(&head.headers, timeout)?;
-    let revision = locks::release(&edge, options, name, ticket).await?.result;
+    let revision = locks::release(&context, options, name, ticket).await?.result;
     Ok(Json(LockReleased { revision }).into_response())
 }
 

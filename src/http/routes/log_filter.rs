@@ -11,7 +11,7 @@ use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{extract, json_body};
 use crate::logs::{Filter, Now};
-use crate::service::{ApiError, Edge, Operation, maintenance};
+use crate::service::{ApiError, Operation, RequestContext, maintenance};
 use api::answers::LogBody;
 use api::parse_duration;
 use api::requests::LogRequest;
@@ -42,10 +42,13 @@ fn shown(now: Now) -> LogBody {
         (status = 200, body = LogBody, description = "the filter in effect"),
     ),
 )]
-pub(crate) async fn look(edge: Edge, request: Request) -> Result<Json<LogBody>, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
+pub(crate) async fn look(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<LogBody>, ApiError> {
+    context.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    Ok(Json(shown(edge.log_filter.now())))
+    Ok(Json(shown(context.log_filter.now())))
 }
 
 /// Change the log filter
@@ -60,13 +63,16 @@ pub(crate) async fn look(edge: Edge, request: Request) -> Result<Json<LogBody>, 
         (status = 400, description = "`bad-request`: the filter or its duration is invalid"),
     ),
 )]
-pub(crate) async fn set(edge: Edge, request: Request) -> Result<Json<LogBody>, ApiError> {
-    let operation = Operation::authorize(&edge)?;
+pub(crate) async fn set(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<LogBody>, ApiError> {
+    let operation = Operation::authorize(&context)?;
     query::<()>(request.uri())?;
     let (head, body) = request.into_parts();
-    let body = extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?;
+    let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
     let wanted: LogRequest = json_body::json(&body)?;
-    let configured = edge.log_filter.now().configured;
+    let configured = context.log_filter.now().configured;
     let filter = Filter::parse(&wanted.filter, &configured)
         .map_err(|error| ApiError::BadRequest(format!("filter: {error}")))?;
     let duration = wanted.duration.as_deref().map(duration).transpose()?;

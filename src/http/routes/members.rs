@@ -11,7 +11,7 @@ use crate::http::declared::Declared;
 use crate::http::request::json_body;
 use crate::http::request::parameters::Waiting;
 use crate::node::{MemberChange, NodeId};
-use crate::service::{ApiError, Edge, members};
+use crate::service::{ApiError, RequestContext, members};
 use api::answers::ClusterBody;
 use api::requests::{MemberPatch, MemberRole, MemberSet, NewMember};
 
@@ -37,13 +37,13 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-pub(crate) async fn add(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    let (operation, body) = read_operation(&edge, request).await?;
+pub(crate) async fn add(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+    let (operation, body) = read_operation(&context, request).await?;
 
     let member: NewMember = json_body::json(&body)?;
     let change = MemberChange::Add {
         id: node_id(member.id)?,
-        url: members::checked_url(&edge, &member.url)?,
+        url: members::checked_url(&context, &member.url)?,
         incarnation: member.incarnation.as_deref().map(parse_incarnation).transpose()?,
         promote: member.role == Some(MemberRole::Voter),
     };
@@ -73,16 +73,16 @@ pub(crate) async fn add(edge: Edge, request: Request) -> Result<Response, ApiErr
     ),
 )]
 pub(crate) async fn set(
-    edge: Edge,
+    context: RequestContext,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (operation, body) = read_operation(&edge, request).await?;
+    let (operation, body) = read_operation(&context, request).await?;
     let MemberPatch { role, url, force } = json_body::json(&body)?;
     let change = MemberChange::Set {
         id: path_id(&id)?,
         voter: role.map(|role| role == MemberRole::Voter),
-        url: url.as_deref().map(|url| members::checked_url(&edge, url)).transpose()?,
+        url: url.as_deref().map(|url| members::checked_url(&context, url)).transpose()?,
     };
     Ok(Json(members::change(&operation, change, force).await?).into_response())
 }
@@ -108,11 +108,11 @@ pub(crate) async fn set(
     ),
 )]
 pub(crate) async fn remove(
-    edge: Edge,
+    context: RequestContext,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (operation, _) = read_operation(&edge, request).await?;
+    let (operation, _) = read_operation(&context, request).await?;
     let change = MemberChange::Remove { id: path_id(&id)? };
     Ok(Json(members::change(&operation, change, false).await?).into_response())
 }
@@ -134,8 +134,11 @@ pub(crate) async fn remove(
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-pub(crate) async fn replace(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    let (operation, body) = read_operation(&edge, request).await?;
+pub(crate) async fn replace(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (operation, body) = read_operation(&context, request).await?;
     let MemberSet { members, force } = json_body::json(&body)?;
     let mut wanted: Vec<(NodeId, String, bool)> = Vec::new();
     for member in members {
@@ -145,7 +148,7 @@ pub(crate) async fn replace(edge: Edge, request: Request) -> Result<Response, Ap
         }
         wanted.push((
             id,
-            members::checked_url(&edge, &member.url)?,
+            members::checked_url(&context, &member.url)?,
             member.role != Some(MemberRole::Learner),
         ));
     }

@@ -6,21 +6,21 @@ use bytes::Bytes;
 use crate::http::request::extract;
 use crate::http::request::parameters::{Waiting, query};
 use crate::node::RELAYED;
-use crate::service::{ApiError, Edge, Operation};
+use crate::service::{ApiError, Operation, RequestContext};
 
 /// The largest body, enough for a hundred members.
 const BODY_MAX: u64 = 64 << 10;
 
 /// Authorizes the request, and reads its timeout and body.
 pub(super) async fn read_operation(
-    edge: &Edge,
+    context: &RequestContext,
     request: Request,
 ) -> Result<(Operation<'_>, Bytes), ApiError> {
     let (head, body) = request.into_parts();
-    let operation = Operation::authorize(edge)?.relayed(head.headers.contains_key(RELAYED));
+    let operation = Operation::authorize(context)?.relayed(head.headers.contains_key(RELAYED));
     let Waiting { timeout } = query(&head.uri)?;
     Ok((
         operation.with_timeout(timeout)?,
-        extract::body(&head.headers, body, BODY_MAX, &edge.config.http).await?,
+        extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?,
     ))
 }

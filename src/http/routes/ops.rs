@@ -13,7 +13,7 @@ use crate::http::openapi::{ALL_ROUTES, CLIENT_ROUTES};
 use crate::http::request::accept;
 use crate::http::request::parameters::{parameters, query};
 use crate::metrics;
-use crate::service::{ApiError, Edge, admission, cluster};
+use crate::service::{ApiError, RequestContext, admission, cluster};
 use api::answers::Links;
 
 /// The routes that are also served on connections beyond the limit.
@@ -45,8 +45,8 @@ parameters! {
         (status = 200, body = String, content_type = "text/plain", description = "alive"),
     ),
 )]
-pub(crate) async fn livez(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+pub(crate) async fn livez(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     let LivezParameters { verbose, exclude } = query(request.uri())?;
     let is_shown = verbose == Some(true) && !exclude.iter().any(|name| name == "process");
     Ok(if is_shown { "[+] process ok\nok\n" } else { "ok\n" }.into_response())
@@ -78,8 +78,11 @@ parameters! {
         (status = 503, description = "`no-leader`, `draining`: not ready; `detail` says why"),
     ),
 )]
-pub(crate) async fn readyz(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+pub(crate) async fn readyz(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     let ReadyzParameters { verbose, exclude, role } = query(request.uri())?;
     let wants_leader = match role.as_deref() {
         None => false,
@@ -91,11 +94,11 @@ pub(crate) async fn readyz(edge: Edge, request: Request) -> Result<Response, Api
         }
     };
     let is_local = !wants_leader && exclude.iter().any(|name| name == "linearizable_read");
-    let checks = if is_local && !edge.handle.is_draining() {
-        admission::check_cluster(&edge).and_then(|()| admission::check_available(&edge))?;
+    let checks = if is_local && !context.handle.is_draining() {
+        admission::check_cluster(&context).and_then(|()| admission::check_available(&context))?;
         "[+] not draining\n".to_owned()
     } else {
-        cluster::readiness(&edge, wants_leader)?
+        cluster::readiness(&context, wants_leader)?
     };
     Ok(if verbose == Some(true) { checks + "ok\n" } else { "ok\n".into() }.into_response())
 }
@@ -109,15 +112,18 @@ pub(crate) async fn readyz(edge: Edge, request: Request) -> Result<Response, Api
         (status = 200, body = String, content_type = "text/plain", description = "all metrics of this process", headers(("Mmapd-Node" = u64, description = "id of the node"))),
     ),
 )]
-pub(crate) async fn scrape(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Observe)])?;
+pub(crate) async fn scrape(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let alarms = cluster::alarms(&edge);
+    let alarms = cluster::alarms(&context);
     let raised: Vec<&str> = alarms.iter().map(|alarm| alarm.as_str()).collect();
     metrics::install().alarms.set(&raised);
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     // Behind a load balancer, this header tells which node the numbers belong to.
-    let node = (HeaderName::from_static("mmapd-node"), edge.handle.id().into());
+    let node = (HeaderName::from_static("mmapd-node"), context.handle.id().into());
     Ok(([(header::CONTENT_TYPE, kind), node], metrics::render()).into_response())
 }
 
@@ -131,8 +137,8 @@ pub(crate) async fn scrape(edge: Edge, request: Request) -> Result<Response, Api
         (status = 303, description = "for browsers: the dashboard", headers(("Location" = String, description = "its path"))),
     ),
 )]
-pub(crate) async fn root(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+pub(crate) async fn root(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let vary = [(header::VARY, "Accept")];
     if accept::prefers(request.headers(), "text/html", "application/json") {
@@ -156,8 +162,11 @@ pub(crate) async fn root(edge: Edge, request: Request) -> Result<Response, ApiEr
         (status = 200, body = Object, content_type = "application/json", description = "OpenAPI 3.1"),
     ),
 )]
-pub(crate) async fn client_description(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    described(&edge, &request, &CLIENT_ROUTES)
+pub(crate) async fn client_description(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    described(&context, &request, &CLIENT_ROUTES)
 }
 
 /// Get the OpenAPI document with legacy and peer routes
@@ -167,12 +176,19 @@ pub(crate) async fn client_description(edge: Edge, request: Request) -> Result<R
         (status = 200, body = Object, content_type = "application/json", description = "OpenAPI 3.1"),
     ),
 )]
-pub(crate) async fn description(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    described(&edge, &request, &ALL_ROUTES)
+pub(crate) async fn description(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    described(&context, &request, &ALL_ROUTES)
 }
 
-fn described(edge: &Edge, request: &Request, document: &Bytes) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Probe)])?;
+fn described(
+    context: &RequestContext,
+    request: &Request,
+    document: &Bytes,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let kind = HeaderValue::from_static("application/json");
     Ok(([(header::CONTENT_TYPE, kind)], document.clone()).into_response())

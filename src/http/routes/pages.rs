@@ -12,12 +12,12 @@ use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::Reading;
 use crate::service::admission::ByteShare;
 use crate::service::reads::long_read;
-use crate::service::{ApiError, Edge, admission, reads};
+use crate::service::{ApiError, RequestContext, admission, reads};
 use state::View;
 
 /// The size of a page that the client asks for, within `limits.list_items`.
-pub(crate) fn page_limit(edge: &Edge, given: Option<u64>) -> Result<usize, ApiError> {
-    let most = u64::from(edge.config.limits.list_items);
+pub(crate) fn page_limit(context: &RequestContext, given: Option<u64>) -> Result<usize, ApiError> {
+    let most = u64::from(context.config.limits.list_items);
     let limit = given.unwrap_or(most);
     if limit == 0 {
         return Err(ApiError::BadRequest("query parameter \"limit\" is at least 1".into()));
@@ -27,22 +27,22 @@ pub(crate) fn page_limit(edge: &Edge, given: Option<u64>) -> Result<usize, ApiEr
 
 /// Runs `read` as a long read and renders its page, or redirects to the leader.
 pub(crate) async fn read_page<P: Serialize>(
-    edge: &Edge,
+    context: &RequestContext,
     uri: &Uri,
     reading: &Reading,
     read: impl FnOnce(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
 ) -> Result<Response, ApiError> {
-    if let Some(redirect) = leader_redirect(edge, reading.redirect, uri)? {
+    if let Some(redirect) = leader_redirect(context, reading.redirect, uri)? {
         return Ok(redirect);
     }
-    let until = Instant::now() + edge.timeout(reading.timeout)?;
+    let until = Instant::now() + context.timeout(reading.timeout)?;
     let (view, mut share) =
-        (reads::view(edge, reading.options(edge)?).await?, admission::share(edge));
+        (reads::view(context, reading.options(context)?).await?, admission::share(context));
     let answer = move || {
         let page = read(&view, &mut share)?;
         Ok(counted_response(share, Json(page).into_response()))
     };
-    long_read(edge, until, answer).await
+    long_read(context, until, answer).await
 }
 
 /// Encodes a key or a name for the query of the next page.

@@ -17,7 +17,7 @@ use crate::http::request::parameters::{parameters, query};
 use crate::node::{
     CLUSTER, FORWARDED_MAX, PeerError, SENDER_URL, SENDER_VERSION, STRANGER, Sender,
 };
-use crate::service::{ApiError, Edge, admission};
+use crate::service::{ApiError, RequestContext, admission};
 
 pub(crate) fn routes() -> Vec<Declared> {
     let all = [
@@ -54,27 +54,27 @@ const ASSUMED_VERSION: &str = "0.1.0";
     ),
 )]
 pub(crate) async fn append(
-    edge: Edge,
+    context: RequestContext,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Peer)])?;
-    let stream = edge.handle.peer_stream(body.into_data_stream(), sender(&edge, &headers));
+    context.allow(&[Need::all(Verb::Peer)])?;
+    let stream = context.handle.peer_stream(body.into_data_stream(), sender(&context, &headers));
     tokio::select! {
         ended = stream => Ok(match ended {
             Ok(()) => StatusCode::NO_CONTENT.into_response(),
-            Err(error) => refusal(&edge, error),
+            Err(error) => refusal(&context, error),
         }),
         // When the sender reconnects, it uses the current secret.
-        error = edge.until_revoked(vec![Need::all(Verb::Peer)]) => Err(error),
+        error = context.until_revoked(vec![Need::all(Verb::Peer)]) => Err(error),
     }
 }
 
 /// Refuses a message. If it was for another cluster, the response names the cluster of this node.
-fn refusal(edge: &Edge, error: PeerError) -> Response {
+fn refusal(context: &RequestContext, error: PeerError) -> Response {
     let is_misdirected = matches!(error, PeerError::Misdirected(_));
     let mut response = ApiError::from(error).into_response();
-    if is_misdirected && let Ok(id) = HeaderValue::try_from(edge.handle.cluster_id()) {
+    if is_misdirected && let Ok(id) = HeaderValue::try_from(context.handle.cluster_id()) {
         response.headers_mut().insert(CLUSTER, id);
     }
     response
@@ -89,14 +89,15 @@ fn refusal(edge: &Edge, error: PeerError) -> Response {
         (status = 503, description = "`draining`"),
     ),
 )]
-pub(crate) async fn vote(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Peer)])?;
+pub(crate) async fn vote(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
-    let body = extract::body(&head.headers, body, VOTE_MAX, &edge.config.http).await?;
-    let is_not_a_member = match edge.handle.peer_vote(body, sender(&edge, &head.headers)).await {
-        Ok(is_not_a_member) => is_not_a_member,
-        Err(error) => return Ok(refusal(&edge, error)),
-    };
+    let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
+    let is_not_a_member =
+        match context.handle.peer_vote(body, sender(&context, &head.headers)).await {
+            Ok(is_not_a_member) => is_not_a_member,
+            Err(error) => return Ok(refusal(&context, error)),
+        };
     let mut response = StatusCode::NO_CONTENT.into_response();
     if is_not_a_member {
         response.headers_mut().insert(STRANGER, HeaderValue::from_static("true"));
@@ -105,10 +106,11 @@ pub(crate) async fn vote(edge: Edge, request: Request) -> Result<Response, ApiEr
 }
 
 /// What a peer says about itself. Its address is ignored if nodes of this cluster cannot have it.
-fn sender(edge: &Edge, headers: &HeaderMap) -> Sender {
+fn sender(context: &RequestContext, headers: &HeaderMap) -> Sender {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let is_valid = |url: &&str| {
-        crate::config::url_problem(url).is_none() && edge.config.allows_url(&edge.certificates, url)
+        crate::config::url_problem(url).is_none()
+            && context.config.allows_url(&context.certificates, url)
     };
     let is_short = |version: &&str| version.len() <= VERSION_MAX;
     Sender {
@@ -126,11 +128,14 @@ fn sender(edge: &Edge, headers: &HeaderMap) -> Sender {
         (status = 503, description = "`draining`"),
     ),
 )]
-pub(crate) async fn handover(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Peer)])?;
+pub(crate) async fn handover(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
-    let body = extract::body(&head.headers, body, VOTE_MAX, &edge.config.http).await?;
-    Ok(edge.handle.peer_handover(body).await?.into_response())
+    let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
+    Ok(context.handle.peer_handover(body).await?.into_response())
 }
 
 /// Keys of a damaged database
@@ -143,11 +148,11 @@ pub(crate) async fn handover(edge: Edge, request: Request) -> Result<Response, A
         (status = 200, body = RawValue, content_type = "application/octet-stream", description = "what the database that this node gave up still has of the range"),
     ),
 )]
-pub(crate) async fn keys(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Peer)])?;
+pub(crate) async fn keys(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
-    let body = extract::body(&head.headers, body, VOTE_MAX, &edge.config.http).await?;
-    Ok(Body::from_stream(Pieces(edge.handle.peer_keys(body)?)).into_response())
+    let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
+    Ok(Body::from_stream(Pieces(context.handle.peer_keys(body)?)).into_response())
 }
 
 parameters! {
@@ -177,15 +182,18 @@ parameters! {
         (status = 507, description = "`no-space`"),
     ),
 )]
-pub(crate) async fn snapshot(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Peer)])?;
+pub(crate) async fn snapshot(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
     let SnapshotParameters { ask, resume } = query(&head.uri)?;
     if ask == Some(true) {
-        let body = extract::body(&head.headers, body, HEADER_MAX, &edge.config.http).await?;
-        return Ok(edge.handle.peer_snapshot_kept(&body).await?.into_response());
+        let body = extract::body(&head.headers, body, HEADER_MAX, &context.config.http).await?;
+        return Ok(context.handle.peer_snapshot_kept(&body).await?.into_response());
     }
-    Ok(edge
+    Ok(context
         .handle
         .peer_snapshot(body.into_data_stream(), resume == Some(true))
         .await?
@@ -201,11 +209,14 @@ pub(crate) async fn snapshot(edge: Edge, request: Request) -> Result<Response, A
         (status = 503, description = "`draining`"),
     ),
 )]
-pub(crate) async fn propose(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    edge.allow(&[Need::all(Verb::Peer)])?;
+pub(crate) async fn propose(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
+    context.allow(&[Need::all(Verb::Peer)])?;
     // Nothing was proposed yet, so the follower can safely ask the next leader.
-    let _permit = admission::shutdown_permit(&edge)?;
+    let _permit = admission::shutdown_permit(&context)?;
     let (head, body) = request.into_parts();
-    let body = extract::body(&head.headers, body, FORWARDED_MAX, &edge.config.http).await?;
-    Ok(edge.handle.peer_propose(body).await?.into_response())
+    let body = extract::body(&head.headers, body, FORWARDED_MAX, &context.config.http).await?;
+    Ok(context.handle.peer_propose(body).await?.into_response())
 }

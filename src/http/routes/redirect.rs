@@ -4,23 +4,25 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::http::request::extract::redirect_target;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 
 /// The redirect to the leader, if the client asked for one. Requests with a token are never
 /// redirected, because clients drop the token when they change hosts.
 pub(crate) fn leader_redirect(
-    edge: &Edge,
+    context: &RequestContext,
     wanted: Option<bool>,
     uri: &Uri,
 ) -> Result<Option<Response>, ApiError> {
     if wanted != Some(true)
-        || edge.handle.status().leader == Some(edge.handle.id())
-        || edge.origin.caller.has_token()
+        || context.handle.status().leader == Some(context.handle.id())
+        || context.origin.caller.has_token()
     {
         return Ok(None);
     }
-    let leader =
-        edge.handle.leader_url().ok_or(ApiError::NoLeader("there is no leader to redirect to"))?;
+    let leader = context
+        .handle
+        .leader_url()
+        .ok_or(ApiError::NoLeader("there is no leader to redirect to"))?;
     let target = redirect_target(uri);
     let location = format!("{}{target}", leader.trim_end_matches('/'));
     Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()))

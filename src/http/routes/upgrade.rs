@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::Request;
 
 use crate::http::request::parameters::{Waiting, query};
-use crate::service::{ApiError, Edge, Operation, cluster, maintenance};
+use crate::service::{ApiError, Operation, RequestContext, cluster, maintenance};
 use api::answers::ClusterBody;
 
 /// Finalize a held upgrade
@@ -23,10 +23,13 @@ use api::answers::ClusterBody;
         (status = 504, description = "`outcome-unknown`: the new rules did not begin in time"),
     ),
 )]
-pub(crate) async fn finalize(edge: Edge, request: Request) -> Result<Json<ClusterBody>, ApiError> {
-    let operation = Operation::authorize(&edge)?;
+pub(crate) async fn finalize(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<ClusterBody>, ApiError> {
+    let operation = Operation::authorize(&context)?;
     let Waiting { timeout } = query(request.uri())?;
     maintenance::finalize_upgrade(&operation.with_timeout(timeout)?).await?;
 
-    Ok(Json(cluster::local(&edge)))
+    Ok(Json(cluster::local(&context)))
 }

@@ -35,7 +35,7 @@ use crate::http::request::parameters::{parameters, query};
 use crate::metrics;
 use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector, Watch};
 use crate::service::watches::CutOff;
-use crate::service::{ApiError, Edge, PinnedView, log_late, watches};
+use crate::service::{ApiError, PinnedView, RequestContext, log_late, watches};
 use api::answers::{
     WatchChange, WatchDenied, WatchDraining, WatchEvent, WatchKind, WatchLagged, WatchPrev,
     WatchProgress, WatchReason,
@@ -207,34 +207,34 @@ parameters! {
         (status = 503, description = "`no-leader`, `draining`, `rebuilding`"),
     ),
 )]
-pub(crate) async fn watch(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn watch(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let (head, _) = request.into_parts();
     let given: WatchParameters = query(&head.uri)?;
     let after = after(&head.headers, given.from_revision)?;
     // A browser that has to reconnect must not miss the changes until then.
-    let resume = after.unwrap_or_else(|| edge.handle.known_revision());
-    let started = start(edge, &head, given, after).await;
+    let resume = after.unwrap_or_else(|| context.handle.known_revision());
+    let started = start(context, &head, given, after).await;
     started.or_else(|error| try_again(&head.headers, resume, error))
 }
 
 async fn start(
-    edge: Edge,
+    context: RequestContext,
     head: &Parts,
     given: WatchParameters,
     after: Option<u64>,
 ) -> Result<Response, ApiError> {
     let selectors = selectors(&given)?;
     let needs = watches::permissions(&selectors);
-    edge.allow(&needs)?;
-    let cut_off = Box::pin(watches::cut_off(&edge, needs));
+    context.allow(&needs)?;
+    let cut_off = Box::pin(watches::cut_off(&context, needs));
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
-    let timeout = edge.timeout(given.timeout)?;
-    let position = watches::start_position(&edge, after, timeout).await?;
-    let settings = &edge.config.watch;
-    let mut watch = watches::open(&edge, selectors, position)?;
+    let timeout = context.timeout(given.timeout)?;
+    let position = watches::start_position(&context, after, timeout).await?;
+    let settings = &context.config.watch;
+    let mut watch = watches::open(&context, selectors, position)?;
     watch.omit_values_over(LONG);
-    let stream = Stream::new(watch, fields, settings.progress, cut_off, edge.clone());
+    let stream = Stream::new(watch, fields, settings.progress, cut_off, context.clone());
     InFlightPermit::free(&head.extensions);
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
@@ -292,7 +292,7 @@ type ValueRead = Pin<Box<dyn Future<Output = Result<(Bytes, Pieces), ApiError>> 
 struct Stream {
     watch: Watch,
     fields: EventFields,
-    edge: Edge,
+    context: RequestContext,
     /// Messages that are ready to be sent.
     out: Pieces,
     /// Has the long values of `out`, and the rest of the revision that is being sent.
@@ -315,13 +315,13 @@ impl Stream {
         fields: EventFields,
         progress_interval: Duration,
         cut_off: Pin<Box<dyn Future<Output = CutOff> + Send>>,
-        edge: Edge,
+        context: RequestContext,
     ) -> Self {
         let due = Instant::now() + progress_interval;
         let mut stream = Self {
             watch,
             fields,
-            edge,
+            context,
             out: Pieces::default(),
             pin: None,
             open: None,
@@ -353,7 +353,12 @@ impl Stream {
         self.ended = true;
         if self.open.is_some() {
             // A message is incomplete. The client ignores it, and resumes before it.
-            log_late!(debug, self.edge.handle.trace(), ?why, "a watch lost the rest of a revision");
+            log_late!(
+                debug,
+                self.context.handle.trace(),
+                ?why,
+                "a watch lost the rest of a revision"
+            );
             return Err(StreamError);
         }
         match why {
@@ -367,7 +372,7 @@ impl Stream {
                 self.message("draining", Some(revision), &WatchDraining { revision });
             }
             PastError::Store(error) => {
-                log_late!(error, self.edge.handle.trace(), %error, "a watch cannot read the history");
+                log_late!(error, self.context.handle.trace(), %error, "a watch cannot read the history");
                 return Err(StreamError);
             }
         }
@@ -461,14 +466,14 @@ impl Stream {
             None => values,
         };
         if !self.pin.as_ref().is_some_and(|pin| pin.keep(&view, revision)) {
-            self.pin = Some(PinnedView::new(view, revision, &self.edge));
+            self.pin = Some(PinnedView::new(view, revision, &self.context));
         }
     }
 
     /// Finds the next messages. Ready once there is something to send, or the watch has ended.
-    fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
+    fn advance(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
         while self.out.is_empty() && !self.ended {
-            if let Poll::Ready(why) = self.cut_off.as_mut().poll(context) {
+            if let Poll::Ready(why) = self.cut_off.as_mut().poll(cx) {
                 if why == CutOff::Unavailable {
                     self.end(PastError::Stopping)?;
                     break;
@@ -482,11 +487,11 @@ impl Stream {
                 break;
             }
             let view = || self.pin.as_ref().and_then(PinnedView::last_view);
-            match self.watch.poll_next(PIECE, context.waker(), context, view) {
-                Poll::Pending | Poll::Ready(Ok(None)) => return self.wait(context),
+            match self.watch.poll_next(PIECE, cx.waker(), cx, view) {
+                Poll::Pending | Poll::Ready(Ok(None)) => return self.wait(cx),
                 Poll::Ready(Ok(Some(Piece { revisions, history, .. }))) => {
                     let (view, reached) = history.unzip();
-                    let view = view.unwrap_or_else(|| self.edge.handle.stale_view());
+                    let view = view.unwrap_or_else(|| self.context.handle.stale_view());
                     self.push_changes(&revisions, view, reached.as_ref());
                 }
                 Poll::Ready(Err(PastError::Released)) if self.open.is_none() => {
@@ -499,7 +504,7 @@ impl Stream {
     }
 
     /// Ready once a progress message is due.
-    fn wait(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
+    fn wait(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
         if self.open.is_some() {
             // A progress message cannot stand within another one.
             return Poll::Pending;
@@ -509,7 +514,7 @@ impl Stream {
                 let due = self.due;
                 self.timer.as_mut().reset(due);
             }
-            if self.timer.as_mut().poll(context).is_pending() {
+            if self.timer.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
         }
@@ -526,9 +531,9 @@ struct StreamError;
 impl futures_util::Stream for Stream {
     type Item = Result<Bytes, StreamError>;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.value_read.is_none() && self.out.is_empty() && !self.ended {
-            match self.advance(context) {
+            match self.advance(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error))),
                 Poll::Ready(Ok(())) => {}
@@ -541,7 +546,7 @@ impl futures_util::Stream for Stream {
         if !self.out.is_empty() {
             let mut out = std::mem::take(&mut self.out);
             let view = self.pin.as_ref().and_then(PinnedView::last_view);
-            let reads = self.edge.budgets.long_reads.clone();
+            let reads = self.context.budgets.long_reads.clone();
             self.value_read = Some(Box::pin(async move {
                 let late = || ApiError::Damaged("the client took too long".into());
                 let read = move || Ok((out.next(&view.ok_or_else(late)?)?.into(), out));
@@ -549,7 +554,7 @@ impl futures_util::Stream for Stream {
             }));
         }
         let Some(value_read) = &mut self.value_read else { return Poll::Ready(None) };
-        let read = ready!(value_read.as_mut().poll(context));
+        let read = ready!(value_read.as_mut().poll(cx));
         self.value_read = None;
         Poll::Ready(Some(match read {
             Ok((piece, rest)) => {
@@ -561,7 +566,7 @@ impl futures_util::Stream for Stream {
             }
             // A message is incomplete. The client ignores it, and resumes before it.
             Err(error) => {
-                log_late!(debug, self.edge.handle.trace(), ?error, "a watch lost a long value");
+                log_late!(debug, self.context.handle.trace(), ?error, "a watch lost a long value");
                 self.ended = true;
                 Err(StreamError)
             }

@@ -9,7 +9,7 @@ use crate::auth::{Caller, Right};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::node::wall_ms;
-use crate::service::{ApiError, Edge};
+use crate::service::{ApiError, RequestContext};
 use api::answers::{CallerBody, CallerRight};
 use api::encoding::encode_key;
 use state::KeyRange;
@@ -27,10 +27,13 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 200, body = CallerBody, description = "the caller"),
     ),
 )]
-pub(crate) async fn whoami(edge: Edge, request: Request) -> Result<Json<CallerBody>, ApiError> {
-    edge.allow(&[])?;
+pub(crate) async fn whoami(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<CallerBody>, ApiError> {
+    context.allow(&[])?;
     query::<()>(request.uri())?;
-    let (directory, caller) = (edge.access.now(), &edge.origin.caller);
+    let (directory, caller) = (context.access.now(), &context.origin.caller);
     Ok(Json(CallerBody {
         name: (!matches!(caller, Caller::Anonymous)).then(|| caller.name().to_owned()),
         expires_at: directory.expiry_of(caller).and_then(shown_time),

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::config::Config;
 use crate::node::watch::WatchPermit;
-use crate::service::context::Edge;
+use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
 use long_reads::LongReads;
 
@@ -54,10 +54,10 @@ impl Budgets {
 }
 
 /// Admits a request of the data API.
-pub(crate) fn request_permit(edge: &Edge) -> Result<OwnedSemaphorePermit, ApiError> {
-    check_cluster(edge)?;
-    edge.budgets.in_flight.clone().try_acquire_owned().map_err(|_| {
-        if edge.handle.is_draining() {
+pub(crate) fn request_permit(context: &RequestContext) -> Result<OwnedSemaphorePermit, ApiError> {
+    check_cluster(context)?;
+    context.budgets.in_flight.clone().try_acquire_owned().map_err(|_| {
+        if context.handle.is_draining() {
             return ApiError::shutting_down();
         }
         limit_reached("limits.in_flight");
@@ -66,32 +66,32 @@ pub(crate) fn request_permit(edge: &Edge) -> Result<OwnedSemaphorePermit, ApiErr
 }
 
 /// Makes a shutdown wait for work that holds no request permit: forwarded writes and lock waiters.
-pub(crate) fn shutdown_permit(edge: &Edge) -> Result<SemaphorePermit<'_>, ApiError> {
-    edge.budgets.shutdown.try_acquire().map_err(|_| ApiError::shutting_down())
+pub(crate) fn shutdown_permit(context: &RequestContext) -> Result<SemaphorePermit<'_>, ApiError> {
+    context.budgets.shutdown.try_acquire().map_err(|_| ApiError::shutting_down())
 }
 
 /// Admits a streaming call of etcd's API.
-pub(crate) fn stream_permit(edge: &Edge) -> Result<OwnedSemaphorePermit, ApiError> {
-    check_cluster(edge)?;
-    edge.budgets.etcd_streams.clone().try_acquire_owned().map_err(|_| {
+pub(crate) fn stream_permit(context: &RequestContext) -> Result<OwnedSemaphorePermit, ApiError> {
+    check_cluster(context)?;
+    context.budgets.etcd_streams.clone().try_acquire_owned().map_err(|_| {
         limit_reached("etcd.streams");
         ApiError::Overloaded
     })
 }
 
 /// An empty share of `limits.in_flight_bytes`.
-pub(crate) fn share(edge: &Edge) -> ByteShare {
-    edge.budgets.bytes.share(edge.origin.remote.map(|remote| remote.ip()))
+pub(crate) fn share(context: &RequestContext) -> ByteShare {
+    context.budgets.bytes.share(context.origin.remote.map(|remote| remote.ip()))
 }
 
 /// An empty share of `etcd.answer_bytes`.
-pub(crate) fn etcd_share(edge: &Edge) -> ByteShare {
-    edge.budgets.etcd_bytes.share(None)
+pub(crate) fn etcd_share(context: &RequestContext) -> ByteShare {
+    context.budgets.etcd_bytes.share(None)
 }
 
 /// Fails if nodes of another cluster claim this node as their member.
-pub(crate) fn check_cluster(edge: &Edge) -> Result<(), ApiError> {
-    if !edge.handle.is_claimed() {
+pub(crate) fn check_cluster(context: &RequestContext) -> Result<(), ApiError> {
+    if !context.handle.is_claimed() {
         return Ok(());
     }
     Err(ApiError::NoCluster(
@@ -103,23 +103,23 @@ pub(crate) fn check_cluster(edge: &Edge) -> Result<(), ApiError> {
 }
 
 /// Rejects what a removed member or a node with a stalled disk cannot serve.
-pub(crate) fn check_available(edge: &Edge) -> Result<(), ApiError> {
-    edge.handle.unavailable().map_or(Ok(()), |why| Err(why.into()))
+pub(crate) fn check_available(context: &RequestContext) -> Result<(), ApiError> {
+    context.handle.unavailable().map_or(Ok(()), |why| Err(why.into()))
 }
 
 /// A permit for one more watch.
-pub(crate) fn watch_permit(edge: &Edge) -> Result<WatchPermit, ApiError> {
-    edge.handle.watch(edge.config.limits.watches).ok_or_else(|| {
+pub(crate) fn watch_permit(context: &RequestContext) -> Result<WatchPermit, ApiError> {
+    context.handle.watch(context.config.limits.watches).ok_or_else(|| {
         limit_reached("limits.watches");
         ApiError::TooManyWatches
     })
 }
 
 /// Waits until all admitted requests are finished, and admits no further ones.
-pub(crate) async fn drain(edge: &Edge) {
-    let Budgets { in_flight, shutdown, .. } = &edge.budgets;
+pub(crate) async fn drain(context: &RequestContext) {
+    let Budgets { in_flight, shutdown, .. } = &context.budgets;
     for (semaphore, all) in
-        [(&**in_flight, edge.config.limits.in_flight), (shutdown, SHUTDOWN_PERMITS)]
+        [(&**in_flight, context.config.limits.in_flight), (shutdown, SHUTDOWN_PERMITS)]
     {
         if let Ok(permits) = semaphore.acquire_many(all).await {
             permits.forget();

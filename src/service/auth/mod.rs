@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::auth::{Caller, Denied, Directory, Need, Verb};
 use crate::node::wall_ms;
-use crate::service::context::Edge;
+use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
 use state::{Command, Conditions, KeyRange, Op, Request, Txn, Write};
 
@@ -90,7 +90,7 @@ pub(crate) fn txn_needs(txn: &Txn) -> Vec<Need> {
 #[cfg(test)]
 pub(crate) const DENIED: &str = "this is denied";
 
-impl Edge {
+impl RequestContext {
     /// Authorizes the request and records it in the audit log: a rejection now, and an allowed
     /// action later with its outcome.
     pub(crate) fn allow(&self, needs: &[Need]) -> Result<(), ApiError> {

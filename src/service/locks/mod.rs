@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::auth::{Need, Verb};
-use crate::service::context::Edge;
+use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
 use crate::service::leases;
 use crate::service::writes::{Committed, WriteOptions, propose, typed};
@@ -39,7 +39,7 @@ pub(crate) enum Attempt {
 
 /// Requests a lock. [`claim`] then waits for it.
 pub(crate) async fn request(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     name: &Bytes,
     lock: &LockOptions,
@@ -51,7 +51,7 @@ pub(crate) async fn request(
         owner: lock.owner.clone(),
         queue: lock.wait.is_some(),
     };
-    let committed = propose(edge, options, command).await?;
+    let committed = propose(context, options, command).await?;
     typed!(committed,
         Applied::Held { token } => Attempt::Held { token },
         Applied::Locked { ticket, token, lease } => Attempt::Queued { ticket, token, lease })
@@ -59,7 +59,7 @@ pub(crate) async fn request(
 
 /// Releases a lock or leaves its queue, and returns the revision. `ticket` may also be the token.
 pub(crate) async fn release(
-    edge: &Edge,
+    context: &RequestContext,
     options: WriteOptions,
     name: Bytes,
     ticket: u64,
@@ -72,14 +72,14 @@ pub(crate) async fn release(
         // A lease that was created for the lock ends with it.
         Ok(claim.filter(|claim| claim.lease == claim.ticket).map(|claim| claim.lease))
     };
-    leases::check_keys(edge, options.timeout, own_lease).await?;
-    let committed = propose(edge, options, Command::Unlock { name, ticket }).await?;
+    leases::check_keys(context, options.timeout, own_lease).await?;
+    let committed = propose(context, options, Command::Unlock { name, ticket }).await?;
     typed!(committed, Applied::Unlocked { revision } => revision)
 }
 
 /// Turns the leader's answer into the claim, after a wait if the client is in the queue.
 pub(crate) async fn claim(
-    edge: &Edge,
+    context: &RequestContext,
     name: &Bytes,
     options: LockOptions,
     attempt: Attempt,
@@ -88,8 +88,8 @@ pub(crate) async fn claim(
     let (ticket, token, lease) = match attempt {
         Attempt::Queued { ticket, token, lease } => (ticket, token, lease),
         Attempt::Held { token } => {
-            edge.handle.reached(token, HOLDER_TIMEOUT).await;
-            return Err(conflict(edge, name, Some(token)));
+            context.handle.reached(token, HOLDER_TIMEOUT).await;
+            return Err(conflict(context, name, Some(token)));
         }
     };
     match (token, options.wait) {
@@ -97,11 +97,11 @@ pub(crate) async fn claim(
             Ok(Claim { ticket, token, lease, owner: options.owner, since_ms: None })
         }
         // Another request with the same lease is waiting.
-        (None, None) => Err(conflict(edge, name, None)),
+        (None, None) => Err(conflict(context, name, None)),
         (None, Some(wait)) => {
-            let release_timeout = edge.config.limits.request_timeout;
+            let release_timeout = context.config.limits.request_timeout;
             let queued = QueuedLock::new(
-                edge.handle.clone(),
+                context.handle.clone(),
                 name.clone(),
                 ticket,
                 lease,
@@ -109,13 +109,13 @@ pub(crate) async fn claim(
                 release_timeout,
             );
             let new_lease_ttl = (options.lease == 0).then(|| Duration::from_millis(options.ttl_ms));
-            wait_in_queue(edge, queued, name, new_lease_ttl, disconnected).await
+            wait_in_queue(context, queued, name, new_lease_ttl, disconnected).await
         }
     }
 }
 
 async fn wait_in_queue(
-    edge: &Edge,
+    context: &RequestContext,
     queued: QueuedLock,
     name: &[u8],
     new_lease_ttl: Option<Duration>,
@@ -124,7 +124,7 @@ async fn wait_in_queue(
     let needs = vec![Need::new(Verb::Lock, KeyRange::key(name))];
     let waited = tokio::select! {
         biased;
-        error = edge.until_revoked(needs) => Err(WaitError::Revoked(error)),
+        error = context.until_revoked(needs) => Err(WaitError::Revoked(error)),
         waited = queued.wait(new_lease_ttl, disconnected) => waited,
     };
     let wait_error = match waited {
@@ -144,7 +144,7 @@ async fn wait_in_queue(
         WaitError::Unreadable(error) | WaitError::Revoked(error) => error,
         WaitError::Draining => ApiError::shutting_down(),
         WaitError::Removed | WaitError::TimedOut | WaitError::Disconnected => {
-            conflict(edge, name, None)
+            conflict(context, name, None)
         }
     };
     queued.leave().await.map_err(|_| {
@@ -155,8 +155,8 @@ async fn wait_in_queue(
 
 /// A conflict that names the holder, if this replica knows it. `token` is the one that the
 /// leader gave.
-fn conflict(edge: &Edge, name: &[u8], token: Option<u64>) -> ApiError {
-    let known = edge.handle.stale_view().lock(name, 0).ok().flatten();
+fn conflict(context: &RequestContext, name: &[u8], token: Option<u64>) -> ApiError {
+    let known = context.handle.stale_view().lock(name, 0).ok().flatten();
     let holder = known.map(|lock| lock.holder);
     let holder = holder.filter(|holder| token.is_none_or(|token| token == holder.token));
     let token = token.or(holder.as_ref().map(|holder| holder.token));

@@ -35,7 +35,7 @@ use crate::http::request::{extract, lazy_body};
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{FenceHeader, IDEMPOTENCY_KEY, fence};
 use crate::service::admission::ByteShare;
-use crate::service::{ApiError, Edge, WriteOptions, admission, keys};
+use crate::service::{ApiError, RequestContext, WriteOptions, admission, keys};
 use api::answers::BatchAnswer;
 use api::requests::BatchLine;
 use line::{line_refused, line_result, read, weight};
@@ -97,23 +97,23 @@ parameters! {
         (status = 422, description = "`unprocessable`: batches do not support `Idempotency-Key`"),
     ),
 )]
-pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn batch(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let BatchParameters { timeout, redirect } = query(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
+    let timeout = context.timeout(timeout)?;
     let fence = fence(&head.headers)?;
     // The keys are in the body. A caller that may write no key need not send it.
-    edge.precheck_any(&[Verb::Write])?;
+    context.precheck_any(&[Verb::Write])?;
     if head.headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(ApiError::Unprocessable(
             "Idempotency-Key is not supported for batches; put conditions on the writes".into(),
         ));
     }
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let limits = &edge.config.limits;
+    let limits = &context.config.limits;
     let line_max = limits.value.saturating_mul(2).saturating_add(LINE_EXTRA);
     let mut input = Input {
         body,
@@ -122,9 +122,9 @@ pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiE
         number: 0,
         over: false,
         since: Instant::now(),
-        body_timeout: edge.config.http.body_timeout,
+        body_timeout: context.config.http.body_timeout,
         line_max: usize::try_from(line_max).unwrap_or(usize::MAX),
-        share: admission::share(&edge),
+        share: admission::share(&context),
         entry_bytes: 0,
         pending: None,
     };
@@ -136,7 +136,7 @@ pub(crate) async fn batch(edge: Edge, request: Request) -> Result<Response, ApiE
     InFlightPermit::free(&head.extensions);
     let carried_over = None;
     let batch =
-        Batch { edge, fence, timeout, input, carried_over, lines: 0, applied: 0, done: None };
+        Batch { context, fence, timeout, input, carried_over, lines: 0, applied: 0, done: None };
     Ok(([(header::CONTENT_TYPE, NDJSON)], lazy_body::body(batch, step)).into_response())
 }
 
@@ -253,7 +253,7 @@ impl Input {
 
 /// The state of a batch between two pieces of the response.
 struct Batch {
-    edge: Edge,
+    context: RequestContext,
     fence: Option<Fence>,
     timeout: Duration,
     input: Input,
@@ -319,7 +319,7 @@ fn step(mut batch: Batch) -> Step<Batch> {
                 _ if !may_continue => batch.end(&mut out),
                 Some(BatchEnd::Failed(error)) => {
                     let line = batch.input.number + 1;
-                    let refused = line_refused(line, &error, batch.edge.request_id());
+                    let refused = line_refused(line, &error, batch.context.request_id());
                     batch.answer(&mut out, &refused);
                     batch.end(&mut out);
                 }
@@ -350,13 +350,13 @@ impl Batch {
                 Err(error) => return Some(BatchEnd::Failed(error)),
             };
             let (number, line) = line;
-            match read(&line, self.edge.config.limits.value) {
-                Ok(write) => match self.edge.precheck_write(&write) {
+            match read(&line, self.context.config.limits.value) {
+                Ok(write) => match self.context.precheck_write(&write) {
                     Ok(()) => {
                         self.input.entry_bytes += line.len();
                         self.carried_over = pack.add(number, write);
                     }
-                    Err(_) if let Err(error) = self.edge.check(&[]) => {
+                    Err(_) if let Err(error) = self.context.check(&[]) => {
                         self.input.number = number - 1;
                         return Some(BatchEnd::Failed(error));
                     }
@@ -382,11 +382,11 @@ impl Batch {
                 filled => filled,
             };
         }
-        let handle = self.edge.handle.clone();
+        let handle = self.context.handle.clone();
         tokio::select! {
             filled = self.input.fill() => filled.map(|()| true),
             () = handle.stopped() => Err(ApiError::shutting_down()),
-            error = self.edge.until_revoked(Vec::new()) => Err(error),
+            error = self.context.until_revoked(Vec::new()) => Err(error),
         }
     }
 
@@ -398,9 +398,9 @@ impl Batch {
         let outcomes = if writes.is_empty() {
             Ok(Vec::new())
         } else {
-            keys::batch(&self.edge, options, writes).await
+            keys::batch(&self.context, options, writes).await
         };
-        let id = self.edge.request_id().to_owned();
+        let id = self.context.request_id().to_owned();
         let refusal = |(line, error)| line_refused(line, &error, &id);
         let mut refused = refused.into_iter().peekable();
         let may_continue = outcomes.is_ok();

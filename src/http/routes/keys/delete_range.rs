@@ -14,7 +14,7 @@ use crate::http::request::parameters::{Forwarding, parameters, query};
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, write_options};
 use crate::service::keys::Deletion;
-use crate::service::{ApiError, Edge, keys};
+use crate::service::{ApiError, RequestContext, keys};
 use api::answers::Erased;
 use state::KeyRange;
 
@@ -51,17 +51,21 @@ parameters! {
         (status = 422, description = "`unprocessable`: the request has a condition for one key; or, until all members run 0.2.0, the range has more than 100,000 keys"),
     ),
 )]
-pub(crate) async fn delete_range(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn delete_range(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (own, Forwarding { timeout, redirect }) = query(&head.uri)?;
-    let (span, timeout) = (selected(own)?, edge.timeout(timeout)?);
-    edge.precheck(&[Need::new(Verb::Write, span.clone())])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    let (span, timeout) = (selected(own)?, context.timeout(timeout)?);
+    context.precheck(&[Need::new(Verb::Write, span.clone())])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let options = write_options(&head.headers, timeout)?;
-    let Deletion { deleted, revision, .. } = keys::delete_range(&edge, options, span).await?.result;
+    let Deletion { deleted, revision, .. } =
+        keys::delete_range(&context, options, span).await?.result;
     Ok(Json(Erased { deleted, revision }).into_response())
 }
 

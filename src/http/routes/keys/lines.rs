@@ -23,7 +23,7 @@ use crate::http::request::{accept, lazy_body};
 use crate::http::routes::pieces::{LONG, LongValue, Pieces};
 use crate::node::Consistency;
 use crate::service::admission::SLICE;
-use crate::service::{ApiError, Edge, PinnedView, log_late};
+use crate::service::{ApiError, PinnedView, RequestContext, log_late};
 use api::answers::ListLine;
 use api::encoding::encode_key;
 use state::{ChangedKeys, Item, View};
@@ -49,20 +49,20 @@ pub(crate) fn wanted(headers: &HeaderMap) -> bool {
 /// The response with all lines, as of `revision`, which `view` has. With `count_only`, that is the
 /// number `count`.
 pub(crate) fn response(
-    edge: Edge,
+    context: RequestContext,
     view: View,
     wanted: Listing,
     revision: u64,
     count: u64,
 ) -> Response {
-    let pinned = PinnedView::new(view, Some(revision), &edge);
+    let pinned = PinnedView::new(view, Some(revision), &context);
     let (rest, changed) = (Pieces::default(), ChangedKeys::with_room(CHANGED_BYTES));
-    let lines = Lines { edge, wanted, revision, count, done: false, rest, pinned, changed };
+    let lines = Lines { context, wanted, revision, count, done: false, rest, pinned, changed };
     ([(header::CONTENT_TYPE, NDJSON)], lazy_body::body(lines, step)).into_response()
 }
 
 struct Lines {
-    edge: Edge,
+    context: RequestContext,
     /// What was not sent yet.
     wanted: Listing,
     revision: u64,
@@ -82,7 +82,7 @@ fn step(mut lines: Lines) -> Step<Lines> {
             return Ok(None);
         }
         let view = lines.view().await;
-        let reads = lines.edge.budgets.long_reads.clone();
+        let reads = lines.context.budgets.long_reads.clone();
         let made = reads.run(move || {
             let piece = match view.and_then(|view| lines.piece(&view)) {
                 Ok(piece) => piece,
@@ -98,7 +98,7 @@ fn step(mut lines: Lines) -> Step<Lines> {
 impl Lines {
     /// The view to read the next piece from.
     async fn view(&mut self) -> Result<View, ApiError> {
-        self.edge.precheck(&[Need::new(Verb::Read, self.wanted.span.clone())])?;
+        self.context.precheck(&[Need::new(Verb::Read, self.wanted.span.clone())])?;
         // Finish a partly sent value, so that the next line can report the error.
         if !self.rest.is_empty()
             && let Some(view) = self.pinned.last_view()
@@ -107,19 +107,19 @@ impl Lines {
         }
         // A search may go on for long without a line.
         let is_long = self.count > 0 || self.wanted.search.is_some();
-        if is_long && self.edge.handle.is_draining() {
+        if is_long && self.context.handle.is_draining() {
             return Err(ApiError::shutting_down());
         }
         if let Some(view) = self.pinned.view() {
             return Ok(view);
         }
-        let timeout = self.edge.config.limits.request_timeout;
-        let view = self.edge.handle.view(Consistency::Stale, timeout).await?;
+        let timeout = self.context.config.limits.request_timeout;
+        let view = self.context.handle.view(Consistency::Stale, timeout).await?;
         if view.revision() < self.revision {
             return Err(ApiError::Rebuilding);
         }
         view.kept(self.revision)?;
-        self.pinned = PinnedView::new(view.clone(), Some(self.revision), &self.edge);
+        self.pinned = PinnedView::new(view.clone(), Some(self.revision), &self.context);
         Ok(view)
     }
 
@@ -195,8 +195,8 @@ impl Lines {
     }
 
     fn failed(&mut self, error: &ApiError) -> Vec<u8> {
-        log_late!(debug, self.edge.handle.trace(), ?error, "a listing was not sent completely");
-        let error = Box::new(error.problem(self.edge.request_id()));
+        log_late!(debug, self.context.handle.trace(), ?error, "a listing was not sent completely");
+        let error = Box::new(error.problem(self.context.request_id()));
         self.last(&ListLine::Failed { error })
     }
 

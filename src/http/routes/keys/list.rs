@@ -16,7 +16,7 @@ use crate::http::request::parameters::{Reading, query};
 use crate::http::routes::redirect::leader_redirect;
 use crate::service::admission::ByteShare;
 use crate::service::reads::long_read;
-use crate::service::{ApiError, Edge, admission};
+use crate::service::{ApiError, RequestContext, admission};
 use api::answers::{Envelope, Group, ListLine, Page};
 use api::encoding::encode_key;
 use state::{ChangedKeys, Item, KeyRange, View};
@@ -45,7 +45,7 @@ pub(crate) const PAGE_BYTES: usize = 1 << 20;
         (status = 500, description = "`damaged`"),
     ),
 )]
-pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let start = Instant::now();
     let (head, _) = request.into_parts();
     let (own, reading) = query::<(ListParameters, Reading)>(&head.uri)?;
@@ -53,38 +53,38 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
     if wanted.counts_groups && lines::wanted(&head.headers) {
         return Err(ApiError::Unprocessable("counts goes with pages, not with lines".into()));
     }
-    edge.allow(&[Need::new(Verb::Read, wanted.span.clone())])?;
-    if let Some(redirect) = leader_redirect(&edge, reading.redirect, &head.uri)? {
+    context.allow(&[Need::new(Verb::Read, wanted.span.clone())])?;
+    if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let until = start + edge.timeout(reading.timeout)?;
-    let (view, revision) = list_view(&edge, &reading, &wanted).await?;
+    let until = start + context.timeout(reading.timeout)?;
+    let (view, revision) = list_view(&context, &reading, &wanted).await?;
     let vary = [(header::VARY, "Accept")];
     let count = if wanted.count_only {
-        let counting = count(&edge, view.clone(), wanted.clone(), revision);
+        let counting = count(&context, view.clone(), wanted.clone(), revision);
         timeout_at(until, counting).await.map_err(|_| ApiError::OutOfTime)??
     } else {
         0
     };
     if lines::wanted(&head.headers) {
         InFlightPermit::free(&head.extensions);
-        return Ok((vary, lines::response(edge, view, wanted, revision, count)).into_response());
+        return Ok((vary, lines::response(context, view, wanted, revision, count)).into_response());
     }
     if wanted.count_only {
         let (items, prefixes) = (Vec::new(), Vec::new());
         let page = Page { revision, items, prefixes, groups: None, count, more: false, next: None };
         return Ok((vary, Json(page)).into_response());
     }
-    let most = u64::from(edge.config.limits.list_items);
+    let most = u64::from(context.config.limits.list_items);
     let limit = wanted.limit.unwrap_or(most).min(most);
-    let mut share = admission::share(&edge);
+    let mut share = admission::share(&context);
     let read_page = move || {
         // Leave half of the time for sending the response.
         let now = Instant::now();
         let until = now + until.saturating_duration_since(now) / 2;
         Ok((page(&view, &wanted, revision, until, limit, &mut share)?, share))
     };
-    let (page, share) = long_read(&edge, until, read_page).await?;
+    let (page, share) = long_read(&context, until, read_page).await?;
     let link = page.next.as_ref().map(|next| {
         let kept = head.uri.query().unwrap_or_default().split('&');
         let mut kept: Vec<&str> =
@@ -104,7 +104,7 @@ pub(crate) async fn list(edge: Edge, request: Request) -> Result<Response, ApiEr
 
 /// The number of keys as of `revision`. Other reads get their turn in between.
 async fn count(
-    edge: &Edge,
+    context: &RequestContext,
     view: View,
     mut wanted: Listing,
     revision: u64,
@@ -116,7 +116,7 @@ async fn count(
             let (count, is_complete) = wanted.count(&view, revision, &mut changed)?;
             Ok(((wanted, changed), count, is_complete))
         };
-        let (rest, count, is_complete) = edge.budgets.long_reads.run(slice).await?;
+        let (rest, count, is_complete) = context.budgets.long_reads.run(slice).await?;
         total += count;
         if is_complete {
             return Ok(total);

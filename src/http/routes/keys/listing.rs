@@ -16,7 +16,7 @@ use crate::http::request::parameters::{Reading, parameters};
 use crate::node::Consistency;
 use crate::service::admission::SLICE;
 use crate::service::reads::check_kept;
-use crate::service::{ApiError, Edge, reads};
+use crate::service::{ApiError, RequestContext, reads};
 use state::{ChangedKeys, Item, KEY_MAX, KeyRange, Range, View};
 use store::StoreError;
 
@@ -353,11 +353,11 @@ impl Cursor {
 
 /// The view to list from, and the revision to show.
 pub(crate) async fn list_view(
-    edge: &Edge,
+    context: &RequestContext,
     reading: &Reading,
     listing: &Listing,
 ) -> Result<(View, u64), ApiError> {
-    let mut view = reads::view(edge, reading.options(edge)?).await?;
+    let mut view = reads::view(context, reading.options(context)?).await?;
     let newest = view.revision();
     let Some(revision) = listing.pinned.or(listing.revision) else { return Ok((view, newest)) };
     if listing.pinned.is_some() && revision > newest {
@@ -367,13 +367,13 @@ pub(crate) async fn list_view(
         if reading.consistency != Some(Consistency::Stale) {
             return Err(ApiError::BadRequest("this cursor belongs to another store".into()));
         }
-        if !edge.handle.reached(revision, edge.timeout(reading.timeout)?).await {
+        if !context.handle.reached(revision, context.timeout(reading.timeout)?).await {
             return Err(ApiError::NoLeader("this replica has not applied that page in time"));
         }
-        view = reads::view(edge, reading.options(edge)?).await?;
+        view = reads::view(context, reading.options(context)?).await?;
     }
     check_kept(&view, revision)?;
-    edge.origin.viewed.set(revision);
+    context.origin.viewed.set(revision);
     Ok((view, revision))
 }
 

@@ -28,7 +28,7 @@ use crate::http::request::{extract, json_body};
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, lifetime, ttl_ms, write_options};
 use crate::service::keys::{Deletion, Expiry, Put};
-use crate::service::{ApiError, Committed, Edge, keys};
+use crate::service::{ApiError, Committed, RequestContext, keys};
 use api::answers::{Deleted, Touched, Written};
 use api::encoding::{encode_key, id_text};
 use api::requests::Patch;
@@ -103,24 +103,24 @@ parameters! {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn put(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
     let (own, Forwarding { timeout, redirect }) = query::<(PutParameters, _)>(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
+    let timeout = context.timeout(timeout)?;
     let (lifetime, prev) = (lifetime(own.ttl.as_deref(), own.lease)?, own.prev == Some(true));
     let conditions = extract::conditions(&head.headers)?;
     let content_type = given_type(&head.headers)?;
-    edge.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let limits = &edge.config.limits;
-    let (value, share) = read_body(&edge, &head.headers, body, limits.value).await?;
+    let limits = &context.config.limits;
+    let (value, share) = read_body(&context, &head.headers, body, limits.value).await?;
     let content = Content { value, content_type, lifetime };
     let put = Put { key: key.clone(), content, conditions, prev };
     let options = write_options(&head.headers, timeout)?.with_share(share);
-    let Committed { result, position, share } = keys::put(&edge, options, put).await?;
+    let Committed { result, position, share } = keys::put(&context, options, put).await?;
     Ok(counted_response(share, answer_put(position.time_ms, &key, result)))
 }
 
@@ -165,18 +165,21 @@ parameters! {
         (status = 412, description = "`precondition-failed`: a condition failed, and the current `ETag` is given; or the lock in `Mmapd-Fence` is not held with that token"),
     ),
 )]
-pub(crate) async fn delete(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn delete(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let (head, _) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
     let (own, Forwarding { timeout, redirect }) = query::<(DeleteParameters, _)>(&head.uri)?;
-    let (timeout, prev) = (edge.timeout(timeout)?, own.prev == Some(true));
+    let (timeout, prev) = (context.timeout(timeout)?, own.prev == Some(true));
     let conditions = extract::conditions(&head.headers)?;
-    edge.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let options = write_options(&head.headers, timeout)?;
-    let committed = keys::delete(&edge, options, key.clone(), conditions, prev).await?;
+    let committed = keys::delete(&context, options, key.clone(), conditions, prev).await?;
     let Committed { result: Deletion { deleted, revision, prev }, position, share } = committed;
     let prev = prev.map(|prev| shown_entry(&key, &prev.as_record(), position.time_ms, true));
     Ok(counted_response(share, Json(Deleted { deleted, revision, prev }).into_response()))
@@ -206,24 +209,24 @@ pub(crate) async fn delete(edge: Edge, request: Request) -> Result<Response, Api
         (status = 422, description = "`unprocessable`: the patch has no `ttl`, or the `Idempotency-Key` was used for another request"),
     ),
 )]
-pub(crate) async fn patch(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn patch(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
     let Forwarding { timeout, redirect } = query(&head.uri)?;
-    let timeout = edge.timeout(timeout)?;
+    let timeout = context.timeout(timeout)?;
     let conditions = extract::conditions(&head.headers)?;
     if !is_merge_patch(&head.headers) {
         return Err(ApiError::UnsupportedType { wanted: MERGE_PATCH, header: "accept-patch" });
     }
-    edge.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let body = extract::body(&head.headers, body, PATCH_MAX, &edge.config.http).await?;
+    let body = extract::body(&head.headers, body, PATCH_MAX, &context.config.http).await?;
     let ttl_ms = read_patch(&body)?;
     let options = write_options(&head.headers, timeout)?;
     let Committed { result, share, .. } =
-        keys::set_ttl(&edge, options, key.clone(), ttl_ms, conditions).await?;
+        keys::set_ttl(&context, options, key.clone(), ttl_ms, conditions).await?;
     let Expiry { mod_revision, lease, ttl_ms } = result;
     let tag = [(header::ETAG, etag(mod_revision))];
     let (key, key_b64) = encode_key(&key);

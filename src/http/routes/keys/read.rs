@@ -20,7 +20,7 @@ use crate::http::request::problem::etag;
 use crate::http::request::{accept, extract};
 use crate::http::routes::redirect::leader_redirect;
 use crate::service::reads::{check_kept, long_read};
-use crate::service::{ApiError, Edge, admission, reads};
+use crate::service::{ApiError, RequestContext, admission, reads};
 use api::answers::Envelope;
 use state::{Conditions, KeyRange, Record, Tags, View};
 
@@ -66,7 +66,7 @@ parameters! {
         (status = 422, description = "`unprocessable`, also if `revision` is newer than the store"),
     ),
 )]
-pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let start = Instant::now();
     let (head, _) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
@@ -74,24 +74,24 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
     let conditions = extract::conditions(&head.headers)?;
     let wait = match &conditions.if_none_match {
         Some(known) if revision.is_none() => {
-            Wait::requested(&edge, &head.headers, reading.timeout, known, start)?
+            Wait::requested(&context, &head.headers, reading.timeout, known, start)?
         }
         Some(_) | None => None,
     };
-    edge.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
-    if let Some(redirect) = leader_redirect(&edge, reading.redirect, &head.uri)? {
+    context.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
+    if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let timeout = edge.timeout(reading.timeout)?;
-    let view = reads::view(&edge, reading.options(&edge)?).await?;
-    let lookup = KeyLookup { edge, head, key, conditions };
+    let timeout = context.timeout(reading.timeout)?;
+    let view = reads::view(&context, reading.options(&context)?).await?;
+    let lookup = KeyLookup { context, head, key, conditions };
     let Some(wait) = wait else {
         return lookup.answer_in_turn(view, revision, start + timeout).await;
     };
     // A failed `If-Match` is rejected at once, without a wait.
     lookup.check_if_match(view.get(&lookup.key)?.as_ref())?;
     let waiting = Instant::now();
-    let view = Box::pin(wait.until_changed(&lookup.edge, &lookup.head, &lookup.key, view)).await;
+    let view = Box::pin(wait.until_changed(&lookup.context, &lookup.head, &lookup.key, view)).await;
     let waited = Waited(waiting.elapsed());
     let response = match view {
         Ok(view) => lookup.answer_in_turn(view, None, Instant::now() + timeout).await,
@@ -104,7 +104,7 @@ pub(crate) async fn get(edge: Edge, request: Request) -> Result<Response, ApiErr
 
 /// A read of one key.
 struct KeyLookup {
-    edge: Edge,
+    context: RequestContext,
     head: request::Parts,
     key: Bytes,
     conditions: Conditions,
@@ -127,14 +127,14 @@ impl KeyLookup {
                 return self.answer(&view, record);
             }
         }
-        let edge = self.edge.clone();
+        let context = self.context.clone();
         let read = move || {
             let Some(revision) = revision else { return self.answer(&view, view.get(&self.key)?) };
             check_kept(&view, revision)?;
             self.answer(&view, view.get_at(&self.key, revision)?)
         };
         // Boxed, so that all other reads do not pay for its size.
-        Box::pin(long_read(&edge, until, read)).await
+        Box::pin(long_read(&context, until, read)).await
     }
 
     /// The response for a record that was found in `view`.
@@ -153,7 +153,7 @@ impl KeyLookup {
             return Ok((StatusCode::NOT_MODIFIED, tag).into_response());
         }
         if self.wants_envelope(&record) {
-            let mut share = admission::share(&self.edge);
+            let mut share = admission::share(&self.context);
             share.reserve(record.value.len() as u64)?;
             let envelope = shown_entry(&self.key, &record, view.time_ms(), true);
             return Ok(counted_response(share, (tag, Json(envelope)).into_response()));
@@ -180,10 +180,10 @@ impl KeyLookup {
     ) -> Result<Response, ApiError> {
         let bytes = part.clone().unwrap_or(0..record.value.len());
         let newest = || -> value::Newest {
-            let handle = self.edge.handle.clone();
+            let handle = self.context.handle.clone();
             Box::new(move || handle.stale_view())
         };
-        let share = admission::share(&self.edge);
+        let share = admission::share(&self.context);
         let mut response = value::response(view, &self.key, record, bytes, share, newest)?;
         describe(&mut response, record, part);
         Ok(response)
@@ -263,6 +263,6 @@ fn is_run_by_browsers(kind: &str) -> bool {
         (status = 422, description = "`unprocessable`, also if `revision` is newer than the store"),
     ),
 )]
-pub(crate) async fn head(edge: Edge, request: Request) -> Result<Response, ApiError> {
-    get(edge, request).await
+pub(crate) async fn head(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+    get(context, request).await
 }

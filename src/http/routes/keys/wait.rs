@@ -16,7 +16,7 @@ use crate::http::connection::InFlightPermit;
 use crate::http::request::layer::Waited;
 use crate::node::Consistency;
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, Edge, reads};
+use crate::service::{ApiError, RequestContext, reads};
 use state::{KeyRange, Tags, View};
 
 /// A request to wait for a change.
@@ -31,15 +31,15 @@ pub(crate) struct Wait {
 impl Wait {
     /// The wait that the headers ask for, limited by the time that the request may take.
     pub(crate) fn requested(
-        edge: &Edge,
+        context: &RequestContext,
         headers: &HeaderMap,
         timeout: Option<Duration>,
         known: &Tags,
         start: Instant,
     ) -> Result<Option<Self>, ApiError> {
         let Some(preference) = preferred(headers) else { return Ok(None) };
-        let most = edge.config.limits.max_timeout;
-        let granted = preference.min(edge.timeout(Some(timeout.unwrap_or(most)))?);
+        let most = context.config.limits.max_timeout;
+        let granted = preference.min(context.timeout(Some(timeout.unwrap_or(most)))?);
         Ok(Some(Self { known: known.clone(), deadline: start + granted, granted }))
     }
 
@@ -57,16 +57,16 @@ impl Wait {
     /// another one or is deleted, or the newest view once the time is over.
     pub(crate) async fn until_changed(
         &self,
-        edge: &Edge,
+        context: &RequestContext,
         head: &request::Parts,
         key: &[u8],
         first: View,
     ) -> Result<View, ApiError> {
         // Subscribe first, so that no change after `first` is missed.
-        let mut applied = edge.handle.applied();
+        let mut applied = context.handle.applied();
         let mut view = first;
         let mut timed_out = false;
-        let revoked = edge.until_revoked(vec![Need::new(Verb::Read, KeyRange::key(key))]);
+        let revoked = context.until_revoked(vec![Need::new(Verb::Read, KeyRange::key(key))]);
         let mut revoked = pin!(revoked);
         loop {
             let current = view.get(key)?.map(|record| record.mod_revision);
@@ -79,11 +79,12 @@ impl Wait {
             tokio::select! {
                 biased;
                 error = &mut revoked => return Err(error),
-                why = edge.handle.leaving() => return Err(why.into()),
+                why = context.handle.leaving() => return Err(why.into()),
                 change = applied.changed() => change.map_err(|_| ApiError::shutting_down())?,
                 () = sleep_until(self.deadline) => timed_out = true,
             }
-            view = reads::view(edge, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
+            view =
+                reads::view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
         }
     }
 

@@ -22,7 +22,7 @@ use crate::node::Consistency;
 use crate::service::admission::ByteShare;
 use crate::service::keys::TxnResult;
 use crate::service::reads::long_read;
-use crate::service::{ApiError, Committed, Edge, keys, reads};
+use crate::service::{ApiError, Committed, RequestContext, keys, reads};
 use api::answers::{Envelope, StepDeleted, StepItems, StepResult, TxnAnswer};
 use api::requests::TxnRequest;
 use state::{ANSWER_MAX, Meter, Op, OpResult, OwnedRecord, Txn};
@@ -72,23 +72,26 @@ parameters! {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn transact(edge: Edge, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn transact(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (TxnParameters { consistency, min_revision }, Forwarding { timeout, redirect }) =
         query(&head.uri)?;
-    let (limits, wait) = (&edge.config.limits, edge.timeout(timeout)?);
+    let (limits, wait) = (&context.config.limits, context.timeout(timeout)?);
     // The keys are in the body. A caller without any permission need not send it.
-    edge.precheck_any(&[Verb::Read, Verb::Write, Verb::Lease])?;
-    if let Some(redirect) = leader_redirect(&edge, redirect, &head.uri)? {
+    context.precheck_any(&[Verb::Read, Verb::Write, Verb::Lease])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let (body, share) = read_body(&edge, &head.headers, body, limits.txn_bytes).await?;
+    let (body, share) = read_body(&context, &head.headers, body, limits.txn_bytes).await?;
     let txn = body::read(&body, limits)?;
     drop(body);
     if txn.is_read_only() {
         let reading = Reading { consistency, min_revision, timeout, redirect };
-        return read(&edge, &head.headers, &reading, txn, share).await;
+        return read(&context, &head.headers, &reading, txn, share).await;
     }
     let given = [("consistency", consistency.is_some()), ("min_revision", min_revision.is_some())];
     if let Some((read, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
@@ -97,27 +100,28 @@ pub(crate) async fn transact(edge: Edge, request: Request) -> Result<Response, A
         )));
     }
     let options = write_options(&head.headers, wait)?.with_share(share);
-    let Committed { result, position, share } = keys::transact(&edge, options, txn.clone()).await?;
+    let Committed { result, position, share } =
+        keys::transact(&context, options, txn.clone()).await?;
     Ok(counted_response(share, Json(answer(&txn, result, position.time_ms)).into_response()))
 }
 
 /// Executes a transaction that only reads, on a view.
 async fn read(
-    edge: &Edge,
+    context: &RequestContext,
     headers: &HeaderMap,
     reading: &Reading,
     txn: Txn,
     mut share: ByteShare,
 ) -> Result<Response, ApiError> {
-    let until = Instant::now() + edge.timeout(reading.timeout)?;
-    let view = reads::txn_view(edge, reading.options(edge)?, &txn, fence(headers)?).await?;
+    let until = Instant::now() + context.timeout(reading.timeout)?;
+    let view = reads::txn_view(context, reading.options(context)?, &txn, fence(headers)?).await?;
     let read = move || {
         share.reserve(ANSWER_MAX as u64)?;
         let read = state::read(&view, &txn, &mut Meter::new(&mut |_| Instant::now() < until))?;
         let answer = answer(&txn, read.try_into()?, view.time_ms());
         Ok(counted_response(share, Json(answer).into_response()))
     };
-    long_read(edge, until, read).await
+    long_read(context, until, read).await
 }
 
 /// `now_ms` is the clock of the log, which decides the remaining TTLs.
