@@ -8,7 +8,7 @@ use rustix::process::{Resource, getegid, geteuid, getrlimit};
 use super::private::shell_word;
 use crate::config::{ConfigError, show_size};
 use crate::node;
-use crate::node::founding::NoPlace;
+use crate::node::bootstrap::NoPlace;
 use store::StoreError;
 
 /// Exit codes. Most are those of `sysexits.h`.

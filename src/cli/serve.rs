@@ -32,7 +32,7 @@ use crate::config::{Config, Loaded, Sources};
 use crate::http::{Probes, serve_apart};
 use crate::logs::Audit;
 use crate::metrics::{self, Metrics};
-use crate::node::founding::{Need, Waiting, need, settle};
+use crate::node::bootstrap::{StartupAction, Waiting, settle, startup_action};
 use crate::node::{Node, offline};
 use crate::{Credentials, Resources, tasks};
 use store::StoreError;
@@ -106,10 +106,10 @@ async fn run(
     private::warn_of_readable(&config);
     private::close_folders(&config);
     tasks::spawn(run_upkeep(resources.audit.clone()));
-    let needed = need(&config)?;
-    let is_new = !matches!(needed, Need::Nothing);
+    let action = startup_action(&config)?;
+    let is_new = !matches!(action, StartupAction::Nothing);
     let listener = tokio::select! {
-        listener = wait_for_cluster(listener, needed, &config, credentials, probes.as_ref()) => listener?,
+        listener = wait_for_cluster(listener, action, &config, credentials, probes.as_ref()) => listener?,
         () = signals.stop(sources, &config) => return Ok(()),
     };
     let listener = {
@@ -214,18 +214,21 @@ async fn start(
 /// wait.
 async fn wait_for_cluster(
     listener: TcpListener,
-    mut needed: Need,
+    mut action: StartupAction,
     config: &Config,
     credentials: &Credentials,
     probes: Option<&Probes>,
 ) -> Result<TcpListener, Fatal> {
-    let waits = match needed {
-        Need::Nothing | Need::Alone { listens: false } => false,
-        Need::Join | Need::Found(_) | Need::Alone { listens: true } | Need::Data(_) => true,
+    let waits = match action {
+        StartupAction::Nothing | StartupAction::Alone { listens: false } => false,
+        StartupAction::Join
+        | StartupAction::Found(_)
+        | StartupAction::Alone { listens: true }
+        | StartupAction::Data(_) => true,
     };
-    let waiting = Arc::new(Waiting::begin(&mut needed, config)?);
+    let waiting = Arc::new(Waiting::begin(&mut action, config)?);
     if !waits {
-        settle(needed, config, credentials, &waiting).await?;
+        settle(action, config, credentials, &waiting).await?;
         return Ok(listener);
     }
     if let Some(probes) = probes {
@@ -245,7 +248,7 @@ async fn wait_for_cluster(
     let answers = tasks::spawn(answers);
     // Without this, a supervisor would take the waiting process for one that hangs.
     notify("READY=1\nSTATUS=waits for its cluster");
-    settle(needed, config, credentials, &waiting).await?;
+    settle(action, config, credentials, &waiting).await?;
     let _ = stop.send(true);
     // Finish the current requests, but do not wait for streams.
     let _ = tokio::time::timeout(LAST_ANSWERS, answers).await;

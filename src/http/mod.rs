@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::node::Handle;
-use crate::node::founding::Waiting;
+use crate::node::bootstrap::Waiting;
 use crate::service::RequestContext;
 use crate::{Credentials, Resources, tasks};
 use connection::{Admission, accept};

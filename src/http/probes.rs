@@ -22,7 +22,7 @@ use super::router::router;
 use super::routes::waiting;
 use crate::config::Config;
 use crate::node::Handle;
-use crate::node::founding::Waiting;
+use crate::node::bootstrap::Waiting;
 use crate::service::{ApiError, RequestContext};
 use crate::{Credentials, Resources};
 

@@ -3,10 +3,10 @@
 pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod batch;
+pub(crate) mod bootstrap;
 pub(crate) mod cluster;
 mod diff;
 mod event_source;
-pub(crate) mod founding;
 pub(crate) mod handover;
 pub(crate) mod history;
 pub(crate) mod keys;
@@ -45,7 +45,7 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
         locks::routes(),
         cluster::routes(),
         load::routes(),
-        founding::routes(),
+        bootstrap::routes(),
         members::routes(),
         admin::routes(),
         log_filter::routes(),

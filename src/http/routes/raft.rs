@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use utoipa_axum::routes;
 
 use super::backup::Pieces;
-use super::founding;
+use super::bootstrap;
 use super::keys::RawValue;
 use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         routes!(propose),
         routes!(handover),
         routes!(keys),
-        routes!(founding::founder),
+        routes!(bootstrap::initial_member),
     ];
     all.map(Declared::other).into()
 }

@@ -11,14 +11,14 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use http_body_util::BodyExt;
 
-use super::founding;
-use super::founding::WITHOUT_MAX;
+use super::bootstrap;
+use super::bootstrap::WITHOUT_MAX;
 use crate::auth::{Access, Need, Verb};
 use crate::config::{Config, Http};
 use crate::http::request::layer::{REQUEST_ID, request_id};
 use crate::http::request::problem::write_problem;
 use crate::http::request::{authenticate, extract};
-use crate::node::founding::Waiting;
+use crate::node::bootstrap::Waiting;
 use crate::service::{ApiError, auth};
 use api::requests::LeftOut;
 
@@ -36,7 +36,7 @@ pub(crate) fn router(waiting: Arc<Waiting>, config: &Config, access: Access) -> 
     let state = WaitingState { waiting, access, advertise: config.node.advertise.clone(), http };
     Router::new()
         .route("/livez", get(async || "ok\n"))
-        .route("/v1/raft/founder", get(founder))
+        .route("/v1/raft/founder", get(initial_member))
         .route("/v1/cluster/found", post(found))
         .route("/v1/raft/append", post(claimed))
         .route("/v1/raft/vote", post(claimed))
@@ -75,12 +75,12 @@ async fn refuse(State(state): State<WaitingState>) -> ApiError {
     state.refusal()
 }
 
-async fn founder(
+async fn initial_member(
     State(state): State<WaitingState>,
     request: Request,
 ) -> Result<Response, ApiError> {
     state.allow(Verb::Peer, &request)?;
-    state.waiting.founder().map(|it| Json(it).into_response()).ok_or_else(|| state.refusal())
+    state.waiting.initial_member().map(|it| Json(it).into_response()).ok_or_else(|| state.refusal())
 }
 
 async fn found(
@@ -90,7 +90,7 @@ async fn found(
     state.allow(Verb::Operate, &request)?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, WITHOUT_MAX, &state.http).await?;
-    let without: BTreeSet<u64> = founding::read(&body)?.without.into_iter().collect();
+    let without: BTreeSet<u64> = bootstrap::read(&body)?.without.into_iter().collect();
     let without = state.waiting.leave_out(&without).map_err(ApiError::Conflict)?;
     Ok(Json(LeftOut { without }))
 }

@@ -85,13 +85,6 @@ use store::disk::{LinuxDisk, beside};
 use store::{Disk, Recovered, Reserve, StoreError, resident_bytes};
 use watch::Changes;
 
-/// The previous names of [`bootstrap`].
-pub mod founding {
-    pub use super::bootstrap::{
-        InitialMember as Founder, StartupAction as Need, startup_action as need, *,
-    };
-}
-
 /// Tasks that may wait for a step.
 const INBOX: usize = 8192;
 

@@ -135,7 +135,7 @@ impl Handle {
 
     /// The state that the initial members agreed on at bootstrap.
     #[must_use]
-    pub fn founder(&self) -> Option<InitialMember> {
+    pub fn initial_member(&self) -> Option<InitialMember> {
         self.shared.initial_member.clone()
     }
 

@@ -9,7 +9,7 @@ use crate::auth::{Need, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{extract, json_body};
-use crate::node::founding::Founder;
+use crate::node::bootstrap::InitialMember;
 use crate::service::{ApiError, RequestContext};
 use api::requests::LeftOut;
 
@@ -61,13 +61,13 @@ pub(crate) fn read(body: &[u8]) -> Result<LeftOut, ApiError> {
         (status = 404, description = "`not-found`: this node did not found its cluster with others"),
     ),
 )]
-pub(crate) async fn founder(
+pub(crate) async fn initial_member(
     context: RequestContext,
     request: Request,
-) -> Result<Json<Founder>, ApiError> {
+) -> Result<Json<InitialMember>, ApiError> {
     context.allow(&[Need::all(Verb::Peer)])?;
     query::<()>(request.uri())?;
-    let founder = context.handle.founder();
+    let initial_member = context.handle.initial_member();
     let none = || ApiError::NotFound("this node did not found its cluster with others".into());
-    founder.map(Json).ok_or_else(none)
+    initial_member.map(Json).ok_or_else(none)
 }
