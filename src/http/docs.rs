@@ -13,7 +13,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::request::extract::percent_decode;
 use crate::service::{ApiError, RequestContext};
 use utoipa_swagger_ui::{Config, Url};
@@ -52,7 +52,7 @@ async fn file(uri: Uri) -> Result<Response, ApiError> {
 
 /// Everyone gets the same files. Browsers revalidate them, since the next version may have others.
 async fn public(context: RequestContext, request: Request, next: Next) -> Response {
-    let mut response = match context.allow(&[Need::all(Verb::Probe)]) {
+    let mut response = match context.allow(&[Permission::all(Verb::Probe)]) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
     };

@@ -13,7 +13,7 @@ use utoipa_axum::routes;
 
 use super::declared::Declared;
 use super::request::layer::RouteLayer;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::request::accept;
 use crate::http::request::parameters::query;
 use crate::service::{ApiError, RequestContext};
@@ -78,7 +78,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 }
 
 async fn page_without_slash(State(context): State<RequestContext>) -> Result<Redirect, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     Ok(Redirect::to("/ui"))
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn page(
     State(context): State<RequestContext>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     answer("index.html", request.headers())
 }
@@ -121,7 +121,7 @@ pub(crate) async fn file(
     State(context): State<RequestContext>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let name = request.uri().path().strip_prefix("/ui/").unwrap_or_default();
     answer(name, request.headers())

@@ -5,10 +5,10 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::auth::txn_needs;
+use super::auth::required_by_txn;
 use super::context::RequestContext;
 use super::error::ApiError;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::logs::{Audit, Line};
 use api::answers::Outcome;
 use state::{Applied, Command, KeyRange, Op, OpResult, Txn};
@@ -55,7 +55,7 @@ pub(crate) struct Trail {
 
 #[derive(Debug)]
 struct Pending {
-    need: Need,
+    permission: Permission,
     /// The action and its object, where the permission names no keys.
     change: Option<(&'static str, String)>,
 }
@@ -71,8 +71,8 @@ impl Trail {
         }
     }
 
-    fn is_written(&self, need: &Need) -> bool {
-        match need.verb {
+    fn is_written(&self, permission: &Permission) -> bool {
+        match permission.verb {
             Verb::Write | Verb::Lease | Verb::Lock | Verb::Operate => !self.request.is_relayed,
             Verb::Read => self.reads && !self.request.is_relayed,
             Verb::Observe | Verb::Peer | Verb::Probe => false,
@@ -80,29 +80,30 @@ impl Trail {
     }
 
     /// Rejects changes while a required audit log cannot be written.
-    pub(super) fn check(&self, needs: &[Need]) -> Result<(), ApiError> {
-        let is_change = |need: &Need| need.verb != Verb::Read && self.is_written(need);
-        if !self.is_required || self.request.is_read_only || !needs.iter().any(is_change) {
+    pub(super) fn check(&self, permissions: &[Permission]) -> Result<(), ApiError> {
+        let is_change =
+            |permission: &Permission| permission.verb != Verb::Read && self.is_written(permission);
+        if !self.is_required || self.request.is_read_only || !permissions.iter().any(is_change) {
             return Ok(());
         }
         self.audit.problem().map_or(Ok(()), |why| Err(ApiError::NotAudited(why)))
     }
 
     /// Remembers allowed actions until their outcome is known.
-    pub(super) fn allowed(&self, needs: &[Need]) {
-        let written = needs.iter().filter(|need| self.is_written(need)).cloned();
-        self.pending().extend(written.map(|need| Pending { need, change: None }));
+    pub(super) fn allowed(&self, permissions: &[Permission]) {
+        let written = permissions.iter().filter(|permission| self.is_written(permission)).cloned();
+        self.pending().extend(written.map(|permission| Pending { permission, change: None }));
     }
 
-    pub(super) fn refused(&self, need: &Need) {
-        self.audit.refuse(self.line_of(need));
+    pub(super) fn refused(&self, permission: &Permission) {
+        self.audit.refuse(self.line_of(permission));
     }
 
     /// Writes a line for each pending action.
-    pub(crate) fn end(&self, replayed: bool, mut ending: impl FnMut(&Need) -> Ending) {
+    pub(crate) fn end(&self, replayed: bool, mut ending: impl FnMut(&Permission) -> Ending) {
         let ended = std::mem::take(&mut *self.pending());
-        for Pending { need, change } in ended {
-            let (outcome, why) = match ending(&need) {
+        for Pending { permission, change } in ended {
+            let (outcome, why) = match ending(&permission) {
                 Ending::Done => ("done", None),
                 Ending::NotDone(why) => ("not_done", Some(why.into())),
                 Ending::Unknown(why) => ("unknown", Some(why.into())),
@@ -115,16 +116,16 @@ impl Trail {
                 replayed,
                 action,
                 object,
-                ..self.line_of(&need)
+                ..self.line_of(&permission)
             });
         }
     }
 
-    fn line_of(&self, need: &Need) -> Line {
-        let KeyRange { start, end } = &need.span;
+    fn line_of(&self, permission: &Permission) -> Line {
+        let KeyRange { start, end } = &permission.span;
         Line {
-            path: (!need.verb.has_keys()).then(|| self.request.path.clone()),
-            verb: Some(need.verb.as_str()),
+            path: (!permission.verb.has_keys()).then(|| self.request.path.clone()),
+            verb: Some(permission.verb.as_str()),
             start: Some(start.escape_ascii().to_string()),
             end: end.as_ref().map(|end| end.escape_ascii().to_string()),
             ..self.request.line.clone()
@@ -150,7 +151,7 @@ pub(super) fn describe(
     object: impl Fn() -> String,
 ) {
     let Some(trail) = &context.origin.trail else { return };
-    for pending in trail.pending().iter_mut().filter(|it| !it.need.verb.has_keys()) {
+    for pending in trail.pending().iter_mut().filter(|it| !it.permission.verb.has_keys()) {
         pending.change = Some((action, object()));
     }
 }
@@ -193,7 +194,7 @@ pub(super) fn applied(context: &RequestContext, txn: Option<Txn>, applied: &Appl
     } else if let (Some(mut txn), Applied::Txn { succeeded, results, .. }) = (txn, applied) {
         keep_executed(&mut txn, *succeeded, results, &mut granted);
         trail.pending().clear();
-        trail.allowed(&txn_needs(&txn));
+        trail.allowed(&required_by_txn(&txn));
     }
     if !granted.is_empty() {
         describe(context, "grant", || lease_names(&granted));
@@ -228,8 +229,8 @@ pub(super) fn flush_batch<T>(context: &RequestContext, results: &[Result<T, ApiE
     let Some(trail) = &context.origin.trail else { return };
     // The write permissions are pending in the order of the writes.
     let mut endings = results.iter().map(|result| Ending::of(result.as_ref().err()));
-    trail.end(false, |need| {
-        if need.verb != Verb::Write {
+    trail.end(false, |permission| {
+        if permission.verb != Verb::Write {
             return Ending::Done;
         }
         endings.next().unwrap_or(Ending::Unknown("outcome-unknown"))

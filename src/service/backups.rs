@@ -14,7 +14,7 @@ use super::context::{RequestContext, log_late};
 use super::error::ApiError;
 use super::reads::ReadOptions;
 use super::{audit, reads};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::node::backup::{Backup, Description};
 use crate::node::{BackupRefused, Handle};
 use crate::tasks;
@@ -28,8 +28,8 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) type Piece = io::Result<Bytes>;
 
 /// A backup holds all keys.
-pub(crate) fn permissions() -> [Need; 2] {
-    [Need::all(Verb::Read), Need::all(Verb::Operate)]
+pub(crate) fn permissions() -> [Permission; 2] {
+    [Permission::all(Verb::Read), Permission::all(Verb::Operate)]
 }
 
 /// Checks the permissions for a backup, and records it in the audit log.
@@ -44,8 +44,8 @@ pub(crate) async fn begin(
     context: &RequestContext,
     options: ReadOptions,
 ) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
-    let needs = permissions();
-    context.check(&needs)?;
+    let required = permissions();
+    context.check(&required)?;
     drop(reads::view(context, options).await?);
     let mut backup = context.handle.backup().await?;
     // Verify first: once the body has begun, an error can only abort it.
@@ -53,7 +53,12 @@ pub(crate) async fn begin(
     let backup = verified.await.map_err(|_| BackupRefused::Stopping)??;
     let (description, count) = (backup.description().clone(), backup.pieces());
     let (sender, pieces) = mpsc::channel(READ_AHEAD);
-    tasks::spawn(send(backup, sender, context.handle.clone(), context.until_revoked(needs.into())));
+    tasks::spawn(send(
+        backup,
+        sender,
+        context.handle.clone(),
+        context.until_revoked(required.into()),
+    ));
     Ok((description, count, pieces))
 }
 

@@ -9,7 +9,7 @@ use super::error::ApiError;
 use super::keys::Deletion;
 use super::reads::long_read;
 use super::writes::{Committed, WriteOptions, propose, typed};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::node::Consistency;
 use state::{Applied, Command, Granted, KeyRange, LeaseView, View};
 use store::StoreError;
@@ -41,7 +41,7 @@ pub(crate) async fn revoke(
     options: WriteOptions,
     id: u64,
 ) -> Result<Committed<Deletion>, ApiError> {
-    context.precheck(&[Need::all(Verb::Lease)])?;
+    context.precheck(&[Permission::all(Verb::Lease)])?;
     check_keys(context, options.timeout, move |_| Ok(Some(id))).await?;
     let committed = propose(context, options, Command::Revoke { id }).await?;
     typed!(committed, Applied::Revoked { deleted, revision } =>
@@ -64,7 +64,8 @@ pub(crate) fn readable_keys(
     id: u64,
     mut visit: impl FnMut(&[u8]) -> bool,
 ) -> Result<(), StoreError> {
-    let can_read = |key: &[u8]| context.check(&[Need::new(Verb::Read, KeyRange::key(key))]).is_ok();
+    let can_read =
+        |key: &[u8]| context.check(&[Permission::new(Verb::Read, KeyRange::key(key))]).is_ok();
     view.lease_keys(id, |key| !can_read(key) || visit(key))
 }
 
@@ -76,7 +77,7 @@ pub(super) async fn check_keys(
     timeout: Duration,
     which: impl FnOnce(&View) -> Result<Option<u64>, ApiError> + Send + 'static,
 ) -> Result<(), ApiError> {
-    if context.check(&[Need::all(Verb::Write)]).is_ok() {
+    if context.check(&[Permission::all(Verb::Write)]).is_ok() {
         return Ok(());
     }
     let until = Instant::now() + timeout;
@@ -86,7 +87,7 @@ pub(super) async fn check_keys(
         let Some(id) = which(&view)? else { return Ok(()) };
         let mut allowed = Ok(());
         view.lease_keys(id, |key| {
-            allowed = caller.precheck(&[Need::new(Verb::Write, KeyRange::key(key))]);
+            allowed = caller.precheck(&[Permission::new(Verb::Write, KeyRange::key(key))]);
             allowed.is_ok()
         })?;
         allowed

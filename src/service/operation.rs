@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::context::RequestContext;
 use super::error::ApiError;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::node::{NodeId, RelayError};
 use api::answers::{Outcome, Problem};
 
@@ -49,7 +49,7 @@ impl Relay {
 
 impl<'a> Operation<'a> {
     pub(crate) fn authorize(context: &'a RequestContext) -> Result<Self, ApiError> {
-        context.allow(&[Need::all(Verb::Operate)])?;
+        context.allow(&[Permission::all(Verb::Operate)])?;
         Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
     }
 

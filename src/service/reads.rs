@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::auth::needs;
+use super::auth::required_by;
 use super::context::RequestContext;
 use super::error::ApiError;
 use crate::node::Consistency;
@@ -79,7 +79,7 @@ pub(crate) async fn txn_view(
     fence: Option<Fence>,
 ) -> Result<View, ApiError> {
     let request = Request { fence, ..Command::Txn(txn.clone()).into() };
-    context.allow(&needs(&request))?;
+    context.allow(&required_by(&request))?;
     let view = view(context, options).await?;
     if let Some(fence) = &request.fence {
         let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::admission;
 use super::context::RequestContext;
 use super::error::ApiError;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::node::Consistency;
 use crate::node::watch::{Selector, Watch};
 
@@ -19,8 +19,8 @@ pub(crate) enum CutOff {
 }
 
 /// The permissions that a watch needs for as long as it is open.
-pub(crate) fn permissions(selectors: &[Selector]) -> Vec<Need> {
-    selectors.iter().map(|selector| Need::new(Verb::Read, selector.span())).collect()
+pub(crate) fn permissions(selectors: &[Selector]) -> Vec<Permission> {
+    selectors.iter().map(|selector| Permission::new(Verb::Read, selector.span())).collect()
 }
 
 /// The revision after which a watch starts: `after` if the history still has it, or by default the
@@ -53,9 +53,10 @@ pub(crate) fn open(
 /// Completes when the node must end a watch that needs these permissions.
 pub(crate) fn cut_off(
     context: &RequestContext,
-    needs: Vec<Need>,
+    permissions: Vec<Permission>,
 ) -> impl Future<Output = CutOff> + Send + use<> {
-    let (revoked, mut availability) = (context.until_revoked(needs), context.handle.availability());
+    let (revoked, mut availability) =
+        (context.until_revoked(permissions), context.handle.availability());
     async move {
         tokio::select! {
             _ = revoked => CutOff::Denied,

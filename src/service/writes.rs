@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::admission::ByteShare;
-use super::auth::needs;
+use super::auth::required_by;
 use super::context::{Replay, RequestContext};
 use super::error::ApiError;
 use super::response_size::ResponseSize;
@@ -71,7 +71,7 @@ pub(super) async fn propose(
         key,
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
-    context.allow(&needs(&request))?;
+    context.allow(&required_by(&request))?;
     let txn = audit::proposing(context, &request.command);
     let mut share = share.unwrap_or_else(|| admission::share(context));
     share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;

@@ -6,7 +6,7 @@ use axum::http::{HeaderName, HeaderValue, header};
 
 use super::call::{Call, Reply};
 use super::error::{AUTH_FAILED, AUTH_OFF, Error, Result};
-use crate::auth::{Caller, Need, Verb};
+use crate::auth::{Caller, Permission, Verb};
 use crate::http::request::authenticate::is_login;
 use crate::node::wall_ms;
 use crate::service::{ApiError, audit};
@@ -20,7 +20,7 @@ pub(super) async fn authenticate(
     call: Call,
     request: AuthenticateRequest,
 ) -> Result<Reply<AuthenticateResponse>> {
-    call.allow(&[Need::all(Verb::Probe)])?;
+    call.allow(&[Permission::all(Verb::Probe)])?;
     let (access, token) = (call.access.now(), request.password.trim().to_owned());
     if !access.has_tokens() {
         return Err(AUTH_OFF.into());
@@ -34,7 +34,7 @@ pub(super) async fn authenticate(
 }
 
 pub(super) async fn status(call: Call, _: AuthStatusRequest) -> Result<Reply<AuthStatusResponse>> {
-    call.allow(&[Need::all(Verb::Observe)])?;
+    call.allow(&[Permission::all(Verb::Observe)])?;
     let enabled = call.access.now().has_tokens();
     Ok(call.reply(&AuthStatusResponse { header: call.newest_header(), enabled }))
 }

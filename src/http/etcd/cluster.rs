@@ -5,7 +5,7 @@ use super::error::{
     BAD_TRANSFEREE, BAD_URLS, Error, LEARNER_BEHIND, MEMBER_NOT_FOUND, NOT_A_LEARNER, Result,
     Status, TOO_FEW_MEMBERS, URL_EXISTS,
 };
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::node::{MemberChange, NodeId};
 use crate::service::{ApiError, Operation, cluster, members};
 use api::answers::ClusterBody;
@@ -19,7 +19,7 @@ pub(super) async fn list(
     call: Call,
     request: MemberListRequest,
 ) -> Result<Reply<MemberListResponse>> {
-    call.allow(&[Need::all(Verb::Observe)])?;
+    call.allow(&[Permission::all(Verb::Observe)])?;
     if request.linearizable {
         call.handle.wait_for_members(call.timeout).await?;
     }

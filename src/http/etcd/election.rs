@@ -8,7 +8,7 @@ use super::kv::{key_value, put_step, span};
 use super::lock::{acquire, first, oldest, queue};
 use super::streams::Replies;
 use super::watcher::Watcher;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::service::keys::TxnResult;
 use crate::service::{audit, keys};
 use etcd::messages::{
@@ -60,7 +60,7 @@ async fn if_still_there(call: &Call, own: &LeaderKey, step: Op) -> Result<(bool,
 }
 
 pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply<LeaderResponse>> {
-    call.allow(&[Need::new(Verb::Read, queue(&request.name))])?;
+    call.allow(&[Permission::new(Verb::Read, queue(&request.name))])?;
     let view = call.view(false).await?;
     let revision = view.revision();
     let found = first(&call, view, revision, oldest(&request.name)).await?;
@@ -73,12 +73,12 @@ pub(super) async fn observe(
     request: LeaderRequest,
     replies: Replies<LeaderResponse>,
 ) -> Result<()> {
-    let needs = [Need::new(Verb::Read, queue(&request.name))];
-    call.allow(&needs)?;
+    let permissions = [Permission::new(Verb::Read, queue(&request.name))];
+    call.allow(&permissions)?;
     audit::flush(&call, None);
     let (mut revision, mut shown) = (call.view(false).await?.revision(), None);
     loop {
-        call.check(&needs)?;
+        call.check(&permissions)?;
         let view = call.view(true).await?;
         revision = revision.max(view.compact_revision());
         if let Some(kv) = first(&call, view, revision, oldest(&request.name)).await?.map(key_value)

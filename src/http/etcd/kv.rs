@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::call::{Call, Reply, SHORT, given, oldest, readable};
 use super::error::{COMPACTED, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::request::{extract, json_body};
 use crate::service::admission::ByteShare;
 use crate::service::{ApiError, Committed, keys, maintenance};
@@ -19,7 +19,7 @@ use state::{
 
 pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<RangeResponse>> {
     let query = query(&request)?;
-    call.allow(&[Need::new(Verb::Read, query.span.clone())])?;
+    call.allow(&[Permission::new(Verb::Read, query.span.clone())])?;
     let view = call.view(request.serializable).await?;
     let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
     let reply =
@@ -60,7 +60,7 @@ pub(super) async fn compact(
     call: Call,
     request: CompactionRequest,
 ) -> Result<Reply<CompactionResponse>> {
-    call.precheck(&[Need::all(Verb::Operate)])?;
+    call.precheck(&[Permission::all(Verb::Operate)])?;
     // A client may name the revision that it has just written through another node.
     let view = call.view(false).await?;
     readable(&view, request.revision)?;

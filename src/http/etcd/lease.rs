@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::call::{Call, Reply};
 use super::error::{Result, TTL_TOO_LARGE};
 use super::streams::{Replies, Requests};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::node::{RENEWALS_MAX, chance};
 use crate::service::{ApiError, audit, leases};
 use api::encoding::EXACT_MAX;
@@ -65,7 +65,7 @@ pub(super) async fn keep_alive(
     mut requests: Requests<LeaseKeepAliveRequest>,
     replies: Replies<LeaseKeepAliveResponse>,
 ) -> Result<()> {
-    call.precheck(&[Need::all(Verb::Lease)])?;
+    call.precheck(&[Permission::all(Verb::Lease)])?;
     while let Some(first) = requests.next().await? {
         // A client renews all its leases in one stream, without waiting for the responses.
         let mut ids = vec![first.id.cast_unsigned()];
@@ -88,7 +88,7 @@ pub(super) async fn time_to_live(
     call: Call,
     request: LeaseTimeToLiveRequest,
 ) -> Result<Reply<LeaseTimeToLiveResponse>> {
-    call.allow(&[Need::all(Verb::Lease)])?;
+    call.allow(&[Permission::all(Verb::Lease)])?;
     let (view, caller) = (call.view(false).await?, call.clone());
     let (header, id) = (call.header(view.revision()), request.id);
     let read = move |meter: &mut Meter<'_>| {
@@ -118,7 +118,7 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn list(call: Call, _: LeaseLeasesRequest) -> Result<Reply<LeaseLeasesResponse>> {
-    call.allow(&[Need::all(Verb::Lease)])?;
+    call.allow(&[Permission::all(Verb::Lease)])?;
     let (view, owner) = (call.view(false).await?, call.owner());
     let header = call.header(view.revision());
     let read = move |meter: &mut Meter<'_>| {

@@ -12,7 +12,7 @@ use super::error::{Result, SESSION_EXPIRED};
 use super::kv::{span, write_key};
 use super::lease::granted;
 use super::watcher::Watcher;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::service::{ApiError, audit, keys};
 use crate::tasks;
 use etcd::messages::{
@@ -66,7 +66,7 @@ pub(super) async fn acquire(
     mut lease: i64,
     value: Bytes,
 ) -> Result<(LeaderKey, Duration)> {
-    call.allow(&[Need::new(Verb::Read, queue(&name))])?;
+    call.allow(&[Permission::new(Verb::Read, queue(&name))])?;
     if lease == 0 {
         lease = granted(call, LeaseGrantRequest { ttl: OWN_LEASE_TTL, id: 0 }).await?.id;
         audit::flush(call, None);

@@ -5,7 +5,7 @@ use crc32c::{crc32c, crc32c_append};
 use super::VERSION;
 use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, NO_LEADER, Result, Status};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::node::{Alarm, RoleName};
 use crate::service::{Operation, RequestContext, cluster, maintenance};
 use etcd::messages::{
@@ -16,7 +16,7 @@ use etcd::messages::{
 use state::{ChangedKeys, Meter, Range};
 
 pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusResponse>> {
-    call.allow(&[Need::all(Verb::Observe)])?;
+    call.allow(&[Permission::all(Verb::Observe)])?;
     let status = call.handle.status();
     let leaderless = status.leader.is_none().then(|| NO_LEADER.1.into_owned());
     Ok(call.reply(&StatusResponse {
@@ -41,7 +41,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
     let raised = action == AlarmAction::Activate;
     let mut alarms = Vec::new();
     if action == AlarmAction::Get {
-        call.allow(&[Need::all(Verb::Observe)])?;
+        call.allow(&[Permission::all(Verb::Observe)])?;
         alarms = all_alarms(&call).await?;
         alarms.retain(|it| alarm == AlarmType::None || it.alarm == alarm);
     } else if alarm == AlarmType::NoSpace {
@@ -51,7 +51,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
         call.view(false).await?;
         alarms.extend((changed || raised).then_some(AlarmMember { member_id, alarm }));
     } else {
-        call.allow(&[Need::all(Verb::Operate)])?;
+        call.allow(&[Permission::all(Verb::Operate)])?;
         if raised && alarm == AlarmType::Corrupt {
             return Err(Status::own(Code::Unimplemented, "only nodes raise CORRUPT").into());
         }
@@ -99,7 +99,7 @@ pub(super) async fn defragment(
 }
 
 pub(super) async fn hash(call: Call, _: HashRequest) -> Result<Reply<HashResponse>> {
-    call.allow(&[Need::all(Verb::Operate)])?;
+    call.allow(&[Permission::all(Verb::Operate)])?;
     let view = call.view(true).await?;
     let hash = crc32c(&view.digest().to_le_bytes());
     Ok(call.reply(&HashResponse { header: call.header(view.revision()), hash }))
@@ -107,7 +107,7 @@ pub(super) async fn hash(call: Call, _: HashRequest) -> Result<Reply<HashRespons
 
 /// A hash of all keys after a revision. It is the same on all members.
 pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Reply<HashKVResponse>> {
-    call.allow(&[Need::all(Verb::Read), Need::all(Verb::Operate)])?;
+    call.allow(&[Permission::all(Verb::Read), Permission::all(Verb::Operate)])?;
     let view = call.own_view().await?;
     let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
     let compact_revision = oldest(&view)?.map_or(-1, u64::cast_signed);

@@ -22,7 +22,7 @@ use std::sync::LazyLock;
 
 use axum::Router;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::service::RequestContext;
 use call::Call;
 use error::Result;
@@ -112,7 +112,7 @@ async fn reflect(
         calls().iter().for_each(|call| descriptors.add(call.method));
         descriptors
     });
-    call.allow(&[Need::all(Verb::Probe)])?;
+    call.allow(&[Permission::all(Verb::Probe)])?;
     while let Some(request) = requests.next().await? {
         replies.send(&DESCRIPTORS.answer(request)).await;
     }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::call::{Call, Reply};
 use super::maintenance::has_alarm;
 use super::{CLUSTER_VERSION, VERSION, error};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::request::layer::RouteLayer;
 use crate::node::{Consistency, RoleName};
 use crate::service::{ApiError, RequestContext, cluster};
@@ -31,13 +31,13 @@ pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
 }
 
 async fn version(context: RequestContext) -> Result<impl IntoResponse, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     Ok(Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
 }
 
 /// Probes for liveness ask with `serializable=true`, and get a response that needs no other node.
 async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     let has = |pair: &str| uri.query().is_some_and(|it| it.split('&').any(|it| it == pair));
     let alarms = [(AlarmType::NoSpace, "exclude=NOSPACE"), (AlarmType::Corrupt, "exclude=CORRUPT")];
     let is_raised = |(kind, excluded)| has_alarm(&context, kind) && !has(excluded);
@@ -49,7 +49,7 @@ async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, 
 
 /// One of etcd's checks, such as `/readyz/linearizable_read`.
 async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     let passes = match uri.path() {
         "/livez/serializable_read" => true,
         "/readyz/serializable_read" => {
@@ -67,7 +67,7 @@ pub(super) async fn check(
     call: Call,
     request: HealthCheckRequest,
 ) -> error::Result<Reply<HealthCheckResponse>> {
-    call.allow(&[Need::all(Verb::Probe)])?;
+    call.allow(&[Permission::all(Verb::Probe)])?;
     if !request.service.is_empty() {
         return Err(
             ApiError::NotFound("only the whole node has a health: name no service".into()).into()

@@ -9,7 +9,7 @@ use super::kv::{
 use super::rpc::request_max;
 use crate::http::request::extract;
 use crate::service::admission::ByteShare;
-use crate::service::auth::txn_needs;
+use crate::service::auth::required_by_txn;
 use crate::service::keys::TxnResult;
 use crate::service::{ApiError, keys};
 use etcd::messages;
@@ -29,7 +29,7 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
     let serializable = txn.is_read_only() && survey.serializable == Some(true);
     let (mut past, mut _share) = (Past::new(), None);
     if !survey.past.is_empty() {
-        call.precheck(&txn_needs(&txn))?;
+        call.precheck(&required_by_txn(&txn))?;
         (past, _share) = read_past(&call, survey.past, serializable).await?;
     }
     let reply = move |call: &Call, TxnResult { succeeded, revision, results }, share| {
@@ -37,7 +37,7 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
         Ok(call.reply(&answer).held(share))
     };
     if txn.is_read_only() {
-        call.allow(&txn_needs(&txn))?;
+        call.allow(&required_by_txn(&txn))?;
         let view = call.view(serializable).await?;
         return call
             .metered(

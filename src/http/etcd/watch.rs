@@ -17,7 +17,7 @@ use super::error::{COMPACTED, Error, Result, Status};
 use super::kv::{key_value, span};
 use super::streams::{Replies, Requests};
 use super::watcher::{Next, Watcher};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::service::{audit, reads};
 use etcd::Message as _;
 use etcd::messages::{
@@ -139,7 +139,7 @@ impl Stream {
         if id == NO_WATCH || id != 0 && self.watches.contains_key(&id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
         }
-        call.allow(&[Need::new(Verb::Read, span.clone())]).map_err(reason)?;
+        call.allow(&[Permission::new(Verb::Read, span.clone())]).map_err(reason)?;
         audit::flush(call, None);
         let first = given(request.start_revision);
         if first.is_none() {

@@ -7,7 +7,7 @@ use std::task::{Poll, Waker, ready};
 
 use super::call::{Call, SHORT};
 use super::error::{Code, Result};
-use crate::auth::Need;
+use crate::auth::Permission;
 use crate::node::ReadError;
 use crate::node::watch::{PastError, Piece, Revision, Watch};
 use crate::service::admission::ByteShare;
@@ -18,7 +18,7 @@ use state::{Change, Gone, KeyRange, View};
 
 pub(super) struct Watcher {
     watch: Watch,
-    needs: Vec<Need>,
+    permissions: Vec<Permission>,
     /// The start revision was compacted, even if this node still has those changes in memory.
     gone: Option<Gone>,
     /// The view with the rest of a partly read revision. It is never held while waiting for the
@@ -43,7 +43,7 @@ impl Watcher {
     pub(super) fn new(call: &Call, spans: Vec<KeyRange>, position: u64) -> Result<Self> {
         let selectors: Vec<_> = spans.into_iter().map(Into::into).collect();
         Ok(Self {
-            needs: watches::permissions(&selectors),
+            permissions: watches::permissions(&selectors),
             watch: watches::open(call, selectors, position)?,
             view: None,
             gone: call.handle.stale_view().kept(position).err(),
@@ -64,7 +64,7 @@ impl Watcher {
         waker: &Waker,
         show: impl Fn(&Change) -> Option<Event>,
     ) -> Result<Next> {
-        if let Err(error) = call.check(&self.needs) {
+        if let Err(error) = call.check(&self.permissions) {
             return Ok(Next::Denied(error));
         }
         if let Some(gone) = self.gone {

@@ -22,7 +22,7 @@ use tracing::Instrument;
 use super::access_log::RequestLog;
 use super::problem::{name_unreachable, write_problem};
 use super::{authenticate, is_probe, short_value};
-use crate::auth::{Caller, Need, Verb};
+use crate::auth::{Caller, Permission, Verb};
 use crate::http::connection::{Arrival, CutHead};
 use crate::metrics;
 use crate::metrics::HttpSeries;
@@ -239,7 +239,7 @@ impl Exchange {
             return None;
         }
         let is_peer =
-            || auth::check(&context.access.now(), caller, &[Need::all(Verb::Peer)]).is_ok();
+            || auth::check(&context.access.now(), caller, &[Permission::all(Verb::Peer)]).is_ok();
         let request = AuditedRequest {
             line: self.log.line(caller.name(), Arrival::address(request.extensions())),
             path: request.uri().path().to_owned(),

@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{extract, json_body};
@@ -37,7 +37,7 @@ pub(crate) async fn found(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<LeftOut>, ApiError> {
-    context.allow(&[Need::all(Verb::Operate)])?;
+    context.allow(&[Permission::all(Verb::Operate)])?;
     query::<()>(request.uri())?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, WITHOUT_MAX, &context.config.http).await?;
@@ -65,7 +65,7 @@ pub(crate) async fn initial_member(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<InitialMember>, ApiError> {
-    context.allow(&[Need::all(Verb::Peer)])?;
+    context.allow(&[Permission::all(Verb::Peer)])?;
     query::<()>(request.uri())?;
     let initial_member = context.handle.initial_member();
     let none = || ApiError::NotFound("this node did not found its cluster with others".into());

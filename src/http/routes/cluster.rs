@@ -5,7 +5,7 @@ use axum::extract::Request;
 use utoipa_axum::routes;
 
 use super::{handover, upgrade};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::node::RELAYED;
@@ -33,7 +33,7 @@ pub(crate) async fn status(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<StatusBody>, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     Ok(Json(cluster::own_status(&context)))
 }
@@ -51,7 +51,7 @@ pub(crate) async fn statuses(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<ClusterStatus>, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let (mut members, missing) = cluster::statuses_of_others(&context).await;
     members.push(cluster::own_status(&context));
@@ -70,7 +70,7 @@ pub(crate) async fn cluster(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<ClusterBody>, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let is_relayed = request.headers().contains_key(RELAYED);
     Ok(Json(if is_relayed {
@@ -92,7 +92,7 @@ pub(crate) async fn leader(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<Leader>, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let status = context.handle.status();
     let member = status.members.iter().find(|member| Some(member.id) == status.leader);

@@ -8,7 +8,7 @@ use utoipa_axum::routes;
 use super::keys::envelope::{content_type, shown_entry};
 use super::keys::list::PAGE_BYTES;
 use super::pages::{page_limit, percent_encode, read_page};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, parameters, query};
 use crate::service::admission::ByteShare;
@@ -62,7 +62,7 @@ pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Re
     let limit = page_limit(&context, wanted.limit)?;
     let range = KeyRange::prefix(wanted.prefix.as_deref().unwrap_or_default());
     let rest = range.after(wanted.after.as_deref().unwrap_or_default());
-    context.allow(&[Need::new(Verb::Read, range)])?;
+    context.allow(&[Permission::new(Verb::Read, range)])?;
     read_page(&context, uri, &reading, move |view, share| page(view, &rest, &wanted, limit, share))
         .await
 }

@@ -12,7 +12,7 @@ use super::keys::envelope::{content_type, shown_lease, shown_time};
 use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
 use super::write::write_options;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
@@ -114,7 +114,7 @@ pub(crate) async fn history(
     let key = extract::key(uri, PREFIX)?;
     let (paging, reading) = query::<(HistoryParameters, Reading)>(uri)?;
     let (limit, before) = paging.checked(&context)?;
-    context.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
+    context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
     let value_max = context.config.limits.value;
     read_page(&context, uri, &reading, move |view, share| {
         // The first value may be larger than a page.
@@ -181,7 +181,7 @@ pub(crate) async fn revisions(
         query::<((_, HistoryParameters), Reading)>(uri)?;
     let (limit, before) = paging.checked(&context)?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
-    context.allow(&[Need::new(Verb::Read, range.clone())])?;
+    context.allow(&[Permission::new(Verb::Read, range.clone())])?;
     read_page(&context, uri, &reading, move |view, share| {
         after.map_or(Ok(()), |after| view.kept(after))?;
         let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
@@ -227,7 +227,7 @@ pub(crate) async fn forget(
     let (ForgetParameters { before }, Forwarding { timeout, redirect }) = query(&head.uri)?;
     let missing = || ApiError::BadRequest("before which revision? give before=REVISION".into());
     let revision = before.ok_or_else(missing)?;
-    context.precheck(&[Need::all(Verb::Operate)])?;
+    context.precheck(&[Permission::all(Verb::Operate)])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }

@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 use super::pages::page_limit;
 use super::redirect::leader_redirect;
 use super::write::write_options;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
@@ -81,7 +81,7 @@ pub(crate) async fn make(context: RequestContext, request: Request) -> Result<Re
     extract::refuse_conditions(&head.headers)?;
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
-    context.precheck(&[Need::all(Verb::Lease)])?;
+    context.precheck(&[Permission::all(Verb::Lease)])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
@@ -125,7 +125,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     let uri = request.uri();
     let (LeasesParameters { limit, after }, reading) = query::<(_, Reading)>(uri)?;
     let (limit, after) = (page_limit(&context, limit)?, after.unwrap_or(0));
-    context.allow(&[Need::all(Verb::Lease)])?;
+    context.allow(&[Permission::all(Verb::Lease)])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
@@ -178,7 +178,7 @@ pub(crate) async fn look(
     let uri = request.uri();
     let (LeaseParameters { keys }, reading) = query::<(_, Reading)>(uri)?;
     let (id, with_keys) = (path_id(&id)?, keys == Some(true));
-    context.allow(&[Need::all(Verb::Lease)])?;
+    context.allow(&[Permission::all(Verb::Lease)])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
@@ -228,7 +228,7 @@ pub(crate) async fn keep_one(
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
     let id = path_id(&id)?;
-    context.precheck(&[Need::all(Verb::Lease)])?;
+    context.precheck(&[Permission::all(Verb::Lease)])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
@@ -262,7 +262,7 @@ pub(crate) async fn keep_many(
     let (head, body) = request.into_parts();
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
-    context.precheck(&[Need::all(Verb::Lease)])?;
+    context.precheck(&[Permission::all(Verb::Lease)])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
@@ -312,7 +312,7 @@ pub(crate) async fn end(
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
     let id = path_id(&id)?;
-    context.precheck(&[Need::all(Verb::Lease)])?;
+    context.precheck(&[Permission::all(Verb::Lease)])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }

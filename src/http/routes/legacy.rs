@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::write::write_options;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::extract;
@@ -75,7 +75,7 @@ pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Res
     if kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("multipart/")) {
         return Err(ApiError::UnsupportedType { wanted: FORM, header: "accept-post" });
     }
-    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    context.precheck(&[Permission::new(Verb::Write, KeyRange::key(&key))])?;
     let limits = &context.config.limits;
     // Percent-encoding takes up to three bytes for each byte of the value.
     let limit = limits.value * 3 + FORM_EXTRA;
@@ -106,7 +106,7 @@ pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Res
 pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let key = extract::key(request.uri(), "/get/")?;
     query::<()>(request.uri())?;
-    context.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
+    context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
     let timeout = context.config.limits.request_timeout;
     let view = context.handle.view(Consistency::Linearizable, timeout).await?;
     let record = view.get(&key)?.ok_or(ApiError::NoKey)?;
@@ -121,7 +121,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     responses((status = 200, body = Object, content_type = "application/json", description = "the fields `id`, `state`, `term`, `voted for`, `commit index`, `last applied`, `next index` and `match index`")),
 )]
 pub(crate) async fn status(context: RequestContext) -> Result<Json<Value>, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     let status = context.handle.status();
     let by_id = |number: fn(&crate::node::MemberStatus) -> Option<u64>| {
         let known = status.members.iter().filter(|member| !member.is_self);

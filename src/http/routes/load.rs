@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
 use crate::metrics::load::{Buckets, KEPT_SECONDS, Sample};
@@ -49,7 +49,7 @@ pub(crate) async fn load(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<LoadBody>, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     let LoadParameters { last, node, buckets } = query(request.uri())?;
     let last = last.map_or(KEPT_SECONDS, |last| last.as_secs());
     if !(1..=KEPT_SECONDS).contains(&last) {

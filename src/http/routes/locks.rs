@@ -15,7 +15,7 @@ use utoipa_axum::routes;
 use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
 use super::write::write_options;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::connection::Arrival;
 use crate::http::declared::Declared;
 use crate::http::request::layer::Waited;
@@ -164,7 +164,7 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     let name = lock_name(&head.uri)?;
     let TakeParameters { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
-    context.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
+    context.precheck(&[Permission::new(Verb::Lock, KeyRange::key(&name))])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
@@ -210,7 +210,7 @@ pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Re
     let uri = request.uri();
     let name = lock_name(uri)?;
     let reading: Reading = query(uri)?;
-    context.allow(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
+    context.allow(&[Permission::new(Verb::Lock, KeyRange::key(&name))])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
@@ -258,7 +258,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     let limit = page_limit(&context, limit)?;
     let names = KeyRange::prefix(&prefix.unwrap_or_default());
     let rest = names.after(&after.unwrap_or_default());
-    context.allow(&[Need::new(Verb::Lock, names)])?;
+    context.allow(&[Permission::new(Verb::Lock, names)])?;
     read_page(&context, uri, &reading, move |view, share| {
         let mut found = view.locks(&rest, limit + 1)?;
         let more = found.len() > limit;
@@ -325,7 +325,7 @@ pub(crate) async fn release(
             return Err(ApiError::BadRequest("give token, or ticket: which one is yours?".into()));
         }
     };
-    context.precheck(&[Need::new(Verb::Lock, KeyRange::key(&name))])?;
+    context.precheck(&[Permission::new(Verb::Lock, KeyRange::key(&name))])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }

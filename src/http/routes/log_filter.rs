@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::{extract, json_body};
@@ -46,7 +46,7 @@ pub(crate) async fn look(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<LogBody>, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     Ok(Json(shown(context.log_filter.now())))
 }

@@ -7,7 +7,7 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use utoipa_axum::routes;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::openapi::{ALL_ROUTES, CLIENT_ROUTES};
 use crate::http::request::accept;
@@ -46,7 +46,7 @@ parameters! {
     ),
 )]
 pub(crate) async fn livez(context: RequestContext, request: Request) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     let LivezParameters { verbose, exclude } = query(request.uri())?;
     let is_shown = verbose == Some(true) && !exclude.iter().any(|name| name == "process");
     Ok(if is_shown { "[+] process ok\nok\n" } else { "ok\n" }.into_response())
@@ -82,7 +82,7 @@ pub(crate) async fn readyz(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     let ReadyzParameters { verbose, exclude, role } = query(request.uri())?;
     let wants_leader = match role.as_deref() {
         None => false,
@@ -116,7 +116,7 @@ pub(crate) async fn scrape(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Observe)])?;
+    context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let alarms = cluster::alarms(&context);
     let raised: Vec<&str> = alarms.iter().map(|alarm| alarm.as_str()).collect();
@@ -138,7 +138,7 @@ pub(crate) async fn scrape(
     ),
 )]
 pub(crate) async fn root(context: RequestContext, request: Request) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let vary = [(header::VARY, "Accept")];
     if accept::prefers(request.headers(), "text/html", "application/json") {
@@ -188,7 +188,7 @@ fn described(
     request: &Request,
     document: &Bytes,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Probe)])?;
+    context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let kind = HeaderValue::from_static("application/json");
     Ok(([(header::CONTENT_TYPE, kind)], document.clone()).into_response())

@@ -10,7 +10,7 @@ use utoipa_axum::routes;
 use super::backup::Pieces;
 use super::bootstrap;
 use super::keys::RawValue;
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
@@ -58,7 +58,7 @@ pub(crate) async fn append(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Peer)])?;
+    context.allow(&[Permission::all(Verb::Peer)])?;
     let stream = context.handle.peer_stream(body.into_data_stream(), sender(&context, &headers));
     tokio::select! {
         ended = stream => Ok(match ended {
@@ -66,7 +66,7 @@ pub(crate) async fn append(
             Err(error) => refusal(&context, error),
         }),
         // When the sender reconnects, it uses the current secret.
-        error = context.until_revoked(vec![Need::all(Verb::Peer)]) => Err(error),
+        error = context.until_revoked(vec![Permission::all(Verb::Peer)]) => Err(error),
     }
 }
 
@@ -90,7 +90,7 @@ fn refusal(context: &RequestContext, error: PeerError) -> Response {
     ),
 )]
 pub(crate) async fn vote(context: RequestContext, request: Request) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Peer)])?;
+    context.allow(&[Permission::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
     let is_not_a_member =
@@ -132,7 +132,7 @@ pub(crate) async fn handover(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Peer)])?;
+    context.allow(&[Permission::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
     Ok(context.handle.peer_handover(body).await?.into_response())
@@ -149,7 +149,7 @@ pub(crate) async fn handover(
     ),
 )]
 pub(crate) async fn keys(context: RequestContext, request: Request) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Peer)])?;
+    context.allow(&[Permission::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
     Ok(Body::from_stream(Pieces(context.handle.peer_keys(body)?)).into_response())
@@ -186,7 +186,7 @@ pub(crate) async fn snapshot(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Peer)])?;
+    context.allow(&[Permission::all(Verb::Peer)])?;
     let (head, body) = request.into_parts();
     let SnapshotParameters { ask, resume } = query(&head.uri)?;
     if ask == Some(true) {
@@ -213,7 +213,7 @@ pub(crate) async fn propose(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Need::all(Verb::Peer)])?;
+    context.allow(&[Permission::all(Verb::Peer)])?;
     // Nothing was proposed yet, so the follower can safely ask the next leader.
     let _permit = admission::shutdown_permit(&context)?;
     let (head, body) = request.into_parts();

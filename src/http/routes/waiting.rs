@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 
 use super::bootstrap;
 use super::bootstrap::WITHOUT_MAX;
-use crate::auth::{Access, Need, Verb};
+use crate::auth::{Access, Permission, Verb};
 use crate::config::{Config, Http};
 use crate::http::request::layer::{REQUEST_ID, request_id};
 use crate::http::request::problem::write_problem;
@@ -63,7 +63,7 @@ impl WaitingState {
         authenticate::validate(request, &access, is_own)?;
         let caller =
             authenticate::identify(&access, request).map_err(|()| ApiError::Unauthenticated)?;
-        auth::check(&access, &caller, &[Need::all(verb)])
+        auth::check(&access, &caller, &[Permission::all(verb)])
     }
 
     fn refusal(&self) -> ApiError {

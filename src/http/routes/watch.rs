@@ -224,9 +224,9 @@ async fn start(
     after: Option<u64>,
 ) -> Result<Response, ApiError> {
     let selectors = selectors(&given)?;
-    let needs = watches::permissions(&selectors);
-    context.allow(&needs)?;
-    let cut_off = Box::pin(watches::cut_off(&context, needs));
+    let permissions = watches::permissions(&selectors);
+    context.allow(&permissions)?;
+    let cut_off = Box::pin(watches::cut_off(&context, permissions));
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
     let timeout = context.timeout(given.timeout)?;

@@ -1,4 +1,4 @@
-//! Compares what commands do with the permissions that [`needs`] asks for: whatever a command
+//! Compares what commands do with the permissions that [`required_by`] asks for: whatever a command
 //! changes or tells must be covered.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "it picks out the outcomes that tell values")]
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::needs;
+use super::required_by;
 use crate::auth::Verb;
 use raft::types::{EntryKind, Index, LogId, Term};
 use state::{
@@ -154,9 +154,9 @@ fn whatever_a_command_changes_or_tells_is_asked_for() {
     for _ in 0..3000 {
         let before = machine.view();
         let request = request(&mut rng, &names, &before);
-        let asked = needs(&request);
+        let asked = required_by(&request);
         let covers = |verb: Verb, key: &[u8]| {
-            asked.iter().any(|need| need.verb == verb && need.span.contains(key))
+            asked.iter().any(|permission| permission.verb == verb && permission.span.contains(key))
         };
         let outcome = machine.apply(&request);
         let after = machine.view();

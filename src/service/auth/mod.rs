@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::auth::{Caller, Denied, Directory, Need, Verb};
+use crate::auth::{Caller, Denied, Directory, Permission, Verb};
 use crate::node::wall_ms;
 use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
@@ -21,41 +21,43 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The permissions that a command needs. Revoking a lease also deletes keys that the command does
 /// not name, which `leases::check_keys` checks.
-pub(crate) fn needs(request: &Request) -> Vec<Need> {
-    let key = |verb, key: &[u8]| Need::new(verb, KeyRange::key(key));
-    let mut needs = match &request.command {
+pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
+    let key = |verb, key: &[u8]| Permission::new(verb, KeyRange::key(key));
+    let mut permissions = match &request.command {
         Command::Put { key: name, conditions, prev, .. }
         | Command::Delete { key: name, conditions, prev } => {
-            let mut needs = vec![key(Verb::Write, name)];
-            needs.extend((*prev || reveals_revision(conditions)).then(|| key(Verb::Read, name)));
-            needs
+            let mut permissions = vec![key(Verb::Write, name)];
+            permissions
+                .extend((*prev || reveals_revision(conditions)).then(|| key(Verb::Read, name)));
+            permissions
         }
-        Command::DeleteRange { span } => vec![Need::new(Verb::Write, span.clone())],
+        Command::DeleteRange { span } => vec![Permission::new(Verb::Write, span.clone())],
         Command::Touch { key: name, conditions, .. } => {
-            let mut needs = vec![key(Verb::Write, name)];
-            needs.extend(reveals_revision(conditions).then(|| key(Verb::Read, name)));
-            needs
+            let mut permissions = vec![key(Verb::Write, name)];
+            permissions.extend(reveals_revision(conditions).then(|| key(Verb::Read, name)));
+            permissions
         }
         Command::Grant { .. } | Command::KeepAlive { .. } | Command::Revoke { .. } => {
-            vec![Need::all(Verb::Lease)]
+            vec![Permission::all(Verb::Lease)]
         }
         Command::Lock { name, .. } | Command::Unlock { name, .. } => vec![key(Verb::Lock, name)],
-        Command::Txn(txn) => txn_needs(txn),
+        Command::Txn(txn) => required_by_txn(txn),
         Command::Batch(writes) => {
             let read = writes.iter().filter(|write| reveals_revision(&write.conditions));
-            let mut needs: Vec<Need> = read.map(|write| key(Verb::Read, &write.key)).collect();
-            needs.extend(writes.iter().map(|write| key(Verb::Write, &write.key)));
-            needs
+            let mut permissions: Vec<Permission> =
+                read.map(|write| key(Verb::Read, &write.key)).collect();
+            permissions.extend(writes.iter().map(|write| key(Verb::Write, &write.key)));
+            permissions
         }
         Command::Sweep(_)
         | Command::Compact { .. }
         | Command::CompactBefore { .. }
         | Command::Alarm { .. } => {
-            vec![Need::all(Verb::Operate)]
+            vec![Permission::all(Verb::Operate)]
         }
     };
-    needs.extend(request.fence.as_ref().map(|fence| key(Verb::Lock, &fence.name)));
-    needs
+    permissions.extend(request.fence.as_ref().map(|fence| key(Verb::Lock, &fence.name)));
+    permissions
 }
 
 /// Whether a failed condition would reveal the revision of the key.
@@ -64,26 +66,26 @@ fn reveals_revision(conditions: &Conditions) -> bool {
 }
 
 /// What a transaction needs. Both branches count, since it is not known yet which one will run.
-pub(crate) fn txn_needs(txn: &Txn) -> Vec<Need> {
-    let compared = txn.compares.iter().map(|it| Need::new(Verb::Read, it.span.clone()));
-    let mut needs: Vec<Need> = compared.collect();
+pub(crate) fn required_by_txn(txn: &Txn) -> Vec<Permission> {
+    let compared = txn.compares.iter().map(|it| Permission::new(Verb::Read, it.span.clone()));
+    let mut permissions: Vec<Permission> = compared.collect();
     for op in txn.then.iter().chain(&txn.otherwise) {
         match op {
             Op::Put { key, prev, .. } => {
-                needs.push(Need::new(Verb::Write, KeyRange::key(key)));
-                needs.extend(prev.then(|| Need::new(Verb::Read, KeyRange::key(key))));
+                permissions.push(Permission::new(Verb::Write, KeyRange::key(key)));
+                permissions.extend(prev.then(|| Permission::new(Verb::Read, KeyRange::key(key))));
             }
             Op::Delete { span, prev } => {
-                needs.push(Need::new(Verb::Write, span.clone()));
-                needs.extend(prev.then(|| Need::new(Verb::Read, span.clone())));
+                permissions.push(Permission::new(Verb::Write, span.clone()));
+                permissions.extend(prev.then(|| Permission::new(Verb::Read, span.clone())));
             }
-            Op::Get { span, .. } => needs.push(Need::new(Verb::Read, span.clone())),
-            Op::Query(query) => needs.push(Need::new(Verb::Read, query.span.clone())),
-            Op::Txn(inner) => needs.extend(txn_needs(inner)),
-            Op::Grant { .. } => needs.push(Need::all(Verb::Lease)),
+            Op::Get { span, .. } => permissions.push(Permission::new(Verb::Read, span.clone())),
+            Op::Query(query) => permissions.push(Permission::new(Verb::Read, query.span.clone())),
+            Op::Txn(inner) => permissions.extend(required_by_txn(inner)),
+            Op::Grant { .. } => permissions.push(Permission::all(Verb::Lease)),
         }
     }
-    needs
+    permissions
 }
 
 /// The message of a state that denies everything.
@@ -93,30 +95,32 @@ pub(crate) const DENIED: &str = "this is denied";
 impl RequestContext {
     /// Authorizes the request and records it in the audit log: a rejection now, and an allowed
     /// action later with its outcome.
-    pub(crate) fn allow(&self, needs: &[Need]) -> Result<(), ApiError> {
+    pub(crate) fn allow(&self, permissions: &[Permission]) -> Result<(), ApiError> {
         #[cfg(test)]
         if self.denies {
             return Err(ApiError::Conflict(DENIED.into()));
         }
-        self.precheck(needs)?;
+        self.precheck(permissions)?;
         if let Some(trail) = &self.origin.trail {
-            trail.allowed(needs);
+            trail.allowed(permissions);
         }
         Ok(())
     }
 
     /// An early, partial [`Self::allow`] that rejects a request before its body is read or it is
     /// redirected. Only a rejection is recorded in the audit log.
-    pub(crate) fn precheck(&self, needs: &[Need]) -> Result<(), ApiError> {
+    pub(crate) fn precheck(&self, permissions: &[Permission]) -> Result<(), ApiError> {
         let trail = self.origin.trail.as_deref();
-        let denied = self.check(needs).err();
+        let denied = self.check(permissions).err();
         match (denied, trail) {
             (None, None) => Ok(()),
-            (None, Some(trail)) => trail.check(needs),
+            (None, Some(trail)) => trail.check(permissions),
             (Some(denied), trail) => {
-                let is_lacking = |need: &&Need| self.check(std::slice::from_ref(*need)).is_err();
-                if let Some((trail, need)) = trail.zip(needs.iter().find(is_lacking)) {
-                    trail.refused(need);
+                let is_lacking = |permission: &&Permission| {
+                    self.check(std::slice::from_ref(*permission)).is_err()
+                };
+                if let Some((trail, permission)) = trail.zip(permissions.iter().find(is_lacking)) {
+                    trail.refused(permission);
                 }
                 Err(denied)
             }
@@ -125,7 +129,7 @@ impl RequestContext {
 
     /// Like [`Self::precheck`], for one write of a batch.
     pub(crate) fn precheck_write(&self, write: &Write) -> Result<(), ApiError> {
-        self.precheck(&needs(&Command::Batch(vec![write.clone()]).into()))
+        self.precheck(&required_by(&Command::Batch(vec![write.clone()]).into()))
     }
 
     /// Checks that the caller may do one of these to at least one key. If not, the body need not be
@@ -134,22 +138,22 @@ impl RequestContext {
         if self.access.now().allows_any(&self.origin.caller, verbs, wall_ms()) {
             return Ok(());
         }
-        let needs: Vec<Need> = verbs.iter().copied().map(Need::all).collect();
-        self.precheck(&needs)
+        let permissions: Vec<Permission> = verbs.iter().copied().map(Permission::all).collect();
+        self.precheck(&permissions)
     }
 
     /// Completes with the error once the caller's credentials expire, are removed or lose one of
-    /// `needs`. For streams and requests that wait.
+    /// `permissions`. For streams and requests that wait.
     pub(crate) fn until_revoked(
         &self,
-        needs: Vec<Need>,
+        permissions: Vec<Permission>,
     ) -> impl Future<Output = ApiError> + Send + use<> {
         let (access, caller) = (self.access.clone(), self.origin.caller.clone());
         async move {
             let mut changes = access.changes();
             loop {
                 let directory = Arc::clone(&changes.borrow_and_update());
-                if let Err(error) = check(&directory, &caller, &needs) {
+                if let Err(error) = check(&directory, &caller, &permissions) {
                     return error;
                 }
                 // The system clock may be changed meanwhile, so the sleep is short.
@@ -177,8 +181,8 @@ impl RequestContext {
         owner.map(|owner| Bytes::copy_from_slice(owner.as_bytes()))
     }
 
-    pub(crate) fn check(&self, needs: &[Need]) -> Result<(), ApiError> {
-        check(&self.access.now(), &self.origin.caller, needs)
+    pub(crate) fn check(&self, permissions: &[Permission]) -> Result<(), ApiError> {
+        check(&self.access.now(), &self.origin.caller, permissions)
     }
 }
 
@@ -187,15 +191,21 @@ impl RequestContext {
 pub(crate) fn check(
     directory: &Directory,
     caller: &Caller,
-    needs: &[Need],
+    permissions: &[Permission],
 ) -> Result<(), ApiError> {
     let now_ms = wall_ms();
-    directory.allow(caller, needs, now_ms).map_err(|denied| match denied {
+    directory.allow(caller, permissions, now_ms).map_err(|denied| match denied {
         Denied::Unauthenticated => ApiError::Unauthenticated,
         Denied::Forbidden => {
-            let is_denied =
-                |need: &&Need| directory.allow(caller, &[(*need).clone()], now_ms).is_err();
-            ApiError::Forbidden(needs.iter().find(is_denied).map_or("", |need| need.verb.as_str()))
+            let is_denied = |permission: &&Permission| {
+                directory.allow(caller, &[(*permission).clone()], now_ms).is_err()
+            };
+            ApiError::Forbidden(
+                permissions
+                    .iter()
+                    .find(is_denied)
+                    .map_or("", |permission| permission.verb.as_str()),
+            )
         }
     })
 }
@@ -210,16 +220,16 @@ mod tests {
     #[test]
     fn a_request_needs_all_it_touches() {
         let name = Bytes::from_static(b"a");
-        let of = |verb| Need::new(verb, KeyRange::key(b"a"));
+        let of = |verb| Permission::new(verb, KeyRange::key(b"a"));
         let delete = |conditions, prev| Command::Delete { key: name.clone(), conditions, prev };
         let plain = delete(Conditions::default(), false);
-        assert_eq!(needs(&plain.into()), [of(Verb::Write)]);
+        assert_eq!(required_by(&plain.into()), [of(Verb::Write)]);
         let tags = Conditions { if_match: Some(Tags::Any), if_none_match: None };
-        assert_eq!(needs(&delete(tags, false).into()), [of(Verb::Write), of(Verb::Read)]);
+        assert_eq!(required_by(&delete(tags, false).into()), [of(Verb::Write), of(Verb::Read)]);
         let fence = Some(Fence { name: name.clone(), token: 1 });
         let command = delete(Conditions::default(), true);
         let fenced = Request { wall_ms: 0, owner: None, once: None, fence, command };
-        assert_eq!(needs(&fenced), [of(Verb::Write), of(Verb::Read), of(Verb::Lock)]);
+        assert_eq!(required_by(&fenced), [of(Verb::Write), of(Verb::Read), of(Verb::Lock)]);
     }
 
     #[test]
@@ -231,9 +241,9 @@ mod tests {
         };
         let tags = Conditions { if_match: Some(Tags::Any), if_none_match: None };
         let batch = Command::Batch(vec![write(b"a", Conditions::default()), write(b"b", tags)]);
-        let of = |verb, key| Need::new(verb, KeyRange::key(key));
+        let of = |verb, key| Permission::new(verb, KeyRange::key(key));
         let want = [of(Verb::Read, b"b"), of(Verb::Write, b"a"), of(Verb::Write, b"b")];
-        assert_eq!(needs(&batch.into()), want);
+        assert_eq!(required_by(&batch.into()), want);
     }
 
     #[test]
@@ -258,13 +268,13 @@ mod tests {
             ],
         };
         let want = [
-            Need::new(Verb::Read, KeyRange::key(b"a")),
-            Need::all(Verb::Lease),
-            Need::new(Verb::Write, KeyRange::key(b"a")),
-            Need::new(Verb::Write, tmp.clone()),
-            Need::new(Verb::Read, tmp),
-            Need::all(Verb::Read),
+            Permission::new(Verb::Read, KeyRange::key(b"a")),
+            Permission::all(Verb::Lease),
+            Permission::new(Verb::Write, KeyRange::key(b"a")),
+            Permission::new(Verb::Write, tmp.clone()),
+            Permission::new(Verb::Read, tmp),
+            Permission::all(Verb::Read),
         ];
-        assert_eq!(needs(&Command::Txn(txn).into()), want);
+        assert_eq!(required_by(&Command::Txn(txn).into()), want);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
 use crate::service::leases;
@@ -121,10 +121,10 @@ async fn wait_in_queue(
     new_lease_ttl: Option<Duration>,
     disconnected: impl Future<Output = ()>,
 ) -> Result<Claim, ApiError> {
-    let needs = vec![Need::new(Verb::Lock, KeyRange::key(name))];
+    let permissions = vec![Permission::new(Verb::Lock, KeyRange::key(name))];
     let waited = tokio::select! {
         biased;
-        error = context.until_revoked(needs) => Err(WaitError::Revoked(error)),
+        error = context.until_revoked(permissions) => Err(WaitError::Revoked(error)),
         waited = queued.wait(new_lease_ttl, disconnected) => waited,
     };
     let wait_error = match waited {

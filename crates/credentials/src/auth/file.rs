@@ -343,7 +343,7 @@ fn millis(when: &Datetime) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Denied, Need};
+    use super::super::{Denied, Permission};
     use super::*;
 
     const FILE: &str = r#"
@@ -375,16 +375,21 @@ expires = 2027-01-31T01:00:00.5+01:00
         let end = 1_801_353_600_000;
         let caller = directory.identify(Some("bearer abc"), None, end - 1).expect("it is known");
         assert_eq!(caller.name(), "one");
-        let read = |key: &[u8]| Need::new(Verb::Read, KeyRange::key(key));
-        let write = |key: &[u8]| Need::new(Verb::Write, KeyRange::key(key));
-        for need in [read(b"app/x"), write(b"app/x"), read(b"config"), read(b"public/x")] {
-            assert_eq!(directory.allow(&caller, &[need], 0), Ok(()));
+        let read = |key: &[u8]| Permission::new(Verb::Read, KeyRange::key(key));
+        let write = |key: &[u8]| Permission::new(Verb::Write, KeyRange::key(key));
+        for permission in [read(b"app/x"), write(b"app/x"), read(b"config"), read(b"public/x")] {
+            assert_eq!(directory.allow(&caller, &[permission], 0), Ok(()));
         }
-        for need in [write(b"config"), read(b"config2"), read(b"x"), Need::all(Verb::Observe)] {
-            assert_eq!(directory.allow(&caller, &[read(b"app/"), need], 0), Err(Denied::Forbidden));
+        for permission in
+            [write(b"config"), read(b"config2"), read(b"x"), Permission::all(Verb::Observe)]
+        {
+            assert_eq!(
+                directory.allow(&caller, &[read(b"app/"), permission], 0),
+                Err(Denied::Forbidden)
+            );
         }
-        let lock = Need::new(Verb::Lock, KeyRange::key(b"\xff\x01"));
-        assert_eq!(directory.allow(&caller, &[lock, Need::all(Verb::Lease)], 0), Ok(()));
+        let lock = Permission::new(Verb::Lock, KeyRange::key(b"\xff\x01"));
+        assert_eq!(directory.allow(&caller, &[lock, Permission::all(Verb::Lease)], 0), Ok(()));
         for wrong in ["Bearer abd", "Bearer ", "Bearer abc d"] {
             assert!(directory.identify(Some(wrong), None, 0).is_err(), "{wrong}");
         }

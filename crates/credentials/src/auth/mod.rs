@@ -86,12 +86,12 @@ impl Verb {
 /// A permission that a request needs. For locks the range covers lock names. Verbs without keys
 /// ignore the range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct Permission {
     pub verb: Verb,
     pub span: KeyRange,
 }
 
-impl Need {
+impl Permission {
     /// Needs `verb` for these keys.
     #[must_use]
     pub fn new(verb: Verb, span: KeyRange) -> Self {
@@ -115,9 +115,9 @@ pub struct Right {
 }
 
 impl Right {
-    fn covers(&self, need: &Need) -> bool {
-        self.verbs.contains(&need.verb)
-            && (!need.verb.has_keys() || encloses(&self.span, &need.span))
+    fn covers(&self, permission: &Permission) -> bool {
+        self.verbs.contains(&permission.verb)
+            && (!permission.verb.has_keys() || encloses(&self.span, &permission.span))
     }
 }
 
@@ -316,7 +316,7 @@ impl Directory {
     /// others.
     #[must_use]
     pub fn owner_of(&self, caller: &Caller, now_ms: u64) -> Option<Arc<str>> {
-        if self.allow(caller, &[Need::all(Verb::Operate)], now_ms).is_ok() {
+        if self.allow(caller, &[Permission::all(Verb::Operate)], now_ms).is_ok() {
             return None;
         }
         Some(match caller {
@@ -380,17 +380,22 @@ impl Directory {
     ///
     /// # Errors
     /// Why it is denied.
-    pub fn allow(&self, caller: &Caller, needs: &[Need], now_ms: u64) -> Result<(), Denied> {
+    pub fn allow(
+        &self,
+        caller: &Caller,
+        permissions: &[Permission],
+        now_ms: u64,
+    ) -> Result<(), Denied> {
         let rights = self.rights_of(caller, now_ms)?;
-        if needs.iter().all(|need| self.allows(&rights, need)) {
+        if permissions.iter().all(|permission| self.allows(&rights, permission)) {
             return Ok(());
         }
         let is_anonymous = matches!(caller, Caller::Anonymous);
         Err(if is_anonymous { Denied::Unauthenticated } else { Denied::Forbidden })
     }
 
-    fn allows(&self, rights: &Rights<'_>, need: &Need) -> bool {
-        match (need.verb, rights) {
+    fn allows(&self, rights: &Rights<'_>, permission: &Permission) -> bool {
+        match (permission.verb, rights) {
             (Verb::Probe, _) | (_, Rights::OfNode) => true,
             // A node that takes part in the protocol can bypass the permissions of tokens. So
             // tokens or a peer secret close this verb to anonymous callers. In a cluster with
@@ -401,7 +406,7 @@ impl Directory {
                 !self.has_tokens && self.secrets.is_empty() && !by_certificate
             }
             (_, Rights::All) => true,
-            (_, Rights::These(rights)) => rights.iter().any(|right| right.covers(need)),
+            (_, Rights::These(rights)) => rights.iter().any(|right| right.covers(permission)),
         }
     }
 }
@@ -420,8 +425,8 @@ enum Rights<'a> {
 mod tests {
     use super::*;
 
-    fn need(verb: Verb, span: KeyRange) -> Need {
-        Need::new(verb, span)
+    fn permission(verb: Verb, span: KeyRange) -> Permission {
+        Permission::new(verb, span)
     }
 
     #[test]
@@ -448,25 +453,25 @@ mod tests {
             (false, Verb::Read, range(b"app.", Some(b"app/b"))),
             (false, Verb::Lock, KeyRange::key(b"app/")),
         ] {
-            assert_eq!(right.covers(&need(verb, span.clone())), want, "{verb:?} {span:?}");
+            assert_eq!(right.covers(&permission(verb, span.clone())), want, "{verb:?} {span:?}");
         }
     }
 
     #[test]
     fn nobody_is_denied_where_there_are_no_tokens_but_at_the_door_of_peers() {
         let open = Directory::default();
-        assert_eq!(open.allow(&Caller::Anonymous, &[Need::all(Verb::Operate)], 0), Ok(()));
-        assert_eq!(open.allow(&Caller::Anonymous, &[Need::all(Verb::Peer)], 0), Ok(()));
+        assert_eq!(open.allow(&Caller::Anonymous, &[Permission::all(Verb::Operate)], 0), Ok(()));
+        assert_eq!(open.allow(&Caller::Anonymous, &[Permission::all(Verb::Peer)], 0), Ok(()));
         let open = open.with_secrets(vec!["x".repeat(32)]);
-        assert_eq!(open.allow(&Caller::Anonymous, &[Need::all(Verb::Write)], 0), Ok(()));
-        let peer = [Need::all(Verb::Peer)];
+        assert_eq!(open.allow(&Caller::Anonymous, &[Permission::all(Verb::Write)], 0), Ok(()));
+        let peer = [Permission::all(Verb::Peer)];
         assert_eq!(open.allow(&Caller::Anonymous, &peer, 0), Err(Denied::Unauthenticated));
         let bearer = format!("Bearer {}", "x".repeat(32));
         let caller = open.identify(Some(&bearer), None, 0).expect("it is the secret");
         assert_eq!(open.allow(&caller, &peer, 0), Ok(()));
         for wrong in ["Bearer y", "Basic eA==", "x", "Bearer", &bearer[..38]] {
             let caller = open.identify(Some(wrong), None, 0).expect("nobody is asked for a token");
-            assert_eq!(open.allow(&caller, &[Need::all(Verb::Write)], 0), Ok(()), "{wrong}");
+            assert_eq!(open.allow(&caller, &[Permission::all(Verb::Write)], 0), Ok(()), "{wrong}");
             assert_eq!(open.allow(&caller, &peer, 0), Err(Denied::Unauthenticated), "{wrong}");
         }
     }
@@ -485,7 +490,7 @@ expires = 2027-01-31T00:00:00Z
     #[test]
     fn tokens_close_the_door_of_peers_too() {
         let guarded = Directory::parse(TOKENS).expect("it is right");
-        let peer = [Need::all(Verb::Peer)];
+        let peer = [Permission::all(Verb::Peer)];
         assert_eq!(guarded.allow(&Caller::Anonymous, &peer, 0), Err(Denied::Unauthenticated));
         let one = guarded.identify(Some("Bearer abc"), None, 0).expect("it is known");
         assert_eq!(guarded.allow(&one, &peer, 0), Err(Denied::Forbidden));
@@ -496,7 +501,7 @@ expires = 2027-01-31T00:00:00Z
     /// A node on a plain connection cannot present a certificate.
     #[test]
     fn nodes_without_certificate_are_heard_while_an_open_cluster_moves() {
-        let peer = [Need::all(Verb::Peer)];
+        let peer = [Permission::all(Verb::Peer)];
         let hears = |directory: &Directory, caller| directory.allow(&caller, &peer, 0).is_ok();
         let node = || Caller::CertifiedPeer(Arc::default());
         let moving = Directory::default().with_certificates(Vec::new(), true);
@@ -517,10 +522,10 @@ expires = 2027-01-31T00:00:00Z
         let directory = directory.with_secrets(vec!["x".repeat(32), "y".repeat(32)]);
         let one = directory.identify(Some("Bearer abc"), None, 0).expect("it is known");
         let end = directory.expiry_of(&one).expect("it has an end");
-        let write = [Need::new(Verb::Write, KeyRange::prefix(b"app/"))];
+        let write = [Permission::new(Verb::Write, KeyRange::prefix(b"app/"))];
         assert_eq!(directory.allow(&one, &write, end - 1), Ok(()));
-        for needs in [&write[..], &[]] {
-            assert_eq!(directory.allow(&one, needs, end), Err(Denied::Unauthenticated));
+        for permissions in [&write[..], &[]] {
+            assert_eq!(directory.allow(&one, permissions, end), Err(Denied::Unauthenticated));
         }
         assert!(!directory.allows_any(&one, &[Verb::Write], end));
         let node = format!("Bearer {}", "x".repeat(32));

@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, parameters, query};
 use crate::http::routes::redirect::leader_redirect;
@@ -59,7 +59,7 @@ pub(crate) async fn delete_range(
     extract::refuse_conditions(&head.headers)?;
     let (own, Forwarding { timeout, redirect }) = query(&head.uri)?;
     let (span, timeout) = (selected(own)?, context.timeout(timeout)?);
-    context.precheck(&[Need::new(Verb::Write, span.clone())])?;
+    context.precheck(&[Permission::new(Verb::Write, span.clone())])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }

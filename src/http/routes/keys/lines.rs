@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::envelope::shown_around;
 use super::list::{envelope, weight};
 use super::listing::{CHANGED_BYTES, ListEntry, Listing};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::request::lazy_body::Step;
 use crate::http::request::{accept, lazy_body};
 use crate::http::routes::pieces::{LONG, LongValue, Pieces};
@@ -98,7 +98,7 @@ fn step(mut lines: Lines) -> Step<Lines> {
 impl Lines {
     /// The view to read the next piece from.
     async fn view(&mut self) -> Result<View, ApiError> {
-        self.context.precheck(&[Need::new(Verb::Read, self.wanted.span.clone())])?;
+        self.context.precheck(&[Permission::new(Verb::Read, self.wanted.span.clone())])?;
         // Finish a partly sent value, so that the next line can report the error.
         if !self.rest.is_empty()
             && let Some(view) = self.pinned.last_view()

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::envelope::shown_entry;
 use super::lines;
 use super::listing::{CHANGED_BYTES, ListEntry, ListParameters, Listing, list_view};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::connection::InFlightPermit;
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::{Reading, query};
@@ -53,7 +53,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     if wanted.counts_groups && lines::wanted(&head.headers) {
         return Err(ApiError::Unprocessable("counts goes with pages, not with lines".into()));
     }
-    context.allow(&[Need::new(Verb::Read, wanted.span.clone())])?;
+    context.allow(&[Permission::new(Verb::Read, wanted.span.clone())])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }

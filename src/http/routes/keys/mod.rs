@@ -19,7 +19,7 @@ use bytes::Bytes;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa_axum::routes;
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::parameters::{Forwarding, name_in_path, parameters, query};
@@ -111,7 +111,7 @@ pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Res
     let (lifetime, prev) = (lifetime(own.ttl.as_deref(), own.lease)?, own.prev == Some(true));
     let conditions = extract::conditions(&head.headers)?;
     let content_type = given_type(&head.headers)?;
-    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    context.precheck(&[Permission::new(Verb::Write, KeyRange::key(&key))])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
@@ -174,7 +174,7 @@ pub(crate) async fn delete(
     let (own, Forwarding { timeout, redirect }) = query::<(DeleteParameters, _)>(&head.uri)?;
     let (timeout, prev) = (context.timeout(timeout)?, own.prev == Some(true));
     let conditions = extract::conditions(&head.headers)?;
-    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    context.precheck(&[Permission::new(Verb::Write, KeyRange::key(&key))])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
@@ -218,7 +218,7 @@ pub(crate) async fn patch(context: RequestContext, request: Request) -> Result<R
     if !is_merge_patch(&head.headers) {
         return Err(ApiError::UnsupportedType { wanted: MERGE_PATCH, header: "accept-patch" });
     }
-    context.precheck(&[Need::new(Verb::Write, KeyRange::key(&key))])?;
+    context.precheck(&[Permission::new(Verb::Write, KeyRange::key(&key))])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::envelope::{BYTES, RawValue, content_type, shown_entry};
 use super::wait::Wait;
 use super::{KeyInPath, PREFIX, range, value};
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Reading, parameters, query};
@@ -78,7 +78,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
         }
         Some(_) | None => None,
     };
-    context.allow(&[Need::new(Verb::Read, KeyRange::key(&key))])?;
+    context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }

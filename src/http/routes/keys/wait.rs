@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, request};
 use axum::response::Response;
 use tokio::time::{Instant, sleep_until};
 
-use crate::auth::{Need, Verb};
+use crate::auth::{Permission, Verb};
 use crate::http::connection::InFlightPermit;
 use crate::http::request::layer::Waited;
 use crate::node::Consistency;
@@ -66,7 +66,7 @@ impl Wait {
         let mut applied = context.handle.applied();
         let mut view = first;
         let mut timed_out = false;
-        let revoked = context.until_revoked(vec![Need::new(Verb::Read, KeyRange::key(key))]);
+        let revoked = context.until_revoked(vec![Permission::new(Verb::Read, KeyRange::key(key))]);
         let mut revoked = pin!(revoked);
         loop {
             let current = view.get(key)?.map(|record| record.mod_revision);
