@@ -133,8 +133,8 @@ impl Reloader {
     }
 
     fn apply(&mut self, next: &Loaded) {
-        self.resources.credentials.access.follow(&next.credentials.access);
-        self.resources.credentials.certificates.follow(&next.credentials.certificates);
+        self.resources.credentials.access.replace_with(&next.credentials.access);
+        self.resources.credentials.certificates.replace_with(&next.credentials.certificates);
         private::warn_of_readable(&next.config);
         export_expiry(&next.credentials);
         (self.files, self.unfit) = (CredentialFiles::of(&next.config), None);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::admission::Budgets;
 use super::audit::Trail;
 use super::error::ApiError;
-use crate::auth::{Access, Caller};
+use crate::auth::{Caller, SharedAuthStore};
 use crate::config::Config;
 use crate::logs::{Audit, Switch, Trace};
 use crate::metrics::load::Load;
@@ -33,7 +33,7 @@ pub(crate) struct RequestContext {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
-    pub(crate) access: Access,
+    pub(crate) access: SharedAuthStore,
     pub(crate) certificates: Tls,
     pub(crate) log_filter: Switch,
     pub(crate) audit: Audit,

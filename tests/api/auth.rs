@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use http::{Connection, Reply, Server};
-use mmapd::auth::{Access, Directory, Hash};
+use mmapd::auth::{AuthStore, Hash, SharedAuthStore};
 use mmapd::config::Config;
 use process::{Cluster, Node, wait};
 use rustix::process::Signal;
@@ -47,12 +47,12 @@ fn tokens() -> String {
 }
 
 /// Those who know these tokens and this secret.
-fn access(tokens: &str, secret: &str) -> Access {
-    let directory = Directory::parse(tokens).expect("it is right");
-    Access::new(directory.with_secrets(vec![secret.into()]))
+fn access(tokens: &str, secret: &str) -> SharedAuthStore {
+    let directory = AuthStore::parse(tokens).expect("it is right");
+    SharedAuthStore::new(directory.with_secrets(vec![secret.into()]))
 }
 
-fn with_access(access: Access) -> Server {
+fn with_access(access: SharedAuthStore) -> Server {
     Server::with_access(Config::default(), access)
 }
 
@@ -290,13 +290,13 @@ fn a_watch_ends_with_its_token() {
     let less = tokens()
         .replace(&sha256("app-token"), &sha256("other"))
         .replace("{ verbs = [\"read\", \"observe\"] }", "{ verbs = [\"observe\"] }");
-    known.follow(&access_of(&less));
+    known.replace_with(&access_of(&less));
     denied(app);
     denied(reader);
     assert_eq!(ask(&server, "other", "PUT", "/v1/keys/app/x", "1").status(), 201);
     let mut admin = admin;
     admin.chunks_until("\"key\":\"app/x\"");
-    known.follow(&access_of(""));
+    known.replace_with(&access_of(""));
     denied(admin);
 }
 
@@ -315,10 +315,10 @@ fn a_stream_of_a_node_ends_with_its_secret() {
     };
     let mut stream = begin();
     let other = format!("{SECRET}-of-tomorrow");
-    let directory = Directory::parse(&tokens()).expect("it is right");
+    let directory = AuthStore::parse(&tokens()).expect("it is right");
     let both = directory.clone().with_secrets(vec![other.clone(), SECRET.into()]);
-    known.follow(&Access::new(both));
-    known.follow(&Access::new(directory.with_secrets(vec![other])));
+    known.replace_with(&SharedAuthStore::new(both));
+    known.replace_with(&SharedAuthStore::new(directory.with_secrets(vec![other])));
     assert_eq!(stream.reply(false).expect("an answer").status(), 401);
     assert_eq!(begin().reply(false).expect("an answer").status(), 401);
 }
@@ -684,8 +684,8 @@ fn tokens_alone_are_for_a_node_alone() {
         assert_eq!(check(&format!("{alone}peer_secret = \"secret\"\n{more}")).0, Some(0));
     }
     // Alone it lets nobody in as a node, and takes no other in.
-    let directory = Directory::parse(&tokens()).expect("it is right");
-    let server = with_access(Access::new(directory));
+    let directory = AuthStore::parse(&tokens()).expect("it is right");
+    let server = with_access(SharedAuthStore::new(directory));
     assert_eq!(ask(&server, "", "POST", "/v1/raft/vote", "\0\0\0\x01garbage").status(), 401);
     let member = r#"{"id":2,"url":"http://127.0.0.1:3002"}"#;
     let reply = ask(&server, "admin-token", "POST", "/v1/cluster/members", member);
@@ -743,7 +743,7 @@ fn the_command_makes_what_the_files_take() {
     let entry = text.split_once("SIGHUP:\n").expect("an entry").1;
     let entry = entry.split_once("# Roles").expect("then roles").0;
     let role = "[[roles]]\nname = \"admin\"\nrights = [{ verbs = [\"read\"] }]\n";
-    let directory = Directory::parse(&format!("{role}{entry}")).expect("it fits");
+    let directory = AuthStore::parse(&format!("{role}{entry}")).expect("it fits");
     let caller = directory.identify(Some(&format!("Bearer {token}")), None, 0);
     let caller = caller.expect("it is known");
     assert_eq!(caller.name(), "ci");

@@ -161,7 +161,7 @@ fn streams_are_counted_and_end_with_their_token() {
     assert!(create(stream, json!({"key": "a"})).created);
     let second = grpc.stream("Watch/Watch").and_then(|mut it| it.next::<WatchResponse>());
     assert_eq!(second, Err("8 etcdserver: too many requests".into()));
-    known.follow(&access("gone"));
+    known.replace_with(&access("gone"));
     assert_eq!(stream.next::<WatchResponse>(), Err("16 etcdserver: invalid auth token".into()));
 }
 

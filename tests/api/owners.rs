@@ -1,6 +1,6 @@
 //! Leases and idempotency keys belong to the owner of a token.
 
-use mmapd::auth::{Access, Directory};
+use mmapd::auth::{AuthStore, SharedAuthStore};
 use mmapd::config::Config;
 
 use super::auth::{ask, sha256};
@@ -25,7 +25,7 @@ fn server() -> Server {
         token("plain", "team", ""),
         token("admin", "admin", ""),
     ];
-    let access = Access::new(Directory::parse(&file.concat()).expect("it is right"));
+    let access = SharedAuthStore::new(AuthStore::parse(&file.concat()).expect("it is right"));
     Server::with_access(Config::default(), access)
 }
 

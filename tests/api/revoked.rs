@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use mmapd::auth::{Access, Directory};
+use mmapd::auth::{AuthStore, SharedAuthStore};
 use mmapd::config::Config;
 
 use super::auth::{ask, date, sha256};
@@ -16,7 +16,7 @@ const VALUES: usize = 24;
 const VALUE: usize = 1 << 20;
 
 /// Two tokens that may do everything. The one of the guest has `more` in its table.
-pub(crate) fn access(more: &str) -> Access {
+pub(crate) fn access(more: &str) -> SharedAuthStore {
     let verbs = r#"["read", "write", "lease", "lock", "observe", "operate"]"#;
     let token = |name: &str, more: &str| {
         let hash = sha256(&format!("{name}-token"));
@@ -24,7 +24,9 @@ pub(crate) fn access(more: &str) -> Access {
     };
     let role = format!("[[roles]]\nname = \"all\"\nrights = [{{ verbs = {verbs} }}]\n");
     let guest = if more == "gone" { String::new() } else { token("guest", more) };
-    Access::new(Directory::parse(&(role + &token("owner", "") + &guest)).expect("it is right"))
+    SharedAuthStore::new(
+        AuthStore::parse(&(role + &token("owner", "") + &guest)).expect("it is right"),
+    )
 }
 
 fn head(method: &str, target: &str, more: &str) -> String {
@@ -49,7 +51,7 @@ fn begin_long(server: &Server, text: &str) -> TcpStream {
 }
 
 /// Opens everything that lasts, takes the rights away, and looks how each ends.
-fn all_end(before: impl FnOnce() -> Access, take_away: impl FnOnce(&Access)) {
+fn all_end(before: impl FnOnce() -> SharedAuthStore, take_away: impl FnOnce(&SharedAuthStore)) {
     let known = access("");
     let server = Server::with_access(Config::default(), known.clone());
     let value = "x".repeat(VALUE);
@@ -61,7 +63,7 @@ fn all_end(before: impl FnOnce() -> Access, take_away: impl FnOnce(&Access)) {
     assert_eq!(ask(&server, "owner-token", "POST", "/v1/locks/a", lock).status(), 200);
     let tag = ask(&server, "owner-token", "HEAD", "/v1/keys/long/0", "");
     let tag = tag.header("etag").expect("a tag").to_owned();
-    known.follow(&before());
+    known.replace_with(&before());
 
     let poll = format!("If-None-Match: {tag}\r\nPrefer: wait=50\r\n");
     let poll = begin(&server, &head("GET", "/v1/keys/long/0", &poll));
@@ -116,7 +118,7 @@ fn all_end(before: impl FnOnce() -> Access, take_away: impl FnOnce(&Access)) {
 
 #[test]
 fn a_token_that_is_removed_ends_all_that_it_began() {
-    all_end(|| access(""), |known| known.follow(&access("gone")));
+    all_end(|| access(""), |known| known.replace_with(&access("gone")));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use mmapd::auth::Access;
+use mmapd::auth::SharedAuthStore;
 use mmapd::config::Config;
 use mmapd::metrics::{self, Metrics};
 use mmapd::node::{Consistency, Handle, Node};
@@ -31,10 +31,10 @@ pub(crate) struct Server {
 impl Server {
     /// Starts it and waits until it leads.
     pub(crate) fn start(config: Config) -> Self {
-        Self::with_access(config, Access::default())
+        Self::with_access(config, SharedAuthStore::default())
     }
 
-    pub(crate) fn with_access(mut config: Config, access: Access) -> Self {
+    pub(crate) fn with_access(mut config: Config, access: SharedAuthStore) -> Self {
         let (stop, stopping) = watch::channel(false);
         let (tell, started) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -90,7 +90,7 @@ impl Drop for Server {
 
 async fn run(
     mut config: Config,
-    access: Access,
+    access: SharedAuthStore,
     mut stopping: watch::Receiver<bool>,
     tell: &std::sync::mpsc::Sender<(SocketAddr, Handle)>,
 ) {
@@ -101,7 +101,7 @@ async fn run(
     config.bound_to(address);
     // The requests of the tests address it by this name.
     let named = access.now().as_ref().clone().with_hosts(vec!["x".into()], false);
-    access.follow(&Access::new(named));
+    access.replace_with(&SharedAuthStore::new(named));
     let resources = Resources::new(&config, Credentials { access, ..Credentials::default() });
     let node = Node::start(&config, &resources.credentials, NUMBERS.get_or_init(metrics::install))
         .expect("a node");

@@ -10,6 +10,6 @@ pub mod tls;
 /// The live tokens, secrets and certificates of a node. All clones see a reload.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
-    pub access: auth::Access,
+    pub access: auth::SharedAuthStore,
     pub certificates: tls::Tls,
 }

@@ -285,7 +285,7 @@ impl Tls {
 
     /// Replaces the certificates with those of `other`. Whether TLS is used at all cannot change
     /// while the process runs, since the URLs of nodes depend on it.
-    pub fn follow(&self, other: &Self) {
+    pub fn replace_with(&self, other: &Self) {
         let next = other.now();
         if let Some(material) = &next {
             material.warn_of_plain();

@@ -17,7 +17,7 @@ use super::{Auth, Config, ConfigError, Peer};
 use api::text::read_text;
 use credentials::Credentials;
 use credentials::auth::{
-    Access, Certificate, Directory, SECRET_MIN, is_secret, read_secrets, without_quotes,
+    AuthStore, Certificate, SECRET_MIN, SharedAuthStore, is_secret, read_secrets, without_quotes,
 };
 use credentials::tls::{Files, Material, Tls, TlsError};
 
@@ -133,14 +133,15 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
         loaded.credentials.certificates = Tls::new(material);
     }
     let hosts = loaded.config.http.host_names();
-    loaded.credentials.access = Access::new(access.with_hosts(hosts, loaded.config.auth.open));
+    loaded.credentials.access =
+        SharedAuthStore::new(access.with_hosts(hosts, loaded.config.auth.open));
     Ok(loaded)
 }
 
 /// Checks that other nodes with the same settings would accept this certificate as a node's.
 fn check_own_name(
     loaded: &Loaded,
-    access: &Directory,
+    access: &AuthStore,
     own: &Certificate,
 ) -> Result<(), ConfigError> {
     if access.is_node(own) {
@@ -185,17 +186,17 @@ fn read(loaded: &Loaded, key: &str, path: &Path) -> Result<Vec<u8>, ConfigError>
 }
 
 /// Loads the files of `auth`.
-fn read_access(loaded: &Loaded) -> Result<Directory, ConfigError> {
+fn read_access(loaded: &Loaded) -> Result<AuthStore, ConfigError> {
     let Auth { tokens, peer_secret, .. } = &loaded.config.auth;
     let text = |key: &str, path: &Path| {
         let bytes = read(loaded, key, path)?;
         let text = read_text(&bytes).map_err(|why| blame(loaded, key, path, &why.to_string()))?;
         Ok::<_, ConfigError>(text.into_owned())
     };
-    let mut directory = Directory::default();
+    let mut directory = AuthStore::default();
     if !tokens.as_os_str().is_empty() {
         let key = "auth.tokens";
-        directory = Directory::parse(&text(key, tokens)?)
+        directory = AuthStore::parse(&text(key, tokens)?)
             .map_err(|error| blame(loaded, key, tokens, &error.to_string()))?;
     }
     if !peer_secret.as_os_str().is_empty() {

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
 use super::access_log::RequestLog;
 use super::is_probe;
-use crate::auth::{Caller, Directory, is_same_host};
+use crate::auth::{AuthStore, Caller, is_same_host};
 use crate::http::connection::Arrival;
 use crate::node::wall_ms;
 use crate::service::{ApiError, RequestContext};
@@ -34,7 +34,7 @@ const CODE: [&str; 8] = [
 /// other members.
 pub(crate) fn validate(
     request: &Request,
-    access: &Directory,
+    access: &AuthStore,
     is_own: impl Fn(&str) -> bool,
 ) -> Result<(), ApiError> {
     let (headers, path) = (request.headers(), request.uri().path());
@@ -137,7 +137,7 @@ pub(crate) fn caller(
 }
 
 /// Identifies the caller by its credentials, or else by the certificate of its connection.
-pub(crate) fn identify(access: &Directory, request: &Request) -> Result<Caller, ()> {
+pub(crate) fn identify(access: &AuthStore, request: &Request) -> Result<Caller, ()> {
     let mut given = request.headers().get_all(header::AUTHORIZATION).iter();
     let credentials = given.next().map(|value| value.to_str().unwrap_or_default());
     if given.next().is_some() {
@@ -195,7 +195,7 @@ mod tests {
         }
         let request = request.body(Body::empty()).expect("a request");
         let is_own = |host: &str| is_host_of("http://own.example:3001", host);
-        validate(&request, &Directory::default(), is_own)
+        validate(&request, &AuthStore::default(), is_own)
     }
 
     fn status(target: &str, headers: &[(&str, &str)]) -> u16 {

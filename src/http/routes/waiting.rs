@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 
 use super::bootstrap;
 use super::bootstrap::WITHOUT_MAX;
-use crate::auth::{Access, Permission, Verb};
+use crate::auth::{Permission, SharedAuthStore, Verb};
 use crate::config::{Config, Http};
 use crate::http::request::layer::{REQUEST_ID, request_id};
 use crate::http::request::problem::write_problem;
@@ -25,13 +25,13 @@ use api::requests::LeftOut;
 #[derive(Clone)]
 struct WaitingState {
     waiting: Arc<Waiting>,
-    access: Access,
+    access: SharedAuthStore,
     advertise: String,
     http: Http,
 }
 
 /// All routes of a waiting node.
-pub(crate) fn router(waiting: Arc<Waiting>, config: &Config, access: Access) -> Router {
+pub(crate) fn router(waiting: Arc<Waiting>, config: &Config, access: SharedAuthStore) -> Router {
     let http = config.http.clone();
     let state = WaitingState { waiting, access, advertise: config.node.advertise.clone(), http };
     Router::new()

@@ -33,11 +33,11 @@ pub(crate) async fn whoami(
 ) -> Result<Json<CallerBody>, ApiError> {
     context.allow(&[])?;
     query::<()>(request.uri())?;
-    let (directory, caller) = (context.access.now(), &context.origin.caller);
+    let (auth_store, caller) = (context.access.now(), &context.origin.caller);
     Ok(Json(CallerBody {
         name: (!matches!(caller, Caller::Anonymous)).then(|| caller.name().to_owned()),
-        expires_at: directory.expiry_of(caller).and_then(shown_time),
-        rights: directory.granted(caller, wall_ms()).iter().map(shown).collect(),
+        expires_at: auth_store.expiry_of(caller).and_then(shown_time),
+        rights: auth_store.granted(caller, wall_ms()).iter().map(shown).collect(),
     }))
 }
 

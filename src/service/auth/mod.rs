@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::auth::{Caller, Denied, Directory, Permission, Verb};
+use crate::auth::{AuthStore, Caller, Denied, Permission, Verb};
 use crate::node::wall_ms;
 use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
@@ -152,12 +152,12 @@ impl RequestContext {
         async move {
             let mut changes = access.changes();
             loop {
-                let directory = Arc::clone(&changes.borrow_and_update());
-                if let Err(error) = check(&directory, &caller, &permissions) {
+                let auth_store = Arc::clone(&changes.borrow_and_update());
+                if let Err(error) = check(&auth_store, &caller, &permissions) {
                     return error;
                 }
                 // The system clock may be changed meanwhile, so the sleep is short.
-                let end = directory.expiry_of(&caller);
+                let end = auth_store.expiry_of(&caller);
                 let left = end.map(|end| end.saturating_sub(wall_ms()).max(1));
                 let expired = async {
                     match left {
@@ -189,16 +189,16 @@ impl RequestContext {
 /// Checks the caller's current permissions, which a reload may have reduced since the request
 /// arrived.
 pub(crate) fn check(
-    directory: &Directory,
+    auth_store: &AuthStore,
     caller: &Caller,
     permissions: &[Permission],
 ) -> Result<(), ApiError> {
     let now_ms = wall_ms();
-    directory.allow(caller, permissions, now_ms).map_err(|denied| match denied {
+    auth_store.allow(caller, permissions, now_ms).map_err(|denied| match denied {
         Denied::Unauthenticated => ApiError::Unauthenticated,
         Denied::Forbidden => {
             let is_denied = |permission: &&Permission| {
-                directory.allow(caller, &[(*permission).clone()], now_ms).is_err()
+                auth_store.allow(caller, &[(*permission).clone()], now_ms).is_err()
             };
             ApiError::Forbidden(
                 permissions

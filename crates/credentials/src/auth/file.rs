@@ -29,7 +29,7 @@ pub struct AuthError(String);
 
 /// All known tokens, roles and secrets.
 #[derive(Clone, Debug, Default)]
-pub struct Directory {
+pub struct AuthStore {
     pub(super) tokens: Vec<Token>,
     /// There is a token file, even if it has no tokens.
     pub(super) has_tokens: bool,
@@ -144,7 +144,7 @@ struct RawToken {
     expires: Option<toml::Value>,
 }
 
-impl Directory {
+impl AuthStore {
     /// Parses the token file.
     ///
     /// # Errors
@@ -371,31 +371,31 @@ expires = 2027-01-31T01:00:00.5+01:00
 
     #[test]
     fn a_token_may_what_its_roles_may_until_it_is_over() {
-        let directory = Directory::parse(FILE).expect("it is right");
+        let auth_store = AuthStore::parse(FILE).expect("it is right");
         let end = 1_801_353_600_000;
-        let caller = directory.identify(Some("bearer abc"), None, end - 1).expect("it is known");
+        let caller = auth_store.identify(Some("bearer abc"), None, end - 1).expect("it is known");
         assert_eq!(caller.name(), "one");
         let read = |key: &[u8]| Permission::new(Verb::Read, KeyRange::key(key));
         let write = |key: &[u8]| Permission::new(Verb::Write, KeyRange::key(key));
         for permission in [read(b"app/x"), write(b"app/x"), read(b"config"), read(b"public/x")] {
-            assert_eq!(directory.allow(&caller, &[permission], 0), Ok(()));
+            assert_eq!(auth_store.allow(&caller, &[permission], 0), Ok(()));
         }
         for permission in
             [write(b"config"), read(b"config2"), read(b"x"), Permission::all(Verb::Observe)]
         {
             assert_eq!(
-                directory.allow(&caller, &[read(b"app/"), permission], 0),
+                auth_store.allow(&caller, &[read(b"app/"), permission], 0),
                 Err(Denied::Forbidden)
             );
         }
         let lock = Permission::new(Verb::Lock, KeyRange::key(b"\xff\x01"));
-        assert_eq!(directory.allow(&caller, &[lock, Permission::all(Verb::Lease)], 0), Ok(()));
+        assert_eq!(auth_store.allow(&caller, &[lock, Permission::all(Verb::Lease)], 0), Ok(()));
         for wrong in ["Bearer abd", "Bearer ", "Bearer abc d"] {
-            assert!(directory.identify(Some(wrong), None, 0).is_err(), "{wrong}");
+            assert!(auth_store.identify(Some(wrong), None, 0).is_err(), "{wrong}");
         }
-        assert!(directory.identify(Some("Bearer abc"), None, end).is_err(), "it is over");
-        assert_eq!(directory.allow(&Caller::Anonymous, &[read(b"public/x")], 0), Ok(()));
-        let denied = directory.allow(&Caller::Anonymous, &[read(b"app/x")], 0);
+        assert!(auth_store.identify(Some("Bearer abc"), None, end).is_err(), "it is over");
+        assert_eq!(auth_store.allow(&Caller::Anonymous, &[read(b"public/x")], 0), Ok(()));
+        let denied = auth_store.allow(&Caller::Anonymous, &[read(b"app/x")], 0);
         assert_eq!(denied, Err(Denied::Unauthenticated));
     }
 
@@ -412,7 +412,7 @@ expires = 2027-01-31T01:00:00.5+01:00
             ("[[tokens]]\nname = \"a\"\nsha256 = \"12\"\nroles = []", "64 hex digits"),
             ("anonymous = [\"x\"]", "which there is not"),
         ] {
-            let error = Directory::parse(text).expect_err(why).to_string();
+            let error = AuthStore::parse(text).expect_err(why).to_string();
             assert!(error.contains(why), "{error}");
         }
         // The message must not quote the file.
@@ -421,14 +421,14 @@ expires = 2027-01-31T01:00:00.5+01:00
             "\n\nmmapd_secret",
             "\n\nanonymous = mmapd_secret",
         ] {
-            let error = Directory::parse(text).expect_err("it is wrong").to_string();
+            let error = AuthStore::parse(text).expect_err("it is wrong").to_string();
             assert!(error.starts_with("line 3: ") || error.starts_with("line 1: "), "{error}");
             assert!(!error.contains("secret"), "{error}");
         }
         let twice = format!("{FILE}\n{}", FILE.split_once("[[tokens]]").expect("one").1);
         let twice = twice.replace("+01:00\n\n", "+01:00\n\n[[tokens]]\n");
         assert!(
-            Directory::parse(&twice).expect_err("two").to_string().contains("two of this name")
+            AuthStore::parse(&twice).expect_err("two").to_string().contains("two of this name")
         );
     }
 

@@ -6,7 +6,7 @@
 //! stops the attack. IP addresses and `localhost` cannot be rebound.
 
 use super::file::Token;
-use super::{Directory, Verb};
+use super::{AuthStore, Verb};
 
 /// Which names are accepted besides addresses and `localhost`.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Hosts {
     is_open: bool,
 }
 
-impl Directory {
+impl AuthStore {
     /// Accepts requests for these hosts. With `is_open` and an empty list, all hosts are accepted.
     #[must_use]
     pub fn with_hosts(mut self, names: Vec<String>, is_open: bool) -> Self {
@@ -121,14 +121,14 @@ mod tests {
 
     #[test]
     fn without_tokens_only_known_names_are_accepted() {
-        let directory = Directory::default();
+        let auth_store = AuthStore::default();
         for host in ADDRESSES {
-            assert!(directory.accepts_host(host), "{host}");
+            assert!(auth_store.accepts_host(host), "{host}");
         }
         for host in NAMES {
-            assert!(!directory.accepts_host(host), "{host}");
+            assert!(!auth_store.accepts_host(host), "{host}");
         }
-        let named = directory.with_hosts(vec!["kv.example".into()], true);
+        let named = auth_store.with_hosts(vec!["kv.example".into()], true);
         for host in ["kv.example", "KV.example.:3001", "10.0.0.1"] {
             assert!(named.accepts_host(host), "{host}");
         }
@@ -137,11 +137,11 @@ mod tests {
 
     #[test]
     fn with_tokens_or_on_an_open_node_names_matter_once_some_are_set() {
-        let guarded = Directory::parse("").expect("it is right");
-        let open = Directory::default().with_hosts(Vec::new(), true);
-        for directory in [guarded, open] {
-            assert!(NAMES.into_iter().all(|host| directory.accepts_host(host)));
-            let named = directory.with_hosts(vec!["kv.example".into()], true);
+        let guarded = AuthStore::parse("").expect("it is right");
+        let open = AuthStore::default().with_hosts(Vec::new(), true);
+        for auth_store in [guarded, open] {
+            assert!(NAMES.into_iter().all(|host| auth_store.accepts_host(host)));
+            let named = auth_store.with_hosts(vec!["kv.example".into()], true);
             assert!(!NAMES.into_iter().any(|host| named.accepts_host(host)));
         }
     }

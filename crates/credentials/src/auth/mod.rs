@@ -9,7 +9,7 @@
 //! one secret on each line. The node sends the first one and accepts all of them, so a secret can
 //! be replaced without an interruption.
 //!
-//! This module does not read files. The caller reads them, and provides a new [`Directory`] when
+//! This module does not read files. The caller reads them, and provides a new [`AuthStore`] when
 //! they change.
 
 mod certificate;
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 pub use certificate::Certificate;
 use file::Client;
-pub use file::{AuthError, Directory, SECRET_MIN, read_secrets};
+pub use file::{AuthError, AuthStore, SECRET_MIN, read_secrets};
 pub use hosts::is_same_host;
 pub use secret::{is_secret, without_quotes};
 pub use token::{Hash, new_token};
@@ -130,7 +130,7 @@ fn encloses(outer: &KeyRange, inner: &KeyRange) -> bool {
     inner.is_empty() || (outer.start <= inner.start && ends)
 }
 
-/// The identity of a client or node. It has no permissions: the [`Directory`] is asked for them
+/// The identity of a client or node. It has no permissions: the [`AuthStore`] is asked for them
 /// each time, because it may have been replaced since the caller was identified.
 #[derive(Clone, Debug, Default)]
 pub enum Caller {
@@ -169,35 +169,35 @@ impl Caller {
     }
 }
 
-/// The current [`Directory`], shared by all requests and replaced atomically on reload.
+/// The current [`AuthStore`], shared by all requests and replaced atomically on reload.
 #[derive(Clone, Debug, Default)]
-pub struct Access {
-    directory: Arc<watch::Sender<Arc<Directory>>>,
+pub struct SharedAuthStore {
+    auth_store: Arc<watch::Sender<Arc<AuthStore>>>,
 }
 
-impl Access {
+impl SharedAuthStore {
     #[must_use]
-    pub fn new(directory: Directory) -> Self {
-        Self { directory: Arc::new(watch::Sender::new(Arc::new(directory))) }
+    pub fn new(auth_store: AuthStore) -> Self {
+        Self { auth_store: Arc::new(watch::Sender::new(Arc::new(auth_store))) }
     }
 
     /// The current tokens, roles and secrets.
     #[must_use]
-    pub fn now(&self) -> Arc<Directory> {
-        Arc::clone(&self.directory.borrow())
+    pub fn now(&self) -> Arc<AuthStore> {
+        Arc::clone(&self.auth_store.borrow())
     }
 
     /// Notifies the receiver on every reload.
     #[must_use]
-    pub fn changes(&self) -> watch::Receiver<Arc<Directory>> {
-        self.directory.subscribe()
+    pub fn changes(&self) -> watch::Receiver<Arc<AuthStore>> {
+        self.auth_store.subscribe()
     }
 
     /// Replaces the contents with those of `other`.
-    pub fn follow(&self, other: &Self) {
+    pub fn replace_with(&self, other: &Self) {
         let next = other.now();
         next.warn();
-        self.directory.send_replace(next);
+        self.auth_store.send_replace(next);
     }
 }
 
@@ -210,7 +210,7 @@ pub enum Denied {
     Forbidden,
 }
 
-impl Directory {
+impl AuthStore {
     /// Identifies the caller by its `Authorization` header, or else by its certificate, or as
     /// anonymous. If no tokens are configured, an unknown token is ignored.
     ///
@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     fn nobody_is_denied_where_there_are_no_tokens_but_at_the_door_of_peers() {
-        let open = Directory::default();
+        let open = AuthStore::default();
         assert_eq!(open.allow(&Caller::Anonymous, &[Permission::all(Verb::Operate)], 0), Ok(()));
         assert_eq!(open.allow(&Caller::Anonymous, &[Permission::all(Verb::Peer)], 0), Ok(()));
         let open = open.with_secrets(vec!["x".repeat(32)]);
@@ -489,7 +489,7 @@ expires = 2027-01-31T00:00:00Z
 
     #[test]
     fn tokens_close_the_door_of_peers_too() {
-        let guarded = Directory::parse(TOKENS).expect("it is right");
+        let guarded = AuthStore::parse(TOKENS).expect("it is right");
         let peer = [Permission::all(Verb::Peer)];
         assert_eq!(guarded.allow(&Caller::Anonymous, &peer, 0), Err(Denied::Unauthenticated));
         let one = guarded.identify(Some("Bearer abc"), None, 0).expect("it is known");
@@ -502,59 +502,59 @@ expires = 2027-01-31T00:00:00Z
     #[test]
     fn nodes_without_certificate_are_heard_while_an_open_cluster_moves() {
         let peer = [Permission::all(Verb::Peer)];
-        let hears = |directory: &Directory, caller| directory.allow(&caller, &peer, 0).is_ok();
+        let hears = |auth_store: &AuthStore, caller| auth_store.allow(&caller, &peer, 0).is_ok();
         let node = || Caller::CertifiedPeer(Arc::default());
-        let moving = Directory::default().with_certificates(Vec::new(), true);
+        let moving = AuthStore::default().with_certificates(Vec::new(), true);
         assert!(hears(&moving, Caller::Anonymous) && hears(&moving, node()));
-        let moved = Directory::default().with_certificates(Vec::new(), false);
+        let moved = AuthStore::default().with_certificates(Vec::new(), false);
         assert!(!hears(&moved, Caller::Anonymous) && hears(&moved, node()));
         // Tokens or a secret were required before, and still are.
         let guarded =
-            Directory::parse(TOKENS).expect("it is right").with_certificates(Vec::new(), true);
+            AuthStore::parse(TOKENS).expect("it is right").with_certificates(Vec::new(), true);
         assert!(!hears(&guarded, Caller::Anonymous));
-        let secrets = Directory::default().with_secrets(vec!["x".repeat(32)]);
+        let secrets = AuthStore::default().with_secrets(vec!["x".repeat(32)]);
         assert!(!hears(&secrets.with_certificates(Vec::new(), true), Caller::Anonymous));
     }
 
     #[test]
     fn rights_are_those_of_now() {
-        let directory = Directory::parse(TOKENS).expect("it is right");
-        let directory = directory.with_secrets(vec!["x".repeat(32), "y".repeat(32)]);
-        let one = directory.identify(Some("Bearer abc"), None, 0).expect("it is known");
-        let end = directory.expiry_of(&one).expect("it has an end");
+        let auth_store = AuthStore::parse(TOKENS).expect("it is right");
+        let auth_store = auth_store.with_secrets(vec!["x".repeat(32), "y".repeat(32)]);
+        let one = auth_store.identify(Some("Bearer abc"), None, 0).expect("it is known");
+        let end = auth_store.expiry_of(&one).expect("it has an end");
         let write = [Permission::new(Verb::Write, KeyRange::prefix(b"app/"))];
-        assert_eq!(directory.allow(&one, &write, end - 1), Ok(()));
+        assert_eq!(auth_store.allow(&one, &write, end - 1), Ok(()));
         for permissions in [&write[..], &[]] {
-            assert_eq!(directory.allow(&one, permissions, end), Err(Denied::Unauthenticated));
+            assert_eq!(auth_store.allow(&one, permissions, end), Err(Denied::Unauthenticated));
         }
-        assert!(!directory.allows_any(&one, &[Verb::Write], end));
+        assert!(!auth_store.allows_any(&one, &[Verb::Write], end));
         let node = format!("Bearer {}", "x".repeat(32));
-        let node = directory.identify(Some(&node), None, 0).expect("it is known");
-        assert_eq!(directory.allow(&node, &write, 0), Ok(()));
+        let node = auth_store.identify(Some(&node), None, 0).expect("it is known");
+        assert_eq!(auth_store.allow(&node, &write, 0), Ok(()));
         // The token was removed, and so was the secret that the node used.
-        let later = Directory::parse("").expect("nobody").with_secrets(vec!["y".repeat(32)]);
+        let later = AuthStore::parse("").expect("nobody").with_secrets(vec!["y".repeat(32)]);
         for gone in [&one, &node, &Caller::CertifiedPeer(Arc::default())] {
             assert_eq!(later.allow(gone, &[], 0), Err(Denied::Unauthenticated));
         }
         assert_eq!(later.allow(&Caller::Anonymous, &[], 0), Ok(()));
         // The token has other permissions now.
-        let other = Directory::parse(&TOKENS.replace("write", "read")).expect("it is right");
+        let other = AuthStore::parse(&TOKENS.replace("write", "read")).expect("it is right");
         assert_eq!(other.allow(&one, &write, 0), Err(Denied::Forbidden));
     }
 
     #[test]
     fn who_may_nothing_is_known_before_anything_is_read() {
-        let directory = Directory::parse(TOKENS).expect("it is right");
-        let one = directory.identify(Some("Bearer abc"), None, 0).expect("it is known");
-        assert!(directory.allows_any(&one, &[Verb::Read, Verb::Write], 0));
-        assert!(!directory.allows_any(&one, &[Verb::Read], 0));
-        assert!(!directory.allows_any(&Caller::Anonymous, &[Verb::Write], 0));
-        assert!(directory.has_no_rights(&Caller::Anonymous) && !directory.has_no_rights(&one));
-        let public = Directory::parse(&format!("anonymous = [\"app\"]\n{TOKENS}"));
+        let auth_store = AuthStore::parse(TOKENS).expect("it is right");
+        let one = auth_store.identify(Some("Bearer abc"), None, 0).expect("it is known");
+        assert!(auth_store.allows_any(&one, &[Verb::Read, Verb::Write], 0));
+        assert!(!auth_store.allows_any(&one, &[Verb::Read], 0));
+        assert!(!auth_store.allows_any(&Caller::Anonymous, &[Verb::Write], 0));
+        assert!(auth_store.has_no_rights(&Caller::Anonymous) && !auth_store.has_no_rights(&one));
+        let public = AuthStore::parse(&format!("anonymous = [\"app\"]\n{TOKENS}"));
         let public = public.expect("it is right");
         assert!(!public.has_no_rights(&Caller::Anonymous));
         assert!(public.allows_any(&Caller::Anonymous, &[Verb::Write], 0));
-        assert!(!Directory::default().has_no_rights(&Caller::Anonymous));
-        assert!(Directory::default().allows_any(&Caller::Anonymous, &[Verb::Write], 0));
+        assert!(!AuthStore::default().has_no_rights(&Caller::Anonymous));
+        assert!(AuthStore::default().allows_any(&Caller::Anonymous, &[Verb::Write], 0));
     }
 }

@@ -9,7 +9,7 @@ use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
 use credentials::Credentials;
-use credentials::auth::Access;
+use credentials::auth::SharedAuthStore;
 use credentials::tls::{Material, Tls};
 use raft::types::NodeId;
 
@@ -62,7 +62,7 @@ pub(super) fn is_same(one: Option<&Arc<Material>>, other: Option<&Arc<Material>>
 #[derive(Clone, Debug)]
 pub(super) struct Dialer {
     cached: Arc<Mutex<CachedClient>>,
-    access: Access,
+    access: SharedAuthStore,
     pub(super) certificates: Tls,
 }
 

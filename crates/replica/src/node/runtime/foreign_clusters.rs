@@ -14,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::node::bootstrap::initial_member::marker_path;
-use credentials::auth::Access;
+use credentials::auth::SharedAuthStore;
 use settings::Config;
 use store::StoreError;
 use store::db::discard;
@@ -28,7 +28,7 @@ const ALARM: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct ForeignClusters {
     config: Config,
-    access: Access,
+    access: SharedAuthStore,
     last: Mutex<Option<Instant>>,
     /// Whether this node has stopped serving clients.
     isolated: AtomicBool,
@@ -36,7 +36,7 @@ pub(crate) struct ForeignClusters {
 
 impl ForeignClusters {
     /// Restores the isolation from its marker file, unless `cluster.id` has been set since.
-    pub(crate) fn new(config: &Config, access: Access) -> Result<Self, StoreError> {
+    pub(crate) fn new(config: &Config, access: SharedAuthStore) -> Result<Self, StoreError> {
         let (disk, path) = (LinuxDisk::new(None), marker_path(config, "claimed"));
         let isolated = read_note(&disk, &path)?.is_some();
         if isolated && !config.cluster.id.is_empty() {
