@@ -154,8 +154,8 @@ fn load_again(
 
 /// Exports the expiry of this node's certificate as a metric.
 fn export_expiry(credentials: &Credentials) {
-    if let Some(material) = credentials.certificates.now() {
-        let end = Certificate::read(material.certificate()).end();
+    if let Some(identity) = credentials.certificates.now() {
+        let end = Certificate::read(identity.certificate()).end();
         metrics::install().certificate_end.set(end);
     }
 }

@@ -59,8 +59,8 @@ pub async fn serve_apart(
     stopping: watch::Receiver<bool>,
     clients: Option<&runtime::Handle>,
 ) {
-    if let Some(material) = resources.credentials.certificates.now() {
-        material.warn_of_plain();
+    if let Some(identity) = resources.credentials.certificates.now() {
+        identity.warn_of_plain();
     }
     resources.credentials.access.now().warn();
     let context = RequestContext::new(handle.clone(), config, resources.clone());

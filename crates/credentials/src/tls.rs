@@ -87,7 +87,7 @@ impl fmt::Debug for Files {
 
 /// The loaded certificates and key, ready for use.
 #[derive(Clone, Debug)]
-pub struct Material {
+pub struct TlsIdentity {
     server: Arc<ServerConfig>,
     server_with_http2: Arc<ServerConfig>,
     client: ClientConfig,
@@ -97,7 +97,7 @@ pub struct Material {
     also_plain: bool,
 }
 
-impl Material {
+impl TlsIdentity {
     /// Reads the files and checks that they belong together.
     ///
     /// # Errors
@@ -268,29 +268,29 @@ fn certificates(
 /// The current certificates, shared by all their users and replaced as a whole.
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
-    material: Arc<RwLock<Option<Arc<Material>>>>,
+    identity: Arc<RwLock<Option<Arc<TlsIdentity>>>>,
 }
 
 impl Tls {
     #[must_use]
-    pub fn new(material: Material) -> Self {
-        Self { material: Arc::new(RwLock::new(Some(Arc::new(material)))) }
+    pub fn new(identity: TlsIdentity) -> Self {
+        Self { identity: Arc::new(RwLock::new(Some(Arc::new(identity)))) }
     }
 
     /// The current certificates. `None`: TLS is not configured.
     #[must_use]
-    pub fn now(&self) -> Option<Arc<Material>> {
-        self.material.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn now(&self) -> Option<Arc<TlsIdentity>> {
+        self.identity.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces the certificates with those of `other`. Whether TLS is used at all cannot change
     /// while the process runs, since the URLs of nodes depend on it.
     pub fn replace_with(&self, other: &Self) {
         let next = other.now();
-        if let Some(material) = &next {
-            material.warn_of_plain();
+        if let Some(identity) = &next {
+            identity.warn_of_plain();
         }
-        let mut mine = self.material.write().unwrap_or_else(PoisonError::into_inner);
+        let mut mine = self.identity.write().unwrap_or_else(PoisonError::into_inner);
         if mine.is_some() == next.is_some() {
             *mine = next;
         }

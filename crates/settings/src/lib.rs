@@ -638,7 +638,7 @@ impl Config {
     #[must_use]
     pub fn allows_url(&self, certificates: &Tls, url: &str) -> bool {
         // A reload can change `tls.also_plain`.
-        let also_plain = certificates.now().is_some_and(|material| material.also_plain());
+        let also_plain = certificates.now().is_some_and(|identity| identity.also_plain());
         TlsFiles { also_plain, ..self.tls.clone() }.allows(url)
     }
 

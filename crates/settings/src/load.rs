@@ -19,7 +19,7 @@ use credentials::Credentials;
 use credentials::auth::{
     AuthStore, Certificate, SECRET_MIN, SharedAuthStore, is_secret, read_secrets, without_quotes,
 };
-use credentials::tls::{Files, Material, Tls, TlsError};
+use credentials::tls::{Files, Tls, TlsError, TlsIdentity};
 
 const DEFAULT: &str = "default";
 
@@ -117,20 +117,20 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
     }
     check(&loaded)?;
     let mut access = read_access(&loaded)?;
-    if let Some(material) = read_certificates(&loaded)? {
-        if material.knows_nodes() {
+    if let Some(identity) = read_certificates(&loaded)? {
+        if identity.knows_nodes() {
             let names = loaded.config.tls.node_names();
-            access = access.with_certificates(names, material.also_plain());
-            check_own_name(&loaded, &access, &Certificate::read(material.certificate()))?;
+            access = access.with_certificates(names, identity.also_plain());
+            check_own_name(&loaded, &access, &Certificate::read(identity.certificate()))?;
         }
-        if let Some(problem) = host_problem(&loaded.config, &material) {
+        if let Some(problem) = host_problem(&loaded.config, &identity) {
             // A node that was bootstrapped alone may have been joined by others since.
             if loaded.config.names_others() {
                 return Err(blame(&loaded, "tls.cert", &loaded.config.tls.cert, &problem));
             }
             loaded.warnings.push(format!("tls.cert: {problem}"));
         }
-        loaded.credentials.certificates = Tls::new(material);
+        loaded.credentials.certificates = Tls::new(identity);
     }
     let hosts = loaded.config.http.host_names();
     loaded.credentials.access =
@@ -157,10 +157,10 @@ fn check_own_name(
 
 /// Says why the other nodes cannot connect to this one, if they cannot: they compare its certificate
 /// with its URL.
-pub(super) fn host_problem(config: &Config, material: &Material) -> Option<String> {
+pub(super) fn host_problem(config: &Config, identity: &TlsIdentity) -> Option<String> {
     let url = &config.node.advertise;
-    (!material.is_for(url)).then(|| {
-        let names = Certificate::read(material.certificate()).names().join(", ");
+    (!identity.is_for(url)).then(|| {
+        let names = Certificate::read(identity.certificate()).names().join(", ");
         format!(
             "the certificate names {names}, so the other nodes cannot connect to {url}; get one that \
              names this host too, or write its name into node.advertise"
@@ -209,7 +209,7 @@ fn read_access(loaded: &Loaded) -> Result<AuthStore, ConfigError> {
 }
 
 /// Loads the files of `tls`.
-fn read_certificates(loaded: &Loaded) -> Result<Option<Material>, ConfigError> {
+fn read_certificates(loaded: &Loaded) -> Result<Option<TlsIdentity>, ConfigError> {
     let tls = &loaded.config.tls;
     if !tls.is_on() {
         return Ok(None);
@@ -221,7 +221,7 @@ fn read_certificates(loaded: &Loaded) -> Result<Option<Material>, ConfigError> {
         ca: has_ca.then(|| read(loaded, "tls.ca", &tls.ca)).transpose()?,
         also_plain: tls.also_plain,
     };
-    Material::read(&files).map(Some).map_err(|TlsError { setting, why }| {
+    TlsIdentity::read(&files).map(Some).map_err(|TlsError { setting, why }| {
         let paths = loaded.config.paths();
         let path = paths.into_iter().find(|(key, _)| *key == setting).map(|(_, path)| path);
         let why = format!("{why}; correct the file or its path");

@@ -33,7 +33,7 @@ use crate::metrics;
 use crate::node::Unavailable;
 use crate::repoll::repolled;
 use crate::service::admission::limit_reached;
-use crate::tls::Material;
+use crate::tls::TlsIdentity;
 use crate::{Credentials, tasks};
 
 /// Pause after `accept` failed, for example because the process is out of file descriptors.
@@ -87,7 +87,7 @@ pub(crate) async fn accept(
             continue;
         }
         let watcher = graceful.watcher();
-        let (router, http, settings, material) =
+        let (router, http, settings, identity) =
             (router.clone(), http.clone(), Arc::clone(&settings), tls.now());
         let access = access.clone();
         let connection = permit.connection();
@@ -96,7 +96,7 @@ pub(crate) async fn accept(
             let offers_http2 = settings.etcd.enabled && availability.borrow().is_none();
             let opened = tokio::select! {
                 biased;
-                opened = open(stream, material, offers_http2, &settings) => opened,
+                opened = open(stream, identity, offers_http2, &settings) => opened,
                 _ = stops.wait_for(|stopping| *stopping) => return,
             };
             let (stream, is_http2) = match opened {
@@ -174,11 +174,11 @@ pub(crate) async fn accept(
 /// Performs the handshake, and finds out whether the client speaks HTTP/2.
 async fn open(
     stream: TcpStream,
-    material: Option<Arc<Material>>,
+    identity: Option<Arc<TlsIdentity>>,
     offers_http2: bool,
     config: &Config,
 ) -> std::io::Result<(Stream, bool)> {
-    let mut stream = Stream::accept(stream, material, offers_http2).await?;
+    let mut stream = Stream::accept(stream, identity, offers_http2).await?;
     let limit = config.http.header_timeout;
     let is_http2 =
         offers_http2 && tokio::time::timeout(limit, stream.begins_with(http2::PREFACE)).await??;

@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::auth::Certificate;
-use crate::tls::Material;
+use crate::tls::TlsIdentity;
 use etcd::AuthorityRepair;
 
 /// How long a TLS handshake may take.
@@ -71,16 +71,16 @@ impl Stream {
     /// handshake.
     pub(crate) async fn accept(
         stream: TcpStream,
-        material: Option<Arc<Material>>,
+        identity: Option<Arc<TlsIdentity>>,
         http2: bool,
     ) -> io::Result<Self> {
         let tcp = CountedStream { stream, written: 0 };
-        let Some(material) = material else { return Ok(Self::new(Transport::Plain(tcp))) };
+        let Some(identity) = identity else { return Ok(Self::new(Transport::Plain(tcp))) };
         let accepted = async {
-            if material.also_plain() && tcp.first_byte().await? != HANDSHAKE_RECORD {
+            if identity.also_plain() && tcp.first_byte().await? != HANDSHAKE_RECORD {
                 return Ok(Self::new(Transport::Plain(tcp)));
             }
-            let stream = TlsAcceptor::from(material.server(http2)).accept(tcp).await?;
+            let stream = TlsAcceptor::from(identity.server(http2)).accept(tcp).await?;
             Ok(Self::new(Transport::Tls(Box::new(stream))))
         };
         let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted).await;

@@ -17,7 +17,7 @@ use tower::{BoxError, Service as _, service_fn};
 use super::dialer::{CONNECT_TIMEOUT, IDLE_TIMEOUT, TCP_RETRIES, TCP_TIMEOUT, is_same, tls_of};
 use crate::repoll::SharedTask;
 use client::Names;
-use credentials::tls::Material;
+use credentials::tls::TlsIdentity;
 
 /// Sends one request after the other, over the same connection if it can.
 pub(super) struct Connection {
@@ -29,7 +29,7 @@ pub(super) struct Connection {
 struct Idle {
     sender: SendRequest<reqwest::Body>,
     uri: Uri,
-    material: Option<Arc<Material>>,
+    identity: Option<Arc<TlsIdentity>>,
     since: Instant,
 }
 
@@ -43,19 +43,19 @@ impl Connection {
     pub(super) async fn send(
         &mut self,
         request: reqwest::RequestBuilder,
-        material: Option<Arc<Material>>,
+        identity: Option<Arc<TlsIdentity>>,
     ) -> Result<Response<Incoming>, BoxError> {
         let mut request = Request::<reqwest::Body>::try_from(request.build()?)?;
         let uri = request.uri().clone();
         let host = uri.authority().ok_or("the URL has no host")?.as_str().parse()?;
         request.headers_mut().insert(HOST, host);
         *request.uri_mut() = uri.path().parse()?;
-        let mut sender = match self.reuse(&uri, material.as_ref()).await {
+        let mut sender = match self.reuse(&uri, identity.as_ref()).await {
             Some(sender) => sender,
-            None => self.open(uri.clone(), material.as_deref()).await?,
+            None => self.open(uri.clone(), identity.as_deref()).await?,
         };
         let response = sender.send_request(request).await?;
-        self.idle = Some(Idle { sender, uri, material, since: Instant::now() });
+        self.idle = Some(Idle { sender, uri, identity, since: Instant::now() });
         Ok(response)
     }
 
@@ -67,11 +67,11 @@ impl Connection {
     async fn reuse(
         &mut self,
         uri: &Uri,
-        material: Option<&Arc<Material>>,
+        identity: Option<&Arc<TlsIdentity>>,
     ) -> Option<SendRequest<reqwest::Body>> {
         let mut idle = self.idle.take()?;
         let fits = idle.uri == *uri
-            && is_same(idle.material.as_ref(), material)
+            && is_same(idle.identity.as_ref(), identity)
             && idle.since.elapsed() < IDLE_TIMEOUT;
         (fits && idle.sender.ready().await.is_ok()).then_some(idle.sender)
     }
@@ -79,7 +79,7 @@ impl Connection {
     async fn open(
         &mut self,
         uri: Uri,
-        material: Option<&Material>,
+        identity: Option<&TlsIdentity>,
     ) -> Result<SendRequest<reqwest::Body>, BoxError> {
         self.close();
         let mut tcp = HttpConnector::new_with_resolver(service_fn(async |name: Name| {
@@ -93,7 +93,7 @@ impl Connection {
         tcp.set_keepalive_interval(Some(TCP_TIMEOUT));
         tcp.set_keepalive_retries(Some(TCP_RETRIES));
         tcp.set_nodelay(true);
-        let (tls, https_only) = tls_of(material);
+        let (tls, https_only) = tls_of(identity);
         let mut connector = HttpsConnector::from((tcp, tls));
         if https_only {
             connector.enforce_https();

@@ -10,7 +10,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
 use credentials::Credentials;
 use credentials::auth::SharedAuthStore;
-use credentials::tls::{Material, Tls};
+use credentials::tls::{Tls, TlsIdentity};
 use raft::types::NodeId;
 
 /// A DNS lookup continues after this timeout, so the next attempt can use its result.
@@ -45,16 +45,16 @@ fn builder() -> reqwest::ClientBuilder {
 }
 
 /// The TLS configuration for these certificates, and whether TLS is required.
-pub(super) fn tls_of(material: Option<&Material>) -> (rustls::ClientConfig, bool) {
-    match material {
+pub(super) fn tls_of(identity: Option<&TlsIdentity>) -> (rustls::ClientConfig, bool) {
+    match identity {
         // Client certificates and node credentials must not go to a server without TLS, unless the
         // cluster is still moving to TLS.
-        Some(material) => (material.client(), !material.also_plain()),
+        Some(identity) => (identity.client(), !identity.also_plain()),
         None => (client::tls_config(&[]).expect("nobody is trusted"), false),
     }
 }
 
-pub(super) fn is_same(one: Option<&Arc<Material>>, other: Option<&Arc<Material>>) -> bool {
+pub(super) fn is_same(one: Option<&Arc<TlsIdentity>>, other: Option<&Arc<TlsIdentity>>) -> bool {
     one.map(Arc::as_ptr) == other.map(Arc::as_ptr)
 }
 
@@ -70,16 +70,16 @@ pub(super) struct Dialer {
 #[derive(Debug)]
 struct CachedClient {
     client: reqwest::Client,
-    material: Option<Arc<Material>>,
+    identity: Option<Arc<TlsIdentity>>,
     made_at: Instant,
 }
 
 impl CachedClient {
-    fn new(material: Option<Arc<Material>>) -> Result<Self, reqwest::Error> {
-        let (config, https_only) = tls_of(material.as_deref());
+    fn new(identity: Option<Arc<TlsIdentity>>) -> Result<Self, reqwest::Error> {
+        let (config, https_only) = tls_of(identity.as_deref());
         let client = builder().tls_backend_preconfigured(config).https_only(https_only);
         let client = client.build()?;
-        Ok(Self { client, material, made_at: Instant::now() })
+        Ok(Self { client, identity, made_at: Instant::now() })
     }
 }
 
@@ -94,7 +94,7 @@ impl Dialer {
     fn client(&self) -> reqwest::Client {
         let now = self.certificates.now();
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if !is_same(cached.material.as_ref(), now.as_ref()) {
+        if !is_same(cached.identity.as_ref(), now.as_ref()) {
             match CachedClient::new(now) {
                 Ok(new) => *cached = new,
                 Err(error) => {
@@ -117,7 +117,7 @@ impl Dialer {
     pub(super) fn forget_connections(&self) {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if cached.made_at.elapsed() >= POOL_LIFE_MIN
-            && let Ok(new) = CachedClient::new(cached.material.clone())
+            && let Ok(new) = CachedClient::new(cached.identity.clone())
         {
             *cached = new;
         }
@@ -129,7 +129,7 @@ impl Dialer {
         let url = url.as_ref();
         let url = match self.certificates.now() {
             None => url.replacen("https://", "http://", 1),
-            Some(material) if material.also_plain() => url.to_owned(),
+            Some(identity) if identity.also_plain() => url.to_owned(),
             Some(_) => url.replacen("http://", "https://", 1),
         };
         let request = self.client().request(method, url);

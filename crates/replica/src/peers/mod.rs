@@ -204,8 +204,8 @@ impl Peers {
     fn candidate_urls(&self, id: NodeId, url: &str) -> Vec<String> {
         let mut candidate_urls = vec![url.to_owned()];
         candidate_urls.extend(self.inner.listed.get(&id).cloned());
-        let material = self.inner.client.certificates.now();
-        if material.is_some_and(|material| material.also_plain()) {
+        let identity = self.inner.client.certificates.now();
+        if identity.is_some_and(|identity| identity.also_plain()) {
             for candidate in candidate_urls.clone() {
                 let other = match candidate.strip_prefix("http://") {
                     Some(rest) => format!("https://{rest}"),
