@@ -43,7 +43,7 @@ pub(crate) struct AuditedRequest {
 
 /// Collects the allowed actions of one request, and writes each once its outcome is known.
 #[derive(Debug)]
-pub(crate) struct Trail {
+pub(crate) struct AuditRecord {
     audit: Audit,
     request: AuditedRequest,
     /// `log.audit_reads`
@@ -60,7 +60,7 @@ struct Pending {
     change: Option<(&'static str, String)>,
 }
 
-impl Trail {
+impl AuditRecord {
     pub(crate) fn new(context: &RequestContext, request: AuditedRequest) -> Self {
         Self {
             audit: context.audit.clone(),
@@ -138,7 +138,7 @@ impl Trail {
 }
 
 /// A request is dropped when its client disconnects. A write that it proposed may still be applied.
-impl Drop for Trail {
+impl Drop for AuditRecord {
     fn drop(&mut self) {
         self.end(false, |_| Ending::Unknown("the client went away"));
     }
@@ -150,8 +150,8 @@ pub(super) fn describe(
     action: &'static str,
     object: impl Fn() -> String,
 ) {
-    let Some(trail) = &context.origin.trail else { return };
-    for pending in trail.pending().iter_mut().filter(|it| !it.permission.verb.has_keys()) {
+    let Some(audit_record) = &context.origin.audit_record else { return };
+    for pending in audit_record.pending().iter_mut().filter(|it| !it.permission.verb.has_keys()) {
         pending.change = Some((action, object()));
     }
 }
@@ -159,7 +159,7 @@ pub(super) fn describe(
 /// Names the object of a command whose permissions name no keys. Returns the command's
 /// transaction if [`applied`] will need it.
 pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<Txn> {
-    context.origin.trail.as_ref()?;
+    context.origin.audit_record.as_ref()?;
     match command {
         Command::Grant { id: 0, .. } => describe(context, "grant", || "lease".into()),
         Command::Grant { id, .. } => describe(context, "grant", || lease_names(&[*id])),
@@ -187,14 +187,14 @@ pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<T
 
 /// Adds what only the result reveals: the executed branches of `txn`, and the ids of new leases.
 pub(super) fn applied(context: &RequestContext, txn: Option<Txn>, applied: &Applied) {
-    let Some(trail) = &context.origin.trail else { return };
+    let Some(audit_record) = &context.origin.audit_record else { return };
     let mut granted = Vec::new();
     if let Applied::Granted(lease) = applied {
         granted.push(lease.id);
     } else if let (Some(mut txn), Applied::Txn { succeeded, results, .. }) = (txn, applied) {
         keep_executed(&mut txn, *succeeded, results, &mut granted);
-        trail.pending().clear();
-        trail.allowed(&required_by_txn(&txn));
+        audit_record.pending().clear();
+        audit_record.allowed(&required_by_txn(&txn));
     }
     if !granted.is_empty() {
         describe(context, "grant", || lease_names(&granted));
@@ -219,17 +219,17 @@ fn lease_names(ids: &[u64]) -> String {
 
 /// Writes the pending lines of a request that continues, such as a stream.
 pub(crate) fn flush(context: &RequestContext, error: Option<&ApiError>) {
-    if let Some(trail) = &context.origin.trail {
-        trail.end(false, |_| Ending::of(error));
+    if let Some(audit_record) = &context.origin.audit_record {
+        audit_record.end(false, |_| Ending::of(error));
     }
 }
 
 /// Writes the pending lines of a batch, each with the outcome of its own write.
 pub(super) fn flush_batch<T>(context: &RequestContext, results: &[Result<T, ApiError>]) {
-    let Some(trail) = &context.origin.trail else { return };
+    let Some(audit_record) = &context.origin.audit_record else { return };
     // The write permissions are pending in the order of the writes.
     let mut endings = results.iter().map(|result| Ending::of(result.as_ref().err()));
-    trail.end(false, |permission| {
+    audit_record.end(false, |permission| {
         if permission.verb != Verb::Write {
             return Ending::Done;
         }
@@ -239,8 +239,8 @@ pub(super) fn flush_batch<T>(context: &RequestContext, results: &[Result<T, ApiE
 
 /// Records the rejection of credentials that were in the request body.
 pub(crate) fn unknown_credentials(context: &RequestContext) {
-    if let Some(trail) = &context.origin.trail {
+    if let Some(audit_record) = &context.origin.audit_record {
         let why = Some("unknown credentials".into());
-        trail.audit.refuse(Line { why, ..trail.request.line.clone() });
+        audit_record.audit.refuse(Line { why, ..audit_record.request.line.clone() });
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::admission::Budgets;
-use super::audit::Trail;
+use super::audit::AuditRecord;
 use super::error::ApiError;
 use crate::auth::{Caller, SharedAuthStore};
 use crate::config::Config;
@@ -109,7 +109,7 @@ pub(crate) struct Origin {
     pub(crate) trace: Option<Arc<Trace>>,
     pub(crate) remote: Option<SocketAddr>,
     /// `None`: nothing about the request goes to an audit log.
-    pub(crate) trail: Option<Box<Trail>>,
+    pub(crate) audit_record: Option<Box<AuditRecord>>,
     pub(crate) viewed: Viewed,
     /// Set if an earlier request with the same idempotency key has executed the write.
     pub(crate) replay: OnceLock<Replay>,

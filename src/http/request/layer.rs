@@ -28,7 +28,7 @@ use crate::metrics;
 use crate::metrics::HttpSeries;
 use crate::node::{RELAYED, wall_ms};
 use crate::service::admission::limit_reached;
-use crate::service::audit::{AuditedRequest, Ending, Trail};
+use crate::service::audit::{AuditRecord, AuditedRequest, Ending};
 use crate::service::{ApiError, Origin, Replay, RequestContext, admission, auth};
 use api::answers::Problem;
 
@@ -214,7 +214,7 @@ impl Exchange {
         match caller {
             Ok(caller) => {
                 let origin = Arc::new(Origin {
-                    trail: self.audit_record(request, &caller),
+                    audit_record: self.audit_record(request, &caller),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),
                     remote: Arrival::address(request.extensions()),
@@ -233,7 +233,7 @@ impl Exchange {
     }
 
     /// `None` if there is no audit log.
-    fn audit_record(&self, request: &Request, caller: &Caller) -> Option<Box<Trail>> {
+    fn audit_record(&self, request: &Request, caller: &Caller) -> Option<Box<AuditRecord>> {
         let context = &self.route.context;
         if !context.audit.is_on() {
             return None;
@@ -246,7 +246,7 @@ impl Exchange {
             is_read_only: matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
             is_relayed: request.headers().contains_key(RELAYED) && is_peer(),
         };
-        Some(Box::new(Trail::new(context, request)))
+        Some(Box::new(AuditRecord::new(context, request)))
     }
 
     fn end(self, mut response: Response) -> Response {
@@ -257,13 +257,13 @@ impl Exchange {
         }
         let error = response.extensions_mut().remove::<ApiError>();
         let replay = origin.and_then(|origin| origin.replay.get());
-        if let Some(trail) = origin.and_then(|origin| origin.trail.as_ref()) {
+        if let Some(audit_record) = origin.and_then(|origin| origin.audit_record.as_ref()) {
             let ending = if status == StatusCode::TEMPORARY_REDIRECT {
                 Ending::NotDone("redirected")
             } else {
                 Ending::of(error.as_ref())
             };
-            trail.end(replay.is_some(), |_| ending);
+            audit_record.end(replay.is_some(), |_| ending);
         }
         if let Some(error) = error {
             let mut problem = error.problem(log.trace().request_id());

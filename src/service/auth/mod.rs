@@ -101,8 +101,8 @@ impl RequestContext {
             return Err(ApiError::Conflict(DENIED.into()));
         }
         self.precheck(permissions)?;
-        if let Some(trail) = &self.origin.trail {
-            trail.allowed(permissions);
+        if let Some(audit_record) = &self.origin.audit_record {
+            audit_record.allowed(permissions);
         }
         Ok(())
     }
@@ -110,17 +110,19 @@ impl RequestContext {
     /// An early, partial [`Self::allow`] that rejects a request before its body is read or it is
     /// redirected. Only a rejection is recorded in the audit log.
     pub(crate) fn precheck(&self, permissions: &[Permission]) -> Result<(), ApiError> {
-        let trail = self.origin.trail.as_deref();
+        let audit_record = self.origin.audit_record.as_deref();
         let denied = self.check(permissions).err();
-        match (denied, trail) {
+        match (denied, audit_record) {
             (None, None) => Ok(()),
-            (None, Some(trail)) => trail.check(permissions),
-            (Some(denied), trail) => {
+            (None, Some(audit_record)) => audit_record.check(permissions),
+            (Some(denied), audit_record) => {
                 let is_lacking = |permission: &&Permission| {
                     self.check(std::slice::from_ref(*permission)).is_err()
                 };
-                if let Some((trail, permission)) = trail.zip(permissions.iter().find(is_lacking)) {
-                    trail.refused(permission);
+                if let Some((audit_record, permission)) =
+                    audit_record.zip(permissions.iter().find(is_lacking))
+                {
+                    audit_record.refused(permission);
                 }
                 Err(denied)
             }
