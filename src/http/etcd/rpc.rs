@@ -19,7 +19,7 @@ use crate::auth::Verb;
 use crate::config::Limits;
 use crate::http::request::counted_body::{WhenFull, read_body_into};
 use crate::http::request::json_body;
-use crate::http::request::layer::{Dialect, RouteLayer, Waited};
+use crate::http::request::layer::{Protocol, RouteLayer, Waited};
 use crate::service::admission::ByteShare;
 use crate::service::{ApiError, RequestContext, admission};
 use etcd::reflection::Method;
@@ -179,12 +179,12 @@ fn is_grpc(request: &Request) -> bool {
 }
 
 fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
-    let dialect = Dialect {
+    let protocol = Protocol {
         prepare: as_bearer,
         reject: if codec == Codec::Grpc { write_grpc } else { write_json },
         only_reads: kind == Kind::Read,
     };
-    RouteLayer::speaking(context, name, dialect, kind != Kind::Other)
+    RouteLayer::with_protocol(context, name, protocol, kind != Kind::Other)
 }
 
 /// Answers the calls of etcd that this service does not have.

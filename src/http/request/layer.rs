@@ -55,7 +55,7 @@ pub(crate) type NeedsPermit = fn(&Method) -> bool;
 
 /// What differs between the protocols that the routes speak.
 #[derive(Clone, Copy)]
-pub(crate) struct Dialect {
+pub(crate) struct Protocol {
     /// Normalizes the credentials to a bearer token.
     pub(crate) prepare: fn(&mut Request),
     /// Writes an error into its response.
@@ -64,7 +64,7 @@ pub(crate) struct Dialect {
     pub(crate) only_reads: bool,
 }
 
-const REST: Dialect = Dialect {
+const REST: Protocol = Protocol {
     prepare: |_| {},
     reject: |_, problem, response| write_problem(problem, response),
     only_reads: false,
@@ -82,7 +82,7 @@ struct Route {
     needs_permit: NeedsPermit,
     /// Its requests count as load.
     is_data: bool,
-    dialect: Dialect,
+    protocol: Protocol,
 }
 
 impl RouteLayer {
@@ -102,14 +102,14 @@ impl RouteLayer {
     }
 
     /// The same for a route of another protocol.
-    pub(crate) fn speaking(
+    pub(crate) fn with_protocol(
         context: &RequestContext,
         name: &str,
-        dialect: Dialect,
+        protocol: Protocol,
         is_data: bool,
     ) -> Self {
         let needs_permit: NeedsPermit = if is_data { |_| true } else { |_| false };
-        Self::new(context, Some(name.to_owned()), needs_permit, is_data, dialect)
+        Self::new(context, Some(name.to_owned()), needs_permit, is_data, protocol)
     }
 
     fn new(
@@ -117,10 +117,10 @@ impl RouteLayer {
         name: Option<String>,
         needs_permit: NeedsPermit,
         is_data: bool,
-        dialect: Dialect,
+        protocol: Protocol,
     ) -> Self {
         let (context, series) = (context.clone(), RouteSeries::default());
-        Self(Arc::new(Route { context, name, series, needs_permit, is_data, dialect }))
+        Self(Arc::new(Route { context, name, series, needs_permit, is_data, protocol }))
     }
 }
 
@@ -182,7 +182,7 @@ struct Exchange {
 
 impl Exchange {
     fn begin(route: &Arc<Route>, request: &mut Request) -> Self {
-        (route.dialect.prepare)(request);
+        (route.protocol.prepare)(request);
         let id = request_id(request.headers());
         let log = RequestLog::begin(request, &id, &route.context.audit);
         Self {
@@ -271,7 +271,7 @@ impl Exchange {
             if status == StatusCode::UNAUTHORIZED && !has_credentials {
                 response.extensions_mut().insert(NoCredentials);
             }
-            (route.dialect.reject)(&error, &problem, &mut response);
+            (route.protocol.reject)(&error, &problem, &mut response);
         }
         let headers = response.headers_mut();
         if let Some(replay) = replay {
@@ -345,7 +345,7 @@ impl Route {
         let took = (now - log.start()).saturating_sub(waited);
         series.record(status, took.as_secs_f64());
         if self.is_data {
-            let is_read = self.dialect.only_reads || log.method().is_safe();
+            let is_read = self.protocol.only_reads || log.method().is_safe();
             self.context.load.record(now, is_read, status, took);
         }
     }
