@@ -122,7 +122,7 @@ impl AuditRecord {
     }
 
     fn line_of(&self, permission: &Permission) -> Line {
-        let KeyRange { start, end } = &permission.span;
+        let KeyRange { start, end } = &permission.range;
         Line {
             path: (!permission.verb.has_keys()).then(|| self.request.path.clone()),
             verb: Some(permission.verb.as_str()),

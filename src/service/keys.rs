@@ -91,9 +91,9 @@ pub(crate) async fn delete(
 pub(crate) async fn delete_range(
     context: &RequestContext,
     options: WriteOptions,
-    span: KeyRange,
+    range: KeyRange,
 ) -> Result<Committed<Deletion>, ApiError> {
-    let committed = propose(context, options, Command::DeleteRange { span }).await?;
+    let committed = propose(context, options, Command::DeleteRange { range }).await?;
     typed!(committed, Applied::Deleted { deleted, revision, prev } =>
         Deletion { deleted, revision, prev })
 }
@@ -131,8 +131,8 @@ pub(crate) async fn execute(
 ) -> Result<Committed<(u64, OpResult)>, ApiError> {
     let command = if let Op::Put { key, content, keep: Keep::NOTHING, prev } = op {
         Put { key, content, conditions: Conditions::default(), prev }.into()
-    } else if let Op::Delete { span, prev: false } = op {
-        Command::DeleteRange { span }
+    } else if let Op::Delete { range, prev: false } = op {
+        Command::DeleteRange { range }
     } else {
         Command::Txn(Txn { then: vec![op], whole: true, ..Txn::default() })
     };

@@ -59,9 +59,9 @@ impl ResponseSize {
         for step in steps {
             match step {
                 Op::Put { key, prev: true, .. } => self.add(&KeyRange::key(key), 1)?,
-                Op::Delete { span, prev: true } => self.add(span, u64::MAX)?,
-                Op::Get { span, limit } => self.add(span, *limit)?,
-                Op::Query(query) => self.add(&query.span, query.limit)?,
+                Op::Delete { range, prev: true } => self.add(range, u64::MAX)?,
+                Op::Get { range, limit } => self.add(range, *limit)?,
+                Op::Query(query) => self.add(&query.range, query.limit)?,
                 Op::Txn(inner) => {
                     self.add_steps(&inner.then)?;
                     self.add_steps(&inner.otherwise)?;

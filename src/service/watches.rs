@@ -20,7 +20,7 @@ pub(crate) enum CutOff {
 
 /// The permissions that a watch needs for as long as it is open.
 pub(crate) fn permissions(selectors: &[Selector]) -> Vec<Permission> {
-    selectors.iter().map(|selector| Permission::new(Verb::Read, selector.span())).collect()
+    selectors.iter().map(|selector| Permission::new(Verb::Read, selector.range())).collect()
 }
 
 /// The revision after which a watch starts: `after` if the history still has it, or by default the

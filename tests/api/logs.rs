@@ -76,9 +76,9 @@ fn a_request_has_one_name_on_all_nodes() {
             .zip(routes)
             .map(|(node, route)| {
                 let line = wait("both nodes tell of it", || answered(node, id).pop());
-                let [_, _, span, _, told] = names(&line);
+                let [_, _, range, _, told] = names(&line);
                 assert_eq!(told, route, "{line}");
-                assert!(span.len() == 16 && span != PARENT, "{line}");
+                assert!(range.len() == 16 && range != PARENT, "{line}");
                 line
             })
             .collect();

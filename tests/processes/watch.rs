@@ -90,7 +90,7 @@ fn all_of_one_transaction_is_in_one_message() {
     let txn = |then| Command::Txn(Txn { then, ..Txn::default() });
     server.propose(txn(vec![put("a1", "x"), put("b1", "x"), put("a2", "x"), put("a1", "y")]));
     server.propose(txn(vec![
-        Op::Delete { span: KeyRange::prefix(b""), prev: false },
+        Op::Delete { range: KeyRange::prefix(b""), prev: false },
         put("c", "\u{e4}"),
     ]));
     let keys = |message: &Message| -> Vec<String> {

@@ -47,10 +47,10 @@ pub(crate) fn wait_at_most<T>(
     }
 }
 
-/// Holds for the whole of `span`, looked at again and again.
-pub(crate) fn stays(span: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+/// Holds for the whole of `range`, looked at again and again.
+pub(crate) fn stays(range: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
-    while start.elapsed() < span {
+    while start.elapsed() < range {
         assert!(holds(), "did not stay: {what}");
         pause();
     }

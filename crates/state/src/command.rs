@@ -102,7 +102,7 @@ pub enum Command {
         prev: bool,
     },
     /// Delete all keys of a range, at most [`DELETE_MAX`].
-    DeleteRange { span: KeyRange },
+    DeleteRange { range: KeyRange },
     /// Change the time to live of a key. This creates no new version and no event.
     Touch {
         /// 1 to [`KEY_MAX`] bytes.
@@ -207,7 +207,7 @@ pub struct Txn {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
     /// It must hold for each key of this range. A range without keys counts as one missing key.
-    pub span: KeyRange,
+    pub range: KeyRange,
     /// What is compared. Version, revisions and lease of a missing key are 0. It has no value, so
     /// no comparison of its value holds.
     pub what: Subject,
@@ -266,13 +266,13 @@ pub enum Op {
     },
     /// Delete keys, but none that the transaction writes.
     Delete {
-        span: KeyRange,
+        range: KeyRange,
         /// Return the previous values.
         prev: bool,
     },
     /// Read keys.
     Get {
-        span: KeyRange,
+        range: KeyRange,
         /// The largest number of keys to return.
         limit: u64,
     },
@@ -328,11 +328,11 @@ impl Txn {
 
     /// Calls `visit` with each comparison's range and each step, in any branch and at any depth.
     fn each_part(&self, visit: &mut impl FnMut(Option<&KeyRange>, Option<&Op>)) {
-        self.compares.iter().for_each(|compare| visit(Some(&compare.span), None));
+        self.compares.iter().for_each(|compare| visit(Some(&compare.range), None));
         for op in self.then.iter().chain(&self.otherwise) {
             match op {
-                Op::Delete { span, .. } | Op::Get { span, .. } => visit(Some(span), Some(op)),
-                Op::Query(query) => visit(Some(&query.span), Some(op)),
+                Op::Delete { range, .. } | Op::Get { range, .. } => visit(Some(range), Some(op)),
+                Op::Query(query) => visit(Some(&query.range), Some(op)),
                 Op::Put { .. } | Op::Grant { .. } => visit(None, Some(op)),
                 Op::Txn(inner) => inner.each_part(visit),
             }
@@ -342,7 +342,7 @@ impl Txn {
     /// Whether the transaction uses only features of the first rules.
     pub(super) fn is_plain(&self) -> bool {
         let is_plain =
-            |it: &Compare| it.span.only_key().is_some() && !matches!(it.what, Subject::Lease(..));
+            |it: &Compare| it.range.only_key().is_some() && !matches!(it.what, Subject::Lease(..));
         let is_newer = |op: &Op| match op {
             Op::Put { keep, .. } => *keep != Keep::NOTHING,
             Op::Query(_) | Op::Txn(_) => true,
@@ -398,15 +398,15 @@ impl Command {
     /// keys. `None` if it needs no budget: it touches single keys and defers no deletion, or must
     /// not be rejected.
     pub(super) fn budgeted_parts(&self) -> Option<u64> {
-        if let Self::DeleteRange { span } = self {
-            return span.only_key().is_none().then_some(1);
+        if let Self::DeleteRange { range } = self {
+            return range.only_key().is_none().then_some(1);
         }
         let Self::Txn(txn) = self else { return None };
         let (mut parts, mut deletes, mut has_range) = (0, 0, false);
-        txn.each_part(&mut |span, op| {
+        txn.each_part(&mut |range, op| {
             parts += 1;
             deletes += u64::from(matches!(op, Some(Op::Delete { .. })));
-            has_range |= span.is_some_and(|span| span.only_key().is_none());
+            has_range |= range.is_some_and(|range| range.only_key().is_none());
         });
         (has_range || deletes > 1).then_some(parts)
     }

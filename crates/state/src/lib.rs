@@ -222,7 +222,7 @@ impl State<'_, '_> {
                 self.put(key, &Content { value, content_type, lifetime }, conditions, *prev)
             }
             Command::Delete { key, conditions, prev } => self.delete(key, conditions, *prev),
-            Command::DeleteRange { span } => self.delete_range(span),
+            Command::DeleteRange { range } => self.delete_range(range),
             Command::Touch { key, ttl_ms, conditions } => self.touch_key(key, *ttl_ms, conditions),
             Command::Grant { id, ttl_ms } => self.grant_as(*id, *ttl_ms),
             Command::KeepAlive { ids } => self.keep_alive(ids),

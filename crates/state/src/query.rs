@@ -13,7 +13,7 @@ use super::view::{Range, View};
 /// Which keys to read, and in which order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    pub span: KeyRange,
+    pub range: KeyRange,
     /// The most keys to return; 0: only count.
     pub limit: u64,
     /// The sort field. Ties stay in ascending key order.
@@ -62,9 +62,9 @@ pub struct Found {
 impl Query {
     /// All keys of a range, in order.
     #[must_use]
-    pub fn all(span: KeyRange) -> Self {
+    pub fn all(range: KeyRange) -> Self {
         Self {
-            span,
+            range,
             limit: u64::MAX,
             order: Order::Key,
             descending: false,
@@ -168,13 +168,13 @@ impl View {
         meter.hold(0)?;
         let reverse = query.order == Order::Key && query.descending;
         let (mut picker, mut count) = (Picker::new(query, reverse), 0);
-        if let Some(key) = query.span.only_key() {
+        if let Some(key) = query.range.only_key() {
             if let Some(record) = self.get_at(key, revision)? {
                 count = 1;
                 picker.offer(key, record, meter)?;
             }
-        } else if !query.span.is_empty() {
-            let range = Range { reverse, ..Range::of(&query.span) };
+        } else if !query.range.is_empty() {
+            let range = Range { reverse, ..Range::of(&query.range) };
             let mut goes_on = Ok(true);
             self.scan_at(&range, revision, &mut ChangedKeys::default(), |item| {
                 count += 1;
@@ -182,7 +182,7 @@ impl View {
                 matches!(goes_on, Ok(true))
             })?;
             if !goes_on? {
-                count = self.counts_at(std::slice::from_ref(&query.span), revision)?[0];
+                count = self.counts_at(std::slice::from_ref(&query.range), revision)?[0];
             }
         }
         Ok(picker.finish(count, meter))

@@ -70,16 +70,16 @@ struct Keys<'a, S>(&'a mut S, &'a Deletions);
 impl<S: Source> Keys<'_, S> {
     fn visit(
         &mut self,
-        span: &KeyRange,
+        range: &KeyRange,
         visit: impl FnMut(&[u8], Record<'_>) -> Result<bool, Stopped>,
     ) -> Result<(), Stopped> {
-        self.1.visit(self.0, span, visit)
+        self.1.visit(self.0, range, visit)
     }
 
     fn compare(&mut self, compare: &Compare, meter: &mut Meter<'_>) -> Result<bool, Stopped> {
         meter.hold(0)?;
         let mut held = None;
-        self.visit(&compare.span, |_, record| {
+        self.visit(&compare.range, |_, record| {
             meter.look(&record)?;
             let holds = *held.insert(holds(compare, Some(&record)));
             Ok(holds && !matches!(compare.what, Subject::Exists(_)))
@@ -89,12 +89,12 @@ impl<S: Source> Keys<'_, S> {
 
     fn get(
         &mut self,
-        span: &KeyRange,
+        range: &KeyRange,
         limit: u64,
         answers: &mut Answers,
     ) -> Result<OpResult, Stopped> {
         let (mut items, mut more) = (Vec::new(), false);
-        self.visit(span, |key, record| {
+        self.visit(range, |key, record| {
             more = items.len() as u64 >= limit || !answers.fits(key, record.encoded_len());
             if !more {
                 items.push((Bytes::copy_from_slice(key), record.to_owned()));
@@ -220,8 +220,8 @@ impl<'d> State<'_, 'd> {
                     }
                 }
                 Op::Delete { .. } if self.defers() => {}
-                Op::Delete { span, .. } => {
-                    deleted += self.txn.count(Tree::Kv, span.bounds(), DELETE_MAX + 1)?;
+                Op::Delete { range, .. } => {
+                    deleted += self.txn.count(Tree::Kv, range.bounds(), DELETE_MAX + 1)?;
                     if deleted > DELETE_MAX {
                         return Ok(Some(Applied::TooMany { actual: deleted }));
                     }
@@ -244,9 +244,9 @@ impl<'d> State<'_, 'd> {
         let query = |op: &Op| match op {
             Op::Query(query) => Some(Query::clone(query)),
             Op::Put { key, prev: true, .. } if whole => Some(Query::all(KeyRange::key(key))),
-            Op::Delete { span, prev: true } if whole => Some(Query::all(span.clone())),
-            Op::Get { span, limit } if whole => {
-                Some(Query { limit: *limit, ..Query::all(span.clone()) })
+            Op::Delete { range, prev: true } if whole => Some(Query::all(range.clone())),
+            Op::Get { range, limit } if whole => {
+                Some(Query { limit: *limit, ..Query::all(range.clone()) })
             }
             Op::Put { .. } | Op::Delete { .. } | Op::Get { .. } | Op::Grant { .. } | Op::Txn(_) => {
                 None
@@ -257,21 +257,21 @@ impl<'d> State<'_, 'd> {
         for op in &ops[..=last] {
             if let Some(query) = query(op).filter(|query| query.limit > 0) {
                 let mut picker = Picker::new(&query, false);
-                self.keys().visit(&query.span, |key, record| {
+                self.keys().visit(&query.range, |key, record| {
                     if changed.contains(key) {
                         return meter.look(&record).map(|()| true);
                     }
                     picker.offer(key, record, meter)
                 })?;
-                let within = written.iter().filter(|(key, _)| query.span.contains(key));
+                let within = written.iter().filter(|(key, _)| query.range.contains(key));
                 meter.hold(within.map(|(key, len)| weight(key, *len)).sum())?;
             }
             if let Op::Put { key, content, keep, .. } = op {
                 let kept = if keep.value { self.value_len(key)? } else { None };
                 written.push((key, kept.unwrap_or(content.value.len())));
                 changed.add(&KeyRange::key(key));
-            } else if let Op::Delete { span, .. } = op {
-                changed.add(span);
+            } else if let Op::Delete { range, .. } = op {
+                changed.add(range);
             }
         }
         Ok(())
@@ -285,18 +285,18 @@ impl<'d> State<'_, 'd> {
                 let prev = *prev && len.is_some_and(|len| answers.fits(key, len));
                 OpResult::Put(self.write(key, content, *keep, current.as_ref(), prev)?)
             }
-            Op::Delete { span, prev } => {
-                let (deleted, prev) = self.delete_keys(span, prev.then_some(answers))?;
+            Op::Delete { range, prev } => {
+                let (deleted, prev) = self.delete_keys(range, prev.then_some(answers))?;
                 OpResult::Deleted { deleted, prev }
             }
-            Op::Get { span, limit } => self.keys().get(span, *limit, answers)?,
+            Op::Get { range, limit } => self.keys().get(range, *limit, answers)?,
             Op::Query(query) => {
                 // `measure` has already charged for this query, and earlier operations cannot be
                 // undone.
                 let mut allows = |_| true;
                 let (mut picker, meter) = (Picker::new(query, false), &mut Meter::new(&mut allows));
-                self.keys().visit(&query.span, |key, record| picker.offer(key, record, meter))?;
-                OpResult::Found(picker.finish(self.deletions.count(self.txn, &query.span)?, meter))
+                self.keys().visit(&query.range, |key, record| picker.offer(key, record, meter))?;
+                OpResult::Found(picker.finish(self.deletions.count(self.txn, &query.range)?, meter))
             }
             Op::Grant { ttl_ms } => {
                 let id = self.draw_lease_id()?.unwrap_or(self.revision);
@@ -316,8 +316,8 @@ pub fn read(view: &View, txn: &Txn, meter: &mut Meter<'_>) -> Result<Applied, St
     let (mut plan, mut answers) = (Plan::default(), Answers::of(txn));
     plan.add(txn, &mut keys, meter)?;
     let results = plan.steps.iter().map(|op| match op {
-        Op::Get { span, limit } => {
-            meter.hold(0).and_then(|()| keys.get(span, *limit, &mut answers))
+        Op::Get { range, limit } => {
+            meter.hold(0).and_then(|()| keys.get(range, *limit, &mut answers))
         }
         Op::Query(query) => view.query(query, view.revision(), meter).map(OpResult::Found),
         Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. } | Op::Txn(_) => {

@@ -66,21 +66,21 @@ fn changes(ops: &[Op], depth: usize, mut granted: bool) -> Result<Changes<'_>, B
                 return Err(BadTxn::NoLease);
             }
             Op::Put { key, .. } => own.written = [key].into(),
-            Op::Delete { span, .. } => own.deleted.push(span),
+            Op::Delete { range, .. } => own.deleted.push(range),
             Op::Txn(inner) => own = inner.changes(depth + 1, granted)?,
             Op::Get { .. } | Op::Query(_) => {}
             Op::Grant { .. } if granted || depth > 1 => return Err(BadTxn::TwoLeases),
             Op::Grant { .. } => granted = true,
         }
         let is_changed = |key: &&&Bytes| all.written.contains(**key) || deleted.contains(key);
-        let written_in = |span: &&KeyRange| {
-            all.written.range::<Bytes, _>(&span.start..).next().filter(|key| span.contains(key))
+        let written_in = |range: &&KeyRange| {
+            all.written.range::<Bytes, _>(&range.start..).next().filter(|key| range.contains(key))
         };
         let twice = own.written.iter().find(is_changed);
         if let Some(key) = twice.or_else(|| own.deleted.iter().find_map(written_in)) {
             return Err(BadTxn::Twice((*key).clone()));
         }
-        own.deleted.iter().for_each(|span| deleted.add(span));
+        own.deleted.iter().for_each(|range| deleted.add(range));
         all.add(own);
     }
     Ok(all)
@@ -97,7 +97,7 @@ mod tests {
     }
 
     fn delete(prefix: &[u8]) -> Op {
-        Op::Delete { span: KeyRange::prefix(prefix), prev: false }
+        Op::Delete { range: KeyRange::prefix(prefix), prev: false }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::call::{Call, Reply};
 use super::error::{NO_LEADER_KEY, NOBODY_ELECTED, NOT_ELECTED, Result};
-use super::kv::{key_value, put_step, span};
+use super::kv::{key_range, key_value, put_step};
 use super::lock::{acquire, first, oldest, queue};
 use super::streams::Replies;
 use super::watcher::Watcher;
@@ -44,7 +44,7 @@ pub(super) async fn proclaim(
 
 pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Reply<ResignResponse>> {
     let own = request.leader.ok_or(NO_LEADER_KEY)?;
-    let delete = Op::Delete { span: span(&own.key, &Bytes::new())?, prev: false };
+    let delete = Op::Delete { range: key_range(&own.key, &Bytes::new())?, prev: false };
     let (_, header) = if_still_there(&call, &own, delete).await?;
     Ok(call.reply(&ResignResponse { header }))
 }
@@ -52,7 +52,7 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Reply<R
 /// Executes `step` if the campaign still owns its key, and returns whether it does.
 async fn if_still_there(call: &Call, own: &LeaderKey, step: Op) -> Result<(bool, ResponseHeader)> {
     let what = Subject::CreateRevision(Relation::Eq, own.rev.cast_unsigned());
-    let compares = vec![Compare { span: KeyRange::key(&own.key), what }];
+    let compares = vec![Compare { range: KeyRange::key(&own.key), what }];
     let txn = Txn { compares, then: vec![step], ..Txn::default() };
     let TxnResult { succeeded, revision, .. } =
         keys::transact(call, call.write_options(), txn).await?.result;

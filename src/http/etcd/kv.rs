@@ -19,7 +19,7 @@ use state::{
 
 pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<RangeResponse>> {
     let query = query(&request)?;
-    call.allow(&[Permission::new(Verb::Read, query.span.clone())])?;
+    call.allow(&[Permission::new(Verb::Read, query.range.clone())])?;
     let view = call.view(request.serializable).await?;
     let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
     let reply =
@@ -84,7 +84,7 @@ pub(super) async fn compact(
 }
 
 /// The keys that `key` and `range_end` name.
-pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<KeyRange> {
+pub(super) fn key_range(key: &Bytes, range_end: &Bytes) -> Result<KeyRange> {
     let end = match &range_end[..] {
         _ if key.is_empty() => return Err(NO_KEY_GIVEN.into()),
         [] => return Ok(KeyRange::key(&json_body::fitting(key.clone())?)),
@@ -99,7 +99,7 @@ pub(super) fn query(request: &RangeRequest) -> Result<Query> {
         given(min).unwrap_or(0)..=if max == 0 { u64::MAX } else { given(max).unwrap_or(0) }
     };
     Ok(Query {
-        span: span(&request.key, &request.range_end)?,
+        range: key_range(&request.key, &request.range_end)?,
         limit: if request.count_only { 0 } else { given(request.limit).unwrap_or(u64::MAX) },
         order: match request.sort_target {
             SortTarget::Key => Order::Key,
@@ -138,7 +138,7 @@ pub(super) fn put_step(call: &Call, request: &PutRequest) -> Result<Op> {
 }
 
 pub(super) fn delete_step(request: &DeleteRangeRequest) -> Result<Op> {
-    Ok(Op::Delete { span: span(&request.key, &request.range_end)?, prev: request.prev_kv })
+    Ok(Op::Delete { range: key_range(&request.key, &request.range_end)?, prev: request.prev_kv })
 }
 
 pub(super) fn key_value((key, record): (Bytes, OwnedRecord)) -> KeyValue {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, Reply};
 use super::error::{Result, SESSION_EXPIRED};
-use super::kv::{span, write_key};
+use super::kv::{range, write_key};
 use super::lease::granted;
 use super::watcher::Watcher;
 use crate::auth::{Permission, Verb};
@@ -30,7 +30,7 @@ pub(super) async fn lock(call: Call, request: LockRequest) -> Result<Reply<LockR
 }
 
 pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Reply<UnlockResponse>> {
-    let delete = Op::Delete { span: span(&request.key, &Bytes::new())?, prev: false };
+    let delete = Op::Delete { range: key_range(&request.key, &Bytes::new())?, prev: false };
     let (revision, _) = keys::execute(&call, call.write_options(), delete).await?.result;
     Ok(call.reply(&UnlockResponse { header: call.header(revision) }))
 }

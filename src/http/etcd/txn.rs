@@ -4,7 +4,7 @@
 use super::call::{Call, Reply, readable};
 use super::error::{DUPLICATE_KEY, Error, KEY_NOT_FOUND, Result, TOO_MANY_OPS};
 use super::kv::{
-    delete_response, delete_step, put_response, put_step, query, range_response, span,
+    delete_response, delete_step, key_range, put_response, put_step, query, range_response,
 };
 use super::rpc::request_max;
 use crate::http::request::extract;
@@ -149,7 +149,7 @@ fn compare(given: &messages::Compare) -> Result<Compare> {
         CompareTarget::Value => Subject::Value(relation, given.value.clone()),
         CompareTarget::Lease => Subject::Lease(relation, given.lease.cast_unsigned()),
     };
-    Ok(Compare { span: span(&given.key, &given.range_end)?, what })
+    Ok(Compare { range: key_range(&given.key, &given.range_end)?, what })
 }
 
 fn response(

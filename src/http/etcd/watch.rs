@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::call::{Call, compacted, given, shown};
 use super::error::{COMPACTED, Error, Result, Status};
-use super::kv::{key_value, span};
+use super::kv::{key_range, key_value};
 use super::streams::{Replies, Requests};
 use super::watcher::{Next, Watcher};
 use crate::auth::{Permission, Verb};
@@ -130,16 +130,16 @@ impl Stream {
         // Copies, because the request shares its memory with others, and the watch may last long.
         let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
         let range_end = Bytes::copy_from_slice(&request.range_end);
-        let span = span(&key, &range_end).map_err(reason)?;
+        let range = key_range(&key, &range_end).map_err(reason)?;
         let request = WatchCreateRequest { key, range_end, ..request };
-        if span.is_empty() {
+        if range.is_empty() {
             return Err("mvcc: watcher range is empty".into());
         }
         let mut id = request.watch_id;
         if id == NO_WATCH || id != 0 && self.watches.contains_key(&id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
         }
-        call.allow(&[Permission::new(Verb::Read, span.clone())]).map_err(reason)?;
+        call.allow(&[Permission::new(Verb::Read, range.clone())]).map_err(reason)?;
         audit::flush(call, None);
         let first = given(request.start_revision);
         if first.is_none() {
@@ -149,7 +149,7 @@ impl Stream {
         }
         let revision = call.handle.known_revision();
         let start = first.map_or(revision, |first| first - 1);
-        let watcher = Watcher::new(call, vec![span], start).map_err(reason)?;
+        let watcher = Watcher::new(call, vec![range], start).map_err(reason)?;
         if id == 0 {
             id = self.next_id;
             while self.watches.contains_key(&id) {

@@ -40,8 +40,8 @@ pub(super) enum Next {
 
 impl Watcher {
     /// Starts after `position`. The caller must already be authorized to read these keys.
-    pub(super) fn new(call: &Call, spans: Vec<KeyRange>, position: u64) -> Result<Self> {
-        let selectors: Vec<_> = spans.into_iter().map(Into::into).collect();
+    pub(super) fn new(call: &Call, ranges: Vec<KeyRange>, position: u64) -> Result<Self> {
+        let selectors: Vec<_> = ranges.into_iter().map(Into::into).collect();
         Ok(Self {
             permissions: watches::permissions(&selectors),
             watch: watches::open(call, selectors, position)?,

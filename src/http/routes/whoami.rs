@@ -41,10 +41,10 @@ pub(crate) async fn whoami(
     }))
 }
 
-fn shown(Right { verbs, span }: &Right) -> CallerRight {
+fn shown(Right { verbs, range }: &Right) -> CallerRight {
     let verbs = verbs.iter().map(|verb| verb.as_str().to_owned()).collect();
-    let (start, none) = (encode_key(&span.start), (None, None));
+    let (start, none) = (encode_key(&range.start), (None, None));
     let ((key, key_b64), (prefix, prefix_b64)) =
-        if *span == KeyRange::key(&span.start) { (start, none) } else { (none, start) };
+        if *range == KeyRange::key(&range.start) { (start, none) } else { (none, start) };
     CallerRight { verbs, key, key_b64, prefix, prefix_b64 }
 }

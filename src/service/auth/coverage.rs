@@ -102,7 +102,7 @@ fn request(rng: &mut Rng, names: &[Bytes], view: &View) -> Request {
     let tags = [None, Some(Tags::Any), Some(Tags::Revisions(vec![lease]))][below(3)].clone();
     let conditions = Conditions { if_match: tags, if_none_match: None };
     let content = Content { value: key.clone(), content_type: String::new(), lifetime };
-    let span = [KeyRange::key(&key), KeyRange::prefix(b"a")][below(2)].clone();
+    let range = [KeyRange::key(&key), KeyRange::prefix(b"a")][below(2)].clone();
     let prev = below(2) == 0;
     let command = match below(14) {
         0..=2 => {
@@ -110,7 +110,7 @@ fn request(rng: &mut Rng, names: &[Bytes], view: &View) -> Request {
             Command::Put { key, value, content_type, lifetime, conditions, prev }
         }
         3 => Command::Delete { key, conditions, prev },
-        4 => Command::DeleteRange { span },
+        4 => Command::DeleteRange { range },
         5 => Command::Touch { key, ttl_ms: Some(9), conditions },
         6 => Command::Grant { id: lease, ttl_ms: 1000 },
         7 => Command::KeepAlive { ids: vec![lease] },
@@ -126,7 +126,7 @@ fn request(rng: &mut Rng, names: &[Bytes], view: &View) -> Request {
         11 => Command::Batch(vec![Write { key, put: Some(content), conditions }]),
         12 => {
             let put = Op::Put { key, content, keep: Keep::NOTHING, prev };
-            let then = vec![Op::Query(Box::new(Query::all(span))), put];
+            let then = vec![Op::Query(Box::new(Query::all(range))), put];
             Command::Txn(Txn {
                 then: vec![Op::Txn(Txn { then, ..Txn::default() })],
                 ..Txn::default()
@@ -134,12 +134,12 @@ fn request(rng: &mut Rng, names: &[Bytes], view: &View) -> Request {
         }
         _ => Command::Txn(Txn {
             whole: false,
-            compares: vec![Compare { span: KeyRange::key(&name), what: Subject::Exists(prev) }],
+            compares: vec![Compare { range: KeyRange::key(&name), what: Subject::Exists(prev) }],
             then: vec![
                 Op::Put { keep: Keep::NOTHING, key, content, prev },
                 Op::Grant { ttl_ms: 1000 },
             ],
-            otherwise: vec![Op::Get { span: span.clone(), limit: 9 }, Op::Delete { span, prev }],
+            otherwise: vec![Op::Get { range: range.clone(), limit: 9 }, Op::Delete { range, prev }],
         }),
     };
     let fence = (below(9) == 0).then(|| Fence { name: names[0].clone(), token: lease });
@@ -156,7 +156,7 @@ fn whatever_a_command_changes_or_tells_is_asked_for() {
         let request = request(&mut rng, &names, &before);
         let asked = required_by(&request);
         let covers = |verb: Verb, key: &[u8]| {
-            asked.iter().any(|permission| permission.verb == verb && permission.span.contains(key))
+            asked.iter().any(|permission| permission.verb == verb && permission.range.contains(key))
         };
         let outcome = machine.apply(&request);
         let after = machine.view();

@@ -31,7 +31,7 @@ pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
                 .extend((*prev || reveals_revision(conditions)).then(|| key(Verb::Read, name)));
             permissions
         }
-        Command::DeleteRange { span } => vec![Permission::new(Verb::Write, span.clone())],
+        Command::DeleteRange { range } => vec![Permission::new(Verb::Write, range.clone())],
         Command::Touch { key: name, conditions, .. } => {
             let mut permissions = vec![key(Verb::Write, name)];
             permissions.extend(reveals_revision(conditions).then(|| key(Verb::Read, name)));
@@ -67,7 +67,7 @@ fn reveals_revision(conditions: &Conditions) -> bool {
 
 /// What a transaction needs. Both branches count, since it is not known yet which one will run.
 pub(crate) fn required_by_txn(txn: &Txn) -> Vec<Permission> {
-    let compared = txn.compares.iter().map(|it| Permission::new(Verb::Read, it.span.clone()));
+    let compared = txn.compares.iter().map(|it| Permission::new(Verb::Read, it.range.clone()));
     let mut permissions: Vec<Permission> = compared.collect();
     for op in txn.then.iter().chain(&txn.otherwise) {
         match op {
@@ -75,12 +75,12 @@ pub(crate) fn required_by_txn(txn: &Txn) -> Vec<Permission> {
                 permissions.push(Permission::new(Verb::Write, KeyRange::key(key)));
                 permissions.extend(prev.then(|| Permission::new(Verb::Read, KeyRange::key(key))));
             }
-            Op::Delete { span, prev } => {
-                permissions.push(Permission::new(Verb::Write, span.clone()));
-                permissions.extend(prev.then(|| Permission::new(Verb::Read, span.clone())));
+            Op::Delete { range, prev } => {
+                permissions.push(Permission::new(Verb::Write, range.clone()));
+                permissions.extend(prev.then(|| Permission::new(Verb::Read, range.clone())));
             }
-            Op::Get { span, .. } => permissions.push(Permission::new(Verb::Read, span.clone())),
-            Op::Query(query) => permissions.push(Permission::new(Verb::Read, query.span.clone())),
+            Op::Get { range, .. } => permissions.push(Permission::new(Verb::Read, range.clone())),
+            Op::Query(query) => permissions.push(Permission::new(Verb::Read, query.range.clone())),
             Op::Txn(inner) => permissions.extend(required_by_txn(inner)),
             Op::Grant { .. } => permissions.push(Permission::all(Verb::Lease)),
         }
@@ -259,14 +259,14 @@ mod tests {
         let tmp = KeyRange::prefix(b"tmp/");
         let txn = Txn {
             whole: false,
-            compares: vec![Compare { span: KeyRange::key(&name), what: Subject::Exists(true) }],
+            compares: vec![Compare { range: KeyRange::key(&name), what: Subject::Exists(true) }],
             then: vec![
                 Op::Grant { ttl_ms: 1 },
                 Op::Put { key: name, content, keep: state::Keep::NOTHING, prev: false },
             ],
             otherwise: vec![
-                Op::Delete { span: tmp.clone(), prev: true },
-                Op::Get { span: KeyRange::prefix(b""), limit: 1 },
+                Op::Delete { range: tmp.clone(), prev: true },
+                Op::Get { range: KeyRange::prefix(b""), limit: 1 },
             ],
         };
         let want = [

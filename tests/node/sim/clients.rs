@@ -90,7 +90,7 @@ impl Sim {
             5 => Command::Revoke { id: lease },
             6 => Command::Lock { name, lease, ttl_ms, owner: String::new(), queue: true },
             7 => Command::Unlock { name, ticket: lease },
-            8 => Command::DeleteRange { span: KeyRange::prefix(b"x") },
+            8 => Command::DeleteRange { range: KeyRange::prefix(b"x") },
             // More keys expire together than one entry deletes.
             9 | 10 => {
                 let write = |nth| Write {
@@ -102,11 +102,11 @@ impl Sim {
             }
             _ => {
                 let content = Content { lifetime: Lifetime::NewLease, ..content };
-                let span = KeyRange::key(b"x9");
+                let range = KeyRange::key(b"x9");
                 let then = vec![
                     Op::Grant { ttl_ms },
                     Op::Put { keep: Keep::NOTHING, key, content, prev: true },
-                    Op::Delete { span, prev: false },
+                    Op::Delete { range, prev: false },
                 ];
                 Command::Txn(Txn { then, ..Txn::default() })
             }

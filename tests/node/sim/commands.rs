@@ -32,7 +32,7 @@ impl Draw<'_> {
         format!("{PREFIX}{}{}", self.rng.below(GROUPS), self.rng.below(8)).into()
     }
 
-    fn span(&mut self) -> KeyRange {
+    fn range(&mut self) -> KeyRange {
         let key = self.key();
         match self.rng.below(5) {
             0 => KeyRange::key(&key),
@@ -83,7 +83,7 @@ impl Draw<'_> {
         Query {
             created: revisions(),
             modified: revisions(),
-            span: self.span(),
+            range: self.range(),
             limit: self.one_of(&[0, 1, 3, u64::MAX]),
             order: self.one_of(&orders),
             descending: self.one_in(2),
@@ -101,16 +101,16 @@ impl Draw<'_> {
             4 => Subject::ModRevision(relation, self.recent_revision()),
             _ => Subject::Lease(relation, self.lease()),
         };
-        let span = if self.one_in(2) { self.span() } else { KeyRange::key(&self.key()) };
-        Compare { span, what }
+        let range = if self.one_in(2) { self.range() } else { KeyRange::key(&self.key()) };
+        Compare { range, what }
     }
 
     fn op(&mut self, depth: u32) -> Op {
         match self.rng.below(8) {
             0 | 1 if depth < 3 => Op::Txn(self.txn(depth + 1)),
             2 => Op::Query(Box::new(self.query())),
-            3 => Op::Get { span: self.span(), limit: self.rng.below(6) },
-            4 => Op::Delete { span: self.span(), prev: self.one_in(2) },
+            3 => Op::Get { range: self.range(), limit: self.rng.below(6) },
+            4 => Op::Delete { range: self.range(), prev: self.one_in(2) },
             _ => {
                 let keep = Keep { value: self.one_in(12), lifetime: self.one_in(12) };
                 Op::Put { key: self.key(), content: self.content(), keep, prev: self.one_in(2) }
@@ -132,7 +132,7 @@ impl Draw<'_> {
     fn command(&mut self, nth: usize) -> Command {
         match self.rng.below(20) {
             0..7 => Command::Batch(self.batch()),
-            7..10 => Command::DeleteRange { span: self.span() },
+            7..10 => Command::DeleteRange { range: self.range() },
             10..12 if self.state.leases.len() < 2 => {
                 Command::Grant { id: FIRST_LEASE + nth as u64, ttl_ms: TTL_MAX_MS }
             }

@@ -110,14 +110,14 @@ impl Model {
         let changes =
             view.changes_of(&ChangePosition::after(past), |_| true, budget)?.0.into_iter();
         let mut actual: Vec<_> = changes
-            .filter(|change| all.span.contains(&change.key))
+            .filter(|change| all.range.contains(&change.key))
             .map(|change| (change.revision, change.key, change.kind == Kind::Put))
             .collect();
         actual.sort();
         let expected = self.changes(past, view.revision());
         Ok(if actual != expected {
             Some(format!("the changes after {past} are {actual:?}, not {expected:?}"))
-        } else if view.count(&all.span)? != now.keys.len() as u64 {
+        } else if view.count(&all.range)? != now.keys.len() as u64 {
             Some(format!("the number of keys is not {}", now.keys.len()))
         } else if view.compact_revision() < now.compacted {
             Some(format!("the history is not compacted up to {}", now.compacted))
@@ -149,8 +149,8 @@ impl Version {
             Command::Batch(writes) => {
                 Applied::Batch { outcomes: writes.iter().map(|it| self.write(index, it)).collect() }
             }
-            Command::DeleteRange { span } => {
-                let deleted = self.delete(index, |key, _| span.contains(key)).len() as u64;
+            Command::DeleteRange { range } => {
+                let deleted = self.delete(index, |key, _| range.contains(key)).len() as u64;
                 Applied::Deleted { deleted, revision: self.changed_at(index), prev: None }
             }
             Command::Grant { id, ttl_ms } => {
@@ -262,13 +262,13 @@ impl Version {
             Op::Put { key, content, keep, prev } => {
                 OpResult::Put(self.put(index, key, content, *keep, *prev))
             }
-            Op::Delete { span, prev } => {
-                let records = self.delete(index, |key, _| span.contains(key));
+            Op::Delete { range, prev } => {
+                let records = self.delete(index, |key, _| range.contains(key));
                 let deleted = records.len() as u64;
                 OpResult::Deleted { deleted, prev: if *prev { records } else { Vec::new() } }
             }
-            Op::Get { span, limit } => {
-                let query = Query { limit: *limit, ..Query::all(span.clone()) };
+            Op::Get { range, limit } => {
+                let query = Query { limit: *limit, ..Query::all(range.clone()) };
                 let Found { items, count, .. } = found(&self.keys, &query);
                 OpResult::Got { items, more: count > *limit }
             }

@@ -250,9 +250,9 @@ impl<'a> Nemesis<'a> {
             });
         }
         let (start, ended) = (Instant::now(), self.load.ended());
-        let (span, ops) = (Duration::from_millis(self.below(HOLD_MAX)), self.below(OPS_BETWEEN));
+        let (range, ops) = (Duration::from_millis(self.below(HOLD_MAX)), self.below(OPS_BETWEEN));
         wait("a while", || {
-            (start.elapsed() > span || self.load.ended() > ended + ops).then_some(())
+            (start.elapsed() > range || self.load.ended() > ended + ops).then_some(())
         });
     }
 

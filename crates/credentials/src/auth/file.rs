@@ -285,7 +285,7 @@ impl RawRight {
         let bytes =
             |base64: &str| STANDARD.decode(base64.trim()).map_err(|_| wrong("that is no base64"));
         let given = (self.key, self.key_b64, self.prefix, self.prefix_b64);
-        let span = match &given {
+        let range = match &given {
             (None, None, None, None) => KeyRange::prefix(b""),
             (Some(key), None, None, None) => KeyRange::key(key.as_bytes()),
             (None, Some(base64), None, None) => KeyRange::key(&bytes(base64)?),
@@ -293,7 +293,7 @@ impl RawRight {
             (None, None, None, Some(base64)) => KeyRange::prefix(&bytes(base64)?),
             _ => return Err(wrong("a right names a key or a prefix, not both")),
         };
-        Ok(Right { verbs: self.verbs, span })
+        Ok(Right { verbs: self.verbs, range })
     }
 }
 

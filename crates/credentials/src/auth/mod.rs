@@ -88,20 +88,20 @@ impl Verb {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
     pub verb: Verb,
-    pub span: KeyRange,
+    pub range: KeyRange,
 }
 
 impl Permission {
     /// Needs `verb` for these keys.
     #[must_use]
-    pub fn new(verb: Verb, span: KeyRange) -> Self {
-        Self { verb, span }
+    pub fn new(verb: Verb, range: KeyRange) -> Self {
+        Self { verb, range }
     }
 
     /// Needs `verb` for all keys.
     #[must_use]
     pub fn all(verb: Verb) -> Self {
-        Self { verb, span: KeyRange::prefix(&[]) }
+        Self { verb, range: KeyRange::prefix(&[]) }
     }
 }
 
@@ -111,13 +111,13 @@ pub struct Right {
     /// The allowed actions.
     pub verbs: Vec<Verb>,
     /// The keys they may affect. It has no meaning for verbs without keys.
-    pub span: KeyRange,
+    pub range: KeyRange,
 }
 
 impl Right {
     fn covers(&self, permission: &Permission) -> bool {
         self.verbs.contains(&permission.verb)
-            && (!permission.verb.has_keys() || encloses(&self.span, &permission.span))
+            && (!permission.verb.has_keys() || encloses(&self.range, &permission.range))
     }
 }
 
@@ -306,7 +306,7 @@ impl AuthStore {
         match self.rights_of(caller, now_ms) {
             Ok(Rights::These(rights)) => rights.to_vec(),
             Ok(Rights::All | Rights::OfNode) => {
-                vec![Right { verbs: Verb::OF_CLIENTS.to_vec(), span: KeyRange::prefix(&[]) }]
+                vec![Right { verbs: Verb::OF_CLIENTS.to_vec(), range: KeyRange::prefix(&[]) }]
             }
             Err(_) => Vec::new(),
         }
@@ -425,35 +425,36 @@ enum Rights<'a> {
 mod tests {
     use super::*;
 
-    fn permission(verb: Verb, span: KeyRange) -> Permission {
-        Permission::new(verb, span)
+    fn permission(verb: Verb, range: KeyRange) -> Permission {
+        Permission::new(verb, range)
     }
 
     #[test]
     fn a_right_covers_what_lies_within_its_keys() {
-        let right = Right { verbs: vec![Verb::Read, Verb::Lease], span: KeyRange::prefix(b"app/") };
-        let range = |start: &'static [u8], end: Option<&'static [u8]>| KeyRange {
+        let right =
+            Right { verbs: vec![Verb::Read, Verb::Lease], range: KeyRange::prefix(b"app/") };
+        let between = |start: &'static [u8], end: Option<&'static [u8]>| KeyRange {
             start: start.into(),
             end: end.map(Into::into),
         };
-        for (want, verb, span) in [
+        for (want, verb, range) in [
             (true, Verb::Read, KeyRange::key(b"app/")),
             (true, Verb::Read, KeyRange::prefix(b"app/x")),
             (true, Verb::Read, KeyRange::prefix(b"app/")),
-            (true, Verb::Read, range(b"app/a", Some(b"app/b"))),
-            (true, Verb::Read, range(b"app/", Some(b"app0"))),
-            (true, Verb::Read, range(b"z", Some(b"a"))),
+            (true, Verb::Read, between(b"app/a", Some(b"app/b"))),
+            (true, Verb::Read, between(b"app/", Some(b"app0"))),
+            (true, Verb::Read, between(b"z", Some(b"a"))),
             (true, Verb::Lease, KeyRange::prefix(b"")),
             (false, Verb::Write, KeyRange::key(b"app/a")),
             (false, Verb::Read, KeyRange::key(b"app")),
             (false, Verb::Read, KeyRange::prefix(b"app")),
             (false, Verb::Read, KeyRange::prefix(b"")),
-            (false, Verb::Read, range(b"app/", None)),
-            (false, Verb::Read, range(b"app/", Some(b"app0\0"))),
-            (false, Verb::Read, range(b"app.", Some(b"app/b"))),
+            (false, Verb::Read, between(b"app/", None)),
+            (false, Verb::Read, between(b"app/", Some(b"app0\0"))),
+            (false, Verb::Read, between(b"app.", Some(b"app/b"))),
             (false, Verb::Lock, KeyRange::key(b"app/")),
         ] {
-            assert_eq!(right.covers(&permission(verb, span.clone())), want, "{verb:?} {span:?}");
+            assert_eq!(right.covers(&permission(verb, range.clone())), want, "{verb:?} {range:?}");
         }
     }
 

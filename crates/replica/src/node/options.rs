@@ -50,7 +50,7 @@ pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
     raft.heartbeat_ticks = config.raft.heartbeat_ticks();
     raft.max_inflight = usize::try_from(config.raft.max_inflight).unwrap_or(usize::MAX);
     raft.max_uncommitted_bytes = config.raft.max_uncommitted;
-    let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
+    let micros = |range: Duration| u64::try_from(range.as_micros()).unwrap_or(u64::MAX);
     raft.lease = config.raft.lease_span().map(micros);
     let fresh = match &joined {
         Some(joined) => Identity { cluster: joined.cluster, node, incarnation: joined.incarnation },

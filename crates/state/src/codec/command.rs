@@ -125,11 +125,11 @@ impl Code for Relation {
 impl Code for Compare {
     fn put(&self, out: &mut Vec<u8>) {
         // An empty key says that a range follows.
-        if let Some(key) = self.span.only_key() {
+        if let Some(key) = self.range.only_key() {
             key.put(out);
         } else {
             put_bytes(&[], out);
-            self.span.put(out);
+            self.range.put(out);
         }
         let mut number = |kind: u8, relation: &Relation, number: &u64| {
             out.push(kind);
@@ -153,8 +153,8 @@ impl Code for Compare {
         }
     }
     fn parse(input: &mut Input<'_>) -> Option<Self> {
-        let span = match &input.bytes_of(0..=KEY_MAX)?[..] {
-            [] => KeyRange::parse(input).filter(|span| span.only_key().is_none())?,
+        let range = match &input.bytes_of(0..=KEY_MAX)?[..] {
+            [] => KeyRange::parse(input).filter(|range| range.only_key().is_none())?,
             key => KeyRange::key(key),
         };
         let what = match input.byte()? {
@@ -166,13 +166,13 @@ impl Code for Compare {
             6 => Subject::Lease(Relation::parse(input)?, u64::parse(input)?),
             _ => return None,
         };
-        Some(Self { span, what })
+        Some(Self { range, what })
     }
 }
 
 impl Code for Query {
     fn put(&self, out: &mut Vec<u8>) {
-        self.span.put(out);
+        self.range.put(out);
         self.limit.put(out);
         out.push(self.order as u8);
         (self.descending, self.keys_only).put(out);
@@ -182,7 +182,7 @@ impl Code for Query {
     }
     fn parse(input: &mut Input<'_>) -> Option<Self> {
         Some(Self {
-            span: KeyRange::parse(input)?,
+            range: KeyRange::parse(input)?,
             limit: u64::parse(input)?,
             order: *Order::ALL.get(usize::from(input.byte()?))?,
             descending: bool::parse(input)?,
@@ -220,14 +220,14 @@ impl Code for Op {
                 content.put(out);
                 prev.put(out);
             }
-            Self::Delete { span, prev } => {
+            Self::Delete { range, prev } => {
                 out.push(2);
-                span.put(out);
+                range.put(out);
                 prev.put(out);
             }
-            Self::Get { span, limit } => {
+            Self::Get { range, limit } => {
                 out.push(3);
-                span.put(out);
+                range.put(out);
                 limit.put(out);
             }
             Self::Grant { ttl_ms } => {
@@ -252,8 +252,8 @@ impl Code for Op {
                 content: Content::parse(input)?,
                 prev: bool::parse(input)?,
             },
-            2 => Self::Delete { span: KeyRange::parse(input)?, prev: bool::parse(input)? },
-            3 => Self::Get { span: KeyRange::parse(input)?, limit: u64::parse(input)? },
+            2 => Self::Delete { range: KeyRange::parse(input)?, prev: bool::parse(input)? },
+            3 => Self::Get { range: KeyRange::parse(input)?, limit: u64::parse(input)? },
             4 => Self::Grant { ttl_ms: u64::parse(input)? },
             5 => Self::Query(Box::new(Query::parse(input)?)),
             6 => Self::Txn(input.nested(Txn::parse)?),
@@ -327,9 +327,9 @@ impl Code for Command {
                 conditions.put(out);
                 key.put(out);
             }
-            Self::DeleteRange { span } => {
+            Self::DeleteRange { range } => {
                 out.push(DELETE_RANGE);
-                span.put(out);
+                range.put(out);
             }
             Self::Touch { key, ttl_ms, conditions } => {
                 out.push(TOUCH);
@@ -411,7 +411,7 @@ impl Code for Command {
                 let conditions = Conditions::parse(input)?;
                 Self::Delete { key: input.key()?, conditions, prev }
             }
-            DELETE_RANGE => Self::DeleteRange { span: KeyRange::parse(input)? },
+            DELETE_RANGE => Self::DeleteRange { range: KeyRange::parse(input)? },
             TOUCH => Self::Touch {
                 key: input.key()?,
                 ttl_ms: Option::parse(input)?,
@@ -550,8 +550,8 @@ mod tests {
             if_match: Some(Tags::Revisions(vec![7, 9])),
             if_none_match: Some(Tags::Any),
         };
-        let span = KeyRange::prefix(b"tmp/");
-        let compare = |what| Compare { span: KeyRange::key(&key), what };
+        let range = KeyRange::prefix(b"tmp/");
+        let compare = |what| Compare { range: KeyRange::key(&key), what };
         vec![
             Command::Put {
                 key: key.clone(),
@@ -562,7 +562,7 @@ mod tests {
                 prev: true,
             },
             Command::Delete { key: key.clone(), conditions: conditions.clone(), prev: false },
-            Command::DeleteRange { span: span.clone() },
+            Command::DeleteRange { range: range.clone() },
             Command::Touch { key: key.clone(), ttl_ms: Some(1), conditions: conditions.clone() },
             Command::Grant { id: 0, ttl_ms: 5 },
             Command::KeepAlive { ids: vec![1, 2] },
@@ -591,17 +591,17 @@ mod tests {
                         keep: Keep::NOTHING,
                         prev: true,
                     },
-                    Op::Delete { span: span.clone(), prev: false },
+                    Op::Delete { range: range.clone(), prev: false },
                 ],
-                otherwise: vec![Op::Get { span: span.clone(), limit: 7 }],
+                otherwise: vec![Op::Get { range: range.clone(), limit: 7 }],
                 whole: false,
             }),
             Command::Txn(Txn {
                 compares: vec![Compare {
-                    span: span.clone(),
+                    range: range.clone(),
                     what: Subject::Lease(Relation::Eq, 1),
                 }],
-                then: vec![Op::Query(Box::new(Query { order: Order::Value, ..Query::all(span) }))],
+                then: vec![Op::Query(Box::new(Query { order: Order::Value, ..Query::all(range) }))],
                 otherwise: vec![Op::Txn(Txn::default())],
                 whole: true,
             }),

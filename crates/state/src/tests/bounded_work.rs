@@ -54,8 +54,8 @@ fn write(number: u64) -> Op {
     Op::Put { key: key(number), content: leased(0), keep: Keep::NOTHING, prev: false }
 }
 
-fn count(span: KeyRange) -> Op {
-    Op::Query(Box::new(Query { limit: 0, ..Query::all(span) }))
+fn count(range: KeyRange) -> Op {
+    Op::Query(Box::new(Query { limit: 0, ..Query::all(range) }))
 }
 
 fn txn(then: Vec<Op>) -> Command {
@@ -74,17 +74,17 @@ fn random_command(rng: &mut Rng) -> Command {
             let lease = rng.below(LEASES + 1);
             fill((0..1 + rng.below(200)).map(|nth| (first + nth * stride, lease)))
         }
-        4..6 => Command::DeleteRange { span: random_range(rng) },
+        4..6 => Command::DeleteRange { range: random_range(rng) },
         6 => Command::Revoke { id: 1 + rng.below(LEASES) },
         7..9 => grant(1 + rng.below(LEASES)),
         9..11 => expire(),
         _ => loop {
             let steps = 1 + rng.below(8);
             let step = |_| match rng.below(8) {
-                0 => Op::Delete { span: random_range(rng), prev: false },
+                0 => Op::Delete { range: random_range(rng), prev: false },
                 1 | 2 => write(rng.below(KEYS)),
                 3 | 4 => count(random_range(rng)),
-                _ => Op::Get { span: random_range(rng), limit: rng.below(4) },
+                _ => Op::Get { range: random_range(rng), limit: rng.below(4) },
             };
             let txn = Txn { then: (0..steps).map(step).collect(), ..Txn::default() };
             if txn.check().is_ok() {
@@ -94,8 +94,8 @@ fn random_command(rng: &mut Rng) -> Command {
     }
 }
 
-fn within<'a>(live: &'a Live, span: &KeyRange) -> impl Iterator<Item = &'a Bytes> {
-    live.range::<[u8], _>(span.bounds()).map(|(key, _)| key)
+fn within<'a>(live: &'a Live, range: &KeyRange) -> impl Iterator<Item = &'a Bytes> {
+    live.range::<[u8], _>(range.bounds()).map(|(key, _)| key)
 }
 
 fn remove(live: &mut Live, is_deleted: impl Fn(&Bytes, u64) -> bool) -> u64 {
@@ -111,10 +111,10 @@ fn follow(live: &mut Live, command: &Command, outcome: &Applied) -> &'static str
                 live.insert(write.key.clone(), written.lease);
             }
         }
-    } else if let (Command::DeleteRange { span }, Applied::Deleted { deleted, .. }) =
+    } else if let (Command::DeleteRange { range }, Applied::Deleted { deleted, .. }) =
         (command, outcome)
     {
-        assert_eq!(*deleted, remove(live, |key, _| span.contains(key)));
+        assert_eq!(*deleted, remove(live, |key, _| range.contains(key)));
     } else if let (Command::Revoke { id }, Applied::Revoked { deleted, .. }) = (command, outcome) {
         let exact = remove(live, |_, lease| lease == *id);
         assert!(*deleted >= exact);
@@ -123,14 +123,14 @@ fn follow(live: &mut Live, command: &Command, outcome: &Applied) -> &'static str
         for pair in txn.then.iter().zip(results) {
             match pair {
                 (Op::Put { key, .. }, _) => drop(live.insert(key.clone(), 0)),
-                (Op::Delete { span, .. }, OpResult::Deleted { deleted, .. }) => {
-                    assert_eq!(*deleted, remove(live, |key, _| span.contains(key)));
+                (Op::Delete { range, .. }, OpResult::Deleted { deleted, .. }) => {
+                    assert_eq!(*deleted, remove(live, |key, _| range.contains(key)));
                 }
                 (Op::Query(query), OpResult::Found(found)) => {
-                    assert_eq!(found.count, within(live, &query.span).count() as u64);
+                    assert_eq!(found.count, within(live, &query.range).count() as u64);
                 }
-                (Op::Get { span, limit }, OpResult::Got { items, .. }) => {
-                    let wanted = within(live, span).take(usize::try_from(*limit).unwrap());
+                (Op::Get { range, limit }, OpResult::Got { items, .. }) => {
+                    let wanted = within(live, range).take(usize::try_from(*limit).unwrap());
                     assert!(items.iter().map(|(key, _)| key).eq(wanted));
                 }
                 other => panic!("{other:?}"),
@@ -161,17 +161,17 @@ fn filled(rules: Rules, limits: Limits) -> (Machine, Live) {
 }
 
 fn check_reads(machine: &Machine, live: &Live, rng: &mut Rng) {
-    let (view, span, lease) = (machine.view(), random_range(rng), 1 + rng.below(LEASES));
-    assert_eq!(view.count(&span).unwrap(), within(live, &span).count() as u64);
+    let (view, range, lease) = (machine.view(), random_range(rng), 1 + rng.below(LEASES));
+    assert_eq!(view.count(&range).unwrap(), within(live, &range).count() as u64);
     let keys = live.values().filter(|it| **it == lease).count() as u64;
     assert_eq!(view.lease(lease).unwrap().map_or(0, |it| it.keys), keys);
     let (mut steps, mut first) = (Steps::at_most(LIMITS.steps), None);
-    let scanned = view.scan_within(&mut steps, &span, |item| {
+    let scanned = view.scan_within(&mut steps, &range, |item| {
         first = Some(Bytes::copy_from_slice(item.key));
         false
     });
     assert!(steps.taken() <= LIMITS.steps + Steps::COUNT);
-    assert!(scanned.is_err() || first.as_ref() == within(live, &span).next());
+    assert!(scanned.is_err() || first.as_ref() == within(live, &range).next());
 }
 
 #[test]
@@ -238,8 +238,8 @@ fn rules_5_have_the_results_of_the_release_that_introduced_them() {
 #[test]
 fn reads_seek_past_deleted_ranges() {
     let all = || range(0, KEYS);
-    let get = || Op::Get { span: all(), limit: 1 };
-    let delete = |span| Op::Delete { span, prev: false };
+    let get = || Op::Get { range: all(), limit: 1 };
+    let delete = |range| Op::Delete { range, prev: false };
     let own = [vec![delete(all())], vec![get(); 1000]].concat();
     let sliding = (0..1000).map(|nth| delete(range(10 * nth, 10 * nth + 2000))).collect();
     let scattered =
@@ -254,7 +254,7 @@ fn reads_seek_past_deleted_ranges() {
         (Vec::new(), own),
         (Vec::new(), sliding),
         (Vec::new(), scattered),
-        (rewritten, vec![Op::Get { span: all(), limit: 9 }; 1000]),
+        (rewritten, vec![Op::Get { range: all(), limit: 9 }; 1000]),
     ] {
         let (mut machine, mut live) = filled(RULES, limits);
         for command in first.into_iter().chain([txn(steps)]) {
@@ -270,7 +270,7 @@ fn reads_seek_past_deleted_ranges() {
 fn a_revocation_beside_another_deletion_does_not_walk_its_keys() {
     for rules in [Rules(5), RULES] {
         let (mut machine, mut live) = filled(rules, LIMITS);
-        for command in [Command::DeleteRange { span: range(0, 700) }, Command::Revoke { id: 1 }] {
+        for command in [Command::DeleteRange { range: range(0, 700) }, Command::Revoke { id: 1 }] {
             assert_ne!(follow(&mut live, &command, &machine.run(command.clone())), "transaction");
             assert!(machine.steps < 1000, "{} steps", machine.steps);
         }
@@ -281,7 +281,7 @@ fn a_revocation_beside_another_deletion_does_not_walk_its_keys() {
 #[test]
 fn a_rollback_keeps_the_entries_before_it_in_the_batch() {
     let (mut machine, _) = filled(RULES, LIMITS);
-    let costly = txn(vec![write(KEYS), Op::Get { span: range(0, KEYS), limit: KEYS }]);
+    let costly = txn(vec![write(KEYS), Op::Get { range: range(0, KEYS), limit: KEYS }]);
     let commands = [txn(vec![write(KEYS + 1)]), costly, txn(vec![write(KEYS + 2)])];
     let outcomes = machine.apply_all(&commands.map(|command| (1000, command.into())));
     assert_eq!(outcomes[1], Applied::TooLarge, "waiting for deletions would not help");

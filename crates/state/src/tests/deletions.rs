@@ -29,7 +29,7 @@ pub(super) fn sweep_all(machine: &mut Machine, sweep: Sweep) -> usize {
 #[test]
 fn each_entry_removes_a_limited_number_of_keys() {
     let mut machine = machine_with(20, Lifetime::Endless);
-    let deleted = machine.run(Command::DeleteRange { span: ALL() });
+    let deleted = machine.run(Command::DeleteRange { range: ALL() });
     let revision = machine.view().revision();
     assert_eq!(deleted, Applied::Deleted { deleted: 20, revision, prev: None });
     assert_eq!((machine.view().keys(), machine.tree(Tree::Kv).len()), (0, 20));
@@ -51,7 +51,7 @@ fn each_entry_removes_a_limited_number_of_keys() {
 #[test]
 fn the_history_may_end_before_all_keys_are_removed() {
     let mut machine = machine_with(20, Lifetime::Lease(7));
-    machine.run(Command::DeleteRange { span: ALL() });
+    machine.run(Command::DeleteRange { range: ALL() });
     let none = Sweep { history_events: 0, ..keep_all() };
     machine.run(Command::Sweep(none));
     assert!(machine.db.state().deletions > 0);
@@ -172,7 +172,7 @@ fn an_answer_with_the_deleted_records_is_limited() {
     for key in 0..4 {
         machine.run(put(&[key], &half, Lifetime::Endless));
     }
-    let then = vec![Op::Delete { span: ALL(), prev: true }];
+    let then = vec![Op::Delete { range: ALL(), prev: true }];
     let outcome = machine.run(Command::Txn(Txn { then, ..Txn::default() }));
     let Applied::Txn { results, .. } = outcome else { panic!("{outcome:?}") };
     let [OpResult::Deleted { deleted: 4, prev }] = &results[..] else { panic!("{results:?}") };
@@ -193,7 +193,7 @@ fn a_count_beside_a_deletion_reads_no_record() {
         start: Bytes::from(vec![b'k', start]),
         end: Some(Bytes::from(vec![b'k', end])),
     };
-    let by_range = (Lifetime::Endless, Command::DeleteRange { span: range(0, 40) });
+    let by_range = (Lifetime::Endless, Command::DeleteRange { range: range(0, 40) });
     let by_lease = (Lifetime::Lease(7), Command::Revoke { id: 7 });
     for (lifetime, deletion) in [by_range, by_lease] {
         let mut machine = machine_with(40, lifetime);
@@ -225,8 +225,8 @@ fn the_changes_of_a_deletion_are_read_in_pieces() {
     machine.run(put(b"other", b"v", Lifetime::Endless));
     let before = machine.view().revision();
     let then = vec![
-        Op::Delete { span: KeyRange::prefix(b"o"), prev: false },
-        Op::Delete { span: ALL(), prev: false },
+        Op::Delete { range: KeyRange::prefix(b"o"), prev: false },
+        Op::Delete { range: ALL(), prev: false },
     ];
     machine.run(Command::Txn(Txn { then, ..Txn::default() }));
     machine.run(Command::Sweep(keep_all()));

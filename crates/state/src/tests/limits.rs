@@ -17,9 +17,9 @@ fn an_answer_is_whole_or_nothing_changes() {
         machine.run(put(key.as_bytes(), &vec![7; len], Lifetime::Endless));
     }
     let first = |limit| Op::Query(Box::new(Query { limit, ..Query::all(KeyRange::prefix(b"")) }));
-    let delete = |prefix, prev| Op::Delete { span: KeyRange::prefix(prefix), prev };
+    let delete = |prefix, prev| Op::Delete { range: KeyRange::prefix(prefix), prev };
     let kept = |key| step(key, Keep { value: true, lifetime: false });
-    let all = Compare { span: KeyRange::prefix(b""), what: Subject::Version(Relation::Gt, 0) };
+    let all = Compare { range: KeyRange::prefix(b""), what: Subject::Version(Relation::Gt, 0) };
     let before = machine.digest();
     for steps in [
         vec![step("z", Keep::NOTHING), first(4)],

@@ -210,8 +210,8 @@ impl Model {
                 self.put(index, key, &content, conditions, *prev)
             }
             Command::Delete { key, conditions, prev } => self.delete(index, key, conditions, *prev),
-            Command::DeleteRange { span } => {
-                let deleted = self.delete_keys(index, span).len() as u64;
+            Command::DeleteRange { range } => {
+                let deleted = self.delete_keys(index, range).len() as u64;
                 Applied::Deleted { deleted, revision: self.revision, prev: None }
             }
             Command::Touch { key, ttl_ms, conditions } => self.touch(key, *ttl_ms, conditions),
@@ -364,8 +364,9 @@ impl Model {
         Some(old)
     }
 
-    fn delete_keys(&mut self, index: u64, span: &KeyRange) -> Vec<(Bytes, OwnedRecord)> {
-        let keys: Vec<Bytes> = self.keys.keys().filter(|key| span.contains(key)).cloned().collect();
+    fn delete_keys(&mut self, index: u64, range: &KeyRange) -> Vec<(Bytes, OwnedRecord)> {
+        let keys: Vec<Bytes> =
+            self.keys.keys().filter(|key| range.contains(key)).cloned().collect();
         let mut erased = Vec::new();
         for key in keys {
             let old = self.erase(index, &key, Reason::Request).unwrap();
@@ -570,13 +571,13 @@ impl Model {
                     succeeded: succeeds(before, inner),
                     results: self.steps(index, before, inner),
                 },
-                Op::Delete { span, prev } => {
-                    let erased = self.delete_keys(index, span);
+                Op::Delete { range, prev } => {
+                    let erased = self.delete_keys(index, range);
                     let deleted = erased.len() as u64;
                     OpResult::Deleted { deleted, prev: if *prev { erased } else { Vec::new() } }
                 }
-                Op::Get { span, limit } => {
-                    let all = self.keys.iter().filter(|(key, _)| span.contains(key));
+                Op::Get { range, limit } => {
+                    let all = self.keys.iter().filter(|(key, _)| range.contains(key));
                     let mut items: Vec<_> =
                         all.map(|(key, record)| (key.clone(), record.clone())).collect();
                     let limit = usize::try_from(*limit).unwrap();

@@ -32,7 +32,7 @@ fn request(rng: &mut Rng, team: usize, leases: &[u64]) -> Request {
             Command::Put { key, value, content_type, lifetime, conditions, prev: below(2) == 0 }
         }
         3 => Command::Delete { key, conditions, prev: true },
-        4 => Command::DeleteRange { span: KeyRange::prefix(name.as_bytes()) },
+        4 => Command::DeleteRange { range: KeyRange::prefix(name.as_bytes()) },
         5 => Command::Grant { id: [0, 1_000_000 + team as u64][below(2)], ttl_ms: 60 },
         6 => Command::KeepAlive { ids: vec![lease] },
         7 => Command::Revoke { id: lease },

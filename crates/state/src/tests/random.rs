@@ -64,7 +64,7 @@ impl Draw<'_> {
         Query {
             created: revisions(),
             modified: revisions(),
-            span: if self.one_in(2) { KeyRange::prefix(b"") } else { self.span() },
+            range: if self.one_in(2) { KeyRange::prefix(b"") } else { self.range() },
             limit: if self.one_in(4) { u64::MAX } else { self.below(4) },
             order: *pick(self.rng, &Order::ALL).unwrap(),
             descending: self.one_in(2),
@@ -121,7 +121,7 @@ impl Draw<'_> {
         Conditions { if_match: self.tags(key), if_none_match: self.tags(key) }
     }
 
-    fn span(&mut self) -> KeyRange {
+    fn range(&mut self) -> KeyRange {
         let (one, other) = (self.key(), self.key());
         match self.below(6) {
             0..3 => KeyRange::key(&one),
@@ -162,12 +162,12 @@ impl Draw<'_> {
                 let keep = Keep { value: self.newer(6), lifetime: self.newer(6) };
                 Op::Put { key: self.key(), content, keep, prev: self.one_in(2) }
             }
-            3 => Op::Delete { span: self.span(), prev: self.one_in(2) },
+            3 => Op::Delete { range: self.range(), prev: self.one_in(2) },
             4 if !granted && depth == 0 => {
                 granted = true;
                 Op::Grant { ttl_ms: self.ttl_ms() }
             }
-            _ => Op::Get { span: self.span(), limit: self.below(6) },
+            _ => Op::Get { range: self.range(), limit: self.below(6) },
         };
         (0..count).map(op).collect()
     }
@@ -177,8 +177,8 @@ impl Draw<'_> {
             let mut compares = Vec::new();
             for _ in 0..self.below(3) {
                 let key = self.key();
-                let span = if self.newer(2) { self.span() } else { KeyRange::key(&key) };
-                compares.push(Compare { what: self.subject(&key), span });
+                let range = if self.newer(2) { self.range() } else { KeyRange::key(&key) };
+                compares.push(Compare { what: self.subject(&key), range });
             }
             let (then, otherwise) = (self.ops(depth), self.ops(depth));
             let txn = Txn { compares, then, otherwise, whole: self.newer(2) };
@@ -245,7 +245,7 @@ impl Draw<'_> {
                 let key = self.key();
                 Command::Delete { conditions: self.conditions(&key), key, prev: self.one_in(2) }
             }
-            9 => Command::DeleteRange { span: self.span() },
+            9 => Command::DeleteRange { range: self.range() },
             10..12 => {
                 let key = self.key();
                 let ttl_ms = if self.one_in(2) { None } else { Some(self.ttl_ms()) };
@@ -576,9 +576,9 @@ fn check(machine: &Machine, rng: &mut Rng, names: &Names, model: &Model) {
         assert_eq!(record.as_ref(), model.keys.get(key));
         assert!(record.is_none_or(|record| !stored(&record).is_empty()));
     }
-    let span = draw.span();
-    let within = model.keys.keys().filter(|key| span.contains(key)).count();
-    assert_eq!(view.count(&span).unwrap(), within as u64, "{span:?}");
+    let range = draw.range();
+    let within = model.keys.keys().filter(|key| range.contains(key)).count();
+    assert_eq!(view.count(&range).unwrap(), within as u64, "{range:?}");
     check_range(&mut draw, &view, None, &model.keys);
     check_past(&mut draw, &view);
     check_leases_and_locks(&mut draw, &view);
@@ -644,7 +644,7 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
 
 /// After everything is deleted, expired and trimmed, the database is empty.
 fn empty(machine: &mut Machine) {
-    machine.run(Command::DeleteRange { span: KeyRange::prefix(b"") });
+    machine.run(Command::DeleteRange { range: KeyRange::prefix(b"") });
     for member in machine.view().alarms().unwrap() {
         machine.run(Command::Alarm { member, raised: false });
     }
@@ -713,7 +713,7 @@ fn hot_request(rng: &mut Rng, keys: &[Bytes]) -> Request {
     let value = |rng: &mut Rng| content(&rng.below(1000).to_le_bytes(), Lifetime::Endless);
     let command = match rng.below(40) {
         0..4 => delete(&one),
-        4 => Command::DeleteRange { span: KeyRange::prefix(b"") },
+        4 => Command::DeleteRange { range: KeyRange::prefix(b"") },
         // Some keys change several times in one revision.
         5 => {
             let write = |(nth, key): (usize, &Bytes)| Write {

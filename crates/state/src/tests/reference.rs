@@ -35,15 +35,15 @@ pub(super) fn succeeds(keys: &Keys, txn: &Txn) -> bool {
             Subject::Lease(relation, it) => relation.holds(&number(|r| r.lease), it),
         }
     };
-    txn.compares.iter().all(|Compare { span, what }| {
-        let mut records = keys.iter().filter(|(key, _)| span.contains(key)).map(|it| it.1);
+    txn.compares.iter().all(|Compare { range, what }| {
+        let mut records = keys.iter().filter(|(key, _)| range.contains(key)).map(|it| it.1);
         holds(what, records.next()) && records.all(|record| holds(what, Some(record)))
     })
 }
 
 pub(super) fn found(keys: &Keys, query: &Query) -> Found {
     let mut items: Vec<_> =
-        keys.clone().into_iter().filter(|it| query.span.contains(&it.0)).collect();
+        keys.clone().into_iter().filter(|it| query.range.contains(&it.0)).collect();
     let count = items.len() as u64;
     items.retain(|(_, it)| {
         query.created.contains(&it.create_revision) && query.modified.contains(&it.mod_revision)

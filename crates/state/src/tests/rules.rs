@@ -97,8 +97,8 @@ fn op_put(key: &[u8], value: &[u8], prev: bool) -> Op {
     Op::Put { keep: Keep::NOTHING, key: Bytes::copy_from_slice(key), content, prev }
 }
 
-fn get(span: KeyRange) -> Op {
-    Op::Get { span, limit: u64::MAX }
+fn get(range: KeyRange) -> Op {
+    Op::Get { range, limit: u64::MAX }
 }
 
 fn transact(then: Vec<Op>) -> Command {
@@ -138,7 +138,7 @@ fn the_answer_of_a_transaction_is_limited() {
         op_put(b"a", b"", true),
         op_put(b"b", b"", true),
         op_put(b"c", b"", true),
-        Op::Delete { span: KeyRange::key(b"d"), prev: true },
+        Op::Delete { range: KeyRange::key(b"d"), prev: true },
     ];
     let returned = results(machine.run(transact(steps)));
     let prev = |result: &OpResult| match result {
@@ -528,7 +528,7 @@ fn the_number_of_deleted_keys_is_limited() {
     machine.run(Command::Batch(vec![write(most)]));
     let all = || KeyRange::prefix(b"");
     let actual = DELETE_MAX + 1;
-    let range = Command::DeleteRange { span: all() };
+    let range = Command::DeleteRange { range: all() };
     assert_eq!(refused(&mut machine, range), Applied::TooMany { actual });
     let half = Bytes::copy_from_slice(&(most / 2).to_be_bytes());
     let halves = [
@@ -536,11 +536,11 @@ fn the_number_of_deleted_keys_is_limited() {
         KeyRange { start: half.clone(), end: None },
     ];
     let mut steps = vec![op_put(b"k", b"", false)];
-    steps.extend(halves.map(|span| Op::Delete { span, prev: false }));
+    steps.extend(halves.map(|range| Op::Delete { range, prev: false }));
     assert_eq!(refused(&mut machine, transact(steps)), Applied::TooMany { actual });
     let revision = machine.next();
     machine.run(Command::Delete { key: half, conditions: Conditions::default(), prev: false });
-    let outcome = machine.run(Command::DeleteRange { span: all() });
+    let outcome = machine.run(Command::DeleteRange { range: all() });
     let wanted = Applied::Deleted { deleted: DELETE_MAX, revision: revision + 1, prev: None };
     assert_eq!(outcome, wanted, "as many as may be");
 }
@@ -566,7 +566,7 @@ fn a_transaction_is_atomic() {
     let steps = vec![
         op_put(b"b", b"1", false),
         get(KeyRange::prefix(b"")),
-        Op::Delete { span: KeyRange::key(b"a"), prev: true },
+        Op::Delete { range: KeyRange::key(b"a"), prev: true },
         get(KeyRange::prefix(b"")),
     ];
     let found = results(machine.run(transact(steps)));
@@ -594,7 +594,7 @@ fn deleting_a_missing_key_changes_nothing() {
     let revision = machine.view().revision();
     let wanted = Applied::Deleted { deleted: 0, revision, prev: None };
     assert_eq!(refused(&mut machine, delete(b"none")), wanted);
-    let range = Command::DeleteRange { span: KeyRange::prefix(b"none") };
+    let range = Command::DeleteRange { range: KeyRange::prefix(b"none") };
     assert_eq!(refused(&mut machine, range), wanted);
     assert_eq!(machine.view().changes(revision, 9, 999).unwrap(), []);
 }

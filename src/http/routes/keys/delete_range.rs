@@ -58,14 +58,14 @@ pub(crate) async fn delete_range(
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (own, Forwarding { timeout, redirect }) = query(&head.uri)?;
-    let (span, timeout) = (selected(own)?, context.timeout(timeout)?);
-    context.precheck(&[Permission::new(Verb::Write, span.clone())])?;
+    let (range, timeout) = (selected(own)?, context.timeout(timeout)?);
+    context.precheck(&[Permission::new(Verb::Write, range.clone())])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let options = write_options(&head.headers, timeout)?;
     let Deletion { deleted, revision, .. } =
-        keys::delete_range(&context, options, span).await?.result;
+        keys::delete_range(&context, options, range).await?.result;
     Ok(Json(Erased { deleted, revision }).into_response())
 }
 
@@ -101,16 +101,16 @@ mod tests {
             let uri = format!("/v1/keys?{given}").parse().unwrap();
             selected(query(&uri).unwrap())
         };
-        let span = |start: &'static str, end: Option<&'static str>| {
+        let range = |start: &'static str, end: Option<&'static str>| {
             Ok(KeyRange { start: start.into(), end: end.map(Into::into) })
         };
-        assert_eq!(of("prefix=a"), span("a", Some("b")));
-        assert_eq!(of("start=a&end=c&all=false"), span("a", Some("c")));
-        assert_eq!(of("prefix=&start=a&end=c"), span("a", Some("c")));
-        assert_eq!(of("all=true"), span("", None));
-        assert_eq!(of("prefix=&start=&end=&all=true"), span("", None));
-        assert_eq!(of("start=a&all=true"), span("a", None));
-        assert_eq!(of("end=c&all=true"), span("", Some("c")));
+        assert_eq!(of("prefix=a"), range("a", Some("b")));
+        assert_eq!(of("start=a&end=c&all=false"), range("a", Some("c")));
+        assert_eq!(of("prefix=&start=a&end=c"), range("a", Some("c")));
+        assert_eq!(of("all=true"), range("", None));
+        assert_eq!(of("prefix=&start=&end=&all=true"), range("", None));
+        assert_eq!(of("start=a&all=true"), range("a", None));
+        assert_eq!(of("end=c&all=true"), range("", Some("c")));
         for bad in [
             "",
             "prefix=",

@@ -98,7 +98,7 @@ fn step(mut lines: Lines) -> Step<Lines> {
 impl Lines {
     /// The view to read the next piece from.
     async fn view(&mut self) -> Result<View, ApiError> {
-        self.context.precheck(&[Permission::new(Verb::Read, self.wanted.span.clone())])?;
+        self.context.precheck(&[Permission::new(Verb::Read, self.wanted.range.clone())])?;
         // Finish a partly sent value, so that the next line can report the error.
         if !self.rest.is_empty()
             && let Some(view) = self.pinned.last_view()

@@ -53,7 +53,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     if wanted.counts_groups && lines::wanted(&head.headers) {
         return Err(ApiError::Unprocessable("counts goes with pages, not with lines".into()));
     }
-    context.allow(&[Permission::new(Verb::Read, wanted.span.clone())])?;
+    context.allow(&[Permission::new(Verb::Read, wanted.range.clone())])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
@@ -176,7 +176,7 @@ fn groups(
     revision: u64,
 ) -> Result<Vec<Group>, ApiError> {
     // The caller may lack permission for keys outside the requested range.
-    let within: Vec<KeyRange> = ranges.iter().map(|range| range.common(&wanted.span)).collect();
+    let within: Vec<KeyRange> = ranges.iter().map(|range| range.common(&wanted.range)).collect();
     let group = |(range, keys): (&KeyRange, u64)| {
         let (prefix, prefix_b64) = encode_key(&range.start);
         Group { prefix, prefix_b64, keys }

@@ -67,9 +67,9 @@ const SEARCH_TIME: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug)]
 pub(crate) struct Listing {
     /// The whole range, including what earlier pages showed.
-    pub(crate) span: KeyRange,
+    pub(crate) range: KeyRange,
     /// The part of it that is left.
-    range: Range,
+    remaining: Range,
     prefix: Vec<u8>,
     delimiter: Option<Vec<u8>>,
     /// The most items. `None`: the client gave no limit.
@@ -102,7 +102,7 @@ pub(crate) struct Resume {
 impl Listing {
     pub(crate) fn read(given: ListParameters) -> Result<Self, ApiError> {
         let mut range = range(&given)?;
-        let span = span(&range);
+        let whole = key_range(&range);
         let ListParameters { prefix, delimiter, limit, revision, .. } = given;
         let (prefix, delimiter) = (prefix.unwrap_or_default().into(), delimiter.map(Vec::from));
         if delimiter.as_ref().is_some_and(Vec::is_empty) {
@@ -135,8 +135,8 @@ impl Listing {
             return Err(ApiError::Unprocessable("counts does not go with contains".into()));
         }
         Ok(Self {
-            span,
-            range,
+            range: whole,
+            remaining: range,
             prefix,
             delimiter,
             limit,
@@ -161,7 +161,7 @@ impl Listing {
         mut take: impl FnMut(ListEntry<'_>) -> bool,
     ) -> Result<Option<Resume>, StoreError> {
         let mut last = Resume { key: Vec::new(), group: false };
-        let (mut more, mut range) = (false, self.range.clone());
+        let (mut more, mut range) = (false, self.remaining.clone());
         let mut buffer = Vec::new();
         loop {
             let mut is_in_group = false;
@@ -207,12 +207,12 @@ impl Listing {
         changed: &mut ChangedKeys,
     ) -> Result<(u64, bool), StoreError> {
         let Some(search) = &self.search else {
-            return Ok((view.counts_at(&[self.range.keys()], revision)?[0], true));
+            return Ok((view.counts_at(&[self.remaining.keys()], revision)?[0], true));
         };
         let (mut count, mut last, mut buffer) = (0, None, Vec::new());
         // The slice begins with the first key, so that each call gets further.
         let mut until = None;
-        view.scan_at(&self.range, revision, changed, |item| {
+        view.scan_at(&self.remaining, revision, changed, |item| {
             count += u64::from(search.finds(&item, &mut buffer));
             let now = Instant::now();
             let is_over = now >= *until.get_or_insert(now + SLICE);
@@ -221,18 +221,18 @@ impl Listing {
         })?;
         let is_complete = last.is_none();
         if let Some(key) = last {
-            resume_at(&mut self.range, Bound::Excluded(key));
+            resume_at(&mut self.remaining, Bound::Excluded(key));
         }
         Ok((count, is_complete))
     }
 
     pub(crate) fn resume_at(&mut self, resume: &Resume) {
-        resume_at(&mut self.range, resume.bound());
+        resume_at(&mut self.remaining, resume.bound());
     }
 
     /// The cursor that continues at `resume`.
     pub(crate) fn cursor(&self, resume: Resume, revision: u64) -> String {
-        Cursor { resume, revision }.encode(self.range.reverse)
+        Cursor { resume, revision }.encode(self.remaining.reverse)
     }
 
     /// The part of a key up to and including the first delimiter after the prefix.
@@ -270,7 +270,7 @@ fn range(given: &ListParameters) -> Result<Range, ApiError> {
     Ok(range)
 }
 
-fn span(range: &Range) -> KeyRange {
+fn key_range(range: &Range) -> KeyRange {
     let key = |bound: &Bound<Vec<u8>>| match bound {
         Bound::Included(key) | Bound::Excluded(key) => Some(key.clone().into()),
         Bound::Unbounded => None,

@@ -69,7 +69,7 @@ fn read_compare(compare: TxnCompare, into: &mut Vec<Compare>) -> Result<(), ApiE
         start: json_body::bytes("start", compare.start, compare.start_b64)?,
         end: json_body::bytes("end", compare.end, compare.end_b64)?,
     };
-    let span = selected.span()?;
+    let range = selected.range()?;
     let number = |test: Option<NumberTest>, subject: fn(Relation, u64) -> Subject| {
         let test = test.map(read_number_test).transpose()?;
         Ok::<_, ApiError>(test.map(|(relation, number)| subject(relation, number)))
@@ -84,7 +84,7 @@ fn read_compare(compare: TxnCompare, into: &mut Vec<Compare>) -> Result<(), ApiE
     ];
     let before = into.len();
     let compares = subjects.into_iter().flatten();
-    into.extend(compares.map(|what| Compare { span: span.clone(), what }));
+    into.extend(compares.map(|what| Compare { range: range.clone(), what }));
     if into.len() == before {
         return refused(
             "a comparison has exists, value, version, create_revision, mod_revision or lease",
@@ -147,11 +147,11 @@ fn read_delete(delete: DeleteStep) -> Result<Op, ApiError> {
     if selected.start.is_some() != selected.end.is_some() {
         return refused("delete: start and end go together");
     }
-    let span = selected.span()?;
-    if span.start.is_empty() && span.end.is_none() {
+    let range = selected.range()?;
+    if range.start.is_empty() && range.end.is_none() {
         return refused("delete: an empty prefix would be all keys; use DELETE /v1/keys");
     }
-    Ok(Op::Delete { span, prev: delete.prev })
+    Ok(Op::Delete { range, prev: delete.prev })
 }
 
 fn read_get(get: GetStep, most: u64) -> Result<Op, ApiError> {
@@ -164,7 +164,7 @@ fn read_get(get: GetStep, most: u64) -> Result<Op, ApiError> {
     if get.limit == Some(0) {
         return refused("get: limit is at least 1");
     }
-    Ok(Op::Get { span: selected.span()?, limit: get.limit.unwrap_or(most).min(most) })
+    Ok(Op::Get { range: selected.range()?, limit: get.limit.unwrap_or(most).min(most) })
 }
 
 /// The fields that select keys.
@@ -176,7 +176,7 @@ struct Selected {
 }
 
 impl Selected {
-    fn span(self) -> Result<KeyRange, ApiError> {
+    fn range(self) -> Result<KeyRange, ApiError> {
         match (self.key, self.prefix, self.start, self.end) {
             (Some(key), None, None, None) => Ok(KeyRange::key(&json_body::fitting(key)?)),
             (None, Some(prefix), None, None) => Ok(KeyRange::prefix(&bound(prefix)?)),

@@ -225,7 +225,7 @@ impl CommandOut {
             Command::Put { key, conditions, .. } => ("put", Some(key), Some(conditions)),
             Command::Delete { key, conditions, .. } => ("delete", Some(key), Some(conditions)),
             Command::Touch { key, conditions, .. } => ("touch", Some(key), Some(conditions)),
-            Command::DeleteRange { span } => ("delete-range", Some(&span.start), None),
+            Command::DeleteRange { range } => ("delete-range", Some(&range.start), None),
             Command::Grant { .. } => ("grant", None, None),
             Command::KeepAlive { .. } => ("keep-alive", None, None),
             Command::Revoke { .. } => ("revoke", None, None),

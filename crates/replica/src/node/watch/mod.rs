@@ -56,11 +56,11 @@ pub enum Selector {
 }
 
 impl From<KeyRange> for Selector {
-    fn from(span: KeyRange) -> Self {
-        match span.only_key() {
+    fn from(range: KeyRange) -> Self {
+        match range.only_key() {
             Some(key) => Self::Key(key.clone()),
-            None if span == KeyRange::prefix(&span.start) => Self::Prefix(span.start),
-            None => Self::Range(span),
+            None if range == KeyRange::prefix(&range.start) => Self::Prefix(range.start),
+            None => Self::Range(range),
         }
     }
 }
@@ -83,17 +83,17 @@ impl Selector {
         match self {
             Self::Key(one) => key == &one[..],
             Self::Prefix(prefix) => key.starts_with(prefix),
-            Self::Range(span) => span.contains(key),
+            Self::Range(range) => range.contains(key),
         }
     }
 
     /// The range of keys that contains all selected keys.
     #[must_use]
-    pub fn span(&self) -> KeyRange {
+    pub fn range(&self) -> KeyRange {
         match self {
             Self::Key(key) => KeyRange::key(key),
             Self::Prefix(prefix) => KeyRange::prefix(prefix),
-            Self::Range(span) => span.clone(),
+            Self::Range(range) => range.clone(),
         }
     }
 }
