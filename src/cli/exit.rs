@@ -8,7 +8,7 @@ use rustix::process::{Resource, getegid, geteuid, getrlimit};
 use super::private::shell_word;
 use crate::config::{ConfigError, show_size};
 use crate::node;
-use crate::node::bootstrap::NoPlace;
+use crate::node::bootstrap::StartupError;
 use store::StoreError;
 
 /// Exit codes. Most are those of `sysexits.h`.
@@ -172,11 +172,11 @@ impl From<StoreError> for Fatal {
     }
 }
 
-impl From<NoPlace> for Fatal {
-    fn from(why: NoPlace) -> Self {
+impl From<StartupError> for Fatal {
+    fn from(why: StartupError) -> Self {
         match why {
-            NoPlace::Store(error) => error.into(),
-            NoPlace::Settings(_) | NoPlace::Refused(_) => {
+            StartupError::Store(error) => error.into(),
+            StartupError::Settings(_) | StartupError::Refused(_) => {
                 Self { exit: Exit::Config, message: why.to_string() }
             }
         }

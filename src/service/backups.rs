@@ -16,7 +16,7 @@ use super::reads::ReadOptions;
 use super::{audit, reads};
 use crate::auth::{Permission, Verb};
 use crate::node::backup::{Backup, Description};
-use crate::node::{BackupRefused, Handle};
+use crate::node::{BackupUnavailable, Handle};
 use crate::tasks;
 
 /// Pieces that are read ahead of the connection. Each has up to 256 KiB.
@@ -50,7 +50,7 @@ pub(crate) async fn begin(
     let mut backup = context.handle.backup().await?;
     // Verify first: once the body has begun, an error can only abort it.
     let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
-    let backup = verified.await.map_err(|_| BackupRefused::Stopping)??;
+    let backup = verified.await.map_err(|_| BackupUnavailable::Stopping)??;
     let (description, count) = (backup.description().clone(), backup.pieces());
     let (sender, pieces) = mpsc::channel(READ_AHEAD);
     tasks::spawn(send(
@@ -105,12 +105,14 @@ async fn send(
     }
 }
 
-impl From<BackupRefused> for ApiError {
-    fn from(error: BackupRefused) -> Self {
+impl From<BackupUnavailable> for ApiError {
+    fn from(error: BackupUnavailable) -> Self {
         match error {
-            BackupRefused::Rebuilding => Self::Rebuilding,
-            BackupRefused::Stopping => Self::shutting_down(),
-            BackupRefused::TooSlow => Self::Draining("no checkpoint was durable in time".into()),
+            BackupUnavailable::Rebuilding => Self::Rebuilding,
+            BackupUnavailable::Stopping => Self::shutting_down(),
+            BackupUnavailable::TooSlow => {
+                Self::Draining("no checkpoint was durable in time".into())
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use super::operation::Operation;
 use super::writes::{Committed, WriteOptions, propose, typed};
 use super::{audit, cluster};
 use crate::logs::Filter;
-use crate::node::{CompactError, Defragmented, NotCompacted, ScrubError, Scrubbed};
+use crate::node::{CompactError, DefragError, Defragmented, ScrubError, Scrubbed};
 use crate::tasks;
 use state::{Applied, Command, RULES};
 
@@ -109,20 +109,20 @@ pub(crate) fn set_log_filter(
 impl From<CompactError> for ApiError {
     fn from(error: CompactError) -> Self {
         match error {
-            CompactError::Refused(NotCompacted::Busy) => {
+            CompactError::Refused(DefragError::Busy) => {
                 Self::Conflict("a compaction is under way already".into())
             }
-            CompactError::Refused(NotCompacted::Superseded) => {
+            CompactError::Refused(DefragError::Superseded) => {
                 Self::Conflict("a snapshot took the place of the database meanwhile".into())
             }
-            CompactError::Refused(NotCompacted::NoSpace) => {
+            CompactError::Refused(DefragError::NoSpace) => {
                 Self::NoSpace("the disk has no room for a second database file")
             }
-            CompactError::Refused(NotCompacted::Damaged(why)) => Self::Damaged(why),
-            CompactError::Refused(NotCompacted::Differs) => Self::Damaged(
+            CompactError::Refused(DefragError::Damaged(why)) => Self::Damaged(why),
+            CompactError::Refused(DefragError::Differs) => Self::Damaged(
                 "the new file did not hold what the old one does, and was thrown away".into(),
             ),
-            CompactError::Refused(NotCompacted::Ended) | CompactError::Stopping => {
+            CompactError::Refused(DefragError::Ended) | CompactError::Stopping => {
                 Self::shutting_down()
             }
         }

@@ -6,7 +6,7 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::{Operation, Relay};
 use super::{audit, cluster};
-use crate::node::{HandoverError, MemberChange, NodeId, NotChanged, NotHandedOver};
+use crate::node::{HandoverError, MemberChange, MembershipError, NodeId, TransferError};
 use api::answers::{ClusterBody, Leader};
 use api::requests::{HandoverRequest, MemberPatch, MemberRole, MemberSet, NewMember};
 
@@ -34,7 +34,7 @@ pub(crate) async fn change(
     loop {
         match context.handle.change_members(change.clone(), operation.time_left()).await {
             Ok(()) => return Ok(cluster::local(context)),
-            Err(NotChanged::NotLeader(leader)) => {
+            Err(MembershipError::NotLeader(leader)) => {
                 if let Some(cluster) = operation.relay(leader, &encode(&change, force)).await? {
                     return Ok(cluster);
                 }
@@ -107,7 +107,7 @@ pub(crate) async fn transfer_leadership(
     let id = loop {
         match handle.hand_over(to.map(NodeId), operation.time_left()).await {
             Ok(NodeId(id)) => break id,
-            Err(HandoverError::Refused(NotHandedOver::NotLeader(leader))) => {
+            Err(HandoverError::Refused(TransferError::NotLeader(leader))) => {
                 match operation.relay(leader, &request).await {
                     Ok(Some(Leader { id, .. })) => break id,
                     // Without a response, the next leader gets the request.
@@ -163,19 +163,19 @@ fn is_link_local(host: &str) -> bool {
     }
 }
 
-impl From<NotChanged> for ApiError {
-    fn from(why: NotChanged) -> Self {
+impl From<MembershipError> for ApiError {
+    fn from(why: MembershipError) -> Self {
         match why {
-            NotChanged::NotLeader(_) => Self::NoLeader("no leader could be reached in time"),
-            NotChanged::Busy(why) => Self::Conflict(why.into()),
-            NotChanged::Conflict(why) => Self::Conflict(why),
-            NotChanged::NoSuchMember(id) => {
+            MembershipError::NotLeader(_) => Self::NoLeader("no leader could be reached in time"),
+            MembershipError::Busy(why) => Self::Conflict(why.into()),
+            MembershipError::Conflict(why) => Self::Conflict(why),
+            MembershipError::NoSuchMember(id) => {
                 Self::NotFound(format!("node {} is not a member", id.0))
             }
-            NotChanged::Refused(_) | NotChanged::TooMany | NotChanged::Unchanged => {
+            MembershipError::Refused(_) | MembershipError::TooMany | MembershipError::Unchanged => {
                 Self::Unprocessable(why.to_string())
             }
-            NotChanged::Unknown(why) => Self::OutcomeUnknown(why),
+            MembershipError::Unknown(why) => Self::OutcomeUnknown(why),
         }
     }
 }
@@ -183,29 +183,29 @@ impl From<NotChanged> for ApiError {
 impl From<HandoverError> for ApiError {
     fn from(error: HandoverError) -> Self {
         match error {
-            HandoverError::NoLeader | HandoverError::Refused(NotHandedOver::NotLeader(_)) => {
+            HandoverError::NoLeader | HandoverError::Refused(TransferError::NotLeader(_)) => {
                 Self::NoLeader("no leader could be reached in time")
             }
             HandoverError::Draining => Self::shutting_down(),
             HandoverError::TooLate(to) => {
                 Self::NotTransferred(format!("node {} did not become leader in time", to.0))
             }
-            HandoverError::Refused(NotHandedOver::NotAMember(to)) => {
+            HandoverError::Refused(TransferError::NotAMember(to)) => {
                 Self::NotFound(format!("no member has the id {}", to.0))
             }
-            HandoverError::Refused(NotHandedOver::Learner(to)) => {
+            HandoverError::Refused(TransferError::Learner(to)) => {
                 Self::Unprocessable(format!("node {} is a learner, which cannot lead", to.0))
             }
-            HandoverError::Refused(NotHandedOver::Silent(to)) => {
+            HandoverError::Refused(TransferError::Silent(to)) => {
                 Self::Unprocessable(format!("node {} did not answer for an election timeout", to.0))
             }
-            HandoverError::Refused(NotHandedOver::Behind(to, entries)) => Self::Unprocessable(
+            HandoverError::Refused(TransferError::Behind(to, entries)) => Self::Unprocessable(
                 format!("node {} lacks {entries} entries, too many to catch up now", to.0),
             ),
-            HandoverError::Refused(NotHandedOver::Alone) => {
+            HandoverError::Refused(TransferError::Alone) => {
                 Self::Unprocessable("there is no other voter".into())
             }
-            HandoverError::Refused(NotHandedOver::AllSilent) => {
+            HandoverError::Refused(TransferError::AllSilent) => {
                 Self::NotTransferred("no other voter answered for an election timeout".into())
             }
         }

@@ -1,6 +1,6 @@
 //! Members that move. Each announces its address, and the leader stores it.
 
-use mmapd::node::{Answer, Event, MemberChange, NodeId, NotChanged};
+use mmapd::node::{Answer, Event, MemberChange, MembershipError, NodeId};
 
 use super::lab::{Files, Lab, url};
 
@@ -88,6 +88,6 @@ fn addresses_that_no_entry_can_hold_are_refused() {
         lab.go_on(&[1, 2, 3], 4);
         let Some(Answer::Changed(outcome)) = lab.answers.get(&waiter) else { panic!("{len}") };
         assert_eq!(outcome.is_ok(), fits, "{outcome:?}");
-        assert!(fits || *outcome == Err(NotChanged::TooMany));
+        assert!(fits || *outcome == Err(MembershipError::TooMany));
     }
 }

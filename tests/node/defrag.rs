@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use mmapd::node::{Answer, Defragmented, Event, NotCompacted};
+use mmapd::node::{Answer, DefragError, Defragmented, Event};
 use store::{Disk, Finding, Throttle, Unthrottled};
 
 use super::lab::{Files, Lab, db_path};
@@ -23,7 +23,7 @@ fn run(lab: &mut Lab, id: u64, throttle: &dyn Throttle) -> Event<u64> {
     Event::Compacted(job.run(throttle).unwrap())
 }
 
-fn outcome(lab: &Lab, waiter: u64) -> Option<&Result<Defragmented, NotCompacted>> {
+fn outcome(lab: &Lab, waiter: u64) -> Option<&Result<Defragmented, DefragError>> {
     let answer = lab.answers.get(&waiter)?;
     let Answer::Defragmented(outcome) = answer else { panic!("{answer:?}") };
     Some(outcome)
@@ -48,7 +48,7 @@ fn what_is_written_meanwhile_is_in_the_new_file() {
     lab.holds_defrags = true;
     let waiter = compact(&mut lab, 1);
     let second = compact(&mut lab, 1);
-    assert_eq!(outcome(&lab, second), Some(&Err(NotCompacted::Busy)));
+    assert_eq!(outcome(&lab, second), Some(&Err(DefragError::Busy)));
     let copied = lab.nodes[&1].core.applied();
     // More than the job leaves to the step that replaces the database.
     write(&mut lab, 5000);
@@ -97,8 +97,8 @@ fn a_compaction_that_ends_early_leaves_everything_as_it_was() {
     lab.write_much(1, &ALL);
     lab.holds_defrags = true;
     let disk = lab.nodes[&1].disk.clone();
-    let throttles: [(&dyn Throttle, Option<u64>, NotCompacted); 2] =
-        [(&Unthrottled, Some(4096), NotCompacted::NoSpace), (&Ending, None, NotCompacted::Ended)];
+    let throttles: [(&dyn Throttle, Option<u64>, DefragError); 2] =
+        [(&Unthrottled, Some(4096), DefragError::NoSpace), (&Ending, None, DefragError::Ended)];
     for (throttle, room, why) in throttles {
         let waiter = compact(&mut lab, 1);
         write(&mut lab, 100);
@@ -127,7 +127,7 @@ fn a_copy_of_a_damaged_database_is_not_used() {
     lab.event(1, Event::Damaged(Finding::Db { file, page: 20, pages: 1 }));
     let done = run(&mut lab, 1, &Unthrottled);
     lab.event(1, done);
-    assert_eq!(outcome(&lab, waiter), Some(&Err(NotCompacted::Superseded)));
+    assert_eq!(outcome(&lab, waiter), Some(&Err(DefragError::Superseded)));
     assert!(!unfinished(&lab, 1));
     // The node writes its database again, for the sake of the damage.
     lab.tick(1, 1);

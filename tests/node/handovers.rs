@@ -1,12 +1,12 @@
 //! Who may lead next, if an operator asks for it.
 
-use mmapd::node::{Answer, Event, MemberChange, NodeId, NotHandedOver};
+use mmapd::node::{Answer, Event, MemberChange, NodeId, TransferError};
 
 use super::lab::{Files, Lab, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
-fn ask(lab: &mut Lab, id: u64, to: Option<u64>) -> Result<u64, NotHandedOver> {
+fn ask(lab: &mut Lab, id: u64, to: Option<u64>) -> Result<u64, TransferError> {
     lab.waiters += 1;
     lab.event(id, Event::HandOver(to.map(NodeId), lab.waiters));
     let answer = lab.answers.get(&lab.waiters);
@@ -17,16 +17,16 @@ fn ask(lab: &mut Lab, id: u64, to: Option<u64>) -> Result<u64, NotHandedOver> {
 #[test]
 fn only_a_voter_that_is_there_may_lead_next() {
     let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
-    assert_eq!(ask(&mut lab, 2, Some(3)), Err(NotHandedOver::NotLeader(Some(NodeId(1)))));
+    assert_eq!(ask(&mut lab, 2, Some(3)), Err(TransferError::NotLeader(Some(NodeId(1)))));
     assert_eq!(ask(&mut lab, 1, Some(1)), Ok(1));
-    assert_eq!(ask(&mut lab, 1, Some(9)), Err(NotHandedOver::NotAMember(NodeId(9))));
+    assert_eq!(ask(&mut lab, 1, Some(9)), Err(TransferError::NotAMember(NodeId(9))));
     let add = MemberChange::Add { id: NodeId(4), url: url(4), incarnation: None, promote: false };
     lab.change(1, add);
     lab.go_on(&ALL, 10);
-    assert_eq!(ask(&mut lab, 1, Some(4)), Err(NotHandedOver::Learner(NodeId(4))));
+    assert_eq!(ask(&mut lab, 1, Some(4)), Err(TransferError::Learner(NodeId(4))));
     lab.cut(3, &[1, 2]);
     lab.go_on(&ALL, 30);
-    assert_eq!(ask(&mut lab, 1, Some(3)), Err(NotHandedOver::Silent(NodeId(3))));
+    assert_eq!(ask(&mut lab, 1, Some(3)), Err(TransferError::Silent(NodeId(3))));
     assert!(lab.leads(1));
     assert_eq!(ask(&mut lab, 1, None), Ok(2), "the other one is there");
     assert_eq!(ask(&mut lab, 1, None), Ok(2), "the transfer is under way");
@@ -34,7 +34,7 @@ fn only_a_voter_that_is_there_may_lead_next() {
     assert!(lab.leads(2));
 
     let mut alone = Lab::alone(Files::Lazy);
-    assert_eq!(ask(&mut alone, 1, None), Err(NotHandedOver::Alone));
+    assert_eq!(ask(&mut alone, 1, None), Err(TransferError::Alone));
 }
 
 /// One pause of two seconds, and half a second and two heartbeats for each further election.
@@ -67,7 +67,7 @@ fn a_key_expires_neither_early_nor_much_later_while_leaders_change() {
 
 #[test]
 fn a_voter_that_lacks_too_much_may_not_lead_next() {
-    for (lacks, outcome) in [(1024, Ok(3)), (1025, Err(NotHandedOver::Behind(NodeId(3), 1025)))] {
+    for (lacks, outcome) in [(1024, Ok(3)), (1025, Err(TransferError::Behind(NodeId(3), 1025)))] {
         let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
         lab.no_entries.insert((1, 3));
         lab.put_many(1, lacks);

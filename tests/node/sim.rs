@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use mmapd::node::{
-    Actions, Answer, Arrived, Core, CoreOptions, DefragJob, Event, NotCompacted, Now, OpenOptions,
+    Actions, Answer, Arrived, Core, CoreOptions, DefragError, DefragJob, Event, Now, OpenOptions,
     Outgoing, SnapshotTransfer, WriteError, open,
 };
 use state::{

@@ -176,8 +176,8 @@ impl Sim {
             }
             Wait::Operator => match answer {
                 Answer::Defragmented(Ok(_)) => self.report.compactions += 1,
-                Answer::Defragmented(Err(NotCompacted::Busy | NotCompacted::Superseded)) => {}
-                Answer::Defragmented(Err(NotCompacted::Damaged(_))) if self.plan.rot => {}
+                Answer::Defragmented(Err(DefragError::Busy | DefragError::Superseded)) => {}
+                Answer::Defragmented(Err(DefragError::Damaged(_))) if self.plan.rot => {}
                 other => self.wrong = Some(format!("a compaction ended in {other:?}")),
             },
             Wait::Change { joins } => match answer {

@@ -1,6 +1,6 @@
 //! Operators who change the cluster, and what is true of every change.
 
-use mmapd::node::{MemberChange, NotChanged};
+use mmapd::node::{MemberChange, MembershipError};
 use raft::types::{EntryKind, Membership};
 
 use super::*;
@@ -204,7 +204,7 @@ impl Sim {
         &mut self,
         node: usize,
         joins: Option<usize>,
-        answer: Result<Index, NotChanged>,
+        answer: Result<Index, MembershipError>,
     ) {
         match answer {
             Ok(index) => {
@@ -222,7 +222,7 @@ impl Sim {
                     self.later(5_000, Happening::Join { node: place });
                 }
             }
-            Err(NotChanged::Unknown(_)) => self.report.changes_unknown += 1,
+            Err(MembershipError::Unknown(_)) => self.report.changes_unknown += 1,
             Err(_) => self.report.changes_refused += 1,
         }
     }

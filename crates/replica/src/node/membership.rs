@@ -37,7 +37,7 @@ pub enum MemberChange {
 
 /// Why the membership was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotChanged {
+pub enum MembershipError {
     /// Not the leader. Contains the leader's id, if known.
     #[error("this node does not lead")]
     NotLeader(Option<NodeId>),
@@ -64,7 +64,7 @@ pub enum NotChanged {
     Unchanged,
 }
 
-impl From<ChangeRefusal> for NotChanged {
+impl From<ChangeRefusal> for MembershipError {
     fn from(refusal: ChangeRefusal) -> Self {
         match refusal {
             ChangeRefusal::NotLeader(leader) => Self::NotLeader(leader),
@@ -102,7 +102,7 @@ impl MemberChange {
     ///
     /// # Errors
     /// If the change does not fit the current members.
-    pub fn target(&self, current: &Membership) -> Result<Membership, NotChanged> {
+    pub fn target(&self, current: &Membership) -> Result<Membership, MembershipError> {
         let mut target = Membership { auto_leave: false, ..current.clone() };
         match self {
             Self::Add { id, url, incarnation, promote } => {
@@ -110,7 +110,7 @@ impl MemberChange {
             }
             Self::Set { id, voter, url } => {
                 if !current.members().contains(id) {
-                    return Err(NotChanged::NoSuchMember(*id));
+                    return Err(MembershipError::NoSuchMember(*id));
                 }
                 if let Some(voter) = voter {
                     place(&mut target, *id, *voter);
@@ -121,7 +121,7 @@ impl MemberChange {
             }
             Self::Remove { id } => {
                 if !current.members().contains(id) {
-                    return Err(NotChanged::NoSuchMember(*id));
+                    return Err(MembershipError::NoSuchMember(*id));
                 }
                 forget(&mut target, *id);
             }
@@ -150,14 +150,14 @@ fn add(
     url: &str,
     incarnation: Option<u64>,
     promote: bool,
-) -> Result<(), NotChanged> {
+) -> Result<(), MembershipError> {
     let is_same_life = match (incarnation, target.incarnations.get(&id)) {
         (Some(new), Some(known)) => new == *known,
         (Some(_) | None, _) => incarnation.is_none(),
     };
     if target.is_voter(id) {
         if is_same_life && target.addresses.get(&id).is_some_and(|known| known == url) {
-            return Err(NotChanged::Unchanged);
+            return Err(MembershipError::Unchanged);
         }
         // This voter was excluded from the bootstrap and is joining now. It has never voted, so its
         // incarnation can simply be added.
@@ -166,7 +166,7 @@ fn add(
             target.addresses.insert(id, url.to_owned());
             return Ok(());
         }
-        return Err(NotChanged::Conflict(format!(
+        return Err(MembershipError::Conflict(format!(
             "node {} is a voter already, with another data folder or address. If this is a new \
              node, give it another node.id. If it replaces that voter, remove it first \
              (DELETE /v1/cluster/members/{}), so that it cannot vote as its old self",
@@ -204,12 +204,12 @@ fn forget(target: &mut Membership, id: NodeId) {
     target.incarnations.remove(&id);
 }
 
-fn unique_addresses(target: &Membership) -> Result<(), NotChanged> {
+fn unique_addresses(target: &Membership) -> Result<(), MembershipError> {
     let mut urls: Vec<&String> = target.addresses.values().collect();
     urls.sort_unstable();
     match urls.windows(2).find(|pair| pair[0] == pair[1]) {
         Some(pair) => {
-            Err(NotChanged::Conflict(format!("two members would have the URL {}", pair[0])))
+            Err(MembershipError::Conflict(format!("two members would have the URL {}", pair[0])))
         }
         None => Ok(()),
     }

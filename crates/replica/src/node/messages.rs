@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::core::defrag_job::{DefragDone, DefragJob, Defragmented, NotCompacted};
-use super::membership::{MemberChange, NotChanged};
-use crate::peers::{Channel, NotHandedOver};
+use super::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
+use super::membership::{MemberChange, MembershipError};
+use crate::peers::{Channel, TransferError};
 use crate::write::WriteResult;
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
@@ -109,10 +109,10 @@ pub enum Answer {
     /// The last entry of the installed snapshot; `None` if the snapshot was rejected as stale.
     Installed(Option<LogId>),
     /// The entry that changed the membership, or why it was not changed.
-    Changed(Result<Index, NotChanged>),
-    Defragmented(Result<Defragmented, NotCompacted>),
+    Changed(Result<Index, MembershipError>),
+    Defragmented(Result<Defragmented, DefragError>),
     /// The voter that leadership is being moved to, or why it is not moved.
-    HandingOver(Result<NodeId, NotHandedOver>),
+    HandingOver(Result<NodeId, TransferError>),
 }
 
 /// A packet to send. The frames are slices of the mapped log, so they are sent without a copy.

@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use tokio::sync::{self, mpsc};
 
-pub use self::core::defrag_job::{DefragDone, DefragJob, Defragmented, NotCompacted};
+pub use self::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
 pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
 pub use alarm::Alarm;
@@ -42,10 +42,10 @@ pub use bootstrap::join;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
-    BackupRefused, ByteStream, CompactError, Consistency, FORWARDED_MAX, Handle, HandoverError,
+    BackupUnavailable, ByteStream, CompactError, Consistency, FORWARDED_MAX, Handle, HandoverError,
     PeerError, ReadError,
 };
-pub use membership::{MemberChange, NotChanged};
+pub use membership::{MemberChange, MembershipError};
 pub use messages::{
     Actions, Answer, Arrived, Event, Garbage, Measured, Now, Outgoing, Replaced, SnapshotTransfer,
 };
@@ -60,8 +60,8 @@ pub use runtime::threads::Fatal;
 
 use crate::peers::Peers;
 pub use crate::peers::{
-    CLUSTER, NotHandedOver, RELAYED, RelayError, Relayed, SENDER_URL, SENDER_VERSION, STRANGER,
-    Seen, Sender,
+    CLUSTER, RELAYED, RelayError, Relayed, SENDER_URL, SENDER_VERSION, STRANGER, Seen, Sender,
+    TransferError,
 };
 use crate::tasks;
 use settings::Config;

@@ -7,7 +7,7 @@ use raft::types::NodeId;
 
 /// Why leadership is not transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotHandedOver {
+pub enum TransferError {
     /// The node does not lead. The id is that of the leader, if it is known.
     NotLeader(Option<NodeId>),
     /// No member has this id.
@@ -33,16 +33,16 @@ pub fn decode_wish(mut bytes: Bytes) -> Option<Option<NodeId>> {
 
 /// Encodes the leader's reply: the new leader, or the reason why leadership is not transferred.
 #[must_use]
-pub fn encode_handover(outcome: Result<NodeId, NotHandedOver>) -> Bytes {
+pub fn encode_handover(outcome: Result<NodeId, TransferError>) -> Bytes {
     let (code, node, entries) = match outcome {
         Ok(to) => (0, to, 0),
-        Err(NotHandedOver::NotLeader(leader)) => (1, leader.unwrap_or_default(), 0),
-        Err(NotHandedOver::NotAMember(to)) => (2, to, 0),
-        Err(NotHandedOver::Learner(to)) => (3, to, 0),
-        Err(NotHandedOver::Silent(to)) => (4, to, 0),
-        Err(NotHandedOver::Behind(to, entries)) => (5, to, entries),
-        Err(NotHandedOver::Alone) => (6, NodeId(0), 0),
-        Err(NotHandedOver::AllSilent) => (7, NodeId(0), 0),
+        Err(TransferError::NotLeader(leader)) => (1, leader.unwrap_or_default(), 0),
+        Err(TransferError::NotAMember(to)) => (2, to, 0),
+        Err(TransferError::Learner(to)) => (3, to, 0),
+        Err(TransferError::Silent(to)) => (4, to, 0),
+        Err(TransferError::Behind(to, entries)) => (5, to, entries),
+        Err(TransferError::Alone) => (6, NodeId(0), 0),
+        Err(TransferError::AllSilent) => (7, NodeId(0), 0),
     };
     let mut out = BytesMut::with_capacity(17);
     out.put_u8(code);
@@ -65,14 +65,14 @@ mod tests {
         assert_eq!(decode_wish(Bytes::from_static(b"short")), None);
         for (outcome, code, node, entries) in [
             (Ok(NodeId(2)), 0, 2, 0),
-            (Err(NotHandedOver::NotLeader(None)), 1, 0, 0),
-            (Err(NotHandedOver::NotLeader(Some(NodeId(3)))), 1, 3, 0),
-            (Err(NotHandedOver::NotAMember(NodeId(9))), 2, 9, 0),
-            (Err(NotHandedOver::Learner(NodeId(4))), 3, 4, 0),
-            (Err(NotHandedOver::Silent(NodeId(2))), 4, 2, 0),
-            (Err(NotHandedOver::Behind(NodeId(2), 200)), 5, 2, 200),
-            (Err(NotHandedOver::Alone), 6, 0, 0),
-            (Err(NotHandedOver::AllSilent), 7, 0, 0),
+            (Err(TransferError::NotLeader(None)), 1, 0, 0),
+            (Err(TransferError::NotLeader(Some(NodeId(3)))), 1, 3, 0),
+            (Err(TransferError::NotAMember(NodeId(9))), 2, 9, 0),
+            (Err(TransferError::Learner(NodeId(4))), 3, 4, 0),
+            (Err(TransferError::Silent(NodeId(2))), 4, 2, 0),
+            (Err(TransferError::Behind(NodeId(2), 200)), 5, 2, 200),
+            (Err(TransferError::Alone), 6, 0, 0),
+            (Err(TransferError::AllSilent), 7, 0, 0),
         ] {
             let reply = [code, node, 0, 0, 0, 0, 0, 0, 0, entries, 0, 0, 0, 0, 0, 0, 0];
             assert_eq!(encode_handover(outcome)[..], reply);

@@ -37,7 +37,7 @@ use tokio::sync::mpsc;
 
 pub use bootstrap::{Asked, BootstrapClient};
 pub use forward::{RelayError, Relayed, Seen, decode_forwarded, encode_reply};
-pub use handover::{NotHandedOver, decode_wish, encode_handover};
+pub use handover::{TransferError, decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
 pub use snapshot::{Incoming, IncomingError, SnapshotHead, SnapshotOutcome, split_head};

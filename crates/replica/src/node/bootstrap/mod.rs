@@ -52,7 +52,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A permanent failure to bootstrap or join a cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum NoPlace {
+pub enum StartupError {
     #[error("{0}")]
     Settings(String),
     #[error(
@@ -103,7 +103,7 @@ struct WaitingState {
 impl Waiting {
     /// Publishes the initial state, so that even the first request gets a reason for the wait and
     /// can exclude members.
-    pub fn begin(action: &mut StartupAction, config: &Config) -> Result<Self, NoPlace> {
+    pub fn begin(action: &mut StartupAction, config: &Config) -> Result<Self, StartupError> {
         let state = WaitingState { id: config.node.id, ..WaitingState::default() };
         let waiting = Self { state: Mutex::new(state) };
         match action {
@@ -198,7 +198,7 @@ impl Waiting {
 }
 
 /// Chooses the startup action from the files and the settings.
-pub fn startup_action(config: &Config) -> Result<StartupAction, NoPlace> {
+pub fn startup_action(config: &Config) -> Result<StartupAction, StartupError> {
     let cluster = &config.cluster;
     let (noted, joined) = (InitialMember::load(config)?, Joined::load(config)?.is_some());
     let bootstrapped = noted.as_ref().is_some_and(|member| member.bootstrapped);
@@ -291,7 +291,7 @@ pub async fn settle(
     config: &Config,
     credentials: &Credentials,
     waiting: &Waiting,
-) -> Result<(), NoPlace> {
+) -> Result<(), StartupError> {
     match action {
         StartupAction::Nothing => Ok(()),
         StartupAction::Join => join(config, credentials, config.cluster.join_urls(), waiting).await,
@@ -309,7 +309,7 @@ pub async fn settle(
 }
 
 /// Waits until the volumes are mounted.
-async fn until_data(config: &Config) -> Result<(), NoPlace> {
+async fn until_data(config: &Config) -> Result<(), StartupError> {
     while !has_all_data(config)? {
         sleep(LONG_PAUSE).await;
     }
@@ -326,7 +326,7 @@ async fn join(
     credentials: &Credentials,
     urls: Vec<String>,
     waiting: &Waiting,
-) -> Result<(), NoPlace> {
+) -> Result<(), StartupError> {
     let incarnation = chance();
     let role = if config.cluster.learner { "learner" } else { "voter" };
     let request = JoinRequest {
@@ -347,7 +347,7 @@ async fn join(
 
 /// Waits to see whether other nodes address this one as a member. If they do, a second cluster
 /// would accept writes that they never see.
-async fn wait_for_claims(config: &Config, waiting: &Waiting) -> Result<(), NoPlace> {
+async fn wait_for_claims(config: &Config, waiting: &Waiting) -> Result<(), StartupError> {
     let until = Instant::now() + CLAIM_TIMEOUT;
     while Instant::now() < until {
         let claimed = waiting.state().claimed;
@@ -376,10 +376,10 @@ async fn bootstrap(
     config: &Config,
     credentials: &Credentials,
     waiting: &Waiting,
-) -> Result<(), NoPlace> {
+) -> Result<(), StartupError> {
     let had_data = has_data(config)?;
-    let client =
-        BootstrapClient::new(credentials).map_err(|error| NoPlace::Settings(error.to_string()))?;
+    let client = BootstrapClient::new(credentials)
+        .map_err(|error| StartupError::Settings(error.to_string()))?;
     loop {
         waiting.publish(&mut member, config)?;
         let mut asked = JoinSet::new();
@@ -404,7 +404,9 @@ async fn bootstrap(
                 let urls = member.others().map(|(_, url)| url.clone()).collect();
                 match join(config, credentials, urls, waiting).await {
                     // This node has joined before, with another data directory.
-                    Err(NoPlace::Refused(why)) => waiting.say(format!("{why}. {}", lost(config))),
+                    Err(StartupError::Refused(why)) => {
+                        waiting.say(format!("{why}. {}", lost(config)))
+                    }
                     done => return done,
                 }
                 LONG_PAUSE

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use super::{InitialMember, NoPlace, StartupAction};
+use super::{InitialMember, StartupAction, StartupError};
 use crate::node::offline::import::DraftFiles;
 use crate::node::offline::restore::{Beginning, make_log, rebase};
 use crate::node::open::OpenOptions;
@@ -24,8 +24,8 @@ const DRAFT: &str = "restoring";
 pub(super) fn startup_action(
     config: &Config,
     mut member: InitialMember,
-) -> Result<StartupAction, NoPlace> {
-    let settings = |why: &str| Err(NoPlace::Settings(why.to_owned()));
+) -> Result<StartupAction, StartupError> {
+    let settings = |why: &str| Err(StartupError::Settings(why.to_owned()));
     let cluster = &config.cluster;
     if !cluster.join.is_empty() {
         return settings(

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Core;
 use super::defrag_job::{
-    APPLY_BATCH, DefragDone, DefragJob, Defragmented, NotCompacted, apply_batch,
+    APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented, apply_batch,
 };
 use crate::node::messages::{Actions, Answer, Garbage};
 use raft::types::Index;
@@ -49,7 +49,7 @@ pub(super) struct Defrag<W> {
 /// Responds to the client that requested the defragmentation, if any.
 fn answer<W>(
     waiter: Option<W>,
-    outcome: Result<Defragmented, NotCompacted>,
+    outcome: Result<Defragmented, DefragError>,
     actions: &mut Actions<W>,
 ) {
     actions.answers.extend(waiter.map(|waiter| (waiter, Answer::Defragmented(outcome))));
@@ -59,7 +59,7 @@ impl<W> Core<W> {
     /// Starts a defragmentation unless one is running.
     pub(super) fn begin_defrag(&mut self, waiter: Option<W>, actions: &mut Actions<W>) {
         if self.defrag.is_some() {
-            return answer(waiter, Err(NotCompacted::Busy), actions);
+            return answer(waiter, Err(DefragError::Busy), actions);
         }
         let copying = self.db.begin_compaction();
         let applied = Arc::new(AtomicU64::new(self.applied.0));
@@ -99,7 +99,7 @@ impl<W> Core<W> {
             Err(why) => {
                 let Some(defrag) = self.defrag.take() else { return Ok(()) };
                 if defrag.waiter.is_none()
-                    && let NotCompacted::Damaged(why) = why
+                    && let DefragError::Damaged(why) = why
                 {
                     return self.cannot_rewrite(why, actions);
                 }
@@ -149,7 +149,7 @@ impl<W> Core<W> {
         let gone =
             defrag.generation != self.db.generation() || defrag.distrusted || self.is_rebuilding();
         let refusal = if gone {
-            Some(NotCompacted::Superseded)
+            Some(DefragError::Superseded)
         } else {
             let most = SWAP_SLICE.max(2 * actions.measured.applied);
             let upto = self.applied.0.min(copy.state().applied.index.0 + most);
@@ -163,7 +163,7 @@ impl<W> Core<W> {
                 self.defrag = Some(defrag);
                 return Ok(());
             }
-            (copy.state() != self.db.state()).then_some(NotCompacted::Differs)
+            (copy.state() != self.db.state()).then_some(DefragError::Differs)
         };
         let Defrag { waiter, since_us, path, .. } = defrag;
         if let Some(why) = refusal {

@@ -59,7 +59,7 @@ pub struct Defragmented {
 
 /// Why a defragmentation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotCompacted {
+pub enum DefragError {
     /// Another defragmentation is running.
     Busy,
     NoSpace,
@@ -85,7 +85,7 @@ pub struct DefragJob {
 
 #[derive(Debug)]
 pub struct DefragDone {
-    pub(crate) copy: Result<Box<Db>, NotCompacted>,
+    pub(crate) copy: Result<Box<Db>, DefragError>,
 }
 
 impl DefragJob {
@@ -97,13 +97,11 @@ impl DefragJob {
         let (disk, path) = (Arc::clone(&self.disk), self.copying.path().to_owned());
         let copy = match self.copy(&Background(throttle)) {
             Ok(Some(copy)) => Ok(Box::new(copy)),
-            Ok(None) => Err(NotCompacted::Superseded),
-            Err(StoreError::Ended) => Err(NotCompacted::Ended),
-            Err(error) if is_no_space(&error) => Err(NotCompacted::NoSpace),
-            Err(StoreError::Full { .. }) => Err(NotCompacted::NoSpace),
-            Err(error @ StoreError::Corrupt { .. }) => {
-                Err(NotCompacted::Damaged(error.to_string()))
-            }
+            Ok(None) => Err(DefragError::Superseded),
+            Err(StoreError::Ended) => Err(DefragError::Ended),
+            Err(error) if is_no_space(&error) => Err(DefragError::NoSpace),
+            Err(StoreError::Full { .. }) => Err(DefragError::NoSpace),
+            Err(error @ StoreError::Corrupt { .. }) => Err(DefragError::Damaged(error.to_string())),
             Err(error) => return Err(error),
         };
         if copy.is_err() {

@@ -2,7 +2,7 @@
 
 use super::Core;
 use crate::node::messages::{Actions, Answer};
-use crate::peers::NotHandedOver;
+use crate::peers::TransferError;
 use raft::message::Input;
 use raft::progress::ReplicationState;
 use raft::types::NodeId;
@@ -31,14 +31,14 @@ impl<W> Core<W> {
         Ok(())
     }
 
-    fn successor(&self, to: Option<NodeId>) -> Result<NodeId, NotHandedOver> {
+    fn successor(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         if !self.raft.is_leader() {
-            return Err(NotHandedOver::NotLeader(self.raft.leader()));
+            return Err(TransferError::NotLeader(self.raft.leader()));
         }
         let membership = self.raft.membership();
         let Some(to) = to else {
             let alone = membership.voters.iter().all(|id| *id == self.us.node);
-            let why = if alone { NotHandedOver::Alone } else { NotHandedOver::AllSilent };
+            let why = if alone { TransferError::Alone } else { TransferError::AllSilent };
             let under_way = self.raft.transferring_to();
             return under_way.or_else(|| self.raft.most_caught_up()).ok_or(why);
         };
@@ -46,16 +46,16 @@ impl<W> Core<W> {
             return Ok(to); // this node leads already
         }
         if !membership.members().contains(&to) {
-            return Err(NotHandedOver::NotAMember(to));
+            return Err(TransferError::NotAMember(to));
         }
         if !membership.voters.contains(&to) {
-            return Err(NotHandedOver::Learner(to));
+            return Err(TransferError::Learner(to));
         }
         let Some((_, progress)) = self.raft.progress().find(|(id, _)| *id == to) else {
-            return Err(NotHandedOver::Silent(to));
+            return Err(TransferError::Silent(to));
         };
         if !self.raft.is_heard(to) {
-            return Err(NotHandedOver::Silent(to));
+            return Err(TransferError::Silent(to));
         }
         // A new leader does not know yet which entries its followers have. While it probes a
         // follower, it optimistically uses the probe position.
@@ -66,7 +66,7 @@ impl<W> Core<W> {
         };
         let behind = self.raft.last().index.0.saturating_sub(holds.0);
         if behind > BEHIND_MAX || !reachable {
-            return Err(NotHandedOver::Behind(to, behind));
+            return Err(TransferError::Behind(to, behind));
         }
         Ok(to)
     }

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
-use crate::node::membership::{MemberChange, NotChanged};
+use crate::node::membership::{MemberChange, MembershipError};
 use crate::node::messages::{Actions, Answer};
 use raft::message::{Input, Message};
 use raft::types::{LogId, Membership, NodeId, Rules};
@@ -98,16 +98,16 @@ impl<W> Core<W> {
         &mut self,
         target: Membership,
         actions: &mut Actions<W>,
-    ) -> Result<Result<LogId, NotChanged>, StoreError> {
+    ) -> Result<Result<LogId, MembershipError>, StoreError> {
         // A joint configuration is at most as large as both configurations together.
         let encoded = |membership| wire::encode_membership(membership).len();
         if encoded(&target) + encoded(self.raft.membership()) > wire::MEMBERSHIP_MAX {
-            return Ok(Err(NotChanged::TooMany));
+            return Ok(Err(MembershipError::TooMany));
         }
         self.effects.reconfigured = None;
         self.step_raft(Input::Reconfigure { target }, actions)?;
         let outcome = self.effects.reconfigured.take().expect("answered in the same step");
-        Ok(outcome.map_err(NotChanged::from))
+        Ok(outcome.map_err(MembershipError::from))
     }
 
     /// Saves the applied membership with the hard state. If the database is lost, the log may no

@@ -8,13 +8,13 @@ use tokio::time::{Instant, timeout_at};
 use super::{Handle, PeerError};
 use crate::node::messages::Event;
 use crate::node::runtime::task::{Task, Waiter};
-use crate::peers::{self, NotHandedOver};
+use crate::peers::{self, TransferError};
 use raft::types::NodeId;
 
 /// Why leadership did not move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverError {
-    Refused(NotHandedOver),
+    Refused(TransferError),
     /// No node leads, or this node cannot reach the leader.
     NoLeader,
     /// The transfer started, but its target did not become leader in time.

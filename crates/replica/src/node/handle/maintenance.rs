@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
 use crate::node::backup::Backup;
-use crate::node::core::defrag_job::{Defragmented, NotCompacted};
+use crate::node::core::defrag_job::{DefragError, Defragmented};
 use crate::node::messages::Event;
 use crate::node::runtime::scrub::{ScrubError, ScrubRequest, Scrubbed};
 use crate::node::runtime::task::{Task, Waiter};
@@ -23,13 +23,13 @@ const FINALIZE_POLL: Duration = Duration::from_millis(200);
 /// Why a defragmentation failed. The database is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompactError {
-    Refused(NotCompacted),
+    Refused(DefragError),
     /// The node is stopping or has stopped.
     Stopping,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BackupRefused {
+pub enum BackupUnavailable {
     /// This node's database was corrupt and is being rebuilt.
     Rebuilding,
     /// The node is stopping or has stopped.
@@ -71,24 +71,24 @@ impl Handle {
     }
 
     /// A backup of everything that this replica has applied by now.
-    pub async fn backup(&self) -> Result<Backup, BackupRefused> {
+    pub async fn backup(&self) -> Result<Backup, BackupUnavailable> {
         let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
         let upto = self.stale_view().applied();
         loop {
             if self.is_draining() {
-                return Err(BackupRefused::Stopping);
+                return Err(BackupUnavailable::Stopping);
             }
             if self.shared.published.is_withheld() {
-                return Err(BackupRefused::Rebuilding);
+                return Err(BackupUnavailable::Rebuilding);
             }
             let (reply, answer) = oneshot::channel();
             let sent = self.shared.inbox.send(Task::Backup(upto, reply)).await;
-            sent.map_err(|_| BackupRefused::Stopping)?;
+            sent.map_err(|_| BackupUnavailable::Stopping)?;
             match answer.await {
                 Ok(Some(pinned)) => return Ok(Backup::new(self.shared.us.cluster, pinned)),
-                Ok(None) if Instant::now() >= deadline => return Err(BackupRefused::TooSlow),
+                Ok(None) if Instant::now() >= deadline => return Err(BackupUnavailable::TooSlow),
                 Ok(None) => tokio::time::sleep(CHECKPOINT_POLL).await,
-                Err(_) => return Err(BackupRefused::Stopping),
+                Err(_) => return Err(BackupUnavailable::Stopping),
             }
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Consistency, Handle, ReadError, wait_for_leader};
-use crate::node::membership::{MemberChange, NotChanged};
+use crate::node::membership::{MemberChange, MembershipError};
 use crate::node::messages::Event;
 use crate::node::runtime::task::{Task, Waiter};
 use crate::peers::{RelayError, Relayed};
@@ -43,12 +43,12 @@ impl Handle {
 
     /// Checks that every voter whose address changes responds at the new one. A voter with a wrong
     /// address cannot contribute to a quorum, and without a quorum the change cannot be reverted.
-    pub async fn check_addresses(&self, change: &MemberChange) -> Result<(), NotChanged> {
+    pub async fn check_addresses(&self, change: &MemberChange) -> Result<(), MembershipError> {
         let members = self.shared.status.borrow().members.clone();
         for (id, url) in change.addresses() {
             let moves = members.iter().any(|it| it.id == id.0 && it.voter && it.url != url);
             if moves && let Err(why) = self.shared.peers.check_address(id, url).await {
-                return Err(NotChanged::Refused(format!(
+                return Err(MembershipError::Refused(format!(
                     "{why}, so node {} would be lost; if that is its address and the node is off, \
                      repeat this with \"force\": true",
                     id.0
@@ -62,21 +62,21 @@ impl Handle {
     /// both steps of a joint one.
     ///
     /// # Errors
-    /// See [`NotChanged`]; all but `Unknown` mean that nothing was changed.
+    /// See [`MembershipError`]; all but `Unknown` mean that nothing was changed.
     pub async fn change_members(
         &self,
         change: MemberChange,
         timeout: Duration,
-    ) -> Result<(), NotChanged> {
+    ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + timeout;
         let mut status = self.shared.status.clone();
         let index = loop {
             status.mark_unchanged();
             match self.change_once(change.clone(), deadline).await {
                 Ok(index) => break index,
-                Err(NotChanged::Unchanged) => return Ok(()),
+                Err(MembershipError::Unchanged) => return Ok(()),
                 // Both conditions are transient.
-                Err(NotChanged::Busy(_) | NotChanged::NotLeader(None))
+                Err(MembershipError::Busy(_) | MembershipError::NotLeader(None))
                     if wait_for_leader(&mut status, deadline).await => {}
                 Err(why) => return Err(why),
             }
@@ -84,7 +84,7 @@ impl Handle {
         let done = status.wait_for(|status| status.applied_index >= index.0 && !status.joint);
         match timeout_at(deadline, done).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(NotChanged::Unknown("its last step is under way")),
+            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("its last step is under way")),
         }
     }
 
@@ -92,17 +92,17 @@ impl Handle {
         &self,
         change: MemberChange,
         deadline: Instant,
-    ) -> Result<Index, NotChanged> {
+    ) -> Result<Index, MembershipError> {
         let (waiter, answer) = Waiter::new(Waiter::Change);
-        let stopped = NotChanged::Unknown("the node stopped");
+        let stopped = MembershipError::Unknown("the node stopped");
         let task = Task::Event(Event::ChangeMembers(waiter, change));
         if self.shared.inbox.send(task).await.is_err() {
-            return Err(NotChanged::NotLeader(None));
+            return Err(MembershipError::NotLeader(None));
         }
         match timeout_at(deadline, answer).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(stopped),
-            Err(_) => Err(NotChanged::Unknown("it took too long")),
+            Err(_) => Err(MembershipError::Unknown("it took too long")),
         }
     }
 }

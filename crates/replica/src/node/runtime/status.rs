@@ -10,7 +10,7 @@ use super::task::Task;
 use crate::node::alarm::Alarm;
 use crate::node::clock::wall_ms;
 use crate::node::core::Core;
-use crate::node::core::defrag_job::NotCompacted;
+use crate::node::core::defrag_job::DefragError;
 use crate::node::messages::{APPLY_LAG_MAX, Answer, Event, Measured, Replaced};
 use crate::peers::{Lost, Peers};
 use crate::write::WriteError;
@@ -332,7 +332,7 @@ impl MetricsRecorder {
                     "the database was compacted"
                 );
             }
-            Answer::Defragmented(Err(NotCompacted::Busy)) => {}
+            Answer::Defragmented(Err(DefragError::Busy)) => {}
             Answer::Defragmented(Err(why)) => {
                 self.metrics.db_compactions.failed.increment(1);
                 telemetry::log!(

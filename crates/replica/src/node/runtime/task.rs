@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
-use crate::node::core::defrag_job::{Defragmented, NotCompacted};
-use crate::node::membership::NotChanged;
+use crate::node::core::defrag_job::{DefragError, Defragmented};
+use crate::node::membership::MembershipError;
 use crate::node::messages::{Answer, Event};
-use crate::peers::NotHandedOver;
+use crate::peers::TransferError;
 use crate::write::{WriteError, WriteResult};
 use raft::types::{Index, LogId, NodeId};
 use store::{Frozen, PinnedCheckpoint};
@@ -49,9 +49,9 @@ pub(crate) enum Waiter {
     Read(Sender<Readable>),
     /// The last entry of the installed snapshot; `None` if it was rejected as stale.
     Snapshot(Sender<Option<LogId>>),
-    Change(Sender<Result<Index, NotChanged>>),
-    Defrag(Sender<Result<Defragmented, NotCompacted>>),
-    Handover(Sender<Result<NodeId, NotHandedOver>>),
+    Change(Sender<Result<Index, MembershipError>>),
+    Defrag(Sender<Result<Defragmented, DefragError>>),
+    Handover(Sender<Result<NodeId, TransferError>>),
 }
 
 impl Waiter {
@@ -71,10 +71,10 @@ impl Waiter {
             (Self::Change(to), Answer::Changed(outcome)) => drop(to.send(outcome)),
             // A membership change is a log entry, so it can be lost like a command.
             (Self::Change(to), Answer::Write(Err(WriteError::NotLeader(leader)))) => {
-                drop(to.send(Err(NotChanged::NotLeader(leader))));
+                drop(to.send(Err(MembershipError::NotLeader(leader))));
             }
             (Self::Change(to), Answer::Write(Err(WriteError::Unknown(_)))) => {
-                drop(to.send(Err(NotChanged::Unknown("leadership changed meanwhile"))));
+                drop(to.send(Err(MembershipError::Unknown("leadership changed meanwhile"))));
             }
             (Self::Defrag(to), Answer::Defragmented(outcome)) => drop(to.send(outcome)),
             (Self::Handover(to), Answer::HandingOver(outcome)) => drop(to.send(outcome)),
