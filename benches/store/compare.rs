@@ -229,7 +229,7 @@ fn ours(dir: &Path, bytes: u64, open: f64) -> String {
 
 /// How long the file is after compaction, as a ratio to the pages that are in use then.
 fn compacted(engine: &mut Mmapd) -> f64 {
-    let new = engine.db.begin_compaction().run(&Unthrottled).unwrap();
+    let new = engine.db.begin_defragment().run(&Unthrottled).unwrap();
     drop(engine.db.adopt(new).unwrap());
     on_disk(&engine.file()) as f64 / engine.db.live_bytes() as f64
 }

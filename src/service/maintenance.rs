@@ -8,7 +8,7 @@ use super::operation::Operation;
 use super::writes::{Committed, WriteOptions, propose, typed};
 use super::{audit, cluster};
 use crate::logs::Filter;
-use crate::node::{CompactError, DefragError, Defragmented, ScrubError, Scrubbed};
+use crate::node::{DefragError, DefragRequestError, Defragmented, ScrubError, Scrubbed};
 use crate::tasks;
 use state::{Applied, Command, RULES};
 
@@ -52,7 +52,7 @@ pub(crate) async fn defragment(
     Operation { context, .. }: &Operation<'_>,
 ) -> Result<Defragmented, ApiError> {
     audit::describe(context, "defragment", || format!("member {}", context.handle.id()));
-    Ok(context.handle.compact().await?)
+    Ok(context.handle.defragment().await?)
 }
 
 /// Verifies all checksums on this node's disk.
@@ -106,23 +106,23 @@ pub(crate) fn set_log_filter(
     }
 }
 
-impl From<CompactError> for ApiError {
-    fn from(error: CompactError) -> Self {
+impl From<DefragRequestError> for ApiError {
+    fn from(error: DefragRequestError) -> Self {
         match error {
-            CompactError::Refused(DefragError::Busy) => {
+            DefragRequestError::Refused(DefragError::Busy) => {
                 Self::Conflict("a compaction is under way already".into())
             }
-            CompactError::Refused(DefragError::Superseded) => {
+            DefragRequestError::Refused(DefragError::Superseded) => {
                 Self::Conflict("a snapshot took the place of the database meanwhile".into())
             }
-            CompactError::Refused(DefragError::NoSpace) => {
+            DefragRequestError::Refused(DefragError::NoSpace) => {
                 Self::NoSpace("the disk has no room for a second database file")
             }
-            CompactError::Refused(DefragError::Damaged(why)) => Self::Damaged(why),
-            CompactError::Refused(DefragError::Differs) => Self::Damaged(
+            DefragRequestError::Refused(DefragError::Damaged(why)) => Self::Damaged(why),
+            DefragRequestError::Refused(DefragError::Differs) => Self::Damaged(
                 "the new file did not hold what the old one does, and was thrown away".into(),
             ),
-            CompactError::Refused(DefragError::Ended) | CompactError::Stopping => {
+            DefragRequestError::Refused(DefragError::Ended) | DefragRequestError::Stopping => {
                 Self::shutting_down()
             }
         }

@@ -26,7 +26,7 @@ pub mod testing;
 pub use c_runtime::{look_up_without_modules, share_c_arena, trim_heap};
 pub use db::check::CheckSummary;
 pub use db::checkpoint::{CheckpointDone, CheckpointJob};
-pub use db::compact::CompactJob;
+pub use db::defrag::DefragCopy;
 pub use db::frozen::Frozen;
 pub use db::page_check::PageCheck;
 pub use db::pinned::PinnedValue;

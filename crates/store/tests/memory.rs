@@ -101,7 +101,7 @@ fn a_log_is_read_while_it_grows() {
         drop(end);
         reading.join().unwrap();
     });
-    assert_eq!(log.compact(Index(9)).unwrap().is_some(), log.first() > Index(1));
+    assert_eq!(log.truncate_log(Index(9)).unwrap().is_some(), log.first() > Index(1));
     let left = read_all(&log.reader(), 24);
     assert_eq!(left, 24 - log.first().0 + 1);
     drop((log, reader));
@@ -286,7 +286,7 @@ fn a_compaction_holds_no_more_than_it_copies() {
     db.finish_checkpoint(job.run().unwrap()).unwrap();
     // Now some pages are in the file and some on the heap. Checkpoints move on from both.
     batch(&mut db, &mut rng, &mut model, 1);
-    let (job, second, copied) = (db.begin_compaction(), db.begin_compaction(), model.clone());
+    let (job, second, copied) = (db.begin_defragment(), db.begin_defragment(), model.clone());
     for applied in 2..6 {
         batch(&mut db, &mut rng, &mut model, applied);
         let job = db.begin_checkpoint().unwrap().unwrap();
@@ -393,7 +393,7 @@ fn written_bytes_grow_with_each_batch_and_with_another_file() {
         before = now;
     }
     let len = db.size_bytes();
-    let copy = db.begin_compaction().run(&Unthrottled).unwrap();
+    let copy = db.begin_defragment().run(&Unthrottled).unwrap();
     drop(db.adopt(copy).unwrap());
     assert!(published.written_bytes() >= before + len, "a reader may keep the old file");
 }

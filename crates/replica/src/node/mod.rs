@@ -42,8 +42,8 @@ pub use bootstrap::join;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
-    BackupUnavailable, ByteStream, CompactError, Consistency, FORWARDED_MAX, Handle, HandoverError,
-    PeerError, ReadError,
+    BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,
+    HandoverError, PeerError, ReadError,
 };
 pub use membership::{MemberChange, MembershipError};
 pub use messages::{

@@ -21,7 +21,7 @@ use raft::Raft;
 use raft::config::{Config, Restored};
 use raft::message::EntryRun;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId, Rules};
-use store::db::compact::compacting;
+use store::db::defrag::defrag_path;
 use store::db::quarantine::quarantine_file;
 use store::db::{discard, unfinished};
 use store::disk::parent;
@@ -96,7 +96,7 @@ pub fn open(disk: Arc<dyn Disk>, options: OpenOptions) -> Result<(Parts, Recover
     let alone = alone && base_membership.members().len() < 2;
     agree(&mut log, &mut recovered, &db, &log_dir, alone)?;
     discard(&*disk, &unfinished(&db_path))?;
-    discard(&*disk, &compacting(&db_path))?;
+    discard(&*disk, &defrag_path(&db_path))?;
 
     let state = db.state();
     log.note_members(state.applied, &state.membership)?;

@@ -291,7 +291,7 @@ mod tests {
         checkpoint(&mut db);
         assert!(most_pages(&db) < 2 * height);
         assert!(!checkpoint(&mut db), "nothing was left to be counted");
-        let copy = db.begin_compaction().run(&Unthrottled).unwrap();
+        let copy = db.begin_defragment().run(&Unthrottled).unwrap();
         copy.check().unwrap();
         assert!(most_pages(&copy) < 2 * height);
     }

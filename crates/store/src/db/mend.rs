@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use super::compact::{NewFile, NewTree};
 use super::count::has_counts;
+use super::defrag::{NewFile, NewTree};
 use super::meta::{ROOTS, Root};
 use super::walk::DbVisitor;
 use super::{DbOptions, DbState, Tree, discard};

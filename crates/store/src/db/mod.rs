@@ -14,8 +14,8 @@
 pub(crate) mod allocator;
 pub(crate) mod check;
 pub(crate) mod checkpoint;
-pub mod compact;
 mod count;
+pub mod defrag;
 pub(crate) mod frozen;
 pub mod mend;
 pub(crate) mod meta;

@@ -17,7 +17,7 @@ impl Log {
     ///
     /// # Errors
     /// `Io`: the process must exit.
-    pub fn compact(&mut self, upto: Index) -> Result<Option<LogId>, StoreError> {
+    pub fn truncate_log(&mut self, upto: Index) -> Result<Option<LogId>, StoreError> {
         // The chain hash of the entry before the first one must be known.
         let keep = self.segments.iter().rposition(|SegmentFile { header, .. }| {
             header.prev.index <= upto && header.prev_chain.is_some()

@@ -143,7 +143,7 @@ fn assert_written_once(trace: &Trace) {
 
 /// Writes the database anew and puts the new file in its place, while batches go on.
 fn compact(db: &mut Db, trace: &Trace, applied: &mut u64, mut next: impl FnMut(&mut Db, u64)) {
-    let job = db.begin_compaction();
+    let job = db.begin_defragment();
     let found = job.applied().index.0;
     let published = db.published();
     for _ in 0..2 {
@@ -153,7 +153,7 @@ fn compact(db: &mut Db, trace: &Trace, applied: &mut u64, mut next: impl FnMut(&
     let mut copy = job.run(&Unthrottled).unwrap();
     assert_eq!(copy.state().applied.index.0, found);
     assert!(db.adopt(copy).is_err(), "the copy lacks two batches");
-    let job = db.begin_compaction();
+    let job = db.begin_defragment();
     let found = job.applied().index.0;
     copy = job.run(&Unthrottled).unwrap();
     assert_written_once(trace);
@@ -384,7 +384,7 @@ fn refused(disk: &SimDisk, models: &mut HashMap<u64, Model>) -> (Vec<u64>, Resul
                 let more = 10;
                 batch(&mut db, &mut rng, &mut model, more);
                 models.insert(more, model.clone());
-                let copy = db.begin_compaction().run(&Unthrottled)?;
+                let copy = db.begin_defragment().run(&Unthrottled)?;
                 allowed.push(more);
                 db.adopt(copy)?;
                 allowed = vec![more];

@@ -231,7 +231,7 @@ impl Run {
                 for state in [&mut self.acked, &mut self.next] {
                     state.log.droppable = state.log.droppable.max(*upto);
                 }
-                self.log().compact(Index(*upto))?;
+                self.log().truncate_log(Index(*upto))?;
             }
             Step::Install { index, term } => self.install(*index, *term)?,
             Step::Kill { first, term, size } => {

@@ -156,12 +156,12 @@ fn a_compaction_without_room_changes_nothing() {
     checkpoint(&mut db);
     for room in [0, 4096, 100_000, 1 << 20] {
         disk.limit(Some(room));
-        let error = db.begin_compaction().run(&Unthrottled).unwrap_err();
+        let error = db.begin_defragment().run(&Unthrottled).unwrap_err();
         assert!(is_no_space(&error), "{error}");
         db.check().unwrap();
     }
     disk.limit(None);
-    let copy = db.begin_compaction().run(&Unthrottled).unwrap();
+    let copy = db.begin_defragment().run(&Unthrottled).unwrap();
     drop(db.adopt(copy).unwrap());
     assert_eq!(db.check().unwrap().entries, 2000);
     fill(&mut db, 2, 2100);

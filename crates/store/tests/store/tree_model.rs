@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use raft::types::{Index, LogId, NodeId, Rules, Term};
-use store::db::compact::CompactJob;
+use store::db::defrag::DefragCopy;
 use store::db::snapshot::Receiver;
 use store::db::{CheckpointDone, CheckpointJob, Db, DbOptions, KEY_MAX, Snapshot, Tree, VALUE_MAX};
 use store::disk::{Disk, LinuxDisk};
@@ -136,7 +136,7 @@ struct Pair {
     held: Vec<(Arc<Snapshot>, Model)>,
     writing: Option<(CheckpointJob, Model)>,
     /// A compaction, the model at its start, and what was changed since.
-    compacting: Option<(CompactJob, Model, Vec<Changes>)>,
+    defrag_path: Option<(DefragCopy, Model, Vec<Changes>)>,
     applied: u64,
     cuts: u64,
     compactions: u64,
@@ -153,8 +153,8 @@ struct Changes {
 impl Pair {
     fn new(db: Db) -> Self {
         let (model, durable) = (Model::new(), Model::new());
-        let (held, writing, compacting) = (Vec::new(), None, None);
-        Self { db, model, durable, held, writing, compacting, applied: 0, cuts: 0, compactions: 0 }
+        let (held, writing, defrag_path) = (Vec::new(), None, None);
+        Self { db, model, durable, held, writing, defrag_path, applied: 0, cuts: 0, compactions: 0 }
     }
 
     fn batch(&mut self, rng: &mut Rng, deletes: u64) {
@@ -201,7 +201,7 @@ impl Pair {
         changes.rules = txn.state().rules;
         let snapshot = txn.commit().unwrap();
         self.model = model;
-        if let Some((_, _, since)) = &mut self.compacting {
+        if let Some((_, _, since)) = &mut self.defrag_path {
             changes.applied = self.applied;
             since.push(changes);
         }
@@ -227,8 +227,8 @@ impl Pair {
 
     /// Begins a compaction, or ends one: the copy catches up and takes the place of the file.
     fn compact(&mut self) {
-        let Some((job, model, since)) = self.compacting.take() else {
-            self.compacting = Some((self.db.begin_compaction(), self.model.clone(), Vec::new()));
+        let Some((job, model, since)) = self.defrag_path.take() else {
+            self.defrag_path = Some((self.db.begin_defragment(), self.model.clone(), Vec::new()));
             return;
         };
         let mut copy = job.run(&Unthrottled).unwrap();
@@ -297,7 +297,7 @@ fn run(disk: &Arc<dyn Disk>, path: &Path, seed: u64, steps: u32) -> (u64, u64) {
             }
             let durable = pair.durable;
             let (cuts, compactions) = (pair.cuts, pair.compactions);
-            drop((pair.db, pair.writing, pair.compacting));
+            drop((pair.db, pair.writing, pair.defrag_path));
             let db = open();
             let applied = db.state().applied.index.0;
             let model = durable.clone();
@@ -316,7 +316,7 @@ fn run(disk: &Arc<dyn Disk>, path: &Path, seed: u64, steps: u32) -> (u64, u64) {
     let checked = pair.db.check().unwrap();
     assert_eq!((checked.entries, checked.tree_pages, checked.run_pages), (0, 0, 0));
     // What pins pages.
-    (pair.compacting, pair.held) = (None, Vec::new());
+    (pair.defrag_path, pair.held) = (None, Vec::new());
     if pair.writing.is_some() {
         pair.checkpoint();
     }
@@ -671,7 +671,7 @@ fn space_is_given_back() {
     db.check().unwrap();
     let (size, live) = (db.size_bytes(), db.live_bytes());
     assert!(size <= 2 * live, "{size} bytes for {live} in use");
-    let copy = db.begin_compaction().run(&Unthrottled).unwrap();
+    let copy = db.begin_defragment().run(&Unthrottled).unwrap();
     drop(db.adopt(copy).unwrap());
     assert_eq!(db.check().unwrap().entries, KEYS);
     let (size, live) = (db.size_bytes(), db.live_bytes());

@@ -120,7 +120,7 @@ pub struct Metrics {
     pub db_live_bytes: Gauge,
     pub db_quota_used_bytes: Gauge,
     pub db_checkpoint_duration: Histogram,
-    pub db_compactions: CompactionMetrics,
+    pub db_defrags: DefragMetrics,
     pub scrub: ScrubMetrics,
     pub kv_keys: Gauge,
     pub kv_revision: Gauge,
@@ -322,7 +322,7 @@ impl Metrics {
                 CHECKPOINT_DURATION,
                 "Time to make the database durable up to one entry",
             ),
-            db_compactions: CompactionMetrics::register(r),
+            db_defrags: DefragMetrics::register(r),
             scrub: ScrubMetrics::register(r),
             kv_keys: gauge("mmapd_kv_keys", "Keys stored"),
             kv_revision: gauge("mmapd_kv_revision", "Revision of the newest change"),
@@ -443,13 +443,13 @@ impl SnapshotMetrics {
 
 /// Defragmentation of the database file.
 #[derive(Clone, Debug)]
-pub struct CompactionMetrics {
+pub struct DefragMetrics {
     pub done: Counter,
     pub failed: Counter,
     pub duration: Histogram,
 }
 
-impl CompactionMetrics {
+impl DefragMetrics {
     fn register(r: &Declare<'_>) -> Self {
         let outcome = |outcome| {
             let help = "Compactions of the database, by outcome";

@@ -61,7 +61,7 @@ impl<W> Core<W> {
         if self.defrag.is_some() {
             return answer(waiter, Err(DefragError::Busy), actions);
         }
-        let copying = self.db.begin_compaction();
+        let copying = self.db.begin_defragment();
         let applied = Arc::new(AtomicU64::new(self.applied.0));
         self.defrag = Some(Defrag {
             waiter,

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft::types::{Index, LogId};
 use state::Limits;
-use store::db::compact::CompactJob;
+use store::db::defrag::DefragCopy;
 use store::db::discard;
 use store::disk::throttle::{Background, Throttle};
 use store::{Db, Disk, Entry, LogReader, StoreError, is_no_space};
@@ -75,7 +75,7 @@ pub enum DefragError {
 /// The part of a defragmentation that runs on a background thread.
 #[derive(Debug)]
 pub struct DefragJob {
-    pub(crate) copying: CompactJob,
+    pub(crate) copying: DefragCopy,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) log: LogReader,
     pub(crate) applied: Arc<AtomicU64>,

@@ -70,7 +70,7 @@ impl<W> Core<W> {
         {
             upto = upto.min(needed);
         }
-        if let Some(base) = self.log.compact(upto)? {
+        if let Some(base) = self.log.truncate_log(upto)? {
             self.step_raft(Input::Compacted { upto: base }, actions)?;
         }
         Ok(())

@@ -22,7 +22,7 @@ const FINALIZE_POLL: Duration = Duration::from_millis(200);
 
 /// Why a defragmentation failed. The database is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CompactError {
+pub enum DefragRequestError {
     Refused(DefragError),
     /// The node is stopping or has stopped.
     Stopping,
@@ -40,19 +40,19 @@ pub enum BackupUnavailable {
 
 impl Handle {
     /// Defragments this node's database and waits for the result.
-    pub async fn compact(&self) -> Result<Defragmented, CompactError> {
+    pub async fn defragment(&self) -> Result<Defragmented, DefragRequestError> {
         let (waiter, answer) = Waiter::new(Waiter::Defrag);
         let task = Task::Event(Event::Compact(waiter));
-        self.shared.inbox.send(task).await.map_err(|_| CompactError::Stopping)?;
+        self.shared.inbox.send(task).await.map_err(|_| DefragRequestError::Stopping)?;
         let mut stopping = self.shared.stopping.subscribe();
         let answer = tokio::select! {
             answer = answer => answer,
             // Shutdown aborts the defragmentation.
-            _ = stopping.wait_for(|stopping| *stopping) => return Err(CompactError::Stopping),
+            _ = stopping.wait_for(|stopping| *stopping) => return Err(DefragRequestError::Stopping),
         };
         match answer {
-            Ok(outcome) => outcome.map_err(CompactError::Refused),
-            Err(_) => Err(CompactError::Stopping),
+            Ok(outcome) => outcome.map_err(DefragRequestError::Refused),
+            Err(_) => Err(DefragRequestError::Stopping),
         }
     }
 

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 pub use handover::HandoverError;
-pub use maintenance::{BackupUnavailable, CompactError};
+pub use maintenance::{BackupUnavailable, DefragRequestError};
 pub use reads::{Consistency, ReadError};
 pub use writes::FORWARDED_MAX;
 

@@ -22,7 +22,7 @@ use crate::peers::{RemoteKeys, Wanted, decode_forwarded, encode_found};
 use crate::tasks;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
-use store::db::compact::compacting;
+use store::db::defrag::defrag_path;
 use store::db::mend::{Found, KeySource, Mend};
 use store::db::quarantine::quarantined;
 use store::inspect::{DbInspector, Findings};
@@ -110,7 +110,7 @@ impl Handle {
     async fn salvage(&self, options: DbOptions, status: &Status) -> Result<(), String> {
         let us = self.shared.us;
         let damaged = quarantined(&options.path);
-        let path = compacting(&options.path);
+        let path = defrag_path(&options.path);
         let Address { cluster, node, incarnation, .. } = us;
         let salvage = Mend {
             disk: Arc::clone(&self.shared.disk),

@@ -261,7 +261,7 @@ impl MetricsRecorder {
         }
         if let Some(micros) = measured.defrag_us {
             let took = Duration::from_micros(micros).as_secs_f64();
-            metrics.db_compactions.duration.record(took);
+            metrics.db_defrags.duration.record(took);
         }
         metrics.repaired_entries.increment(measured.repaired);
         metrics.digest_mismatches.increment(measured.digest_mismatches);
@@ -323,7 +323,7 @@ impl MetricsRecorder {
             }
             Answer::Write(Err(_)) => self.metrics.proposals_refused.increment(1),
             Answer::Defragmented(Ok(done)) => {
-                self.metrics.db_compactions.done.increment(1);
+                self.metrics.db_defrags.done.increment(1);
                 telemetry::log!(
                     INFO,
                     before_bytes = done.before_bytes,
@@ -334,7 +334,7 @@ impl MetricsRecorder {
             }
             Answer::Defragmented(Err(DefragError::Busy)) => {}
             Answer::Defragmented(Err(why)) => {
-                self.metrics.db_compactions.failed.increment(1);
+                self.metrics.db_defrags.failed.increment(1);
                 telemetry::log!(
                     ERROR,
                     ?why,

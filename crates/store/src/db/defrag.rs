@@ -1,8 +1,8 @@
 //! Defragmentation: writes the database to a new file, in key order and without holes, and then
 //! replaces the old file.
 //!
-//! 1. [`Db::begin_compaction`] freezes the newest state (`frozen.rs`).
-//! 2. [`CompactJob::run`], on any thread, copies it to a file next to the database. Leaves and
+//! 1. [`Db::begin_defragment`] freezes the newest state (`frozen.rs`).
+//! 2. [`DefragCopy::run`], on any thread, copies it to a file next to the database. Leaves and
 //!    branches are about nine tenths full, overflow pages are consecutive, and page numbers follow
 //!    the order of the keys. As for a checkpoint, the meta page is written after everything else is
 //!    synced.
@@ -52,13 +52,13 @@ const IN_A_ROW: usize = 128 << 10;
 
 /// The name of the new file until it replaces `path`.
 #[must_use]
-pub fn compacting(path: &Path) -> PathBuf {
+pub fn defrag_path(path: &Path) -> PathBuf {
     beside(path, "compact")
 }
 
 /// Writes the new file. It may run on any thread.
 #[derive(Debug)]
-pub struct CompactJob {
+pub struct DefragCopy {
     frozen: Box<Frozen>,
     disk: Arc<dyn Disk>,
     options: DbOptions,
@@ -70,9 +70,9 @@ pub struct CompactJob {
 impl Db {
     /// Prepares to defragment the newest state.
     #[must_use]
-    pub fn begin_compaction(&mut self) -> CompactJob {
-        let path = compacting(&self.options.path);
-        CompactJob {
+    pub fn begin_defragment(&mut self) -> DefragCopy {
+        let path = defrag_path(&self.options.path);
+        DefragCopy {
             frozen: Box::new(self.freeze()),
             disk: Arc::clone(&self.disk),
             options: DbOptions { path, ..self.options.clone() },
@@ -116,7 +116,7 @@ impl Db {
     }
 }
 
-impl CompactJob {
+impl DefragCopy {
     /// The last entry in the new file. The log must keep all entries after it.
     #[must_use]
     pub fn applied(&self) -> raft::types::LogId {
