@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::forward::addressed;
 use super::{Dialer, Peers};
 use raft::types::NodeId;
-use store::db::mend::{Found, KeySource, Take};
+use store::db::salvage::{Found, KeySource, Take};
 use store::db::{KEY_MAX, VALUE_MAX};
 use store::{StoreError, Tree};
 use wire::Address;

@@ -23,8 +23,8 @@ use crate::tasks;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use store::db::defrag::defrag_path;
-use store::db::mend::{Found, KeySource, Mend};
 use store::db::quarantine::quarantined;
+use store::db::salvage::{Found, KeySource, Salvage};
 use store::inspect::{DbInspector, Findings};
 use store::{DbOptions, DbState, Identity, StoreError};
 use wire::Address;
@@ -112,7 +112,7 @@ impl Handle {
         let damaged = quarantined(&options.path);
         let path = defrag_path(&options.path);
         let Address { cluster, node, incarnation, .. } = us;
-        let salvage = Mend {
+        let salvage = Salvage {
             disk: Arc::clone(&self.shared.disk),
             options: DbOptions { path: path.clone(), ..options },
             identity: Identity { cluster, node, incarnation },
@@ -140,7 +140,7 @@ impl Handle {
 /// Builds the database. Returns `None` if there is no quarantined file, or if the log does not
 /// continue from it.
 fn make(
-    salvage: Mend,
+    salvage: Salvage,
     damaged: &Path,
     log: &RangeInclusive<u64>,
     mut others: Vec<RemoteKeys>,

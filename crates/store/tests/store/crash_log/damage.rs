@@ -140,7 +140,7 @@ fn frames_of(want: &History, first: u64, last: u64, wrong: bool) -> Vec<u8> {
 }
 
 /// Offers other histories, pieces from anywhere, then everything: the log is whole again.
-fn mend(log: &mut Log, want: &History, rng: &mut Rng) -> Result<u64, String> {
+fn salvage(log: &mut Log, want: &History, rng: &mut Rng) -> Result<u64, String> {
     let last = log.written().index.0;
     let text = |error: StoreError| error.to_string();
     let mut repaired = 0;
@@ -198,7 +198,7 @@ fn survive(disk: &SimDisk, want: &State, cut: u64, rng: &mut Rng) -> Result<Tall
     }
     drop(again);
     (log, _) = reopen(disk).map_err(|error| error.to_string())?;
-    let repaired = mend(&mut log, &want.log, rng)?;
+    let repaired = salvage(&mut log, &want.log, rng)?;
     tally.repaired = u64::from(repaired > 0);
     tally.whole = u64::from(repaired + tally.forgot == 0);
     drop(log);
@@ -382,7 +382,7 @@ fn damaged_entries_keep_their_names() {
         let found_runs: Vec<_> = found.damaged.iter().map(|(a, b)| (a.0, b.0)).collect();
         assert_eq!((found_runs.as_slice(), found.amnesia), (runs, None));
         assert_eq!(log.damaged_from(Index(entries[0].0 + 1)).is_some(), entries.len() > 1);
-        mend(&mut log, &want.log, &mut Rng::new(1)).unwrap();
+        salvage(&mut log, &want.log, &mut Rng::new(1)).unwrap();
         let error = open(Arc::new(disk.image(Survival::None)), &dir()).map(|_| ());
         assert!(error.is_ok(), "{error:?}");
     }
@@ -413,7 +413,7 @@ fn a_leader_supersedes_damaged_entries() {
         drop(log);
         let (mut log, found) = reopen(&image.image(Survival::None)).unwrap();
         assert_eq!((found.last, log.damaged(), found.amnesia), (id, left, None));
-        mend(&mut log, &want.log, &mut Rng::new(2)).unwrap();
+        salvage(&mut log, &want.log, &mut Rng::new(2)).unwrap();
         assert_eq!(log.chain_at(Index(hurt_at)).is_some(), hurt_at <= first);
     }
 }
@@ -427,7 +427,7 @@ fn a_power_loss_during_a_repair_loses_nothing() {
         hurt(&hurt_disk, &want.log, entries);
         let work = |disk: &SimDisk| -> Result<(), String> {
             let (mut log, _) = reopen(disk).map_err(|error| error.to_string())?;
-            mend(&mut log, &want.log, &mut Rng::new(7)).map(|_| ())
+            salvage(&mut log, &want.log, &mut Rng::new(7)).map(|_| ())
         };
         let whole = hurt_disk.image(Survival::None);
         work(&whole).unwrap();

@@ -91,7 +91,7 @@ impl DbVisitor for Reading<'_> {
 
 /// The destination of a salvaged database.
 #[derive(Debug)]
-pub struct Mend {
+pub struct Salvage {
     /// The disk to write to.
     pub disk: Arc<dyn Disk>,
     /// The settings of the new file, with its path.
@@ -102,7 +102,7 @@ pub struct Mend {
     pub digest: fn(Tree, &[u8], &[u8]) -> u128,
 }
 
-impl Mend {
+impl Salvage {
     /// Writes a new database with the state of the corrupt one. Takes the keys that it has lost
     /// from the first of `others` that has them.
     ///
@@ -279,7 +279,7 @@ mod tests {
         DbInspector::open(disk, Path::new("/db"), &mut Findings::default()).unwrap().unwrap()
     }
 
-    fn mend(disks: &[&SimDisk]) -> Result<DbState, StoreError> {
+    fn salvage(disks: &[&SimDisk]) -> Result<DbState, StoreError> {
         let files: Vec<DbInspector> = disks.iter().map(|disk| inspect(disk)).collect();
         let (own, others) = files.split_first().unwrap();
         let mut others: Vec<&DbInspector> = others.iter().collect();
@@ -287,8 +287,8 @@ mod tests {
             others.iter_mut().map(|other| other as &mut dyn KeySource).collect();
         let disk: Arc<dyn Disk> = Arc::new(disks[0].clone());
         let options = options("/new");
-        let mend = Mend { disk, options, identity: identity(1), digest };
-        mend.run(own, &mut others, &Unthrottled)
+        let salvage = Salvage { disk, options, identity: identity(1), digest };
+        salvage.run(own, &mut others, &Unthrottled)
     }
 
     /// One page in 37.
@@ -310,7 +310,7 @@ mod tests {
             damage(&one, part);
             damage(&two, (part + 11) % 37);
             damage(&three, (part + 23) % 37);
-            let Ok(found) = mend(&[&one, &two, &three]) else { continue };
+            let Ok(found) = salvage(&[&one, &two, &three]) else { continue };
             assert_eq!(found, state);
             let db = Db::open(Arc::new(one), options("/new"), identity(1)).unwrap();
             assert_eq!((db.check().unwrap().entries, db.state()), (1800, &state));
@@ -326,13 +326,13 @@ mod tests {
         for part in 0..37 {
             let one = one.image(crate::testing::Survival::None);
             damage(&one, part);
-            if let Ok(found) = mend(&[&one, &newer]) {
+            if let Ok(found) = salvage(&[&one, &newer]) {
                 assert_eq!(Some(&found), inspect(&one).state(), "only the history was damaged");
             }
-            assert_eq!(mend(&[&one]).is_ok(), mend(&[&one, &one]).is_ok());
+            assert_eq!(salvage(&[&one]).is_ok(), salvage(&[&one, &one]).is_ok());
         }
         damage(&one, 1);
-        assert!(mend(&[&one]).is_err(), "nobody else has it");
+        assert!(salvage(&[&one]).is_err(), "nobody else has it");
         assert!(!one.list(Path::new("/")).unwrap().contains(&"new".into()), "no half file is left");
     }
 }
