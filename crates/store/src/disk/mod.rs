@@ -10,7 +10,7 @@
 
 pub(crate) mod heap;
 pub mod map;
-pub mod note;
+pub mod marker;
 pub(crate) mod owner;
 pub mod reserve;
 pub(crate) mod resident;

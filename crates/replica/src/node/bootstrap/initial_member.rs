@@ -10,7 +10,7 @@ use crate::node::random::chance;
 use raft::types::{Membership, NodeId};
 use settings::Config;
 use store::StoreError;
-use store::disk::note::{read_note, write_note};
+use store::disk::marker::{read_marker, write_marker};
 use store::disk::{LinuxDisk, beside};
 
 /// The bootstrap state of one initial member.
@@ -60,7 +60,7 @@ impl InitialMember {
     /// Reads the marker file. Returns `None` if this node has not started a bootstrap.
     pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
         let path = marker_path(config, "founder");
-        let Some(bytes) = read_note(&LinuxDisk::new(None), &path)? else { return Ok(None) };
+        let Some(bytes) = read_marker(&LinuxDisk::new(None), &path)? else { return Ok(None) };
         serde_json::from_slice(&bytes).map(Some).map_err(|error| StoreError::Corrupt {
             file: path.display().to_string(),
             what: "note",
@@ -72,7 +72,7 @@ impl InitialMember {
     /// Writes and syncs the marker file.
     pub fn save(&self, config: &Config) -> Result<(), StoreError> {
         let bytes = serde_json::to_vec(self).expect("it is plain data");
-        write_note(&LinuxDisk::new(None), &marker_path(config, "founder"), &bytes)
+        write_marker(&LinuxDisk::new(None), &marker_path(config, "founder"), &bytes)
     }
 
     /// Starts with the configured members and a new incarnation.

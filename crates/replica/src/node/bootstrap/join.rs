@@ -8,7 +8,7 @@ pub use crate::peers::{JoinError, JoinRequest, join as ask};
 use raft::types::Membership;
 use settings::Config;
 use store::StoreError;
-use store::disk::note::{read_note, write_note};
+use store::disk::marker::{read_marker, write_marker};
 use store::disk::{LinuxDisk, beside};
 
 /// The cluster that this node joined, and its identity there.
@@ -25,7 +25,7 @@ impl Joined {
     /// Reads the marker file. Returns `None` if this node has not joined a cluster.
     pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
         let path = beside(&config.storage.db, "joined");
-        let Some(bytes) = read_note(&LinuxDisk::new(None), &path)? else { return Ok(None) };
+        let Some(bytes) = read_marker(&LinuxDisk::new(None), &path)? else { return Ok(None) };
         Self::decode(&bytes).map(Some).ok_or_else(|| StoreError::Corrupt {
             file: path.display().to_string(),
             what: "note",
@@ -36,7 +36,7 @@ impl Joined {
 
     /// Writes and syncs the marker file beside the database `db`.
     pub fn save(&self, db: &Path) -> Result<(), StoreError> {
-        write_note(&LinuxDisk::new(None), &beside(db, "joined"), &self.encode())
+        write_marker(&LinuxDisk::new(None), &beside(db, "joined"), &self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {

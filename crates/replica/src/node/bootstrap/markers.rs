@@ -12,7 +12,7 @@ use super::initial_member::InitialMember;
 use super::join::Joined;
 use settings::Config;
 use store::db::discard;
-use store::disk::note::{read_note, write_note};
+use store::disk::marker::{read_marker, write_marker};
 use store::disk::{LinuxDisk, beside};
 use store::{Db, Disk, StoreError};
 
@@ -32,7 +32,7 @@ pub(crate) fn corrupt(
     let mut found = Vec::new();
     for name in NAMES {
         let path = beside(db, name);
-        match read_note(disk, &path) {
+        match read_marker(disk, &path) {
             Err(StoreError::Corrupt { .. }) => found.push((name, path)),
             read => drop(read?),
         }
@@ -63,7 +63,7 @@ pub(crate) fn repair(db: &Path, place: Option<&Joined>) -> Result<Vec<PathBuf>, 
             ("joined", Some(place)) => place.save(db)?,
             ("founder", Some(place)) => place.save(db).and_then(|()| discard(&disk, path))?,
             ("replaced", _) => discard(&disk, path)?,
-            _ => write_note(&disk, path, &[])?,
+            _ => write_marker(&disk, path, &[])?,
         }
         telemetry::log!(ERROR, file = %path.display(), "a corrupt marker file was replaced");
     }

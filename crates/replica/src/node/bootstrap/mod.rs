@@ -36,7 +36,7 @@ use join::{JoinError, JoinRequest, Joined, ask};
 use settings::Config;
 use store::db::discard;
 use store::disk::LinuxDisk;
-use store::disk::note::{read_note, write_note};
+use store::disk::marker::{read_marker, write_marker};
 use store::log::is_log_file;
 use store::{Db, Disk, StoreError};
 
@@ -210,7 +210,8 @@ pub fn startup_action(config: &Config) -> Result<StartupAction, StartupError> {
         };
     }
     // A node that ran before has voted and acknowledged entries, and lost that with its files.
-    let was_started = read_note(&LinuxDisk::new(None), &marker_path(config, "started"))?.is_some();
+    let was_started =
+        read_marker(&LinuxDisk::new(None), &marker_path(config, "started"))?.is_some();
     if (joined || bootstrapped) && !was_started {
         return Ok(StartupAction::Nothing);
     }
@@ -282,7 +283,7 @@ fn has_log(disk: &LinuxDisk, config: &Config) -> Result<bool, StoreError> {
 /// Records that the node has files. If they are missing at a later start, they were lost.
 pub(super) fn note_start(config: &Config) -> Result<(), StoreError> {
     let (disk, path) = (LinuxDisk::new(None), marker_path(config, "started"));
-    if read_note(&disk, &path)?.is_none() { write_note(&disk, &path, &[]) } else { Ok(()) }
+    if read_marker(&disk, &path)?.is_none() { write_marker(&disk, &path, &[]) } else { Ok(()) }
 }
 
 /// Performs the startup action. The node may start when this returns.

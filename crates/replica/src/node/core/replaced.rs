@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::Core;
 use crate::node::messages::{Actions, Event, Replaced};
 use raft::types::{Index, Membership, NodeId, Rules};
-use store::disk::note::{read_note, write_note};
+use store::disk::marker::{read_marker, write_marker};
 use store::{Db, Disk, StoreError};
 use wire::Maintenance;
 
@@ -38,7 +38,7 @@ pub(super) struct Ending {
 impl Reports {
     /// Loads the reports from the marker file.
     pub(super) fn load(disk: &dyn Disk, db: &Db) -> Self {
-        let noted = read_note(disk, &db.beside(MARKER)).unwrap_or_else(|error| {
+        let noted = read_marker(disk, &db.beside(MARKER)).unwrap_or_else(|error| {
             telemetry::log!(ERROR, %error, "which committed entries of other nodes were replaced is not known");
             None
         });
@@ -160,7 +160,7 @@ impl<W> Core<W> {
         }
         telemetry::log!(ERROR, %node, %first, %last, "a node has ended because committed entries that it \
             holds were replaced: a majority had lost them. Do not empty its folder before they are saved");
-        write_note(&*self.disk, &self.db.beside(MARKER), &self.reports.encode())
+        write_marker(&*self.disk, &self.db.beside(MARKER), &self.reports.encode())
     }
 }
 

@@ -19,7 +19,7 @@ use settings::Config;
 use store::StoreError;
 use store::db::discard;
 use store::disk::LinuxDisk;
-use store::disk::note::{read_note, write_note};
+use store::disk::marker::{read_marker, write_marker};
 
 /// How long the alarm lasts after the last sign of another cluster.
 const ALARM: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ impl ForeignClusters {
     /// Restores the isolation from its marker file, unless `cluster.id` has been set since.
     pub(crate) fn new(config: &Config, access: SharedAuthStore) -> Result<Self, StoreError> {
         let (disk, path) = (LinuxDisk::new(None), marker_path(config, "claimed"));
-        let isolated = read_note(&disk, &path)?.is_some();
+        let isolated = read_marker(&disk, &path)?.is_some();
         if isolated && !config.cluster.id.is_empty() {
             discard(&disk, &path)?;
         }
@@ -73,9 +73,11 @@ impl ForeignClusters {
             "this node founded a cluster alone, and others take it for a member of cluster {id}, so \
              it serves no clients: if its volume is not mounted, stop it and mount that"
         );
-        if let Err(error) =
-            write_note(&LinuxDisk::new(None), &marker_path(&self.config, "claimed"), id.as_bytes())
-        {
+        if let Err(error) = write_marker(
+            &LinuxDisk::new(None),
+            &marker_path(&self.config, "claimed"),
+            id.as_bytes(),
+        ) {
             telemetry::log!(ERROR, %error, "this could not be saved, so a restart forgets it");
         }
     }

@@ -15,7 +15,7 @@ const HEADER: usize = 12;
 const MAX: u64 = 64 << 10;
 
 /// Writes the content of the file `path` durably.
-pub fn write_note(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+pub fn write_marker(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     let unfinished = &*beside(path, "new");
     let dir = parent(path);
     disk.make_dir(&dir)?;
@@ -38,7 +38,7 @@ pub fn write_note(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), Stor
 ///
 /// # Errors
 /// `Io`, or `Corrupt`.
-pub fn read_note(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+pub fn read_marker(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     let Some(region) = disk.open(path, FileKind::Db, MAX)? else { return Ok(None) };
     let corrupt = |why: &str| StoreError::Corrupt {
         file: path.display().to_string(),
