@@ -397,7 +397,7 @@ impl From<PeerError> for ApiError {
             PeerError::Misdirected(why) => Self::Misdirected(why),
             PeerError::Malformed(why) => Self::BadRequest(why),
             PeerError::Damaged(why) => Self::Unprocessable(why),
-            PeerError::NoRoom => Self::NoSpace("the disk has no room for the snapshot"),
+            PeerError::NoSpace => Self::NoSpace("the disk has no room for the snapshot"),
             PeerError::Unavailable(why) => Self::Draining(why),
         }
     }

@@ -15,9 +15,9 @@ use api::units::{show_duration, show_size};
 use credentials::Credentials;
 
 /// The most bytes that a log entry has besides its value: key, content type, conditions and frame.
-const ENTRY_ROOM: u64 = 64 << 10;
+const ENTRY_OVERHEAD: u64 = 64 << 10;
 /// The largest value, since a log entry holds 16 MiB.
-const VALUE_MAX: u64 = (16 << 20) - ENTRY_ROOM;
+const VALUE_MAX: u64 = (16 << 20) - ENTRY_OVERHEAD;
 /// The largest transaction. Its log entry is at most a quarter larger than its JSON.
 const TXN_MAX: u64 = 12 << 20;
 /// The smallest log file. A batch that is larger than this gets a larger file.
@@ -451,7 +451,7 @@ fn check_raft(loaded: &Loaded) -> Result<(), ConfigError> {
     })?;
     let value = loaded.config.limits.value;
     let keys = ["raft.max_uncommitted", "limits.value"];
-    rule(loaded, raft.max_uncommitted >= value + ENTRY_ROOM, &keys, || {
+    rule(loaded, raft.max_uncommitted >= value + ENTRY_OVERHEAD, &keys, || {
         format!(
             "a leader that holds back at {} could never accept a value of {}; \
              raise raft.max_uncommitted or lower limits.value",

@@ -29,14 +29,14 @@ pub struct ChangedKeys {
 /// A generous limit, for scans that a slow client cannot prolong.
 impl Default for ChangedKeys {
     fn default() -> Self {
-        Self::with_room(4 << 20)
+        Self::with_capacity(4 << 20)
     }
 }
 
 impl ChangedKeys {
     /// Limits the cache to about `max_bytes` bytes.
     #[must_use]
-    pub fn with_room(max_bytes: usize) -> Self {
+    pub fn with_capacity(max_bytes: usize) -> Self {
         Self { max_bytes, of: None, keys: BTreeSet::new(), has_more: false }
     }
 

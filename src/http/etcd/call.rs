@@ -142,12 +142,12 @@ impl Call {
     ) -> Result<R> {
         let (call, until) = (self.clone(), Instant::now() + self.patience);
         let run = move || {
-            let (mut share, mut room) = (call.answer_share(), Ok(()));
+            let (mut share, mut fits) = (call.answer_share(), Ok(()));
             let found = read(&mut Meter::new(&mut |cost: Cost| {
-                room = call.make_room(&mut share, cost.bytes);
-                room.is_ok() && Instant::now() < until
+                fits = call.reserve(&mut share, cost.bytes);
+                fits.is_ok() && Instant::now() < until
             }));
-            Ok(room.and_then(|()| finish(&call, found?, share)))
+            Ok(fits.and_then(|()| finish(&call, found?, share)))
         };
         long_read(self, until, run).await?
     }
@@ -157,7 +157,7 @@ impl Call {
         admission::etcd_share(self)
     }
 
-    pub(super) fn make_room(&self, share: &mut ByteShare, bytes: usize) -> Result<()> {
+    pub(super) fn reserve(&self, share: &mut ByteShare, bytes: usize) -> Result<()> {
         if self.never_fits(bytes) {
             let why = "the answer is larger than etcd.answer_bytes: read it in pages, with a limit";
             return Err(

@@ -96,17 +96,17 @@ pub(super) async fn time_to_live(
         else {
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
         };
-        let (mut keys, mut room) = (Vec::new(), Ok(()));
+        let (mut keys, mut fits) = (Vec::new(), Ok(()));
         if request.keys {
             leases::readable_keys(&caller, &view, id.cast_unsigned(), |key| {
-                room = meter.hold(size_of::<Bytes>() + key.len());
+                fits = meter.hold(size_of::<Bytes>() + key.len());
                 keys.push(Bytes::copy_from_slice(key));
-                room.is_ok()
+                fits.is_ok()
             })?;
         }
         // Round down: part of the current millisecond has passed.
         let ttl = seconds(lease.expiry_ms.saturating_sub(view.time_ms() + 1));
-        room.map(|()| LeaseTimeToLiveResponse {
+        fits.map(|()| LeaseTimeToLiveResponse {
             header,
             id,
             ttl,

@@ -120,14 +120,14 @@ struct Database {
 
 impl Database {
     fn list(view: &View, meter: &mut Meter<'_>) -> std::result::Result<Self, Stopped> {
-        let (mut keys, mut room) = (Vec::new(), Ok(()));
+        let (mut keys, mut fits) = (Vec::new(), Ok(()));
         view.scan(&Range::prefix(b""), |Item { key, record }| {
             let stored_len = stored(key, record).len();
             keys.push(Key { name: key.into(), mod_revision: record.mod_revision, stored_len });
-            room = meter.look(&record).and_then(|()| meter.hold(size_of::<Key>() + key.len()));
-            room.is_ok()
+            fits = meter.look(&record).and_then(|()| meter.hold(size_of::<Key>() + key.len()));
+            fits.is_ok()
         })?;
-        room?;
+        fits?;
         keys.sort_unstable_by_key(|key| key.mod_revision);
         let leases = super::lease::all(view, None, meter)?.into_iter().map(|it| Lease {
             id: it.id.cast_signed(),

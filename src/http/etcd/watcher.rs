@@ -96,8 +96,7 @@ impl Watcher {
                 return Ok(Next::Gone(last));
             }
             // This code makes the client reconnect and resume.
-            call.make_room(&mut share, bytes)
-                .map_err(|error| error.with_code(Code::Unavailable))?;
+            call.reserve(&mut share, bytes).map_err(|error| error.with_code(Code::Unavailable))?;
             if self.view.is_none() {
                 self.watch.rewind(last);
                 self.watch.sent(events.len() as u64);

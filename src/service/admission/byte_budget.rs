@@ -127,7 +127,10 @@ impl ByteShare {
     ) -> Result<(), ApiError> {
         if self.excess.is_none() && self.try_grow_to(bytes).is_err() {
             // Boxed, so that other requests do not pay for its size.
-            drop(Box::pin(tokio::time::timeout(timeout, self.wait_for_room(bytes, on_wait))).await);
+            drop(
+                Box::pin(tokio::time::timeout(timeout, self.wait_for_capacity(bytes, on_wait)))
+                    .await,
+            );
         }
         if self.excess.is_some() {
             self.set(bytes);
@@ -135,7 +138,7 @@ impl ByteShare {
         self.grow_to(bytes)
     }
 
-    async fn wait_for_room(&mut self, bytes: u64, on_wait: impl Future) {
+    async fn wait_for_capacity(&mut self, bytes: u64, on_wait: impl Future) {
         let budget = Arc::clone(&self.of);
         let Ok(_waiting) = budget.waiting.try_acquire() else { return };
         let _paused = on_wait.await;

@@ -379,7 +379,7 @@ fn check_range(draw: &mut Draw<'_>, view: &View, at: Option<u64>, keys: &Keys) {
     let most = usize::try_from(1 + draw.below(15)).unwrap();
     // A listing of the past may take several scans, which share what they know of the changes.
     let part = if draw.one_in(2) { most } else { usize::try_from(1 + draw.below(4)).unwrap() };
-    let mut changed = ChangedKeys::with_room(usize::try_from(draw.below(500)).unwrap());
+    let mut changed = ChangedKeys::with_capacity(usize::try_from(draw.below(500)).unwrap());
     let (mut found, mut rest) = (Vec::new(), range.clone());
     loop {
         let end = most.min(found.len() + part);

@@ -639,7 +639,7 @@ impl Db {
 
     /// By how many bytes the state can grow before the disk or the map is full.
     #[must_use]
-    pub fn room(&self) -> u64 {
+    pub fn free_space(&self) -> u64 {
         let end = self.free_bytes().map_or(u64::MAX, |free| free.saturating_add(self.size_bytes()));
         end.min(self.options.map_max).saturating_sub(self.live_bytes())
     }

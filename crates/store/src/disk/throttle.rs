@@ -39,12 +39,12 @@ pub trait Throttle: Send + Sync + fmt::Debug {
     }
 
     /// Waits a while because the disk is full. `false`: the job must not try again.
-    fn wait_for_room(&self) -> bool {
+    fn wait_for_space(&self) -> bool {
         false
     }
 
     /// Called after each successful write: the disk is not full, or no longer.
-    fn has_room(&self) {}
+    fn has_space(&self) {}
 
     /// Whether the node is shutting down, so that optional work must stop.
     fn is_ending(&self) -> bool {
@@ -68,12 +68,12 @@ macro_rules! shared {
                 (**self).use_reserve()
             }
 
-            fn wait_for_room(&self) -> bool {
-                (**self).wait_for_room()
+            fn wait_for_space(&self) -> bool {
+                (**self).wait_for_space()
             }
 
-            fn has_room(&self) {
-                (**self).has_room();
+            fn has_space(&self) {
+                (**self).has_space();
             }
 
             fn is_ending(&self) -> bool {
@@ -136,12 +136,12 @@ fn retry_when_full(
     loop {
         match work() {
             Err(error) if is_no_space(&error) => {
-                if !throttle.use_reserve() && !throttle.wait_for_room() {
+                if !throttle.use_reserve() && !throttle.wait_for_space() {
                     return Err(error);
                 }
             }
             Ok(()) => {
-                throttle.has_room();
+                throttle.has_space();
                 return Ok(());
             }
             Err(error) => return Err(error),

@@ -40,7 +40,7 @@ impl Throttle for Waiting {
         u64::MAX
     }
 
-    fn wait_for_room(&self) -> bool {
+    fn wait_for_space(&self) -> bool {
         self.full.store(true, Ordering::Relaxed);
         let waits = self.waits.fetch_add(1, Ordering::Relaxed) + 1;
         if waits < self.enough {
@@ -52,7 +52,7 @@ impl Throttle for Waiting {
         self.comes
     }
 
-    fn has_room(&self) {
+    fn has_space(&self) {
         self.full.store(false, Ordering::Relaxed);
     }
 }
@@ -154,8 +154,8 @@ fn a_compaction_without_room_changes_nothing() {
     let mut db = open(Arc::new(disk.clone()));
     fill(&mut db, 1, 2000);
     checkpoint(&mut db);
-    for room in [0, 4096, 100_000, 1 << 20] {
-        disk.limit(Some(room));
+    for free_space in [0, 4096, 100_000, 1 << 20] {
+        disk.limit(Some(free_space));
         let error = db.begin_defragment().run(&Unthrottled).unwrap_err();
         assert!(is_no_space(&error), "{error}");
         db.check().unwrap();

@@ -56,7 +56,7 @@ pub(crate) fn response(
     count: u64,
 ) -> Response {
     let pinned = PinnedView::new(view, Some(revision), &context);
-    let (rest, changed) = (Pieces::default(), ChangedKeys::with_room(CHANGED_BYTES));
+    let (rest, changed) = (Pieces::default(), ChangedKeys::with_capacity(CHANGED_BYTES));
     let lines = Lines { context, wanted, revision, count, done: false, rest, pinned, changed };
     ([(header::CONTENT_TYPE, NDJSON)], lazy_body::body(lines, step)).into_response()
 }

@@ -109,7 +109,7 @@ async fn count(
     mut wanted: Listing,
     revision: u64,
 ) -> Result<u64, ApiError> {
-    let (mut total, mut changed) = (0, ChangedKeys::with_room(CHANGED_BYTES));
+    let (mut total, mut changed) = (0, ChangedKeys::with_capacity(CHANGED_BYTES));
     loop {
         let view = view.clone();
         let slice = move || {
@@ -137,7 +137,7 @@ fn page(
     let mut refused = None;
     let (mut items, mut prefixes) = (Vec::new(), Vec::new());
     let (mut bytes, mut count, mut ranges) = (0, 0, Vec::new());
-    let mut changed = ChangedKeys::with_room(usize::MAX);
+    let mut changed = ChangedKeys::with_capacity(usize::MAX);
     let resume = wanted.walk(view, revision, &mut changed, until, |found| {
         if count >= limit || bytes >= PAGE_BYTES {
             return false;

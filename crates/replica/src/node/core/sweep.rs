@@ -67,7 +67,7 @@ impl<W> Core<W> {
         if self.db.state().history_bytes <= HISTORY_MIN {
             return configured;
         }
-        configured.min(self.db.room().max(HISTORY_MIN))
+        configured.min(self.db.free_space().max(HISTORY_MIN))
     }
 
     /// Proposes a sweep if something is due. Only one such entry is in progress at a time.

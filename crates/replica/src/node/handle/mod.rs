@@ -230,7 +230,7 @@ pub enum PeerError {
     Damaged(String),
     /// The disk of this node has no space for a snapshot: 507.
     #[error("the disk of this node has no room for the snapshot")]
-    NoRoom,
+    NoSpace,
     /// The node cannot do it now, for the given reason: 503.
     #[error("{0}")]
     Unavailable(String),

@@ -30,7 +30,7 @@ impl From<IncomingError> for PeerError {
             IncomingError::Wire(error) => error.into(),
             IncomingError::Malformed(why) => Self::Malformed(why),
             IncomingError::Damaged(why) => Self::Damaged(why),
-            IncomingError::Store(error) if is_no_space(&error) => Self::NoRoom,
+            IncomingError::Store(error) if is_no_space(&error) => Self::NoSpace,
             IncomingError::Store(error) => Self::Unavailable(error.to_string()),
         }
     }

@@ -133,7 +133,7 @@ impl Handle {
             let incoming = match writing.await.map_err(|_| stopped())?.map_err(PeerError::from) {
                 Ok(incoming) => incoming,
                 Err(why) => {
-                    file.is_full = why == PeerError::NoRoom;
+                    file.is_full = why == PeerError::NoSpace;
                     if file.is_full {
                         this.shared.throttle.snapshot(false);
                     }
@@ -160,7 +160,7 @@ impl Handle {
         // The sender has lost its connection, although it may still look open on this side.
         let file = self.shared.snapshots.lock(|same| Some(same) == asked.as_ref()).await?;
         if file.is_full {
-            return Err(PeerError::NoRoom);
+            return Err(PeerError::NoSpace);
         }
         let kept = Incoming::kept(us, head, file.kept.as_ref())?;
         Ok(Bytes::copy_from_slice(&kept.to_le_bytes()))

@@ -248,14 +248,14 @@ impl Throttle for DiskThrottle {
         given_up
     }
 
-    fn wait_for_room(&self) -> bool {
+    fn wait_for_space(&self) -> bool {
         if !self.no_space.swap(true, Ordering::Relaxed) {
             telemetry::log!(ERROR, "the disk is full: the checkpoint waits for room");
         }
         self.sleep(RETRY)
     }
 
-    fn has_room(&self) {
+    fn has_space(&self) {
         if self.no_space.swap(false, Ordering::Relaxed) {
             telemetry::log!(INFO, "the disk has room again: the checkpoint goes on");
         }
@@ -303,12 +303,12 @@ impl Throttle for CheckpointThrottle {
         self.disk.use_reserve()
     }
 
-    fn wait_for_room(&self) -> bool {
-        self.disk.wait_for_room()
+    fn wait_for_space(&self) -> bool {
+        self.disk.wait_for_space()
     }
 
-    fn has_room(&self) {
-        self.disk.has_room();
+    fn has_space(&self) {
+        self.disk.has_space();
     }
 
     fn is_ending(&self) -> bool {
@@ -391,9 +391,9 @@ mod tests {
         let throttle = DiskThrottle::new(None);
         assert!(!throttle.is_ending() && !throttle.no_space());
         throttle.end();
-        assert!(!throttle.wait_for_room(), "no wait begins any more");
+        assert!(!throttle.wait_for_space(), "no wait begins any more");
         assert!(throttle.is_ending() && throttle.no_space());
-        throttle.has_room();
+        throttle.has_space();
         assert!(!throttle.no_space(), "the alarm ends");
     }
 
@@ -405,10 +405,10 @@ mod tests {
         assert!(!throttle.no_space());
         throttle.spare(false);
         assert!(throttle.no_space(), "the log's next segment has no room");
-        throttle.wait_for_room();
+        throttle.wait_for_space();
         throttle.spare(true);
         assert!(throttle.no_space(), "a checkpoint still waits");
-        throttle.has_room();
+        throttle.has_space();
         assert!(!throttle.no_space());
     }
 }
