@@ -280,7 +280,7 @@ impl Incoming {
             };
             let receiver = Receiver::create(self.disk.clone(), &self.path, identity, self.map_max)
                 .map_err(damaged)?;
-            self.receiver = Some(receiver.paced(self.throttle.clone()));
+            self.receiver = Some(receiver.throttled(self.throttle.clone()));
         }
         Ok(self.receiver.as_mut().expect("just made"))
     }

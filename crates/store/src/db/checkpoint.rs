@@ -219,7 +219,10 @@ impl CheckpointJob {
     ///
     /// # Errors
     /// `Io` or `Corrupt`; then the process must exit.
-    pub fn run_paced(self, throttle: &dyn Throttle) -> Result<Option<CheckpointDone>, StoreError> {
+    pub fn run_throttled(
+        self,
+        throttle: &dyn Throttle,
+    ) -> Result<Option<CheckpointDone>, StoreError> {
         match self.run_at(throttle) {
             Ok(done) => Ok(Some(done)),
             Err(error) if is_no_space(&error) => Ok(None),

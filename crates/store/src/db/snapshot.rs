@@ -211,7 +211,7 @@ impl Receiver {
 
     /// Throttles the writes, because clients wait for the same disk.
     #[must_use]
-    pub fn paced(self, throttle: Arc<dyn Throttle>) -> Self {
+    pub fn throttled(self, throttle: Arc<dyn Throttle>) -> Self {
         Self { out: self.out.with(throttle), ..self }
     }
 

@@ -96,7 +96,7 @@ fn a_checkpoint_waits_for_room() {
     fill(&mut db, 2, 4000);
     let throttle = Waiting::new(&disk, 3, true);
     let job = db.begin_checkpoint().unwrap().unwrap();
-    let done = job.run_paced(&throttle).unwrap().expect("there was room in the end");
+    let done = job.run_throttled(&throttle).unwrap().expect("there was room in the end");
     drop(db.finish_checkpoint(done).unwrap());
     assert_eq!(throttle.waits.load(Ordering::Relaxed), 3);
     assert!(!throttle.full.load(Ordering::Relaxed), "the alarm ends");
@@ -119,7 +119,7 @@ fn a_checkpoint_that_gives_up_leaves_the_file_as_it_was() {
     fill(&mut db, 2, 4000);
     let throttle = Waiting::new(&disk, 2, false);
     let job = db.begin_checkpoint().unwrap().unwrap();
-    assert!(job.run_paced(&throttle).unwrap().is_none());
+    assert!(job.run_throttled(&throttle).unwrap().is_none());
     assert_eq!((throttle.waits.load(Ordering::Relaxed), db.size_bytes()), (2, before));
     assert!(throttle.full.load(Ordering::Relaxed), "the alarm stays");
     // What is applied can still be read, and applying goes on.
@@ -143,7 +143,7 @@ fn a_failed_sync_is_not_waited_out() {
     disk.fail_at(disk.sync_count());
     let throttle = Waiting::new(&disk, 1, true);
     // The simulated disk says that it is full, as delayed allocation does.
-    let error = job.run_paced(&throttle).unwrap_err();
+    let error = job.run_throttled(&throttle).unwrap_err();
     assert!(!is_no_space(&error), "{error}");
     assert_eq!(throttle.waits.load(Ordering::Relaxed), 0);
 }

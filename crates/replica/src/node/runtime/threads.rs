@@ -216,7 +216,7 @@ fn spawn_checkpoint(
         let clock = Clock::new();
         for job in checkpoint_queue {
             let start = clock.now().mono_us;
-            let done = match job.run_paced(&throttle) {
+            let done = match job.run_throttled(&throttle) {
                 Ok(done) => done
                     .map_or(Event::CheckpointGivenUp, |done| Event::Checkpointed(Box::new(done))),
                 // Corruption is not fatal here: the core can rebuild the database from other nodes.
