@@ -56,7 +56,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         Request {
             wall_ms: 7,
             owner: Some(key.clone()),
-            once: Some(Idempotency { key: key.clone(), fingerprint: 7 }),
+            idempotency: Some(Idempotency { key: key.clone(), fingerprint: 7 }),
             fence: Some(Fence { name: key.clone(), token: 8 }),
             command: Command::Delete { key, conditions, prev },
         }

@@ -67,7 +67,7 @@ pub(super) async fn propose(
     let WriteOptions { timeout, fence, idempotency_key, share } = options;
     let mut request = Request { fence, ..command.into() };
     // The fingerprint detects the reuse of a key for a different request.
-    request.once = idempotency_key.map(|key| Idempotency {
+    request.idempotency = idempotency_key.map(|key| Idempotency {
         key,
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });

@@ -276,9 +276,9 @@ impl Lab {
                 expire: true,
                 history_events: u64::MAX,
                 history_bytes: u64::MAX,
-                once_ms: u64::MAX,
-                once_count: u64::MAX,
-                once_bytes: u64::MAX,
+                idempotency_ms: u64::MAX,
+                idempotency_count: u64::MAX,
+                idempotency_bytes: u64::MAX,
             },
         };
         (self.tune)(&mut options);

@@ -135,9 +135,9 @@ impl Alone {
                 expire: true,
                 history_events: 64,
                 history_bytes: 64 << 10,
-                once_ms: 60_000,
-                once_count: 64,
-                once_bytes: 64 << 10,
+                idempotency_ms: 60_000,
+                idempotency_count: 64,
+                idempotency_bytes: 64 << 10,
             },
         };
         let core = Core::new(open_parts(disk, dir, rules)?, options);

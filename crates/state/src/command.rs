@@ -11,7 +11,7 @@ use raft::types::Rules;
 /// Largest content type in bytes.
 pub const CONTENT_TYPE_MAX: usize = 255;
 /// Largest `Idempotency-Key` in bytes.
-pub const ONCE_MAX: usize = 255;
+pub const IDEMPOTENCY_KEY_MAX: usize = 255;
 /// Longest name of a lock in bytes.
 pub const LOCK_NAME_MAX: usize = 512;
 /// Longest description of a lock's owner in bytes.
@@ -32,7 +32,7 @@ pub struct Request {
     /// The owner of the caller's token, empty if it has none. `None` bypasses ownership checks.
     pub owner: Option<Bytes>,
     /// Applies the command at most once, however often the request arrives.
-    pub once: Option<Idempotency>,
+    pub idempotency: Option<Idempotency>,
     /// Applies the command only while this lock is held with this token.
     pub fence: Option<Fence>,
     pub command: Command,
@@ -40,14 +40,14 @@ pub struct Request {
 
 impl From<Command> for Request {
     fn from(command: Command) -> Self {
-        Self { wall_ms: 0, owner: None, once: None, fence: None, command }
+        Self { wall_ms: 0, owner: None, idempotency: None, fence: None, command }
     }
 }
 
 /// The idempotency key of a request, which stays the same across retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Idempotency {
-    /// 1 to [`ONCE_MAX`] bytes.
+    /// 1 to [`IDEMPOTENCY_KEY_MAX`] bytes.
     pub key: Bytes,
     /// A hash of the request. It detects another request with the same key.
     pub fingerprint: u128,
@@ -365,11 +365,11 @@ pub struct Sweep {
     /// Events from this revision on are exempt from `history_events`.
     pub young: Option<u64>,
     /// How long to keep the outcomes of requests with an idempotency key, in milliseconds.
-    pub once_ms: u64,
+    pub idempotency_ms: u64,
     /// Maximum number of outcomes to keep.
-    pub once_count: u64,
+    pub idempotency_count: u64,
     /// Maximum number of bytes of outcomes to keep.
-    pub once_bytes: u64,
+    pub idempotency_bytes: u64,
 }
 
 impl Command {

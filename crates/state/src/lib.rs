@@ -49,9 +49,9 @@ mod tests;
 pub use changed_keys::ChangedKeys;
 pub use command::{
     Applied, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, DELETE_MAX, Fence, Granted,
-    Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime, NESTING_MAX, ONCE_MAX,
-    OWNER_MAX, Op, OpResult, Relation, Request, Subject, Sweep, TTL_MAX_MS, Tags, Txn, Write,
-    Written,
+    IDEMPOTENCY_KEY_MAX, Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime,
+    NESTING_MAX, OWNER_MAX, Op, OpResult, Relation, Request, Subject, Sweep, TTL_MAX_MS, Tags, Txn,
+    Write, Written,
 };
 pub use deletions::Deletions;
 pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind, Reason};
@@ -191,13 +191,13 @@ fn apply_request(
     let state = txn.state_mut();
     state.time_ms = state.time_ms.max(entry.time_ms);
     let mut state = State::new(txn, entry.id.index.0, request, limits)?;
-    if let Some(idempotency) = &request.once
+    if let Some(idempotency) = &request.idempotency
         && let Some(outcome) = state.stored_outcome(idempotency)?
     {
         return Ok(outcome);
     }
     let outcome = state.execute(request)?;
-    if let Some(idempotency) = &request.once {
+    if let Some(idempotency) = &request.idempotency {
         state.store_outcome(idempotency, &outcome)?;
     }
     state.close()?;

@@ -23,11 +23,11 @@ impl State<'_, '_> {
         self.budget = DeleteBudget::new(self.limits);
         more |= sweep.expire && if self.defers() { self.expire_some()? } else { self.expire()? };
         more |= self.trim_history(sweep)?;
-        let before = self.now_ms.saturating_sub(sweep.once_ms);
+        let before = self.now_ms.saturating_sub(sweep.idempotency_ms);
         more |= self.forget_outcomes(
             before,
-            sweep.once_count,
-            sweep.once_bytes,
+            sweep.idempotency_count,
+            sweep.idempotency_bytes,
             self.limits.sweep_pairs,
         )?;
         Ok(Applied::Tidied { more })
@@ -196,7 +196,7 @@ pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, S
     if has_event_before(snapshot, surplus_end(state, snapshot.entries(Tree::History), &limits))? {
         return Ok(true);
     }
-    let (count, bytes) = (slack(sweep.once_count), slack(sweep.once_bytes));
+    let (count, bytes) = (slack(sweep.idempotency_count), slack(sweep.idempotency_bytes));
     // Each outcome has two pairs in the tree.
     if snapshot.entries(Tree::Session) / 2 > count || state.session_bytes > bytes {
         return Ok(true);

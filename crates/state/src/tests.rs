@@ -181,9 +181,9 @@ fn keep_all() -> Sweep {
         history_events: most,
         history_bytes: most,
         young: None,
-        once_ms: most,
-        once_count: most,
-        once_bytes: most,
+        idempotency_ms: most,
+        idempotency_count: most,
+        idempotency_bytes: most,
     }
 }
 

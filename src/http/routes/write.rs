@@ -10,7 +10,7 @@ use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
 use crate::http::request::extract::percent_decode;
 use crate::service::{ApiError, WriteOptions};
 use api::parse_duration;
-use state::{Fence, LOCK_NAME_MAX, Lifetime, ONCE_MAX, TTL_MAX_MS};
+use state::{Fence, IDEMPOTENCY_KEY_MAX, LOCK_NAME_MAX, Lifetime, TTL_MAX_MS};
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const FENCE: HeaderName = HeaderName::from_static("mmapd-fence");
@@ -32,12 +32,12 @@ pub(crate) enum WriteHeaders {}
 
 impl utoipa::IntoParams for WriteHeaders {
     fn into_params(of: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        let once = header(
+        let idempotency = header(
             "Idempotency-Key",
             "1 to 255 bytes that identify the request: a repetition is not executed, but gets the \
              first response, with `Idempotency-Replayed: true`",
         );
-        [vec![once], <FenceHeader as utoipa::IntoParams>::into_params(of)].concat()
+        [vec![idempotency], <FenceHeader as utoipa::IntoParams>::into_params(of)].concat()
     }
 }
 
@@ -58,9 +58,9 @@ fn header(name: &str, about: &str) -> Parameter {
 
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, ApiError> {
     let Some(value) = single(headers, &IDEMPOTENCY_KEY)? else { return Ok(None) };
-    if value.is_empty() || value.len() > ONCE_MAX {
+    if value.is_empty() || value.len() > IDEMPOTENCY_KEY_MAX {
         return Err(ApiError::BadRequest(format!(
-            "header idempotency-key: expected 1 to {ONCE_MAX} bytes"
+            "header idempotency-key: expected 1 to {IDEMPOTENCY_KEY_MAX} bytes"
         )));
     }
     Ok(Some(Bytes::copy_from_slice(value)))

@@ -230,7 +230,7 @@ mod tests {
         assert_eq!(required_by(&delete(tags, false).into()), [of(Verb::Write), of(Verb::Read)]);
         let fence = Some(Fence { name: name.clone(), token: 1 });
         let command = delete(Conditions::default(), true);
-        let fenced = Request { wall_ms: 0, owner: None, once: None, fence, command };
+        let fenced = Request { wall_ms: 0, owner: None, idempotency: None, fence, command };
         assert_eq!(required_by(&fenced), [of(Verb::Write), of(Verb::Read), of(Verb::Lock)]);
     }
 

@@ -27,12 +27,12 @@ impl Sim {
             _ => Action::Get,
         };
         let command = self.command(client, &key, &action);
-        let once = self.plan.named.then(|| Idempotency {
+        let idempotency = self.plan.named.then(|| Idempotency {
             key: format!("{client}/{}", self.clients[client].serial).into(),
             fingerprint: 1,
         });
         let wall_ms = if self.plan.upgrades { 0 } else { self.now };
-        let request = Request { wall_ms, owner: None, once, fence: None, command };
+        let request = Request { wall_ms, owner: None, idempotency, fence: None, command };
         let id = self.history.begin(client as u64, &key, action.clone(), self.now);
         let op = Pending { id, action, key, request, tries: 0, open: false };
         self.clients[client].op = Some(op);

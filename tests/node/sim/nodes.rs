@@ -92,9 +92,9 @@ impl Sim {
                 history_events: 64,
                 history_bytes: 64 << 10,
                 // A name must be known until its client has given up, however the clocks jump.
-                once_ms: u64::MAX,
-                once_count: 4_096,
-                once_bytes: 4 << 20,
+                idempotency_ms: u64::MAX,
+                idempotency_count: 4_096,
+                idempotency_bytes: 4 << 20,
             },
         };
         if let Some((index, chain)) = it.acked

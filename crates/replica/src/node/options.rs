@@ -108,10 +108,10 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
             expire: true,
             history_events: if trims { config.storage.history } else { u64::MAX },
             history_bytes: if trims { config.storage.history_bytes } else { u64::MAX },
-            once_ms: u64::try_from(config.storage.idempotency_window.as_millis())
+            idempotency_ms: u64::try_from(config.storage.idempotency_window.as_millis())
                 .unwrap_or(u64::MAX),
-            once_count: u64::MAX,
-            once_bytes: config.storage.idempotency_bytes,
+            idempotency_count: u64::MAX,
+            idempotency_bytes: config.storage.idempotency_bytes,
         },
     }
 }

@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use super::{Code, Input, put_bytes};
 use crate::command::{
-    CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, Fence, Idempotency, KEY_MAX, Keep,
-    KeyRange, LOCK_NAME_MAX, Lifetime, ONCE_MAX, OWNER_MAX, Op, Relation, Request, Subject, Sweep,
-    Tags, Txn, Write,
+    CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, Fence, IDEMPOTENCY_KEY_MAX,
+    Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime, OWNER_MAX, Op, Relation,
+    Request, Subject, Sweep, Tags, Txn, Write,
 };
 use crate::query::{Order, Query};
 
@@ -268,9 +268,9 @@ impl Code for Sweep {
         for number in [
             self.history_events,
             self.history_bytes,
-            self.once_ms,
-            self.once_count,
-            self.once_bytes,
+            self.idempotency_ms,
+            self.idempotency_count,
+            self.idempotency_bytes,
         ] {
             number.put(out);
         }
@@ -281,9 +281,9 @@ impl Code for Sweep {
             history_events: u64::parse(input)?,
             history_bytes: u64::parse(input)?,
             young: None,
-            once_ms: u64::parse(input)?,
-            once_count: u64::parse(input)?,
-            once_bytes: u64::parse(input)?,
+            idempotency_ms: u64::parse(input)?,
+            idempotency_count: u64::parse(input)?,
+            idempotency_bytes: u64::parse(input)?,
         })
     }
 }
@@ -490,7 +490,7 @@ impl Request {
             out.push(OWNER);
             owner.put(&mut out);
         }
-        if let Some(Idempotency { key, fingerprint }) = &self.once {
+        if let Some(Idempotency { key, fingerprint }) = &self.idempotency {
             out.push(IDEMPOTENCY);
             key.put(&mut out);
             fingerprint.put(&mut out);
@@ -508,7 +508,7 @@ impl Request {
     #[must_use]
     pub fn decode(payload: &Bytes) -> Option<Self> {
         let mut input = Input::new(payload);
-        let (mut wall_ms, mut owner, mut once, mut fence) = (0, None, None, None);
+        let (mut wall_ms, mut owner, mut idempotency, mut fence) = (0, None, None, None);
         if payload.first() == Some(&WALL) {
             input.at += 1;
             wall_ms = u64::parse(&mut input).filter(|wall_ms| *wall_ms != 0)?;
@@ -519,8 +519,8 @@ impl Request {
         }
         if payload.get(input.at) == Some(&IDEMPOTENCY) {
             input.at += 1;
-            let key = input.bytes_of(1..=ONCE_MAX)?;
-            once = Some(Idempotency { key, fingerprint: u128::parse(&mut input)? });
+            let key = input.bytes_of(1..=IDEMPOTENCY_KEY_MAX)?;
+            idempotency = Some(Idempotency { key, fingerprint: u128::parse(&mut input)? });
         }
         if payload.get(input.at) == Some(&FENCE) {
             input.at += 1;
@@ -528,7 +528,7 @@ impl Request {
             fence = Some(Fence { name, token: u64::parse(&mut input)? });
         }
         let command = Command::parse(&mut input)?;
-        (input.at == payload.len()).then_some(Self { wall_ms, owner, once, fence, command })
+        (input.at == payload.len()).then_some(Self { wall_ms, owner, idempotency, fence, command })
     }
 }
 
@@ -613,21 +613,21 @@ mod tests {
                 Write { key: key.clone(), put: Some(content()), conditions },
                 Write { key, put: None, conditions: Conditions::default() },
             ]),
-            Command::Sweep(Sweep { expire: true, once_ms: 3, ..Sweep::default() }),
+            Command::Sweep(Sweep { expire: true, idempotency_ms: 3, ..Sweep::default() }),
         ]
     }
 
     #[test]
     fn requests_are_decoded_only_as_a_whole() {
-        let once = Idempotency { key: Bytes::from_static(b"again"), fingerprint: 1 << 100 };
+        let idempotency = Idempotency { key: Bytes::from_static(b"again"), fingerprint: 1 << 100 };
         let fence = Fence { name: Bytes::from_static(b"jobs"), token: 4 };
         for command in commands() {
-            for (wall_ms, once, fence) in
-                [(0, None, None), (1 << 40, Some(once.clone()), Some(fence.clone()))]
+            for (wall_ms, idempotency, fence) in
+                [(0, None, None), (1 << 40, Some(idempotency.clone()), Some(fence.clone()))]
             {
                 let owner = fence.is_some().then(|| Bytes::from_static(b"team"));
                 let command = command.clone();
-                let request = Request { wall_ms, owner, once, fence, command };
+                let request = Request { wall_ms, owner, idempotency, fence, command };
                 let bytes = request.encode();
                 assert_eq!(Request::decode(&bytes), Some(request));
                 for cut in 0..bytes.len() {

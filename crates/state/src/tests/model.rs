@@ -160,22 +160,22 @@ impl Model {
         self.wall_ms = request.wall_ms;
         self.owner = request.owner.clone();
         self.nth = 0;
-        if let Some(once) = &request.once {
+        if let Some(idempotency) = &request.idempotency {
             let known = |name: &Bytes| self.outcomes.iter().find(|known| known.name == *name);
-            let is_same = |known: &&Outcome| known.fingerprint == once.fingerprint;
-            let own = known(&scoped(request.owner.as_ref(), &once.key));
+            let is_same = |known: &&Outcome| known.fingerprint == idempotency.fingerprint;
+            let own = known(&scoped(request.owner.as_ref(), &idempotency.key));
             if own.is_some_and(|known| !is_same(&known)) {
                 return Applied::OtherRequest;
             }
-            if let Some(first) = own.or_else(|| known(&once.key).filter(is_same)) {
+            if let Some(first) = own.or_else(|| known(&idempotency.key).filter(is_same)) {
                 return Applied::Replayed(Box::new(first.outcome.clone()));
             }
         }
         let outcome = self.execute(index, request);
-        if let Some(once) = &request.once {
+        if let Some(idempotency) = &request.idempotency {
             self.outcomes.push(Outcome {
-                name: scoped(request.owner.as_ref(), &once.key),
-                fingerprint: once.fingerprint,
+                name: scoped(request.owner.as_ref(), &idempotency.key),
+                fingerprint: idempotency.fingerprint,
                 revision: index,
                 time_ms: self.now_ms,
                 outcome: outcome.clone(),
@@ -603,7 +603,7 @@ impl Model {
             }
         }
         more |= is_over(self);
-        let before = self.now_ms.saturating_sub(sweep.once_ms);
+        let before = self.now_ms.saturating_sub(sweep.idempotency_ms);
         let (mut forgotten, owners) = (0, self.owners());
         for owner in &owners {
             while forgotten < SMALL_LIMITS.sweep_pairs
@@ -617,8 +617,8 @@ impl Model {
         let pairs =
             |model: &Self| 2 * model.outcomes.len() + model.owners().iter().flatten().count();
         while forgotten < SMALL_LIMITS.sweep_pairs
-            && (pairs(self) as u64 / 2 > sweep.once_count
-                || self.session_bytes() > sweep.once_bytes)
+            && (pairs(self) as u64 / 2 > sweep.idempotency_count
+                || self.session_bytes() > sweep.idempotency_bytes)
             && let Some(owner) = owners.iter().max_by_key(|owner| self.usage(owner.as_deref()))
             && let Some(first) = self.first_of(owner.as_deref())
         {

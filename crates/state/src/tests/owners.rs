@@ -51,11 +51,11 @@ fn request(rng: &mut Rng, team: usize, leases: &[u64]) -> Request {
             Command::Txn(Txn { then, ..Txn::default() })
         }
     };
-    let once = (below(3) == 0).then(|| {
+    let idempotency = (below(3) == 0).then(|| {
         let key = Bytes::from(below(5).to_string());
         Idempotency { key, fingerprint: below(2) as u128 }
     });
-    Request { once, ..of(name, command) }
+    Request { idempotency, ..of(name, command) }
 }
 
 /// The leases that an outcome names.
@@ -100,9 +100,9 @@ fn a_team_notices_nothing_of_another() {
                     young: None,
                     history_events: u64::MAX,
                     history_bytes: u64::MAX,
-                    once_ms: 500,
-                    once_count: u64::MAX,
-                    once_bytes: u64::MAX,
+                    idempotency_ms: 500,
+                    idempotency_count: u64::MAX,
+                    idempotency_bytes: u64::MAX,
                 };
                 // One entry removes only a few keys, whoever has them.
                 let done = Applied::Tidied { more: false };
@@ -161,8 +161,8 @@ fn a_lease_without_an_owner_belongs_to_everyone() {
 fn a_neighbour_displaces_no_outcomes_of_others() {
     let mut machine = Machine::with_rules(RULES);
     let named = |team: &str, key: u64| {
-        let once = Idempotency { key: key.to_string().into(), fingerprint: 1 };
-        Request { once: Some(once), ..of(team, put(b"k", b"v", Lifetime::Endless)) }
+        let idempotency = Idempotency { key: key.to_string().into(), fingerprint: 1 };
+        Request { idempotency: Some(idempotency), ..of(team, put(b"k", b"v", Lifetime::Endless)) }
     };
     machine.ask(named("red", 0));
     for key in 0..50 {
@@ -173,10 +173,10 @@ fn a_neighbour_displaces_no_outcomes_of_others() {
         young: None,
         history_events: 99,
         history_bytes: u64::MAX,
-        once_count: 99,
+        idempotency_count: 99,
         ..unlimited
     };
-    let sweep = Sweep { once_ms: u64::MAX, once_bytes: 1000, ..sweep };
+    let sweep = Sweep { idempotency_ms: u64::MAX, idempotency_bytes: 1000, ..sweep };
     while machine.run(Command::Sweep(sweep)) == (Applied::Tidied { more: true }) {}
     let is_known =
         |machine: &mut Machine, request| matches!(machine.ask(request), Applied::Replayed(_));
@@ -190,9 +190,9 @@ fn an_outcome_with_long_values_is_stored_without_them() {
     let mut machine = Machine::with_rules(RULES);
     let long = vec![b'v'; 100_000];
     machine.run(put(b"k", &long, Lifetime::Endless));
-    let once = Some(Idempotency { key: Bytes::from_static(b"1"), fingerprint: 1 });
+    let idempotency = Some(Idempotency { key: Bytes::from_static(b"1"), fingerprint: 1 });
     let (key, conditions) = (Bytes::from_static(b"k"), Conditions::default());
-    let request = Request { once, ..Command::Delete { key, conditions, prev: true }.into() };
+    let request = Request { idempotency, ..Command::Delete { key, conditions, prev: true }.into() };
     let first = machine.ask(request.clone());
     let Applied::Deleted { prev: Some(prev), revision, .. } = first else { panic!("{first:?}") };
     assert_eq!(prev.value, long);

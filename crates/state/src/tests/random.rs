@@ -11,7 +11,7 @@ use testing::Rng;
 struct Names {
     keys: Vec<Bytes>,
     locks: Vec<Bytes>,
-    once: Vec<Bytes>,
+    idempotency: Vec<Bytes>,
 }
 
 impl Names {
@@ -21,8 +21,12 @@ impl Names {
         let bytes = [vec![0xff], vec![0xff, 0xff], long(KEY_MAX), long(KEY_MAX - 1)];
         let keys = keys.into_iter().chain(bytes.map(Bytes::from)).collect();
         let locks = [b"l".to_vec(), b"l\0\0".to_vec(), vec![b'n'; LOCK_NAME_MAX]];
-        let once = [b"1".to_vec(), b"12".to_vec(), vec![b'o'; ONCE_MAX]];
-        Self { keys, locks: locks.map(Bytes::from).into(), once: once.map(Bytes::from).into() }
+        let idempotency = [b"1".to_vec(), b"12".to_vec(), vec![b'o'; IDEMPOTENCY_KEY_MAX]];
+        Self {
+            keys,
+            locks: locks.map(Bytes::from).into(),
+            idempotency: idempotency.map(Bytes::from).into(),
+        }
     }
 }
 
@@ -215,9 +219,9 @@ impl Draw<'_> {
             history_events: limit(60),
             history_bytes: limit(20_000),
             young: None,
-            once_ms: limit(100),
-            once_count: limit(4),
-            once_bytes: limit(2000),
+            idempotency_ms: limit(100),
+            idempotency_count: limit(4),
+            idempotency_bytes: limit(2000),
             expire: !self.one_in(4),
         }
     }
@@ -310,15 +314,21 @@ impl Draw<'_> {
     fn request(&mut self) -> Request {
         let defers = self.model.defers();
         let command = if defers { self.settled_command() } else { self.command() };
-        let once = self.one_in(4).then(|| Idempotency {
-            key: pick(self.rng, &self.names.once).unwrap().clone(),
+        let idempotency = self.one_in(4).then(|| Idempotency {
+            key: pick(self.rng, &self.names.idempotency).unwrap().clone(),
             fingerprint: u128::from(self.rng.below(2)),
         });
         let fence = ((!defers || self.model.rules >= BOUNDED) && self.one_in(12)).then(|| {
             let (name, token) = self.claim();
             Fence { name, token }
         });
-        Request { wall_ms: self.rng.below(3) << 40, owner: self.owner(), once, fence, command }
+        Request {
+            wall_ms: self.rng.below(3) << 40,
+            owner: self.owner(),
+            idempotency,
+            fence,
+            command,
+        }
     }
 }
 

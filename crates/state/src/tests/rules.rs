@@ -111,8 +111,8 @@ fn results(outcome: Applied) -> Vec<OpResult> {
 }
 
 fn with_key(command: Command, name: &'static [u8], fingerprint: u128) -> Request {
-    let once = Some(Idempotency { key: Bytes::from_static(name), fingerprint });
-    Request { wall_ms: 0, owner: None, once, fence: None, command }
+    let idempotency = Some(Idempotency { key: Bytes::from_static(name), fingerprint });
+    Request { wall_ms: 0, owner: None, idempotency, fence: None, command }
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn past_states_are_found_in_logarithmic_time() {
 
 fn fenced(command: Command, token: u64) -> Request {
     let fence = Some(Fence { name: Bytes::from_static(b"l"), token });
-    Request { wall_ms: 0, owner: None, once: None, fence, command }
+    Request { wall_ms: 0, owner: None, idempotency: None, fence, command }
 }
 
 /// Takes a lock. Returns the ticket and, if the lock was free, the token.
@@ -427,14 +427,14 @@ fn a_request_with_an_idempotency_key_is_applied_once() {
     assert_eq!(machine.ask(with_key(create(), b"m", 1)), Applied::Replayed(Box::new(failed)));
     // So is a refusal because of a fence.
     let mut request = fenced(create(), 5);
-    request.once = with_key(create(), b"f", 1).once;
+    request.idempotency = with_key(create(), b"f", 1).idempotency;
     let stopped = machine.ask(request.clone());
     assert_eq!(machine.ask(request), Applied::Replayed(Box::new(stopped)));
     machine.time_ms += 100;
-    machine.run(Command::Sweep(Sweep { once_ms: 100, ..keep_all() }));
+    machine.run(Command::Sweep(Sweep { idempotency_ms: 100, ..keep_all() }));
     assert_eq!(machine.ask(with_key(create(), b"n", 1)), replayed, "not older than that");
     machine.time_ms += 1;
-    machine.run(Command::Sweep(Sweep { once_ms: 100, ..keep_all() }));
+    machine.run(Command::Sweep(Sweep { idempotency_ms: 100, ..keep_all() }));
     assert!(matches!(machine.ask(with_key(create(), b"n", 1)), Applied::Put(_)), "forgotten");
 }
 

@@ -97,8 +97,13 @@ impl Handle {
     /// The leases to renew, if the request is a plain renewal. A batched entry has no owner, so
     /// leases of other owners are masked here.
     pub(super) fn renewed_by(&self, request: &Request) -> Option<Vec<u64>> {
-        let Request { once: None, fence: None, command: Command::KeepAlive { ids }, owner, .. } =
-            request
+        let Request {
+            idempotency: None,
+            fence: None,
+            command: Command::KeepAlive { ids },
+            owner,
+            ..
+        } = request
         else {
             return None;
         };
