@@ -329,7 +329,7 @@ impl ApiError {
             | Applied::Txn { .. }
             | Applied::Batch { .. }
             | Applied::Alarmed { .. }
-            | Applied::Tidied { .. } => Self::NOT_UNDERSTOOD,
+            | Applied::Swept { .. } => Self::NOT_UNDERSTOOD,
         }
     }
 }

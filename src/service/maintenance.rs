@@ -19,7 +19,7 @@ pub(crate) async fn compact_history(
     revision: u64,
 ) -> Result<Committed<()>, ApiError> {
     let committed = propose(context, options, Command::Compact { revision }).await?;
-    typed!(committed, Applied::Tidied { .. } => ())
+    typed!(committed, Applied::Swept { .. } => ())
 }
 
 /// Like [`compact_history`], but a watch can still start with the changes of `revision`, as in etcd.
@@ -33,7 +33,7 @@ pub(crate) async fn compact_history_before(
         command = Command::Compact { revision: revision.saturating_sub(1) };
     }
     let committed = propose(context, options, command).await?;
-    typed!(committed, Applied::Tidied { .. } => ())
+    typed!(committed, Applied::Swept { .. } => ())
 }
 
 /// Raises or clears an operator's alarm, which stops writes. Returns whether that changed anything.

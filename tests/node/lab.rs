@@ -271,7 +271,7 @@ impl Lab {
             digest_entries: 1 << 40,
             history_age_us: 0,
             limits: state::Limits::PRODUCTION,
-            tidy: Sweep {
+            sweep: Sweep {
                 young: None,
                 expire: true,
                 history_events: u64::MAX,

@@ -54,7 +54,7 @@ fn expired_keys_are_removed_by_one_entry() {
 /// Its old pages could become free.
 #[test]
 fn a_full_disk_keeps_less_history() {
-    let history = |options: &mut CoreOptions| options.tidy.history_bytes = 32 << 10;
+    let history = |options: &mut CoreOptions| options.sweep.history_bytes = 32 << 10;
     let mut lab = Lab::alone_with(Files::Lazy, history);
     for number in 0..20 {
         lab.put(1, "color", &format!("{number:01000}"));

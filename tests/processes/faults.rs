@@ -130,7 +130,7 @@ impl Alone {
             digest_entries: 4096,
             history_age_us: 0,
             limits: state::Limits::PRODUCTION,
-            tidy: Sweep {
+            sweep: Sweep {
                 young: None,
                 expire: true,
                 history_events: 64,

@@ -557,7 +557,7 @@ pub enum Applied {
         outcomes: Vec<Applied>,
     },
     /// Expired and surplus data was removed.
-    Tidied {
+    Swept {
         /// Another sweep may find more.
         more: bool,
     },

@@ -30,14 +30,14 @@ impl State<'_, '_> {
             sweep.idempotency_bytes,
             self.limits.sweep_pairs,
         )?;
-        Ok(Applied::Tidied { more })
+        Ok(Applied::Swept { more })
     }
 
     /// Applies [`Command::Compact`](super::Command::Compact).
     pub(super) fn compact_history(&mut self, revision: u64) -> Applied {
         let state = self.txn.state_mut();
         state.compact_revision = state.compact_revision.max(revision.min(state.revision));
-        Applied::Tidied { more: true }
+        Applied::Swept { more: true }
     }
 
     /// Deletes expired keys and leases within the budget. Returns whether more remain.

@@ -176,7 +176,7 @@ impl Sim {
             Applied::Txn { results, .. } if results.iter().any(is_nested) => {
                 self.report.nested_txns += 1
             }
-            Applied::Tidied { .. } => self.report.history_compactions += 1,
+            Applied::Swept { .. } => self.report.history_compactions += 1,
             Applied::Alarmed { .. } => self.report.alarms += 1,
             _ => {}
         }

@@ -168,7 +168,7 @@ impl Version {
             }),
             Command::Compact { revision } | Command::CompactBefore { revision } => {
                 self.compacted = self.compacted.max(*revision);
-                Applied::Tidied { more: true }
+                Applied::Swept { more: true }
             }
             Command::Alarm { member, raised } => {
                 let all = &mut self.alarms;

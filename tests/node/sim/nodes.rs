@@ -86,7 +86,7 @@ impl Sim {
             digest_entries: 64,
             history_age_us: 100_000,
             limits: self.plan.limits,
-            tidy: Sweep {
+            sweep: Sweep {
                 young: None,
                 expire: true,
                 history_events: 64,

@@ -103,7 +103,7 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         digest_entries: DIGEST_ENTRIES,
         history_age_us: u64::try_from(config.storage.history_age.as_micros()).unwrap_or(u64::MAX),
         limits: Limits::PRODUCTION,
-        tidy: Sweep {
+        sweep: Sweep {
             young: None,
             expire: true,
             history_events: if trims { config.storage.history } else { u64::MAX },

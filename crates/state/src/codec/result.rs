@@ -153,7 +153,7 @@ impl Applied {
                     outcome.put(out);
                 }
             }
-            Self::Tidied { more } => {
+            Self::Swept { more } => {
                 out.push(14);
                 more.put(out);
             }
@@ -221,7 +221,7 @@ impl Applied {
                     (0..count).map(|_| Self::parse(input, deeper)).collect::<Option<_>>();
                 Self::Batch { outcomes: outcomes? }
             }
-            14 => Self::Tidied { more: bool::parse(input)? },
+            14 => Self::Swept { more: bool::parse(input)? },
             15 => Self::NoKey,
             16 => Self::NoLease { id: u64::parse(input)? },
             17 => Self::LeaseExists { id: u64::parse(input)? },
@@ -308,7 +308,7 @@ mod tests {
                     OpResult::Granted(granted),
                 ],
             },
-            Applied::Tidied { more: true },
+            Applied::Swept { more: true },
             Applied::NoKey,
             Applied::NoLease { id: 4 },
             Applied::LeaseExists { id: 4 },

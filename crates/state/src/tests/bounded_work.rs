@@ -143,7 +143,7 @@ fn follow(live: &mut Live, command: &Command, outcome: &Applied) -> &'static str
             Applied::Granted(_)
                 | Applied::LeaseExists { .. }
                 | Applied::NoLease { .. }
-                | Applied::Tidied { .. }
+                | Applied::Swept { .. }
         );
         assert!(is_expected, "{command:?}: {outcome:?}");
     }

@@ -22,7 +22,7 @@ fn machine_by(rules: Rules, keys: u8, lifetime: Lifetime) -> Machine {
 
 /// Sweeps until nothing is left to do. Returns the number of entries.
 pub(super) fn sweep_all(machine: &mut Machine, sweep: Sweep) -> usize {
-    let more = Applied::Tidied { more: true };
+    let more = Applied::Swept { more: true };
     (1..).take_while(|_| machine.run(Command::Sweep(sweep)) == more).count() + 1
 }
 
@@ -36,7 +36,7 @@ fn each_entry_removes_a_limited_number_of_keys() {
     // A key that is written again is another one.
     machine.run(put(&[b'k', 9], b"new", Lifetime::Endless));
     let mut left = machine.tree(Tree::Kv).len();
-    while machine.run(Command::Sweep(keep_all())) == (Applied::Tidied { more: true }) {
+    while machine.run(Command::Sweep(keep_all())) == (Applied::Swept { more: true }) {
         let now = machine.tree(Tree::Kv).len();
         assert!((1..=3).contains(&(left - now)), "{left} keys became {now}");
         left = now;

@@ -247,11 +247,11 @@ impl Model {
             Command::Sweep(sweep) => self.sweep(index, sweep),
             Command::Compact { revision } => {
                 self.compact = self.compact.max(self.revision.min(*revision));
-                Applied::Tidied { more: true }
+                Applied::Swept { more: true }
             }
             Command::CompactBefore { revision } => {
                 self.compact = self.compact.max(self.revision.min(*revision).saturating_sub(1));
-                Applied::Tidied { more: true }
+                Applied::Swept { more: true }
             }
             Command::Alarm { member, raised } => {
                 let all = &mut self.alarms;
@@ -625,7 +625,7 @@ impl Model {
             self.outcomes.remove(first);
             forgotten += 1;
         }
-        Applied::Tidied { more: more || forgotten == SMALL_LIMITS.sweep_pairs }
+        Applied::Swept { more: more || forgotten == SMALL_LIMITS.sweep_pairs }
     }
 
     /// Nobody, and then all that have outcomes.

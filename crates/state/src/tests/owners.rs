@@ -105,7 +105,7 @@ fn a_team_notices_nothing_of_another() {
                     idempotency_bytes: u64::MAX,
                 };
                 // One entry removes only a few keys, whoever has them.
-                let done = Applied::Tidied { more: false };
+                let done = Applied::Swept { more: false };
                 while [&mut shared, &mut alone].map(|it| it.run(Command::Sweep(sweep)) == done)
                     != [true; 2]
                 {}
@@ -177,7 +177,7 @@ fn a_neighbour_displaces_no_outcomes_of_others() {
         ..unlimited
     };
     let sweep = Sweep { idempotency_ms: u64::MAX, idempotency_bytes: 1000, ..sweep };
-    while machine.run(Command::Sweep(sweep)) == (Applied::Tidied { more: true }) {}
+    while machine.run(Command::Sweep(sweep)) == (Applied::Swept { more: true }) {}
     let is_known =
         |machine: &mut Machine, request| matches!(machine.ask(request), Applied::Replayed(_));
     assert!(is_known(&mut machine, named("red", 0)), "it is the oldest of all");

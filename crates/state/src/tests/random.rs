@@ -630,7 +630,7 @@ fn run(seed: u64, batches: u64, rules: Rules, kinds: &mut Kinds) {
         let outcomes = machine.apply_all(&entries);
         for (((_, request), outcome), wanted) in entries.iter().zip(&outcomes).zip(&wanted) {
             let first = if let Applied::Replayed(first) = outcome { first } else { outcome };
-            let is_sweep = matches!(first, Applied::Tidied { .. });
+            let is_sweep = matches!(first, Applied::Swept { .. });
             let same = if model.defers() {
                 is_sweep || without_numbers(outcome) == without_numbers(wanted)
             } else {
@@ -661,7 +661,7 @@ fn empty(machine: &mut Machine) {
     machine.time_ms += 1 << 40;
     let all = Command::Sweep(Sweep { expire: true, ..Sweep::default() });
     for _ in 0..1000 {
-        if machine.run(all.clone()) == (Applied::Tidied { more: false }) {
+        if machine.run(all.clone()) == (Applied::Swept { more: false }) {
             break;
         }
     }

@@ -48,7 +48,7 @@ fn a_large_lease_ends_over_several_entries_and_cannot_be_renewed() {
         machine.run(put(format!("k{key}").as_bytes(), b"v", Lifetime::Lease(7)));
     }
     machine.time_ms += 50;
-    assert_eq!(machine.run(expire()), Applied::Tidied { more: true });
+    assert_eq!(machine.run(expire()), Applied::Swept { more: true });
     assert_eq!(machine.view().keys(), SMALL_LIMITS.expire_keys as u64, "a part at a time");
     // Some keys are deleted already, so the lease can no longer be used.
     let kept = refused(&mut machine, Command::KeepAlive { ids: vec![7] });
@@ -59,7 +59,7 @@ fn a_large_lease_ends_over_several_entries_and_cannot_be_renewed() {
     let grant = Command::Grant { id: 7, ttl_ms: 9 };
     assert_eq!(refused(&mut machine, grant), Applied::LeaseExists { id: 7 });
     let mut entries = 1;
-    while machine.run(expire()) != (Applied::Tidied { more: false }) {
+    while machine.run(expire()) != (Applied::Swept { more: false }) {
         entries += 1;
     }
     assert_eq!(entries, 2, "all its keys, and then itself with its locks");
@@ -81,7 +81,7 @@ fn one_entry_expires_a_limited_number_of_keys() {
     }
     machine.time_ms += 50;
     let mut left = machine.view().keys();
-    while machine.run(expire()) == (Applied::Tidied { more: true }) {
+    while machine.run(expire()) == (Applied::Swept { more: true }) {
         let now = machine.view().keys();
         assert!(left - now <= SMALL_LIMITS.expire_keys as u64);
         left = now;

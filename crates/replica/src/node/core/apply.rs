@@ -42,7 +42,7 @@ impl<W> Core<W> {
                 self.note_members()?;
             }
             for (id, applied) in outcomes {
-                if let Some(state::Applied::Tidied { more }) = &applied {
+                if let Some(state::Applied::Swept { more }) = &applied {
                     self.sweep_state.more = *more;
                 }
                 self.answer(id, applied, actions);

@@ -112,7 +112,7 @@ pub struct CoreOptions {
     /// Nodes compare the digests of their states at every multiple of this index.
     pub digest_entries: u64,
     /// What the leader removes: expired keys, old history, old idempotency records.
-    pub tidy: Sweep,
+    pub sweep: Sweep,
     /// Changes younger than this are exempt from the limit on the number of events.
     pub history_age_us: u64,
     /// How much one entry deletes. All nodes of a cluster must have the same limits.

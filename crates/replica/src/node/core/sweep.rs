@@ -59,7 +59,7 @@ impl<W> Core<W> {
 
     /// How large the history may be now.
     fn history_limit(&self) -> u64 {
-        let configured = self.options.tidy.history_bytes;
+        let configured = self.options.sweep.history_bytes;
         if self.is_disk_full() {
             // Deleted values stay in the history, so only trimming it frees their pages.
             return configured.min(HISTORY_MIN) / FULL_DISK_PART;
@@ -99,7 +99,7 @@ impl<W> Core<W> {
         let young = (age_us > 0 && rules >= rules::HISTORY_AGE).then_some(young);
         // Clients that had no leader get time to renew their leases.
         let (expire, history_bytes) = (self.clock.is_running(now_us), self.history_limit());
-        let sweep = Sweep { expire, young, history_bytes, ..self.options.tidy };
+        let sweep = Sweep { expire, young, history_bytes, ..self.options.sweep };
         let now_ms = self.time_ms.max(self.clock.for_entry(now_us));
         match state::is_due(&self.db.published().snapshot(), now_ms, &sweep) {
             Ok(false) => return Ok(()),
