@@ -97,7 +97,7 @@ impl<'a> Operation<'a> {
         if self.is_relayed || self.time_left().is_zero() {
             return Err(ApiError::NoLeader("no leader could be reached in time"));
         }
-        handle.news(Instant::now() + self.time_left()).await;
+        handle.wait_for_leader_change(Instant::now() + self.time_left()).await;
         Ok(None)
     }
 }

@@ -10,7 +10,7 @@ use super::context::{Replay, RequestContext};
 use super::error::ApiError;
 use super::response_size::ResponseSize;
 use super::{admission, audit};
-use crate::node::{Seen, WriteError};
+use crate::node::{LeaderPosition, WriteError};
 use raft::types::Rules;
 use state::{Applied, Command, Fence, Idempotency, PREVIOUS_RULES, Request};
 
@@ -39,7 +39,7 @@ impl WriteOptions {
 pub(crate) struct Committed<T> {
     pub(crate) result: T,
     /// The leader's revision and clock when it applied the write. This node may be behind.
-    pub(crate) position: Seen,
+    pub(crate) position: LeaderPosition,
     /// Memory reserved for the response.
     pub(crate) share: ByteShare,
 }
@@ -77,7 +77,7 @@ pub(super) async fn propose(
     share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
     request.owner = context.owner();
     wait_for_rules(context, request.command.rules(), timeout).await?;
-    let (mut result, position) = context.handle.propose_seen(request, timeout).await?;
+    let (mut result, position) = context.handle.propose_with_position(request, timeout).await?;
     if let Applied::Replayed(first) = result {
         let replay;
         (result, replay) = if let Applied::WithoutValues(rest) = *first {

@@ -60,8 +60,8 @@ pub use runtime::threads::Fatal;
 
 use crate::peers::Peers;
 pub use crate::peers::{
-    CLUSTER, RELAYED, RelayError, Relayed, SENDER_URL, SENDER_VERSION, STRANGER, Seen, Sender,
-    TransferError,
+    CLUSTER, LeaderPosition, RELAYED, RelayError, Relayed, SENDER_URL, SENDER_VERSION, STRANGER,
+    Sender, TransferError,
 };
 use crate::tasks;
 use settings::Config;

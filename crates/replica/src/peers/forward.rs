@@ -23,7 +23,7 @@ const HEADER: usize = 16 + 8 + 8;
 
 /// The leader's state after it applied a command. The state of the follower may be older.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct LeaderPosition {
     pub revision: u64,
     /// The replicated clock in milliseconds.
     pub time_ms: u64,
@@ -79,7 +79,7 @@ pub(super) async fn forward(
     command: Bytes,
     timeout: Duration,
     trace: Option<&Trace>,
-) -> WriteResult<(Applied, Seen)> {
+) -> WriteResult<(Applied, LeaderPosition)> {
     let body = addressed(us, leader, timeout, &command);
     let url = format!("{url}/v1/raft/propose");
     let request = client.post(url).timeout(timeout).body(body);
@@ -143,7 +143,7 @@ pub fn decode_forwarded(us: Address, mut body: Bytes) -> Option<(Bytes, Duration
 
 /// Encodes the reply to a forwarded command.
 #[must_use]
-pub fn encode_reply(reply: &WriteResult<(Applied, Seen)>) -> Bytes {
+pub fn encode_reply(reply: &WriteResult<(Applied, LeaderPosition)>) -> Bytes {
     let mut out = BytesMut::new();
     match reply {
         Ok((applied, seen)) => {
@@ -174,11 +174,11 @@ pub fn encode_reply(reply: &WriteResult<(Applied, Seen)>) -> Bytes {
     out.freeze()
 }
 
-fn decode_reply(mut bytes: Bytes) -> Option<WriteResult<(Applied, Seen)>> {
+fn decode_reply(mut bytes: Bytes) -> Option<WriteResult<(Applied, LeaderPosition)>> {
     Some(match bytes.try_get_u8().ok()? {
         0 => {
             let (revision, time_ms) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
-            Ok((Applied::decode(&bytes)?, Seen { revision, time_ms }))
+            Ok((Applied::decode(&bytes)?, LeaderPosition { revision, time_ms }))
         }
         1 => Err(WriteError::NotLeader(None)),
         2 => Err(WriteError::Overloaded),
@@ -211,7 +211,7 @@ mod tests {
         let applied = Applied::ConditionFailed { current: Some(4) };
         let encoded = [pair(0, 5, 6), applied.encode().to_vec()].concat();
         for (reply, bytes) in [
-            (Ok((applied, Seen { revision: 5, time_ms: 6 })), encoded),
+            (Ok((applied, LeaderPosition { revision: 5, time_ms: 6 })), encoded),
             (Err(WriteError::NotLeader(None)), vec![1]),
             (Err(WriteError::Overloaded), vec![2]),
             (Err(WriteError::Full { limit: 9, actual: 10 }), pair(3, 9, 10)),

@@ -36,7 +36,7 @@ use reqwest::Method;
 use tokio::sync::mpsc;
 
 pub use bootstrap::{Asked, BootstrapClient};
-pub use forward::{RelayError, Relayed, Seen, decode_forwarded, encode_reply};
+pub use forward::{LeaderPosition, RelayError, Relayed, decode_forwarded, encode_reply};
 pub use handover::{TransferError, decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
@@ -287,7 +287,7 @@ impl Peers {
         command: Bytes,
         timeout: Duration,
         trace: Option<&Trace>,
-    ) -> WriteResult<(Applied, Seen)> {
+    ) -> WriteResult<(Applied, LeaderPosition)> {
         let peer = self.peer(leader).ok_or(RelayError::NotSent)?;
         let (client, us) = (&peer.link.requests, self.inner.us);
         forward::forward(client, us, leader, &peer.url, command, timeout, trace).await

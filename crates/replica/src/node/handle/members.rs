@@ -26,7 +26,7 @@ impl Handle {
     }
 
     /// Waits until the leader changes, or for a short while.
-    pub async fn news(&self, deadline: Instant) {
+    pub async fn wait_for_leader_change(&self, deadline: Instant) {
         wait_for_leader(&mut self.shared.status.clone(), deadline).await;
     }
 

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
-use crate::peers::Seen;
+use crate::peers::LeaderPosition;
 use crate::tasks;
 use crate::write::{WriteError, WriteResult};
 use raft::types::NodeId;
@@ -146,9 +146,9 @@ impl Handle {
     /// retries, if the outcome is unknown or another node becomes leader first.
     pub(super) async fn unless_lost(
         &self,
-        forward: impl Future<Output = WriteResult<(Applied, Seen)>>,
+        forward: impl Future<Output = WriteResult<(Applied, LeaderPosition)>>,
         leader: NodeId,
-    ) -> WriteResult<(Applied, Seen)> {
+    ) -> WriteResult<(Applied, LeaderPosition)> {
         let mut status = self.shared.status.clone();
         let replaced = status.wait_for(|status| status.leader.is_some_and(|new| new != leader.0));
         tokio::select! {

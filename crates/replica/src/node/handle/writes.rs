@@ -13,7 +13,7 @@ use crate::node::clock::wall_ms;
 use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::status::RoleName;
 use crate::node::runtime::task::{Task, Waiter};
-use crate::peers::{self, Seen};
+use crate::peers::{self, LeaderPosition};
 use crate::write::{Unavailable, WriteError, WriteResult};
 use raft::types::NodeId;
 use state::{Applied, Request};
@@ -33,7 +33,7 @@ impl Handle {
         request: impl Into<Request>,
         timeout: Duration,
     ) -> Result<Applied, WriteError> {
-        self.propose_seen(request, timeout).await.map(|(applied, _)| applied)
+        self.propose_with_position(request, timeout).await.map(|(applied, _)| applied)
     }
 
     /// Like [`Handle::propose`], and also returns the revision and time of the state where the
@@ -41,11 +41,11 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::propose`].
-    pub async fn propose_seen(
+    pub async fn propose_with_position(
         &self,
         request: impl Into<Request>,
         timeout: Duration,
-    ) -> Result<(Applied, Seen), WriteError> {
+    ) -> Result<(Applied, LeaderPosition), WriteError> {
         let mut is_uncertain = false;
         let outcome = self.propose_until(request.into(), timeout, &mut is_uncertain).await;
         let unknown = WriteError::Unknown("an earlier attempt may have succeeded");
@@ -58,7 +58,7 @@ impl Handle {
         mut request: Request,
         timeout: Duration,
         is_uncertain: &mut bool,
-    ) -> Result<(Applied, Seen), WriteError> {
+    ) -> Result<(Applied, LeaderPosition), WriteError> {
         if request.command.grows() {
             self.within_quota()?;
         }
@@ -114,7 +114,7 @@ impl Handle {
         payload: &Bytes,
         is_renewal: bool,
         deadline: Instant,
-    ) -> WriteResult<(Applied, Seen)> {
+    ) -> WriteResult<(Applied, LeaderPosition)> {
         let left = deadline.saturating_duration_since(Instant::now());
         let trace = self.trace.as_deref();
         let forward = pin!(self.shared.peers.forward(leader, payload.clone(), left, trace));
@@ -151,15 +151,15 @@ impl Handle {
 
     /// Waits until the deletions that postponed a command are finished. Returns `false` if that
     /// takes until the deadline.
-    async fn wait_for_deletions(&self, seen: Seen, deadline: Instant) -> bool {
+    async fn wait_for_deletions(&self, seen: LeaderPosition, deadline: Instant) -> bool {
         let left = deadline.saturating_duration_since(Instant::now());
         Box::pin(self.until(left, |view| view.has_finished_deletions(seen.revision))).await
     }
 
     /// Revision and time of the state on this node.
-    fn seen(&self) -> Seen {
+    fn seen(&self) -> LeaderPosition {
         let view = self.stale_view();
-        Seen { revision: view.revision(), time_ms: view.time_ms() }
+        LeaderPosition { revision: view.revision(), time_ms: view.time_ms() }
     }
 
     /// Rejects writes that grow the database, if it has reached its quota. While an operator's
