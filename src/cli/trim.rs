@@ -36,7 +36,7 @@ pub(super) async fn when_idle(interval: Duration, node: node::Handle, runtimes: 
 }
 
 /// tokio cannot choose the worker of a task. So each task blocks its worker until all have one.
-fn run_on_each_worker(runtime: &Handle, chore: fn()) {
+fn run_on_each_worker(runtime: &Handle, hook: fn()) {
     let workers = runtime.metrics().num_workers();
     let missing = Arc::new((Mutex::new(workers), Condvar::new()));
     for _ in 0..workers {
@@ -49,7 +49,7 @@ fn run_on_each_worker(runtime: &Handle, chore: fn()) {
                 arrived.notify_all();
             }
             drop(arrived.wait_timeout_while(count, GATHERING, |count| *count > 0));
-            chore();
+            hook();
         });
     }
 }

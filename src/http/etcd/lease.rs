@@ -6,7 +6,7 @@ use super::call::{Call, Reply};
 use super::error::{Result, TTL_TOO_LARGE};
 use super::streams::{Replies, Requests};
 use crate::auth::{Permission, Verb};
-use crate::node::{RENEWALS_MAX, chance};
+use crate::node::{RENEWALS_MAX, random_u64};
 use crate::service::{ApiError, audit, leases};
 use api::encoding::EXACT_MAX;
 use etcd::messages::{
@@ -39,7 +39,7 @@ pub(super) async fn granted(call: &Call, request: LeaseGrantRequest) -> Result<L
         // Some clients use the low bits as a random number, and the id must be exact as a JSON
         // number.
         let id =
-            if request.id == 0 { 1 + chance() % EXACT_MAX } else { request.id.cast_unsigned() };
+            if request.id == 0 { 1 + random_u64() % EXACT_MAX } else { request.id.cast_unsigned() };
         match leases::grant(call, call.write_options(), id, 1000 * ttl.cast_unsigned()).await {
             Ok(done) => {
                 let header = call.header(done.position.revision);

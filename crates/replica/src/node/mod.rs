@@ -53,7 +53,7 @@ pub use offline::{import, restore};
 pub use open::{OpenOptions, Parts, node_ids, open};
 pub use raft::WaitsFor;
 pub use raft::types::NodeId;
-pub use random::chance;
+pub use random::random_u64;
 pub use runtime::scrub::{ScrubError, Scrubbed};
 pub use runtime::status::{MemberStatus, RoleName, Status};
 pub use runtime::threads::Fatal;

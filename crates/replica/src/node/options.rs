@@ -11,7 +11,7 @@ use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 use super::bootstrap::markers;
 use super::core::CoreOptions;
 use super::open::{OpenOptions, node_ids};
-use super::random::{chance, draw_cluster};
+use super::random::{draw_cluster, random_u64};
 use settings::Config;
 
 /// How long the log retains entries for an unresponsive snapshot receiver.
@@ -45,7 +45,7 @@ pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
     let joined = markers::place(config)?;
     let members = node_ids(&config.members());
     let node = NodeId(config.node.id);
-    let mut raft = raft::config::Config::new(node, chance());
+    let mut raft = raft::config::Config::new(node, random_u64());
     raft.election_ticks = config.raft.election_ticks();
     raft.heartbeat_ticks = config.raft.heartbeat_ticks();
     raft.max_inflight = usize::try_from(config.raft.max_inflight).unwrap_or(usize::MAX);
@@ -54,7 +54,7 @@ pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
     raft.lease = config.raft.lease_span().map(micros);
     let fresh = match &joined {
         Some(joined) => Identity { cluster: joined.cluster, node, incarnation: joined.incarnation },
-        None => Identity { cluster: draw_cluster(), node, incarnation: chance() },
+        None => Identity { cluster: draw_cluster(), node, incarnation: random_u64() },
     };
     Ok(OpenOptions {
         fresh,

@@ -2,11 +2,11 @@
 
 /// A random id for a cluster that one node bootstraps alone.
 pub(super) fn draw_cluster() -> u128 {
-    u128::from(chance()) << 64 | u128::from(chance())
+    u128::from(random_u64()) << 64 | u128::from(random_u64())
 }
 
 /// Sixty-four unpredictable bits. They come from the keys of the standard library's hasher.
-pub fn chance() -> u64 {
+pub fn random_u64() -> u64 {
     use std::hash::BuildHasher;
     std::hash::RandomState::new().hash_one(0)
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::join::Joined;
-use crate::node::random::chance;
+use crate::node::random::random_u64;
 use raft::types::{Membership, NodeId};
 use settings::Config;
 use store::StoreError;
@@ -78,7 +78,7 @@ impl InitialMember {
     /// Starts with the configured members and a new incarnation.
     #[must_use]
     pub fn new(config: &Config) -> Self {
-        let (id, incarnation) = (config.node.id, chance());
+        let (id, incarnation) = (config.node.id, random_u64());
         let (name, members) = (config.cluster.name.clone(), config.members());
         Self {
             id,

@@ -29,7 +29,7 @@ pub use agree::BootstrapReply;
 pub use initial_member::{InitialMember, Source};
 pub(super) use restored::settle_files;
 
-use super::random::chance;
+use super::random::random_u64;
 use crate::peers::{Asked, BootstrapClient};
 use initial_member::marker_path;
 use join::{JoinError, JoinRequest, Joined, ask};
@@ -328,7 +328,7 @@ async fn join(
     urls: Vec<String>,
     waiting: &Waiting,
 ) -> Result<(), StartupError> {
-    let incarnation = chance();
+    let incarnation = random_u64();
     let role = if config.cluster.learner { "learner" } else { "voter" };
     let request = JoinRequest {
         id: config.node.id,

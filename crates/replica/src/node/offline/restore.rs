@@ -25,7 +25,7 @@ use crate::node::bootstrap::join::Joined;
 use crate::node::clock::wall_ms;
 use crate::node::open::OpenOptions;
 use crate::node::options::{db_options, open_options};
-use crate::node::random::{chance, draw_cluster};
+use crate::node::random::{draw_cluster, random_u64};
 use raft::message::IoToken;
 use raft::types::{HardState, Index, LogId, Membership, NodeId, Term};
 use settings::Config;
@@ -182,8 +182,8 @@ impl Beginning {
         if encoded.len() > wire::MEMBERSHIP_MAX {
             return Err(RestoreError::Unfit("the members' names and URLs are too long".into()));
         }
-        let identity = Identity { cluster: draw_cluster(), node, incarnation: chance() };
-        Ok(Self { identity, base, chain: chance(), membership: encoded })
+        let identity = Identity { cluster: draw_cluster(), node, incarnation: random_u64() };
+        Ok(Self { identity, base, chain: random_u64(), membership: encoded })
     }
 
     fn state(&self, old: &DbState) -> DbState {
