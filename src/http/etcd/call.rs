@@ -38,7 +38,7 @@ pub(super) struct Call {
     /// How long to wait for the leader, each time.
     pub(super) timeout: Duration,
     /// How long work on this node may take.
-    pub(super) patience: Duration,
+    pub(super) local_timeout: Duration,
     /// The client would rather try another node than wait for an election.
     requires_leader: bool,
     pub(super) permit: Option<InFlightPermit>,
@@ -82,18 +82,27 @@ impl Call {
                 || ApiError::BadRequest("header grpc-timeout: expected a time such as 5S".into());
             value.to_str().ok().and_then(parse_timeout).ok_or_else(wrong)
         });
-        let patience = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
+        let local_timeout = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
         let name = if codec == Codec::Grpc { HAS_LEADER } else { GATEWAY_HAS_LEADER };
         let requires_leader = head.headers.get(name).is_some_and(|value| value == "true");
-        if requires_leader && patience_for_leader(&context).is_zero() {
+        if requires_leader && leaderless_grace(&context).is_zero() {
             return Err(ReadError::NoLeader.into());
         }
-        let timeout = patience.min(limits.request_timeout);
+        let timeout = local_timeout.min(limits.request_timeout);
         let arrival = head.extensions.remove::<Arrival>();
         let (signals, streams) =
             arrival.map(|it| ((it.permit, it.disconnect), it.client.streams)).unzip();
         let ((permit, disconnect), streams) = (signals.unzip(), streams.flatten());
-        Ok(Self { context, codec, timeout, patience, requires_leader, permit, disconnect, streams })
+        Ok(Self {
+            context,
+            codec,
+            timeout,
+            local_timeout,
+            requires_leader,
+            permit,
+            disconnect,
+            streams,
+        })
     }
 
     pub(super) fn reply<A: Message>(&self, message: &A) -> Reply<A> {
@@ -129,7 +138,7 @@ impl Call {
     /// quorum confirms that in time.
     pub(super) async fn own_view(&self) -> Result<View> {
         // Leaves time for the call itself.
-        reads::try_catch_up(self, self.timeout.min(self.patience / 2)).await;
+        reads::try_catch_up(self, self.timeout.min(self.local_timeout / 2)).await;
         self.view(true).await
     }
 
@@ -140,7 +149,7 @@ impl Call {
         read: impl FnOnce(&mut Meter<'_>) -> std::result::Result<T, Stopped> + Send + 'static,
         finish: impl FnOnce(&Self, T, ByteShare) -> Result<R> + Send + 'static,
     ) -> Result<R> {
-        let (call, until) = (self.clone(), Instant::now() + self.patience);
+        let (call, until) = (self.clone(), Instant::now() + self.local_timeout);
         let run = move || {
             let (mut share, mut fits) = (call.answer_share(), Ok(()));
             let found = read(&mut Meter::new(&mut |cost: Cost| {
@@ -189,7 +198,7 @@ impl Call {
     /// Polls instead of subscribing, because the status changes with each write.
     async fn leaderless(&self) {
         loop {
-            match patience_for_leader(self) {
+            match leaderless_grace(self) {
                 Duration::ZERO => return,
                 left => sleep(left).await,
             }
@@ -206,7 +215,7 @@ impl Call {
 }
 
 /// The minimum time for which this node still serves calls that require a leader.
-fn patience_for_leader(context: &RequestContext) -> Duration {
+fn leaderless_grace(context: &RequestContext) -> Duration {
     let since = context.handle.status().leaderless_since;
     let leaderless = since.map_or(Duration::ZERO, |since| since.elapsed());
     (LEADERLESS_MAX * context.config.raft.election_timeout).saturating_sub(leaderless)

@@ -70,7 +70,7 @@ pub(super) async fn compact(
     }
     drop(view);
     let done = maintenance::compact_history_before(&call, call.write_options(), wanted).await?;
-    let is_done = call.handle.until(call.patience, |view| {
+    let is_done = call.handle.until(call.local_timeout, |view| {
         let is_applied = oldest(view).is_ok_and(|it| it.unwrap_or(1) >= wanted);
         is_applied
             && (!request.physical || view.is_swept(wanted.saturating_sub(1)).unwrap_or(false))

@@ -239,7 +239,7 @@ async fn read(
     }
     // Clients of etcd do not retry a write that was rejected.
     let (mut share, when_full) =
-        (admission::share(call), WhenFull::Wait(call.patience, call.streams.as_deref()));
+        (admission::share(call), WhenFull::Wait(call.local_timeout, call.streams.as_deref()));
     let mut body = read_body_into(call, &mut share, &headers, body, most, when_full).await?;
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     if let Some(plain) = call.codec.decompress(&body, most).map_err(Error::malformed)? {

@@ -91,7 +91,7 @@ async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Resul
                 database.piece(|key| Ok(stored(&key.name, view.get(&key.name)?.ok_or(CORRUPT)?)));
             Ok((piece, database))
         };
-        let (piece, rest) = long_read(call, Instant::now() + call.patience, read).await?;
+        let (piece, rest) = long_read(call, Instant::now() + call.local_timeout, read).await?;
         database = rest;
         file.send(piece?.into(), total - file.len).await;
     }
