@@ -250,7 +250,7 @@ impl Loaded {
     }
 
     /// The origin for display. For a derived default it names the source.
-    fn shown(&self, key: &str) -> &str {
+    fn display_origin(&self, key: &str) -> &str {
         match (key, self.origin(key)) {
             ("node.advertise", DEFAULT) if self.config.cluster.peers.is_empty() => {
                 "default, from node.listen"
@@ -279,7 +279,7 @@ impl Loaded {
             } else if let Some((key, _)) = line.split_once(" = ")
                 && !section.is_empty()
             {
-                out.push_str(&format!(" # {}", self.shown(&format!("{section}.{key}"))));
+                out.push_str(&format!(" # {}", self.display_origin(&format!("{section}.{key}"))));
             }
             out.push('\n');
         }
@@ -464,12 +464,13 @@ impl Layers {
             (Value::Boolean(_), _) if let Some(flag) = flag(text) => Value::Boolean(flag),
             _ => Value::String(text.to_owned()),
         };
-        let shown = if self.is_harmless(key) { format!(" = {text:?}") } else { String::new() };
+        let display_origin =
+            if self.is_harmless(key) { format!(" = {text:?}") } else { String::new() };
         let example = default.to_string();
         let layer = table(section, name, value);
         Config::deserialize(layer.clone()).map_err(|error| {
             ConfigError(format!(
-                "{who}: {key}{shown}: {}; correct it (the default is {example})",
+                "{who}: {key}{display_origin}: {}; correct it (the default is {example})",
                 error.message().trim_end()
             ))
         })?;

@@ -28,7 +28,7 @@ pub(super) async fn authenticate(
     let caller = access.identify(Some(&format!("Bearer {token}")), None, wall_ms());
     if !matches!(caller, Ok(Caller::Token { .. })) {
         audit::unknown_credentials(&call);
-        return Err(Error::from(ApiError::Unauthenticated).shown_as(AUTH_FAILED));
+        return Err(Error::from(ApiError::Unauthenticated).with_status(AUTH_FAILED));
     }
     Ok(call.reply(&AuthenticateResponse { header: call.newest_header(), token }))
 }

@@ -113,7 +113,7 @@ impl Call {
         ResponseHeader {
             cluster_id: self.handle.short_cluster_id(),
             member_id: self.handle.id(),
-            revision: shown(revision).cast_signed(),
+            revision: etcd_revision(revision).cast_signed(),
             raft_term: self.handle.term(),
         }
     }
@@ -223,7 +223,7 @@ fn leaderless_grace(context: &RequestContext) -> Duration {
 
 /// The revision as etcd reports it: an empty etcd has revision 1. No write here has revision 1,
 /// because the first log entry is never a write.
-pub(super) fn shown(revision: u64) -> u64 {
+pub(super) fn etcd_revision(revision: u64) -> u64 {
     revision.max(1)
 }
 
@@ -249,7 +249,7 @@ pub(super) fn oldest(view: &View) -> Result<Option<u64>> {
 
 /// The revision to read for a request that names this one.
 pub(super) fn readable(view: &View, revision: i64) -> Result<u64> {
-    let newest = shown(view.revision());
+    let newest = etcd_revision(view.revision());
     match given(revision).unwrap_or(newest) {
         revision if revision > newest => Err(FUTURE.into()),
         revision if revision < newest && Some(revision) < oldest(view)? => Err(COMPACTED.into()),

@@ -25,7 +25,7 @@ pub(super) async fn list(
     }
     Ok(call.reply(&MemberListResponse {
         header: call.newest_header(),
-        members: shown(cluster::local(&call)),
+        members: to_proto(cluster::local(&call)),
     }))
 }
 
@@ -90,7 +90,7 @@ pub(super) async fn move_leader(
     if let Err(error) = members::transfer_leadership(&operation, Some(request.target_id)).await {
         let is_bad_target = matches!(error, ApiError::NotFound(_) | ApiError::Unprocessable(_));
         return Err(if is_bad_target {
-            Error::from(error).shown_as(BAD_TRANSFEREE)
+            Error::from(error).with_status(BAD_TRANSFEREE)
         } else {
             error.into()
         });
@@ -101,7 +101,7 @@ pub(super) async fn move_leader(
 /// The members, for a caller that wants to change them.
 async fn current(call: &Call) -> Result<Vec<Member>> {
     call.handle.wait_for_members(call.timeout).await?;
-    Ok(shown(cluster::local(call)))
+    Ok(to_proto(cluster::local(call)))
 }
 
 async fn member(call: &Call, id: u64) -> Result<Member> {
@@ -120,13 +120,13 @@ async fn change(
     let cluster =
         members::change(operation, change, force).await.map_err(|error| match if_unsafe {
             Some(status) if matches!(error, ApiError::Unprocessable(_)) => {
-                Error::from(error).shown_as(status)
+                Error::from(error).with_status(status)
             }
             Some(_) | None => error.into(),
         })?;
     // The next MemberList on this node should include the change. That fails if this node was removed.
     drop(call.handle.wait_for_members(call.config.raft.election_timeout).await);
-    Ok(shown(cluster))
+    Ok(to_proto(cluster))
 }
 
 fn only_url(call: &Call, urls: &[String]) -> Result<String> {
@@ -134,11 +134,11 @@ fn only_url(call: &Call, urls: &[String]) -> Result<String> {
         [url] => members::checked_url(call, url),
         _ => Err(ApiError::BadRequest("a member has one URL".into())),
     };
-    url.map_err(|error| Error::from(error).shown_as(BAD_URLS))
+    url.map_err(|error| Error::from(error).with_status(BAD_URLS))
 }
 
-fn shown(cluster: ClusterBody) -> Vec<Member> {
-    let shown = |member: api::answers::Member| {
+fn to_proto(cluster: ClusterBody) -> Vec<Member> {
+    let to_proto = |member: api::answers::Member| {
         let (id, peer_urls) = (member.id, vec![member.url.clone()]);
         let unstarted = Member { id, peer_urls, is_learner: !member.voter, ..Member::default() };
         // In etcd a member gets its name and its client URLs when it starts.
@@ -147,5 +147,5 @@ fn shown(cluster: ClusterBody) -> Vec<Member> {
         }
         Member { name: format!("node{id}"), client_urls: vec![member.url], ..unstarted }
     };
-    cluster.members.into_iter().map(shown).collect()
+    cluster.members.into_iter().map(to_proto).collect()
 }

@@ -76,7 +76,7 @@ pub(super) async fn observe(
     let permissions = [Permission::new(Verb::Read, queue(&request.name))];
     call.allow(&permissions)?;
     audit::flush(&call, None);
-    let (mut revision, mut shown) = (call.view(false).await?.revision(), None);
+    let (mut revision, mut last_sent) = (call.view(false).await?.revision(), None);
     loop {
         call.check(&permissions)?;
         let view = call.view(true).await?;
@@ -84,7 +84,7 @@ pub(super) async fn observe(
         if let Some(kv) = first(&call, view, revision, oldest(&request.name)).await?.map(key_value)
         {
             let now = (kv.key.clone(), kv.mod_revision);
-            if shown.replace(now.clone()) != Some(now) {
+            if last_sent.replace(now.clone()) != Some(now) {
                 let message = LeaderResponse { header: call.header(revision), kv };
                 replies.send_held(&message, Some(call.answer_share())).await;
             }

@@ -186,7 +186,7 @@ impl<E: Into<ApiError>> From<E> for Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        Self::from(ApiError::Unprocessable(status.1.to_string())).shown_as(status)
+        Self::from(ApiError::Unprocessable(status.1.to_string())).with_status(status)
     }
 }
 
@@ -195,13 +195,13 @@ impl Error {
         let error = Self::from(ApiError::BadRequest(format!("the request is invalid: {why}")));
         match why {
             Malformed::Invalid(_) => error,
-            Malformed::TooManyParts => error.shown_as(TOO_MANY_OPS),
-            Malformed::TooLarge => error.shown_as(TOO_LARGE),
+            Malformed::TooManyParts => error.with_status(TOO_MANY_OPS),
+            Malformed::TooLarge => error.with_status(TOO_LARGE),
             Malformed::Compressed => error.with_code(Code::Unimplemented),
         }
     }
 
-    pub(super) fn shown_as(self, status: Status) -> Self {
+    pub(super) fn with_status(self, status: Status) -> Self {
         Self { status, ..self }
     }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use super::call::{Call, shown};
+use super::call::{Call, etcd_revision};
 use super::error::{CORRUPT, Code, Error, Result};
 use super::streams::Replies;
 use crate::node::Consistency;
@@ -163,7 +163,7 @@ impl Database {
         }
         writer.end_bucket("lease");
         for name in ["finishedCompactRev", "scheduledCompactRev"] {
-            writer.put(name.as_bytes(), place(shown(self.revision), 0));
+            writer.put(name.as_bytes(), place(etcd_revision(self.revision), 0));
         }
         writer.end_bucket("meta");
         self.pages = Some(writer.end());

@@ -113,7 +113,7 @@ impl Survey {
             (None, None, None, Some(inner)) => self.txn(call, inner).map(Op::Txn),
             _ => {
                 let why = "a step has one of request_range, request_put, request_delete_range and request_txn";
-                Err(Error::from(ApiError::BadRequest(why.into())).shown_as(KEY_NOT_FOUND))
+                Err(Error::from(ApiError::BadRequest(why.into())).with_status(KEY_NOT_FOUND))
             }
         }
     }
@@ -121,11 +121,11 @@ impl Survey {
     fn check(&self, call: &Call, txn: &Txn) -> Result<()> {
         let limits = &call.config.limits;
         extract::check_operations(self.operations, limits.txn_operations)
-            .map_err(|error| Error::from(error).shown_as(TOO_MANY_OPS))?;
+            .map_err(|error| Error::from(error).with_status(TOO_MANY_OPS))?;
         extract::check_size(self.bytes, request_max(limits))?;
         txn.check().map_err(|why| {
             let status = if let BadTxn::Twice(_) = why { DUPLICATE_KEY } else { TOO_MANY_OPS };
-            Error::from(ApiError::Unprocessable(why.to_string())).shown_as(status)
+            Error::from(ApiError::Unprocessable(why.to_string())).with_status(status)
         })
     }
 }
@@ -160,32 +160,32 @@ fn response(
     past: &Past,
 ) -> TxnResponse {
     let inner = || ResponseHeader { revision: header.revision, ..Default::default() };
-    let shown = |(op, result): (&RequestOp, OpResult)| {
-        let mut shown = ResponseOp::default();
+    let to_proto = |(op, result): (&RequestOp, OpResult)| {
+        let mut proto = ResponseOp::default();
         match result {
             OpResult::Found(found) => {
                 let earlier =
                     past.iter().find(|(range, _)| Some(range) == op.request_range.as_ref());
                 let found = earlier.map_or(found, |(_, found)| found.clone());
-                shown.response_range = Some(range_response(inner(), found));
+                proto.response_range = Some(range_response(inner(), found));
             }
             OpResult::Put(written) => {
-                shown.response_put =
+                proto.response_put =
                     op.request_put.as_ref().map(|put| put_response(inner(), &put.key, written));
             }
             OpResult::Deleted { deleted, prev } => {
-                shown.response_delete_range = Some(delete_response(inner(), deleted, prev));
+                proto.response_delete_range = Some(delete_response(inner(), deleted, prev));
             }
             OpResult::Txn { succeeded, results } => {
                 let txn = op.request_txn.as_ref();
-                shown.response_txn =
+                proto.response_txn =
                     txn.map(|txn| response(inner(), txn, succeeded, results, past));
             }
             OpResult::Got { .. } | OpResult::Granted(_) => unreachable!("etcd has no such step"),
         }
-        shown
+        proto
     };
     let steps = if succeeded { &request.success } else { &request.failure };
-    let responses = steps.iter().zip(results).map(shown).collect();
+    let responses = steps.iter().zip(results).map(to_proto).collect();
     TxnResponse { header, succeeded, responses }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::call::{Call, compacted, given, shown};
+use super::call::{Call, compacted, etcd_revision, given};
 use super::error::{COMPACTED, Error, Result, Status};
 use super::kv::{key_range, key_value};
 use super::streams::{Replies, Requests};
@@ -213,7 +213,7 @@ impl Stream {
         while self.watches.get(&id).is_some_and(|it| it.watcher.position() < revision) {
             self.advance(id, Some(revision)).await?;
         }
-        Ok(self.watches.get(&id).map(|it| it.start <= shown(revision)))
+        Ok(self.watches.get(&id).map(|it| it.start <= etcd_revision(revision)))
     }
 
     async fn notify_quiet(&mut self) -> Result<()> {
@@ -252,7 +252,7 @@ fn event(change: &Change, request: &WatchCreateRequest) -> Option<Event> {
         Kind::Put => (EventType::Put, FilterType::NoPut),
         Kind::Delete => (EventType::Delete, FilterType::NoDelete),
     };
-    let shown = |record| key_value((change.key.clone(), Clone::clone(record)));
+    let to_proto = |record| key_value((change.key.clone(), Clone::clone(record)));
     let deleted = || KeyValue {
         key: change.key.clone(),
         mod_revision: change.revision.cast_signed(),
@@ -260,7 +260,7 @@ fn event(change: &Change, request: &WatchCreateRequest) -> Option<Event> {
     };
     (!request.filters.contains(&filter)).then(|| Event {
         kind,
-        kv: change.record.as_ref().map_or_else(deleted, shown),
-        prev_kv: change.prev.as_ref().filter(|_| request.prev_kv).map(shown),
+        kv: change.record.as_ref().map_or_else(deleted, to_proto),
+        prev_kv: change.prev.as_ref().filter(|_| request.prev_kv).map(to_proto),
     })
 }

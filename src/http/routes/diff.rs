@@ -5,7 +5,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use utoipa_axum::routes;
 
-use super::keys::envelope::{content_type, shown_entry};
+use super::keys::envelope::{content_type, entry_json};
 use super::keys::list::PAGE_BYTES;
 use super::pages::{page_limit, percent_encode, read_page};
 use crate::auth::{Permission, Verb};
@@ -94,8 +94,8 @@ fn page(
                 break;
             }
             share.reserve(weight as u64)?;
-            let shown = |record| shown_entry(key, &record, view.time_ms(), has_values);
-            let [from, to] = sides.map(|side| side.map(shown));
+            let to_json = |record| entry_json(key, &record, view.time_ms(), has_values);
+            let [from, to] = sides.map(|side| side.map(to_json));
             items.push(Difference { from, to });
         }
         last = Some(key);

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use utoipa_axum::routes;
 
-use super::keys::envelope::{content_type, shown_lease, shown_time};
+use super::keys::envelope::{content_type, format_time, optional_lease};
 use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
 use super::write::write_options;
@@ -37,7 +37,7 @@ const LIMIT: u64 = 100;
 /// values.
 const PAGE_BYTES: usize = 2 << 20;
 
-fn shown_reason(reason: state::Reason) -> Reason {
+fn reason_json(reason: state::Reason) -> Reason {
     match reason {
         state::Reason::Request => Reason::Request,
         state::Reason::Ttl => Reason::Ttl,
@@ -45,7 +45,7 @@ fn shown_reason(reason: state::Reason) -> Reason {
     }
 }
 
-fn shown(change: &Change) -> PastChange {
+fn to_json(change: &Change) -> PastChange {
     let record = change.record.as_ref();
     let (value, encoding) = record.map(|record| encode(&record.value)).unzip();
     PastChange {
@@ -54,9 +54,9 @@ fn shown(change: &Change) -> PastChange {
             Kind::Delete => ChangeKind::Delete,
         },
         revision: change.revision,
-        reason: shown_reason(change.reason),
-        at: shown_time(change.wall_ms),
-        lease: shown_lease(change.lease()),
+        reason: reason_json(change.reason),
+        at: format_time(change.wall_ms),
+        lease: optional_lease(change.lease()),
         lease_text: id_text(change.lease()),
         value: value.map(Cow::into_owned),
         encoding,
@@ -142,7 +142,7 @@ fn page(view: &View, key: &[u8], before: Option<u64>, most: usize) -> Result<Pas
         key: text,
         key_b64,
         revision: view.revision(),
-        items: found.iter().map(shown).collect(),
+        items: found.iter().map(to_json).collect(),
         more,
         next_before,
         oldest_revision: oldest,
@@ -189,7 +189,7 @@ pub(crate) async fn revisions(
         let keys = found.iter().flat_map(|summary| &summary.example);
         share.reserve(keys.map(|(key, _)| key.len() as u64).sum())?;
         let more = found.len() > limit;
-        let items: Vec<_> = found.into_iter().take(limit).filter_map(shown_revision).collect();
+        let items: Vec<_> = found.into_iter().take(limit).filter_map(revision_json).collect();
         let next_before =
             items.last().filter(|_| more && after.is_none()).map(|last| last.revision);
         let (revision, oldest_revision) = (view.revision(), view.oldest_revision()?);
@@ -245,9 +245,9 @@ pub(crate) async fn forget(
     Ok(Json(HistoryKept { oldest_revision }).into_response())
 }
 
-fn shown_revision(summary: RevisionSummary) -> Option<PastRevision> {
+fn revision_json(summary: RevisionSummary) -> Option<PastRevision> {
     let RevisionSummary { revision, wall_ms, puts, deletes, example } = summary;
     let (key, reason) = example?;
-    let ((key, key_b64), reason) = (encode_key(&key), shown_reason(reason));
-    Some(PastRevision { revision, at: shown_time(wall_ms), puts, deletes, key, key_b64, reason })
+    let ((key, key_b64), reason) = (encode_key(&key), reason_json(reason));
+    Some(PastRevision { revision, at: format_time(wall_ms), puts, deletes, key, key_b64, reason })
 }

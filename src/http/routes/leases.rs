@@ -44,16 +44,16 @@ const BODY_MAX: u64 = 64 << 10;
 const KEEPALIVE_MAX: u64 = 1000;
 
 pub(crate) fn lease_made(granted: Granted) -> LeaseMade {
-    LeaseMade { id: granted.id, id_text: id_text(granted.id), ttl: shown(granted.ttl_ms) }
+    LeaseMade { id: granted.id, id_text: id_text(granted.id), ttl: format_ms(granted.ttl_ms) }
 }
 
 fn lease_info(view: &View, it: &LeaseView) -> LeaseInfo {
     let left = it.lease.expiry_ms.saturating_sub(view.time_ms());
-    let (ttl, left) = (shown(it.lease.ttl_ms), shown(left.max(1)));
+    let (ttl, left) = (format_ms(it.lease.ttl_ms), format_ms(left.max(1)));
     LeaseInfo { id: it.id, id_text: id_text(it.id), ttl, left, keys: it.keys, attached: None }
 }
 
-fn shown(ms: u64) -> String {
+fn format_ms(ms: u64) -> String {
     show_duration(Duration::from_millis(ms))
 }
 
@@ -280,7 +280,7 @@ pub(crate) async fn keep_many(
     let Committed { result, share, .. } = leases::renew(&context, options, ids.clone()).await?;
     let leases = ids.into_iter().zip(result);
     let leases = leases
-        .map(|(id, ttl)| MaybeAlive { id, id_text: id_text(id), ttl: ttl.map(shown) })
+        .map(|(id, ttl)| MaybeAlive { id, id_text: id_text(id), ttl: ttl.map(format_ms) })
         .collect();
     Ok(counted_response(share, Json(KeptAlive { leases }).into_response()))
 }

@@ -86,11 +86,11 @@ pub(crate) async fn load(
         p99_ms: of.quantile_ms(0.99),
         buckets: (buckets == Some(true)).then(|| of.0.to_vec()),
     };
-    let shown = |sum: &Sample| LoadSample {
+    let to_json = |sum: &Sample| LoadSample {
         reads: latency(&sum.reads),
         writes: latency(&sum.writes),
         errors: sum.errors,
     };
-    let samples = sums.iter().rev().map(shown).collect();
+    let samples = sums.iter().rev().map(to_json).collect();
     Ok(Json(LoadBody { step_seconds: step, nodes, missing, samples }))
 }

@@ -24,7 +24,7 @@ const BODY_MAX: u64 = 64 << 10;
 /// The longest time that a client can give: seven days.
 const DURATION_MAX: Duration = Duration::from_hours(7 * 24);
 
-fn shown(now: Now) -> LogBody {
+fn to_json(now: Now) -> LogBody {
     let millis = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     LogBody {
         filter: now.filter.to_string(),
@@ -48,7 +48,7 @@ pub(crate) async fn look(
 ) -> Result<Json<LogBody>, ApiError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    Ok(Json(shown(context.log_filter.now())))
+    Ok(Json(to_json(context.log_filter.now())))
 }
 
 /// Change the log filter
@@ -78,7 +78,7 @@ pub(crate) async fn set(
     let duration = wanted.duration.as_deref().map(duration).transpose()?;
     let now = Now { filter: filter.clone(), configured, left: duration };
     maintenance::set_log_filter(&operation, filter, duration);
-    Ok(Json(shown(now)))
+    Ok(Json(to_json(now)))
 }
 
 fn duration(text: &str) -> Result<Duration, ApiError> {

@@ -26,7 +26,7 @@ use tokio::time::{Instant, Sleep};
 use utoipa_axum::routes;
 
 use super::event_source::try_again;
-use super::keys::envelope::{content_type, shown_lease};
+use super::keys::envelope::{content_type, optional_lease};
 use super::pieces::{LONG, LongValue, Pieces};
 use crate::http::connection::{InFlightPermit, WriteStall};
 use crate::http::declared::Declared;
@@ -78,7 +78,7 @@ impl EventFields {
     }
 }
 
-fn shown_event<'a>(cached: &'a CachedChange, fields: EventFields) -> WatchEvent<'a> {
+fn event_json<'a>(cached: &'a CachedChange, fields: EventFields) -> WatchEvent<'a> {
     let CachedChange { change, omitted: [omitted, omitted_prev], .. } = cached;
     let value = |record: &'a OwnedRecord, omitted| {
         let text = || match fields.long(record, omitted) {
@@ -105,7 +105,7 @@ fn shown_event<'a>(cached: &'a CachedChange, fields: EventFields) -> WatchEvent<
             create_revision: record.create_revision,
             mod_revision: record.mod_revision,
             version: record.version,
-            lease: shown_lease(record.lease),
+            lease: optional_lease(record.lease),
             lease_text: id_text(record.lease),
         }
     });
@@ -122,7 +122,7 @@ fn shown_event<'a>(cached: &'a CachedChange, fields: EventFields) -> WatchEvent<
         create_revision: record.map(|record| record.create_revision),
         mod_revision: change.revision,
         version: record.map(|record| record.version),
-        lease: shown_lease(change.lease()),
+        lease: optional_lease(change.lease()),
         lease_text: id_text(change.lease()),
         prev,
         reason: match change.reason {
@@ -407,34 +407,34 @@ impl Stream {
                 );
                 line.extend_from_slice(head.as_bytes());
             }
-            let weight: usize = revision.changes.iter().map(|shown| shown.change.weight()).sum();
+            let weight: usize = revision.changes.iter().map(|cached| cached.change.weight()).sum();
             let longest = match weight {
                 _ if !is_readable => usize::MAX,
                 0..=PIECE => LONG,
                 _ => LONG_OF_MANY,
             };
             let wanted =
-                revision.changes.iter().filter(|shown| self.watch.wants(&shown.change.key));
-            for (at, shown) in wanted.enumerate() {
+                revision.changes.iter().filter(|cached| self.watch.wants(&cached.change.key));
+            for (at, cached) in wanted.enumerate() {
                 events += 1;
                 if at > 0 || is_begun {
                     line.extend_from_slice(b",");
                 }
                 let fields = EventFields { longest, ..self.fields };
-                let long_values = long_values(shown, fields);
+                let long_values = long_values(cached, fields);
                 if long_values.iter().any(Option::is_some) {
                     pinned.get_or_insert(before);
                     self.out.push(line.split());
-                    let event = shown_event(shown, fields);
+                    let event = event_json(cached, fields);
                     self.out.push_json(json(&event), long_values);
                     continue;
                 }
-                let render = |_: &Change| json(&shown_event(shown, fields));
+                let render = |_: &Change| json(&event_json(cached, fields));
                 if !fields.values {
-                    line.extend_from_slice(&render(&shown.change));
+                    line.extend_from_slice(&render(&cached.change));
                     continue;
                 }
-                let text = shown.text(fields.prev, render);
+                let text = cached.text(fields.prev, render);
                 if text.len() < SHARED {
                     line.extend_from_slice(text);
                 } else {

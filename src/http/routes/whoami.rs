@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
-use super::keys::envelope::shown_time;
+use super::keys::envelope::format_time;
 use crate::auth::{Caller, Right};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
@@ -36,12 +36,12 @@ pub(crate) async fn whoami(
     let (auth_store, caller) = (context.access.now(), &context.origin.caller);
     Ok(Json(CallerBody {
         name: (!matches!(caller, Caller::Anonymous)).then(|| caller.name().to_owned()),
-        expires_at: auth_store.expiry_of(caller).and_then(shown_time),
-        rights: auth_store.granted(caller, wall_ms()).iter().map(shown).collect(),
+        expires_at: auth_store.expiry_of(caller).and_then(format_time),
+        rights: auth_store.granted(caller, wall_ms()).iter().map(to_json).collect(),
     }))
 }
 
-fn shown(Right { verbs, range }: &Right) -> CallerRight {
+fn to_json(Right { verbs, range }: &Right) -> CallerRight {
     let verbs = verbs.iter().map(|verb| verb.as_str().to_owned()).collect();
     let (start, none) = (encode_key(&range.start), (None, None));
     let ((key, key_b64), (prefix, prefix_b64)) =

@@ -12,7 +12,7 @@ use toml::value::{Datetime, Offset};
 
 use super::certificate::NodeNames;
 use super::hosts::Hosts;
-use super::secret::{is_secret, shown, without_quotes};
+use super::secret::{is_secret, redacted, without_quotes};
 use super::token::Hash;
 use super::{Caller, Right, Verb};
 use keyrange::KeyRange;
@@ -158,14 +158,15 @@ impl AuthStore {
             let rights = role.rights.into_iter().map(|right| right.read(&role.name));
             let rights = rights.collect::<Result<_, _>>()?;
             if roles.insert(role.name.clone(), rights).is_some() {
-                return Err(AuthError(format!("two roles are called {}", shown(&role.name))));
+                return Err(AuthError(format!("two roles are called {}", redacted(&role.name))));
             }
         }
         let of = |who: &str, names: &[String]| -> Result<Vec<Right>, AuthError> {
             let mut all = Vec::new();
             for name in names {
-                let unknown =
-                    || AuthError(format!("{who} has the role {}, which there is not", shown(name)));
+                let unknown = || {
+                    AuthError(format!("{who} has the role {}, which there is not", redacted(name)))
+                };
                 let meant = || roles.iter().find(|(role, _)| role.trim() == name.trim());
                 let role = roles.get(name).or_else(|| meant().map(|(_, role)| role));
                 all.extend(role.ok_or_else(unknown)?.iter().cloned());
@@ -175,7 +176,7 @@ impl AuthStore {
         let mut tokens: Vec<Token> = Vec::new();
         for token in raw.tokens {
             let name = token.name.trim().to_owned();
-            let wrong = |why: &str| AuthError(format!("token {}: {why}", shown(&name)));
+            let wrong = |why: &str| AuthError(format!("token {}: {why}", redacted(&name)));
             let hash = Hash::parse(token.sha256.trim())
                 .ok_or_else(|| wrong("sha256 is not 64 hex digits; `mmapd token` makes them"))?;
             if tokens.iter().any(|other| *other.name == *name) {
@@ -195,7 +196,7 @@ impl AuthStore {
                 let end = read_date(&end).and_then(|end| millis(&end));
                 end.ok_or_else(|| wrong("expires is not like 2027-01-31T00:00:00Z"))
             });
-            let rights = of(&format!("token {}", shown(&name)), &token.roles)?.into();
+            let rights = of(&format!("token {}", redacted(&name)), &token.roles)?.into();
             let expires_ms = expires_ms.transpose()?;
             let owner = read_owner(&token.owner).map_err(wrong)?;
             tokens.push(Token { name: name.into(), hash, rights, owner, expires_ms });
@@ -203,7 +204,7 @@ impl AuthStore {
         let mut clients: Vec<Client> = Vec::new();
         for RawClient { name, roles, owner } in raw.certificates {
             let name = name.trim().to_owned();
-            let who = format!("certificate {}", shown(&name));
+            let who = format!("certificate {}", redacted(&name));
             if name.is_empty() || clients.iter().any(|other| other.name.eq_ignore_ascii_case(&name))
             {
                 return Err(AuthError(format!("{who}: each has a name of its own")));
@@ -278,7 +279,7 @@ fn read_owner(owner: &str) -> Result<Arc<str>, &'static str> {
 
 impl RawRight {
     fn read(self, role: &str) -> Result<Right, AuthError> {
-        let wrong = |why: &str| AuthError(format!("role {}: {why}", shown(role)));
+        let wrong = |why: &str| AuthError(format!("role {}: {why}", redacted(role)));
         if self.verbs.is_empty() {
             return Err(wrong("a right without verbs allows nothing; remove it"));
         }

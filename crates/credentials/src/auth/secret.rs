@@ -17,7 +17,7 @@ pub fn is_secret(text: &str) -> bool {
 }
 
 /// Formats a name from a file for an error message, unless it may be a secret.
-pub(super) fn shown(name: &str) -> String {
+pub(super) fn redacted(name: &str) -> String {
     if is_secret(name) { "(a secret)".into() } else { format!("{name:?}") }
 }
 
@@ -60,7 +60,7 @@ mod tests {
             "-----BEGIN PRIVATE KEY----- MIG",
             "first line\nsecond line",
         ] {
-            assert!(is_secret(secret) && shown(secret) == "(a secret)", "{secret}");
+            assert!(is_secret(secret) && redacted(secret) == "(a secret)", "{secret}");
         }
         let id = format!("mmapd_{}", "0123456789abcdef".repeat(2));
         for path in ["", "/etc/mmapd/key.pem", &id, "mmapd_token.toml", "db.mmapd\r"] {

@@ -22,7 +22,7 @@ pub(crate) struct RawValue(#[expect(dead_code, reason = "only described, never b
 
 /// A key with its value. `now_ms` is the clock of the log. Without `with_value` the envelope has only
 /// the metadata.
-pub(crate) fn shown_entry(
+pub(crate) fn entry_json(
     key: &[u8],
     record: &Record<'_>,
     now_ms: u64,
@@ -40,29 +40,29 @@ pub(crate) fn shown_entry(
         create_revision: record.create_revision,
         mod_revision: record.mod_revision,
         version: record.version,
-        changed_at: shown_time(record.wall_ms),
-        lease: shown_lease(record.lease),
+        changed_at: format_time(record.wall_ms),
+        lease: optional_lease(record.lease),
         lease_text: id_text(record.lease),
-        ttl: shown_left(record.expiry_ms, now_ms),
+        ttl: format_remaining(record.expiry_ms, now_ms),
     }
 }
 
-/// Like [`shown_entry`], with an empty string for a long value, which is written later.
-pub(crate) fn shown_around(
+/// Like [`entry_json`], with an empty string for a long value, which is written later.
+pub(crate) fn entry_json_with_placeholder(
     key: &[u8],
     record: &Record<'_>,
     now_ms: u64,
     is_text: bool,
 ) -> Envelope {
     let encoding = if is_text { Encoding::Utf8 } else { Encoding::Base64 };
-    let rest = shown_entry(key, record, now_ms, false);
+    let rest = entry_json(key, record, now_ms, false);
     Envelope { value: Some(String::new()), encoding: Some(encoding), ..rest }
 }
 
 /// A write, with the previous value if there is one.
-pub(crate) fn shown_write(key: &[u8], written: &state::Written, now_ms: u64) -> Written {
+pub(crate) fn write_json(key: &[u8], written: &state::Written, now_ms: u64) -> Written {
     let prev = written.prev.as_ref();
-    let prev = prev.map(|prev| shown_entry(key, &prev.as_record(), now_ms, true));
+    let prev = prev.map(|prev| entry_json(key, &prev.as_record(), now_ms, true));
     let (key, key_b64) = encode_key(key);
     Written {
         key,
@@ -71,15 +71,15 @@ pub(crate) fn shown_write(key: &[u8], written: &state::Written, now_ms: u64) -> 
         create_revision: written.create_revision,
         version: written.version,
         created: written.version == 1,
-        lease: shown_lease(written.lease),
+        lease: optional_lease(written.lease),
         lease_text: id_text(written.lease),
-        ttl: shown_ttl(written.ttl_ms),
+        ttl: format_ttl(written.ttl_ms),
         prev,
     }
 }
 
 /// A wall-clock time in milliseconds since 1970, in the form of RFC 3339; 0 means unknown.
-pub(crate) fn shown_time(wall_ms: u64) -> Option<String> {
+pub(crate) fn format_time(wall_ms: u64) -> Option<String> {
     let form =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
     let nanos = i128::from(wall_ms) * 1_000_000;
@@ -88,19 +88,19 @@ pub(crate) fn shown_time(wall_ms: u64) -> Option<String> {
 }
 
 /// The id of a lease; 0 means none.
-pub(crate) fn shown_lease(id: u64) -> Option<u64> {
+pub(crate) fn optional_lease(id: u64) -> Option<u64> {
     (id != 0).then_some(id)
 }
 
 /// A TTL in milliseconds; 0 means none.
-pub(crate) fn shown_ttl(ms: u64) -> Option<String> {
+pub(crate) fn format_ttl(ms: u64) -> Option<String> {
     (ms != 0).then(|| show_duration(Duration::from_millis(ms)))
 }
 
 /// The time left until `expiry_ms`; 0 means that the key does not expire. An expired key that was
 /// not deleted yet shows 1 ms.
-pub(crate) fn shown_left(expiry_ms: u64, now_ms: u64) -> Option<String> {
-    if expiry_ms == 0 { None } else { shown_ttl(expiry_ms.saturating_sub(now_ms).max(1)) }
+pub(crate) fn format_remaining(expiry_ms: u64, now_ms: u64) -> Option<String> {
+    if expiry_ms == 0 { None } else { format_ttl(expiry_ms.saturating_sub(now_ms).max(1)) }
 }
 
 pub(crate) fn content_type<'a>(record: &Record<'a>) -> &'a str {

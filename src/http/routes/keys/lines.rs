@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::envelope::shown_around;
+use super::envelope::entry_json_with_placeholder;
 use super::list::{envelope, weight};
 use super::listing::{CHANGED_BYTES, ListEntry, Listing};
 use crate::auth::{Permission, Verb};
@@ -160,7 +160,7 @@ impl Lines {
                     has_long = true;
                     let value = LongValue::new(key, revision, record.value);
                     let now_ms = view.time_ms();
-                    let line = shown_around(key, &record, now_ms, value.is_text());
+                    let line = entry_json_with_placeholder(key, &record, now_ms, value.is_text());
                     pieces.push(std::mem::take(&mut out));
                     let mut text = Vec::new();
                     write_line(&mut text, &line);

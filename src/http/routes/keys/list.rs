@@ -6,7 +6,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use tokio::time::{Instant, timeout_at};
 
-use super::envelope::shown_entry;
+use super::envelope::entry_json;
 use super::lines;
 use super::listing::{CHANGED_BYTES, ListEntry, ListParameters, Listing, list_view};
 use crate::auth::{Permission, Verb};
@@ -195,5 +195,5 @@ pub(crate) fn weight(found: &ListEntry<'_>, keys_only: bool) -> usize {
 
 /// An item as JSON.
 pub(crate) fn envelope(view: &View, item: &Item<'_>, keys_only: bool) -> Envelope {
-    shown_entry(item.key, &item.record, view.time_ms(), !keys_only)
+    entry_json(item.key, &item.record, view.time_ms(), !keys_only)
 }

@@ -32,7 +32,7 @@ use crate::service::{ApiError, Committed, RequestContext, keys};
 use api::answers::{Deleted, Touched, Written};
 use api::encoding::{encode_key, id_text};
 use api::requests::Patch;
-use envelope::{shown_entry, shown_lease, shown_ttl, shown_write};
+use envelope::{entry_json, format_ttl, optional_lease, write_json};
 use state::{CONTENT_TYPE_MAX, Content, KeyRange};
 
 pub(crate) use envelope::RawValue;
@@ -127,7 +127,7 @@ pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Res
 fn answer_put(now_ms: u64, key: &Bytes, written: state::Written) -> Response {
     let status = if written.version == 1 { StatusCode::CREATED } else { StatusCode::OK };
     let tag = [(header::ETAG, etag(written.revision))];
-    (status, tag, Json(shown_write(key, &written, now_ms))).into_response()
+    (status, tag, Json(write_json(key, &written, now_ms))).into_response()
 }
 
 fn given_type(headers: &HeaderMap) -> Result<String, ApiError> {
@@ -181,7 +181,7 @@ pub(crate) async fn delete(
     let options = write_options(&head.headers, timeout)?;
     let committed = keys::delete(&context, options, key.clone(), conditions, prev).await?;
     let Committed { result: Deletion { deleted, revision, prev }, position, share } = committed;
-    let prev = prev.map(|prev| shown_entry(&key, &prev.as_record(), position.time_ms, true));
+    let prev = prev.map(|prev| entry_json(&key, &prev.as_record(), position.time_ms, true));
     Ok(counted_response(share, Json(Deleted { deleted, revision, prev }).into_response()))
 }
 
@@ -231,7 +231,7 @@ pub(crate) async fn patch(context: RequestContext, request: Request) -> Result<R
     let tag = [(header::ETAG, etag(mod_revision))];
     let (key, key_b64) = encode_key(&key);
     let lease_text = id_text(lease);
-    let (lease, ttl) = (shown_lease(lease), ttl_ms.and_then(shown_ttl));
+    let (lease, ttl) = (optional_lease(lease), ttl_ms.and_then(format_ttl));
     let touched = Touched { key, key_b64, mod_revision, lease, lease_text, ttl };
     Ok(counted_response(share, (tag, Json(touched)).into_response()))
 }

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::envelope::{BYTES, RawValue, content_type, shown_entry};
+use super::envelope::{BYTES, RawValue, content_type, entry_json};
 use super::wait::Wait;
 use super::{KeyInPath, PREFIX, range, value};
 use crate::auth::{Permission, Verb};
@@ -155,7 +155,7 @@ impl KeyLookup {
         if self.wants_envelope(&record) {
             let mut share = admission::share(&self.context);
             share.reserve(record.value.len() as u64)?;
-            let envelope = shown_entry(&self.key, &record, view.time_ms(), true);
+            let envelope = entry_json(&self.key, &record, view.time_ms(), true);
             return Ok(counted_response(share, (tag, Json(envelope)).into_response()));
         }
         // Only GET has ranges (RFC 9110, 14.2).

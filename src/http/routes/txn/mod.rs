@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use super::keys::envelope::{shown_entry, shown_write};
+use super::keys::envelope::{entry_json, write_json};
 use super::leases::lease_made;
 use crate::auth::Verb;
 use crate::http::declared::Declared;
@@ -127,16 +127,19 @@ async fn read(
 /// `now_ms` is the clock of the log, which decides the remaining TTLs.
 fn answer(txn: &Txn, result: TxnResult, now_ms: u64) -> TxnAnswer {
     let TxnResult { succeeded, revision, results } = result;
-    let results =
-        txn.branch(succeeded).iter().zip(results).map(|(step, result)| shown(step, result, now_ms));
+    let results = txn
+        .branch(succeeded)
+        .iter()
+        .zip(results)
+        .map(|(step, result)| to_json(step, result, now_ms));
     TxnAnswer { succeeded, revision, results: results.collect() }
 }
 
-fn shown(step: &Op, result: OpResult, now_ms: u64) -> StepResult {
+fn to_json(step: &Op, result: OpResult, now_ms: u64) -> StepResult {
     match result {
         OpResult::Put(written) => {
             let key = if let Op::Put { key, .. } = step { &key[..] } else { &[] };
-            StepResult::Put(Box::new(shown_write(key, &written, now_ms)))
+            StepResult::Put(Box::new(write_json(key, &written, now_ms)))
         }
         OpResult::Deleted { deleted, prev } => {
             let asked = matches!(step, Op::Delete { prev: true, .. });
@@ -156,5 +159,5 @@ fn shown(step: &Op, result: OpResult, now_ms: u64) -> StepResult {
 }
 
 fn envelopes(items: &[(bytes::Bytes, OwnedRecord)], now_ms: u64) -> Vec<Envelope> {
-    items.iter().map(|(key, record)| shown_entry(key, &record.as_record(), now_ms, true)).collect()
+    items.iter().map(|(key, record)| entry_json(key, &record.as_record(), now_ms, true)).collect()
 }
