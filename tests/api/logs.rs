@@ -159,6 +159,15 @@ fn targets_are_below_mmapd_whichever_crate_writes_the_line() {
 }
 
 #[test]
+fn raft_filter_traces_commits() {
+    let cluster = alone();
+    let node = &cluster.nodes[0];
+    assert_eq!(set_filter(node, &json!({"filter": "mmapd::raft=trace"})), 200);
+    assert_eq!(ask(node, ("PUT", "/v1/keys/a"), &[], "1").status / 100, 2);
+    wait("a line of Raft", || lines(node).into_iter().find(|it| it["target"] == "mmapd::raft"));
+}
+
+#[test]
 fn the_filter_changes_while_the_node_runs() {
     let cluster = alone();
     let node = &cluster.nodes[0];

@@ -369,7 +369,7 @@ fn victim() {
         match order {
             Some(order) => {
                 let answer = alone.order(number, &order).unwrap();
-                assert!(matches!(answer, Answer::Written(_)), "{answer:?}");
+                assert!(matches!(answer, Answer::Write(Ok(_))), "{answer:?}");
             }
             None => alone.happen(Event::Compact(number)).unwrap(),
         }
@@ -448,7 +448,7 @@ fn judge(dir: &Path, acknowledged: u64, what: &str) {
         prev: false,
     };
     let answer = alone.order(9999, &again).unwrap();
-    assert!(matches!(answer, Answer::Written(Applied::Deleted { .. })), "{what}: {answer:?}");
+    assert!(matches!(answer, Answer::Write(Ok(Applied::Deleted { .. }))), "{what}: {answer:?}");
 }
 
 #[test]

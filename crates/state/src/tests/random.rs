@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::model::{Model, stored};
 use super::*;
-use crate::rules::BOUNDED;
-use testing::Rng;
+use crate::rules::BOUNDED_WORK;
+use store::testing::Rng;
 
 /// The names that requests use. There are few, so that requests affect each other.
 struct Names {
@@ -292,7 +292,7 @@ impl Draw<'_> {
             if let Command::Sweep(_) = command {
                 return Command::Sweep(keep_all());
             }
-            if self.model.rules >= BOUNDED {
+            if self.model.rules >= BOUNDED_WORK {
                 return command;
             }
             if let Command::Grant { ttl_ms, .. } = command {
@@ -318,7 +318,7 @@ impl Draw<'_> {
             key: pick(self.rng, &self.names.idempotency).unwrap().clone(),
             fingerprint: u128::from(self.rng.below(2)),
         });
-        let fence = ((!defers || self.model.rules >= BOUNDED) && self.one_in(12)).then(|| {
+        let fence = ((!defers || self.model.rules >= BOUNDED_WORK) && self.one_in(12)).then(|| {
             let (name, token) = self.claim();
             Fence { name, token }
         });

@@ -200,7 +200,7 @@ pub struct Core<W> {
 }
 
 impl<W> Core<W> {
-    /// Makes a node from files that [`super::open`] has opened and made consistent.
+    /// Makes a node from files that [`super::open()`] has opened and made consistent.
     pub fn new(parts: Parts, options: CoreOptions) -> Self {
         let Parts { us, raft, log, db, disk, lost } = parts;
         let time_ms = db.state().time_ms;
