@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{OFlags, Access, access};
+use rustix::fs::{Access, OFlags, access};
 use rustix::io::Errno;
 
 use super::exit::{Exit, Fatal};
@@ -34,8 +34,7 @@ pub(super) fn check(config: &Config) -> Result<(), Fatal> {
     }
     let opened = match options().open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            access(parent(path), Access::WRITE_OK | Access::EXEC_OK)
-                .map_err(io::Error::from)
+            access(parent(path), Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from)
         }
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NXIO) => Ok(()),
         opened => opened.map(drop),

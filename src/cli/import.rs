@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, NodeFiles, bar};
 use crate::config::Config;
-use crate::node::import::{ImportError, Importer, leftovers};
+use crate::node::offline::import::{ImportError, Importer, leftovers};
 use api::exported::{ReadError, Refusal, read_exported};
 use api::text::not_text;
 
@@ -147,7 +147,7 @@ struct Others {
 fn build(
     config: &Config,
     fill: impl FnOnce(&mut Importer) -> Result<(), Problem>,
-) -> Result<crate::node::import::Imported, Problem> {
+) -> Result<crate::node::offline::import::Imported, Problem> {
     let mut importer = Importer::begin(config)?;
     let filled = fill(&mut importer);
     let done = match filled {

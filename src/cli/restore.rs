@@ -8,8 +8,8 @@ use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, NodeFiles, bar};
 use crate::config::{Flag, FlagKind};
 use crate::node::backup::BackupError;
-use crate::node::import::ImportError;
-use crate::node::restore::{RestoreError, leftovers, restore as restore_node};
+use crate::node::offline::import::ImportError;
+use crate::node::offline::restore::{RestoreError, leftovers, restore as restore_node};
 use store::StoreError;
 
 /// Restores a backup, as from GET /v1/backup, into a new store. The node belongs to a new cluster:

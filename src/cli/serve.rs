@@ -222,7 +222,7 @@ async fn wait_for_cluster(
     let waits = match action {
         StartupAction::Nothing | StartupAction::Alone { listens: false } => false,
         StartupAction::Join
-        | StartupAction::Found(_)
+        | StartupAction::Bootstrap(_)
         | StartupAction::Alone { listens: true }
         | StartupAction::Data(_) => true,
     };

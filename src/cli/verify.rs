@@ -9,7 +9,7 @@ use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, bar};
 use crate::config::Storage;
 use crate::node::backup::{BackupError, BackupReader};
-use crate::node::restore::{self, RestoreError};
+use crate::node::offline::restore::{self, RestoreError};
 use store::disk::parent;
 
 /// The description of a complete backup.

@@ -13,14 +13,14 @@ const ALL: [u64; 3] = [1, 2, 3];
 
 fn compact(lab: &mut Lab, id: u64) -> u64 {
     lab.waiters += 1;
-    lab.event(id, Event::Compact(lab.waiters));
+    lab.event(id, Event::Defragment(lab.waiters));
     lab.waiters
 }
 
 /// Lets the job of a held compaction run, and returns how it ended.
 fn run(lab: &mut Lab, id: u64, throttle: &dyn Throttle) -> Event<u64> {
-    let job = lab.nodes.get_mut(&id).unwrap().compaction.take().expect("it was begun");
-    Event::Compacted(job.run(throttle).unwrap())
+    let job = lab.nodes.get_mut(&id).unwrap().defrag.take().expect("it was begun");
+    Event::Defragmented(job.run(throttle).unwrap())
 }
 
 fn outcome(lab: &Lab, waiter: u64) -> Option<&Result<Defragmented, DefragError>> {

@@ -40,7 +40,7 @@ pub(crate) struct Node {
     pub(crate) slow: bool,
     pub(crate) job: Option<SyncJob>,
     /// Its compaction, if `holds_defrags`.
-    pub(crate) compaction: Option<DefragJob>,
+    pub(crate) defrag: Option<DefragJob>,
     /// Its checkpoint, if `holds_checkpoints`.
     pub(crate) checkpoint: Option<CheckpointJob>,
     /// What its scrubber has to read.
@@ -246,9 +246,9 @@ impl Lab {
         self.starts += 1;
         let disk = self.down.remove(&id).expect("it is down");
         let core = self.open(id, &disk);
-        let (job, compaction, checkpoint, scrub) = (None, None, None, None);
+        let (job, defrag, checkpoint, scrub) = (None, None, None, None);
         let (slow, count) = (false, Count::default());
-        let node = Node { disk, core, slow, job, compaction, checkpoint, scrub, count };
+        let node = Node { disk, core, slow, job, defrag, checkpoint, scrub, count };
         self.nodes.insert(id, node);
         self.event(id, Event::Tick);
     }
@@ -264,7 +264,7 @@ impl Lab {
             checkpoint_dirty_bytes: if tiny { 1 << 20 } else { 1 << 40 },
             checkpoint_ticks: if tiny { 80 } else { u64::MAX >> 1 },
             active_ticks: 20,
-            shipment_ticks: 1_000,
+            snapshot_ticks: 1_000,
             clock_step_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: if tiny { 4 << 10 } else { u64::MAX >> 4 },
@@ -329,10 +329,10 @@ impl Lab {
             node.core.set_now(Now { wall_ms, mono_us: self.now_us });
             let mut work = Actions::default();
             node.core.handle(event, &mut work)?;
-            node.core.turn(&mut work)?;
+            node.core.step(&mut work)?;
             node.count.steps += 1;
             while work.again {
-                node.core.turn(&mut work)?;
+                node.core.step(&mut work)?;
                 node.count.steps += 1;
             }
             node.count.applied += work.measured.applied;
@@ -351,9 +351,9 @@ impl Lab {
                 None => {}
             }
             node.scrub = work.scrub.take().or_else(|| node.scrub.take());
-            match work.compaction.take() {
-                Some(job) if self.holds_defrags => node.compaction = Some(job),
-                Some(job) => events.push_back(Event::Compacted(job.run(&Unthrottled)?)),
+            match work.defrag.take() {
+                Some(job) if self.holds_defrags => node.defrag = Some(job),
+                Some(job) => events.push_back(Event::Defragmented(job.run(&Unthrottled)?)),
                 None => {}
             }
             if let Some(job) = work.spare.take() {

@@ -90,7 +90,7 @@ fn a_database_that_rotted_on_the_disk_is_written_again() {
     assert!(!lab.has_alarm(1, Alarm::DiskDamage));
     // What was found in the file before does not concern this one.
     let generation = lab.nodes[&1].core.db().generation();
-    lab.event(1, Event::Compact(0));
+    lab.event(1, Event::Defragment(0));
     lab.go_on(&ALL, 3);
     assert_eq!(lab.nodes[&1].core.db().generation(), generation + 1);
     lab.event(1, Event::Damaged(found[0].clone()));

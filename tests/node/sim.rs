@@ -703,7 +703,7 @@ impl Sim {
                 // About every two seconds; a disk that lies may not be asked to be the copy.
                 let lives = self.lives(node, lifetime) && self.plan.lies.is_none();
                 if lives && self.rng.below(80) == 0 {
-                    self.event(node, Event::Compact(Wait::Operator))?;
+                    self.event(node, Event::Defragment(Wait::Operator))?;
                 }
                 Ok(())
             }
@@ -756,7 +756,7 @@ impl Sim {
                     self.nodes[node].disk.stop_after(ops);
                 }
                 match job.run(&Unthrottled) {
-                    Ok(done) => self.event(node, Event::Compacted(done)),
+                    Ok(done) => self.event(node, Event::Defragmented(done)),
                     Err(error) => self.failed(node, &error),
                 }
             }

@@ -123,7 +123,7 @@ impl Alone {
             checkpoint_dirty_bytes: 64 << 10,
             checkpoint_ticks: 40,
             active_ticks: 80,
-            shipment_ticks: 1_000,
+            snapshot_ticks: 1_000,
             clock_step_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: 16 << 10,
@@ -156,16 +156,16 @@ impl Alone {
             self.now_us += 1000;
             self.core.set_now(Now { wall_ms: self.now_us / 1000, mono_us: self.now_us });
             self.core.handle(event, &mut work)?;
-            self.core.turn(&mut work)?;
+            self.core.step(&mut work)?;
             while work.again {
-                self.core.turn(&mut work)?;
+                self.core.step(&mut work)?;
             }
             self.answers.extend(std::mem::take(&mut work.answers));
             if let Some(job) = work.spare {
                 events.push(Event::SpareMade(job.run(&Unthrottled)?));
             }
-            if let Some(job) = work.compaction {
-                events.push(Event::Compacted(job.run(&Unthrottled)?));
+            if let Some(job) = work.defrag {
+                events.push(Event::Defragmented(job.run(&Unthrottled)?));
             }
             if let Some(job) = work.checkpoint {
                 if self.holds {
@@ -371,7 +371,7 @@ fn victim() {
                 let answer = alone.order(number, &order).unwrap();
                 assert!(matches!(answer, Answer::Write(Ok(_))), "{answer:?}");
             }
-            None => alone.happen(Event::Compact(number)).unwrap(),
+            None => alone.happen(Event::Defragment(number)).unwrap(),
         }
         // One write to a pipe: whole or not at all.
         out.write_all(format!("acknowledged {number}\n").as_bytes()).unwrap();

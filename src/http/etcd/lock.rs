@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, Reply};
 use super::error::{Result, SESSION_EXPIRED};
-use super::kv::{range, write_key};
+use super::kv::{key_range, write_key};
 use super::lease::granted;
 use super::watcher::Watcher;
 use crate::auth::{Permission, Verb};

@@ -162,7 +162,10 @@ fn whatever_a_command_changes_or_tells_is_asked_for() {
         let after = machine.view();
         // The routes check the keys of a lease before they end it.
         let ends_lease = matches!(request.command, Command::Revoke { .. } | Command::Unlock { .. });
-        for change in after.changes(before.revision(), 99, usize::MAX).expect("intact") {
+        let from = state::ChangePosition::after(before.revision());
+        let all = (usize::MAX, usize::MAX);
+        let budget = state::ChangeBudget { between: all, within: all };
+        for change in after.changes_of(&from, |_| true, budget).expect("intact").0 {
             changes += 1;
             let is_covered = covers(Verb::Write, &change.key);
             assert!(is_covered || ends_lease && change.reason == Reason::Lease, "{request:?}");

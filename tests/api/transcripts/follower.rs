@@ -7,7 +7,7 @@
 
 use std::net::SocketAddr;
 
-use mmapd::node::join::Joined;
+use mmapd::node::bootstrap::join::Joined;
 use raft::types::{Membership, NodeId};
 
 use crate::support::process::{Cluster, wait};

@@ -79,7 +79,7 @@ impl Sim {
             checkpoint_dirty_bytes: 1 << 20,
             checkpoint_ticks: 80,
             active_ticks: if self.plan.long_downs { 20 } else { 80 },
-            shipment_ticks: 1_000,
+            snapshot_ticks: 1_000,
             clock_step_us: 500_000,
             mark_ticks: 2,
             log_retain_bytes: self.plan.retain_bytes,
@@ -235,10 +235,10 @@ impl Sim {
         result = result.and_then(|()| match half {
             Half::First => core.begin_step(&mut work),
             Half::Second => core.end_step(&mut work),
-            Half::Both => core.turn(&mut work),
+            Half::Both => core.step(&mut work),
         });
         while half != Half::First && result.is_ok() && work.again {
-            result = core.turn(&mut work);
+            result = core.step(&mut work);
         }
         if let Err(error) = result {
             return self.failed(node, &error);
@@ -292,7 +292,7 @@ impl Sim {
             let took = 1_000 + self.rng.below(30_000);
             self.later(took, Happening::Checkpoint { node, lifetime, job });
         }
-        if let Some(job) = work.compaction {
+        if let Some(job) = work.defrag {
             let took = 1_000 + self.rng.below(400_000);
             self.later(took, Happening::Compaction { node, lifetime, job });
         }

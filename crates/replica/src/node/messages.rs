@@ -49,9 +49,9 @@ pub enum Event<W> {
     /// A [`SpareJob`] is done.
     SpareMade(SpareDone),
     /// An operator requests a defragmentation.
-    Compact(W),
+    Defragment(W),
     /// A [`DefragJob`] is done.
-    Compacted(DefragDone),
+    Defragmented(DefragDone),
     /// The transport lost messages to this peer.
     Unreachable(NodeId),
     /// This peer led, and its address refuses connections now.
@@ -157,8 +157,8 @@ pub struct Actions<W> {
     pub checkpoint: Option<CheckpointJob>,
     /// A job to run. Its result comes back as [`Event::SpareMade`].
     pub spare: Option<SpareJob>,
-    /// A job to run. Its result comes back as [`Event::Compacted`].
-    pub compaction: Option<DefragJob>,
+    /// A job to run. Its result comes back as [`Event::Defragmented`].
+    pub defrag: Option<DefragJob>,
     /// A job to run. Each finding comes back as [`Event::Damaged`], and its end as
     /// [`Event::Scrubbed`].
     pub scrub: Option<Scrub>,
@@ -203,7 +203,7 @@ impl<W> Default for Actions<W> {
             sync: None,
             checkpoint: None,
             spare: None,
-            compaction: None,
+            defrag: None,
             scrub: None,
             garbage: Vec::new(),
             answers: Vec::new(),

@@ -38,7 +38,6 @@ pub use self::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmente
 pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
 pub use alarm::Alarm;
-pub use bootstrap::join;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
@@ -49,7 +48,6 @@ pub use membership::{MemberChange, MembershipError};
 pub use messages::{
     Actions, Answer, Arrived, Event, Garbage, Measured, Now, Outgoing, Replaced, SnapshotTransfer,
 };
-pub use offline::{import, restore};
 pub use open::{OpenOptions, Parts, node_ids, open};
 pub use raft::WaitsFor;
 pub use raft::types::NodeId;

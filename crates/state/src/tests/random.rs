@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::model::{Model, stored};
 use super::*;
 use crate::rules::BOUNDED_WORK;
-use store::testing::Rng;
+use testing::Rng;
 
 /// The names that requests use. There are few, so that requests affect each other.
 struct Names {

@@ -70,7 +70,7 @@ pub enum StartupAction {
     Nothing,
     Join,
     /// Bootstrap a cluster with other nodes.
-    Found(Box<InitialMember>),
+    Bootstrap(Box<InitialMember>),
     /// Bootstrap a single-node cluster.
     Alone {
         /// Other nodes can reach this one, so first wait to see whether they address it as a
@@ -109,7 +109,7 @@ impl Waiting {
         match action {
             StartupAction::Nothing | StartupAction::Alone { listens: false } => {}
             StartupAction::Join => waiting.say(asks_to_join(&config.cluster.join_urls())),
-            StartupAction::Found(member) => {
+            StartupAction::Bootstrap(member) => {
                 waiting.publish(member, config)?;
                 let others: Vec<_> = member.others().map(|(id, _)| member.named(id)).collect();
                 waiting.say(if others.is_empty() {
@@ -146,7 +146,7 @@ impl Waiting {
 
     /// This node's bootstrap state, if it is bootstrapping with other nodes.
     #[must_use]
-    pub fn founder(&self) -> Option<InitialMember> {
+    pub fn initial_member(&self) -> Option<InitialMember> {
         self.state().member.clone()
     }
 
@@ -162,7 +162,7 @@ impl Waiting {
             // The request was checked when it arrived, and the list has not changed since.
             let _ = member.leave_out(&left_out);
         }
-        if self.founder().as_ref() != Some(member) {
+        if self.initial_member().as_ref() != Some(member) {
             member.save(config)?;
             self.state().member = Some(member.clone());
         }
@@ -230,7 +230,7 @@ pub fn startup_action(config: &Config) -> Result<StartupAction, StartupError> {
             member.without.retain(|id| member.members.contains_key(id));
         }
         member.incarnations = BTreeMap::from([(member.id, member.incarnation)]);
-        return Ok(StartupAction::Found(Box::new(member)));
+        return Ok(StartupAction::Bootstrap(Box::new(member)));
     }
     Ok(StartupAction::Alone { listens: config.is_networked() })
 }
@@ -296,7 +296,7 @@ pub async fn settle(
     match action {
         StartupAction::Nothing => Ok(()),
         StartupAction::Join => join(config, credentials, config.cluster.join_urls(), waiting).await,
-        StartupAction::Found(member) => bootstrap(*member, config, credentials, waiting).await,
+        StartupAction::Bootstrap(member) => bootstrap(*member, config, credentials, waiting).await,
         StartupAction::Alone { listens } => {
             if listens {
                 wait_for_claims(config, waiting).await?;

@@ -53,7 +53,7 @@ pub(super) fn startup_action(
     }
     if member.members.len() > 1 {
         member.name.clone_from(&cluster.name);
-        return Ok(StartupAction::Found(Box::new(member)));
+        return Ok(StartupAction::Bootstrap(Box::new(member)));
     }
     Ok(StartupAction::Alone { listens: config.is_networked() && cluster.peers.is_empty() })
 }

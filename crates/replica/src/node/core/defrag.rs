@@ -73,7 +73,7 @@ impl<W> Core<W> {
             copy: None,
             path: copying.path().to_owned(),
         });
-        actions.compaction = Some(DefragJob {
+        actions.defrag = Some(DefragJob {
             limits: self.options.limits,
             copying,
             disk: Arc::clone(&self.disk),

@@ -2,7 +2,7 @@
 //!
 //! [`Core`] owns the Raft protocol, the log and the database. Only here do decisions of one part
 //! have effects on another. Its caller (`threads.rs`, or the simulator) passes events to
-//! [`Core::handle`], calls [`Core::turn`] once to complete the step, and then carries out the
+//! [`Core::handle`], calls [`Core::step`] once to complete the step, and then carries out the
 //! [`Actions`].
 //!
 //! # The order of effects
@@ -100,7 +100,7 @@ pub struct CoreOptions {
     pub active_ticks: u32,
     /// Like `active_ticks`, for a follower that is receiving a snapshot, which is expensive to
     /// resend.
-    pub shipment_ticks: u32,
+    pub snapshot_ticks: u32,
     /// The longest step of the replicated clock, in microseconds: the election timeout.
     pub clock_step_us: u64,
     /// Ticks without a write after which a mark is written to the log. The mark proves that the
@@ -312,7 +312,7 @@ impl<W> Core<W> {
         self.health.rebuild_to.is_some()
     }
 
-    /// Handles one event. Nothing is written before [`Core::turn`].
+    /// Handles one event. Nothing is written before [`Core::step`].
     ///
     /// # Errors
     /// Those of the store. All of them are fatal.
@@ -347,7 +347,7 @@ impl<W> Core<W> {
                 self.checkpoints.abort();
                 Ok(())
             }
-            Event::Compact(waiter) => {
+            Event::Defragment(waiter) => {
                 self.begin_defrag(Some(waiter), actions);
                 Ok(())
             }
@@ -358,7 +358,7 @@ impl<W> Core<W> {
                 self.log.spare_ready(done);
                 Ok(())
             }
-            Event::Compacted(done) => self.defragmented(done, actions),
+            Event::Defragmented(done) => self.defragmented(done, actions),
             Event::Unreachable(peer) => self.step_raft(Input::Unreachable { peer }, actions),
             Event::LeaderGone(peer) => self.step_raft(Input::LeaderGone { peer }, actions),
             Event::Located(id, incarnation, url) => {
@@ -452,7 +452,7 @@ impl<W> Core<W> {
     ///
     /// # Errors
     /// Those of the store. All of them are fatal: the process must end without answering anyone.
-    pub fn turn(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+    pub fn step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.begin_step(actions)?;
         self.end_step(actions)
     }
@@ -462,7 +462,7 @@ impl<W> Core<W> {
     /// work while this node applies entries.
     ///
     /// # Errors
-    /// As [`Core::turn`].
+    /// As [`Core::step`].
     pub fn begin_step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.repair(actions)?;
         self.install_arrived(actions)?;
@@ -476,7 +476,7 @@ impl<W> Core<W> {
     /// caller may leave it to a later step. Until then `actions.again` is set.
     ///
     /// # Errors
-    /// As [`Core::turn`].
+    /// As [`Core::step`].
     pub fn end_step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         self.apply(actions)?;
         if self.sweep_state.more {

@@ -71,7 +71,7 @@ impl<W> Core<W> {
     /// The index after which the log must keep entries for snapshot receivers. `droppable` is how
     /// far the log could be truncated otherwise.
     pub(super) fn transfers_need(&mut self, droppable: Index) -> Option<Index> {
-        let (raft, timeout) = (&self.raft, self.options.shipment_ticks);
+        let (raft, timeout) = (&self.raft, self.options.snapshot_ticks);
         let matched = |id: &NodeId| {
             let (_, progress) = raft.progress().find(|(other, _)| other == id)?;
             (progress.silent_ticks < timeout).then_some(progress.matched)

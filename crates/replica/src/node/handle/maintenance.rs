@@ -42,7 +42,7 @@ impl Handle {
     /// Defragments this node's database and waits for the result.
     pub async fn defragment(&self) -> Result<Defragmented, DefragRequestError> {
         let (waiter, answer) = Waiter::new(Waiter::Defrag);
-        let task = Task::Event(Event::Compact(waiter));
+        let task = Task::Event(Event::Defragment(waiter));
         self.shared.inbox.send(task).await.map_err(|_| DefragRequestError::Stopping)?;
         let mut stopping = self.shared.stopping.subscribe();
         let answer = tokio::select! {

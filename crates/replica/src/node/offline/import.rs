@@ -257,7 +257,7 @@ impl Importer {
     /// Runs steps until there is nothing left to do.
     fn settle(&mut self) -> Result<(), StoreError> {
         loop {
-            self.core.turn(&mut self.actions)?;
+            self.core.step(&mut self.actions)?;
             self.actions.packets.clear();
             let (sync, checkpoint) = (self.actions.sync.take(), self.actions.checkpoint.take());
             let idle = sync.is_none() && checkpoint.is_none();

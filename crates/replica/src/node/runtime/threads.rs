@@ -247,7 +247,7 @@ fn spawn_background(context: &Context) -> Result<Worker<BackgroundJob>, StoreErr
                     }
                 }
                 BackgroundJob::Defrag(job) => {
-                    let done = Task::Event(Event::Compacted(job.run(&*throttle)?));
+                    let done = Task::Event(Event::Defragmented(job.run(&*throttle)?));
                     if inbox.blocking_send(done).is_err() {
                         break;
                     }
@@ -509,7 +509,7 @@ impl NodeLoop {
         }
         let spare = actions.spare.take().map(BackgroundJob::Spare).into_iter();
         let jobs =
-            spare.chain(actions.compaction.take().map(|job| BackgroundJob::Defrag(Box::new(job))));
+            spare.chain(actions.defrag.take().map(|job| BackgroundJob::Defrag(Box::new(job))));
         for job in jobs.chain(actions.garbage.drain(..).map(BackgroundJob::Drop)) {
             drop(self.background.send(Work::Job(job)));
         }
