@@ -1,58 +1,37 @@
 #!/usr/bin/env python3
-"""Are the documents true?  python3 tests/docs/docs_check.py [--write] PATH_TO_MMAPD
+"""Checks the manual:  python3 tests/docs/docs_check.py [--write] [--without-go] PATH_TO_MMAPD [PAGE...]
 
-1. Every relative link and #anchor in the Markdown files resolves, and every alert has its chapter
-   in docs/operations.md.
-2. The examples are run, in their order, and print what the documents say they print.
+1. Every relative link and #anchor resolves, and every alert links to its section of the runbook.
+2. The examples of README.md and docs/ (or of the given pages) run in order and print what is shown.
 
-Examples are ```console blocks: `$ ` begins a command of bash, `> ` continues it, everything else up
-to the next command or the end of the block is what it prints, on standard output and standard
-error. Empty lines before a command do not count. What varies is written as
+Examples are ```console blocks. `$ ` starts a bash command and `> ` continues it. The lines up to the
+next command are its standard output and standard error. `...` matches any text within a line, or,
+alone on a line, any number of lines.
 
-    ...     in a line: anything, within that line
-    ...     alone in a line: any number of lines
+A section (##) without marks starts with a fresh node at localhost:3001, in an empty directory.
+Examples before the first section need a mark. Marks are written `<!-- docs_check: MARK -->`:
 
-The documents in WHOLE run whole. Every chapter (##) without a mark begins with a fresh node, in an
-empty directory, which the document knows as localhost:3001; a chapter marked
-`<!-- docs_check: cluster -->` with three, localhost:3001 to 3003, whose settings are node1.toml to
-node3.toml in the current directory. They have a cluster, which their settings name instead of a list
-of members, and its key greeting is hello. Examples before the first chapter need a mark.
-In docs/operations.md only blocks below `<!-- docs_check: run -->` run. In all of them these marks do
-something first, several numbers for several nodes:
+    node            start over with one node
+    cluster         start over with three nodes at localhost:3001 to 3003. Their config files are
+                    node1.toml to node3.toml and have cluster.id. The key greeting is hello
+    nothing         start over without nodes
+    continue        keep the nodes of the previous section, as all marks below do
+    stop 1 2        kill -9
+    terminate 1     send SIGTERM and wait for the exit
+    start 1         start again and wait until ready
+    restart 1 2     terminate and start, one node at a time
+    ready 4         wait until ready
+    in new          change to the directory new/, until `in .` or the next section
+    file a.toml     write the next block to this file
+    configs 1 2 3   write the next block to node1.toml, and adapt its id, port and paths for the others
+    eventually      repeat each command of the next block until its output matches
+    type            type the next block into the playground
 
-    <!-- docs_check: node -->         ends what runs and starts a fresh node
-    <!-- docs_check: cluster -->      ends what runs and starts three fresh nodes
-    <!-- docs_check: nothing -->      ends what runs; the chapter starts its own nodes
-    <!-- docs_check: stop 1 2 -->     kill -9
-    <!-- docs_check: terminate 1 -->  SIGTERM, and waits for the end, as systemd does
-    <!-- docs_check: start 1 -->      starts them again as before, and waits until they serve
-    <!-- docs_check: restart 1 2 -->  terminate and start, one after the other
-    <!-- docs_check: ready 4 -->      waits until they serve
-    <!-- docs_check: in new -->       what follows runs in the folder new/, as on another machine;
-                                      `in .` leads back, and so does the next chapter
-    <!-- docs_check: file a.toml -->  the next block, of any language, is written into that file
+Some commands outlive their example, until the page starts over: `mmapd --config FILE`,
+`mmapd playground` and `export NAME=VALUE`. A node that exits at once prints its log.
 
-The command `mmapd --config FILE`, alone on its line, starts a node that goes on running. Its id,
-port and scheme are read from the file. The next command runs as soon as the port is open; a node
-that ends at once has printed what its log says. A node on another machine, for example:
-
-    <!-- docs_check: in machine4 -->
-    <!-- docs_check: file node4.toml -->  and a block with the settings, listen = "127.0.0.1:3004"
-    <!-- docs_check: run -->              and a block with `$ mmapd --config node4.toml`
-
-After that `restart 4` and the others know it as well. A changed file counts from the next start;
-a folder is emptied or moved away by commands of the document, while its node is stopped.
-
-`mmapd playground`, alone on its line, starts a playground that goes on running, on free ports. What a
-person then types into it is the next block below
-
-    <!-- docs_check: type -->
-
-`export NAME=VALUE`, alone on its line, holds until the next chapter.
-
-The ports are free ones, which are put in the place of 3001 to 3009 in commands and files, and back
-in what is printed. --write puts what was printed into the documents where it is something else;
-look at the difference before you believe it, and write `...` again where it was.
+Free ports stand in for 3001 to 3009, and the real cluster ID for CLUSTER_ID. --write replaces
+outputs that differ: review the diff, and restore any `...`.
 """
 
 import json
@@ -76,14 +55,14 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent.parent
 FOLDERS = ["", "docs", "deploy", "benches", "tests/difftest"]
 ALERTS = "deploy/prometheus/alerts.yml"
-RUNBOOK = "docs/operations.md"
-# Every example in them runs.
-WHOLE = ["README.md", "docs/tutorial.md", "docs/moving.md", "docs/etcd.md", "docs/api.md", "docs/cli.md",
-         "docs/configuration.md", "docs/metrics.md", "docs/security.md"]
+RUNBOOK = "docs/runbook.md"
+CLUSTER_ID = "5f0c2a9e7b1d4c38a6e2f91b0d73c845"
 MARK = re.compile(r"<!-- docs_check: ([a-z]+)((?: [\w./-]+)*) -->$")
 LINK = re.compile(r"!?\[[^\]]*\]\(<?([^)\s>]+)>?(?:\s+\"[^\"]*\")?\)")
 DEFINITION = re.compile(r"^ {0,3}\[[^\]]+\]:\s*<?(\S+?)>?(?:\s|$)")
 PATIENCE = 15.0
+# With an empty cache, `go run` first compiles the standard library.
+GO_PATIENCE = 300.0
 PORTS = list(range(3001, 3010))
 # With one of these `mmapd --config FILE` prints something and ends.
 PRINTS = {"--check-config", "--print-config", "--help", "-h", "--version", "-V"}
@@ -161,7 +140,12 @@ def links(complain):
 
 def alerts(complain):
     """Each alert has a chapter that says what to do about it, and each such chapter an alert."""
-    named = set(re.findall(r"- alert: (\w+)", (ROOT / ALERTS).read_text(encoding="utf-8")))
+    named = set()
+    for rule in (ROOT / ALERTS).read_text(encoding="utf-8").split("- alert: ")[1:]:
+        name = rule.split()[0]
+        named.add(name)
+        if f"runbook: {RUNBOOK}#{slug(name)}\n" not in rule:
+            complain(f"{ALERTS}: {name} does not link to its section of the runbook")
     runbook = (ROOT / RUNBOOK).read_text(encoding="utf-8")
     told = set(re.findall(r"^### (Mmapd\w+)$", runbook, re.MULTILINE))
     for name in sorted(named - told):
@@ -193,6 +177,7 @@ class Nodes:
         self.home = None
         self.playground = None
         self.exports = {}
+        self.cluster = CLUSTER_ID
 
     def fresh(self, size):
         """Ends what runs, and starts so many new nodes in an empty directory."""
@@ -213,9 +198,9 @@ class Nodes:
                 self.known[node] = Node(self.work, ["--config", f"node{node}.toml"])
         self.start(list(self.known))
         if size > 1:
-            cluster = json.loads(fetch(f"{self.known[1].url}/v1/status"))["cluster_id"]
+            self.cluster = json.loads(fetch(f"{self.known[1].url}/v1/status"))["cluster_id"]
             for node in self.known:
-                self.settle(node, f'id = "{cluster}"')
+                self.settle(node, f'id = "{self.cluster}"')
             fetch(f"{self.known[1].url}/v1/keys/greeting", b"hello")
             # A majority is enough for the write, but an example may take the files of any node.
             for node in self.known.values():
@@ -357,10 +342,11 @@ class Nodes:
         """With the ports that there are, in place of those that the document shows."""
         for port, real in zip(PORTS, self.ports, strict=True):
             text = re.sub(rf"(localhost|127\.0\.0\.1):{port}\b", rf"\1:{real}", text)
-        return text
+        return text.replace(CLUSTER_ID, self.cluster)
 
     def shown(self, text):
         """The other way round, as lines."""
+        text = text.replace(self.cluster, CLUSTER_ID)
         for port, real in zip(PORTS, self.ports, strict=True):
             text = re.sub(rf"(localhost|127\.0\.0\.1):{real}\b", rf"\1:{port}", text)
         return [line.rstrip() for line in text.rstrip("\n").split("\n")] if text.strip() else []
@@ -394,22 +380,37 @@ class Nodes:
             return self.serve(arguments)
         if command == "mmapd playground":
             return self.play()
-        export = re.fullmatch(r"export (\w+)=([\w.:/,]+)", command)
+        export = re.fullmatch(r"export (\w+)=(\S+|\$\(.*\))", command)
         if export:
-            self.exports[export[1]] = self.real(export[2])
+            self.exports[export[1]] = self.real("".join(self.run(f"echo {export[2]}")))
             return []
         process = subprocess.Popen(
             ["bash", "-c", self.real(command)], cwd=self.folder, env=self.environment(),
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
             start_new_session=True)
         try:
-            out, _ = process.communicate(timeout=PATIENCE)
+            out, _ = process.communicate(timeout=GO_PATIENCE if is_go(command) else PATIENCE)
         except subprocess.TimeoutExpired:
             # It and what it started, which have a process group of their own.
             os.killpg(process.pid, signal.SIGKILL)
             out, _ = process.communicate()
             out += b"\n(it did not end)"
+        if command == "mmapctl cluster id" and process.returncode == 0:
+            self.cluster = out.decode().strip()
         return self.shown(out.decode("utf-8", "backslashreplace").replace("\r", ""))
+
+
+def is_go(command):
+    return command.startswith("go ")
+
+
+def adapt_config(lines, shown, node):
+    """Turns the config file of node `shown` into that of `node`."""
+    for line in lines:
+        if re.match(r'id = \d|listen = ', line):
+            yield re.sub(r'\d+(?="?$)', lambda number: str(int(number[0]) + node - shown), line)
+        else:
+            yield line.replace(f"node{shown}", f"node{node}")
 
 
 def free_ports(count):
@@ -470,7 +471,7 @@ class Example:
 def blocks(lines):
     """What a document wants done, in its order: ("chapter", line), ("mark", line, word, arguments),
     ("block", line, examples), ("file", line, name, lines), ("type", line, lines)."""
-    file, typed = None, False
+    file, configs, typed = None, [], False
     at = 0
     while at < len(lines):
         line = lines[at]
@@ -480,6 +481,8 @@ def blocks(lines):
             yield ("chapter", at)
         elif mark and mark[1] == "file" and len(mark[2].split()) == 1:
             file = mark[2].strip()
+        elif mark and mark[1] == "configs" and mark[2]:
+            configs = [int(node) for node in mark[2].split()]
         elif mark and mark[1] == "type" and not mark[2]:
             typed = True
         elif mark:
@@ -493,6 +496,10 @@ def blocks(lines):
             if file:
                 yield ("file", begin, file, lines[begin:at])
                 file = None
+            elif configs:
+                for node in configs:
+                    yield ("file", begin, f"node{node}.toml", list(adapt_config(lines[begin:at], configs[0], node)))
+                configs = []
             elif typed:
                 yield ("type", begin, lines[begin:at])
                 typed = False
@@ -531,24 +538,22 @@ def matches(wanted, got):
     return re.fullmatch(pattern, "".join(line + "\n" for line in got)) is not None
 
 
-def execute(document, whole, nodes, complain, write):
+def execute(document, nodes, complain, write, without_go):
     path = ROOT / document
     lines = path.read_text(encoding="utf-8").splitlines()
-    due, ran, replaced = whole, 0, []
+    eventually, ran, replaced = False, 0, []
     wants = list(blocks(lines))
     for position, want in enumerate(wants):
         kind, number = want[0], want[1]
         if kind == "chapter":
-            nodes.exports = {}
             if nodes.home:
                 nodes.enter(".")
-            if whole:
-                # Its mark may say otherwise; a chapter without examples needs no node.
-                rest = wants[position + 1:]
-                of_chapter = rest[:next((n for n, w in enumerate(rest) if w[0] == "chapter"), len(rest))]
-                kinds = {w[0] for w in of_chapter}
-                if "block" in kinds and "mark" not in kinds:
-                    nodes.fresh(1)
+            # Its mark may say otherwise; a chapter without examples needs no node.
+            rest = wants[position + 1:]
+            of_chapter = rest[:next((n for n, w in enumerate(rest) if w[0] == "chapter"), len(rest))]
+            kinds = {w[0] for w in of_chapter}
+            if "block" in kinds and "mark" not in kinds:
+                nodes.fresh(1)
         elif kind == "file":
             nodes.write(want[2], want[3])
         elif kind == "type":
@@ -564,19 +569,25 @@ def execute(document, whole, nodes, complain, write):
                 on_nodes[word](list(map(int, arguments)))
             elif word == "in" and len(arguments) == 1:
                 nodes.enter(arguments[0])
-            elif word == "run" and not arguments:
-                due = True
-            else:
+            elif word == "eventually" and not arguments:
+                eventually = True
+            elif word != "continue" or arguments:
                 complain(f"{document}:{number}: what is {' '.join([word, *arguments])}?")
-        elif due:
+        else:
             for example in want[2]:
+                if without_go and is_go(example.command):
+                    continue
+                end = time.monotonic() + PATIENCE
                 got = nodes.run(example.command)
+                while eventually and not matches(example.output, got) and time.monotonic() < end:
+                    time.sleep(0.05)
+                    got = nodes.run(example.command)
                 ran += 1
                 if not matches(example.output, got):
                     replaced.append((example, got))
                     text = "\n    ".join(["it says:", *example.output, "and there came:", *got])
                     complain(f"{document}:{example.number}: {example.command}\n    {text}")
-            due = whole
+            eventually = False
     if write and replaced:
         for example, got in reversed(replaced):
             lines[example.end:example.end + len(example.output)] = got
@@ -586,9 +597,9 @@ def execute(document, whole, nodes, complain, write):
 
 def main():
     arguments = sys.argv[1:]
-    write = "--write" in arguments
-    arguments = [argument for argument in arguments if argument != "--write"]
-    if len(arguments) != 1:
+    write, without_go = "--write" in arguments, "--without-go" in arguments
+    arguments = [argument for argument in arguments if argument not in ("--write", "--without-go")]
+    if not arguments:
         sys.exit(__doc__)
     binary = Path(arguments[0]).resolve()
     if not os.access(binary, os.X_OK):
@@ -597,10 +608,12 @@ def main():
     start = time.monotonic()
     files, count = links(complaints.append)
     print(f"{count} links in {files} files")
+    pages = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+    with_examples = [page.relative_to(ROOT) for page in pages if "```console" in page.read_text(encoding="utf-8")]
     nodes = Nodes(str(binary))
     try:
-        for document in [*WHOLE, RUNBOOK]:
-            ran = execute(document, document in WHOLE, nodes, complaints.append, write)
+        for document in arguments[1:] or with_examples:
+            ran = execute(document, nodes, complaints.append, write, without_go)
             print(f"{document}: ran {ran} examples")
             if ran == 0:
                 complaints.append(f"{document}: no example was run")
