@@ -1,99 +1,122 @@
-# Alerts for mmapd. `severity: page` wants somebody now, `ticket` within days. Every target of the
-# job `mmapd` carries a label `cluster` (prometheus.yml). alerts_test.yml shows each of them fire.
+# Alerts for mmapd. `page` alerts need immediate attention; `ticket` alerts can wait a few days.
+# Every target of the `mmapd` job needs a `cluster` label (see prometheus.yml). alerts_test.yml
+# tests each alert.
 
 groups:
   - name: mmapd-availability
     rules:
       - alert: MmapdNotScraped
-        expr: absent(up{job="mmapd"})
-        for: 5m
+        expr: absent(up{job="mmapd"}) or max by (cluster) (up{job="mmapd"}) == 0
+        for: 1m
         labels: {severity: page}
         annotations:
-          summary: Prometheus has no mmapd to scrape
-          description: No target of the job mmapd is configured or found, so no other alert can fire.
+          summary: "Prometheus cannot scrape any mmapd node{{ with $labels.cluster }} of {{ . }}{{ end }}"
+          description: >-
+            The cluster's state is unknown. Either all nodes are down, or the targets, token or CA are wrong.
+          runbook: docs/runbook.md#mmapdnotscraped
+
+      # A wrong token or CA also fails a scrape, so a node counts as down only if its peers miss one too.
+      - alert: MmapdScrapeFailed
+        expr: >-
+          up{job="mmapd"} == 0
+          and on (cluster) max by (cluster) (mmapd_alarm{job="mmapd", alarm="peer-silent"}) == 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }} of {{ $labels.cluster }}"
+          description: No scraped node reports an unreachable peer. Check the scrape error, token and CA.
+          runbook: docs/runbook.md#mmapdscrapefailed
 
       - alert: MmapdMemberDown
-        expr: up{job="mmapd"} == 0
+        expr: >-
+          up{job="mmapd"} == 0
+          and on (cluster) max by (cluster) (mmapd_alarm{job="mmapd", alarm="peer-silent"}) == 1
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} does not answer"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} appears to be down"
           description: >-
-            The others go on while they are a majority. Look at the node's log and exit code: 65, 77
-            and 78 need you, and are not cured by starting it again.
+            Its scrape fails, and the cluster reports an unreachable member. Check the node's log and exit
+            code. A restart does not fix 65, 77 or 78.
+          runbook: docs/runbook.md#mmapdmemberdown
 
       - alert: MmapdNoMajority
-        expr: sum by (cluster) (up{job="mmapd"}) * 2 <= count by (cluster) (up{job="mmapd"})
+        expr: >-
+          sum by (cluster) (up{job="mmapd"}) * 2 <= count by (cluster) (up{job="mmapd"})
+          and max by (cluster) (mmapd_raft_has_leader{job="mmapd"}) == 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.cluster }}: no majority of the nodes answers"
+          summary: "{{ $labels.cluster }} has lost quorum"
           description: >-
-            Without a majority nothing can be written, and nothing read but with consistency=stale.
+            At least half the nodes cannot be scraped, and the rest have no leader. Only stale reads work.
+          runbook: docs/runbook.md#mmapdnomajority
 
       - alert: MmapdNoLeader
         expr: max by (cluster) (mmapd_raft_has_leader{job="mmapd"}) == 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.cluster }}: no node knows a leader"
-          description: >-
-            The nodes run and cannot elect one. Is the network between them cut? Are the URLs right
-            (GET /v1/cluster)? What do their logs and /v1/status say?
+          summary: "{{ $labels.cluster }}: no scraped node has a leader"
+          description: Check the network between the nodes, their URLs (GET /v1/cluster) and their logs.
+          runbook: docs/runbook.md#mmapdnoleader
 
       - alert: MmapdNodeWithoutLeader
         expr: mmapd_raft_has_leader{job="mmapd"} == 0
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} knows no leader"
-          description: >-
-            It is cut off from the others, or is no member any more (alarms in /v1/status). /readyz
-            of it fails.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has no leader"
+          description: The node is partitioned or was removed. Check /readyz and the alarms in /v1/status.
+          runbook: docs/runbook.md#mmapdnodewithoutleader
 
       - alert: MmapdTwoLeaders
         expr: count by (cluster) (mmapd_raft_role{job="mmapd"} == 2) > 1
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $value }} nodes lead"
+          summary: "{{ $labels.cluster }} has {{ $value }} leaders"
           description: >-
-            Nodes of different clusters carry this label, or the older leader is cut off: compare
-            cluster_id in /v1/status.
+            Two clusters share this label, or the old leader is partitioned. Compare cluster_id in /v1/status.
+          runbook: docs/runbook.md#mmapdtwoleaders
 
       - alert: MmapdOtherCluster
         expr: mmapd_alarm{job="mmapd", alarm="other-cluster"} == 1
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} meets nodes of another cluster"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} is in contact with another cluster"
           description: >-
-            They speak to each other as to members. Clients may be at the wrong one. If a node founded a
-            cluster alone because its volume was missing, stop it and mount the volume.
+            Clients may be using the wrong cluster. If a node bootstrapped alone because its volume was
+            missing, stop it and mount the volume.
+          runbook: docs/runbook.md#mmapdothercluster
 
       - alert: MmapdLeaderChanges
         expr: max by (cluster) (increase(mmapd_raft_leader_changes_total{job="mmapd"}[15m])) > 4
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $value | humanize }} other leaders in 15 minutes"
+          summary: "{{ $labels.cluster }}: {{ $value | humanize }} leader changes in 15 minutes"
           description: >-
-            Each change stops writes for about raft.election_timeout. Slow disks and overloaded
-            machines look like dead leaders: see MmapdSlowSync, and raise the time-out if need be.
+            Each change pauses writes for about raft.election_timeout. Check for slow disks and overloaded
+            machines.
+          runbook: docs/runbook.md#mmapdleaderchanges
 
       - alert: MmapdRestarts
         expr: changes(mmapd_process_start_time_seconds{job="mmapd"}[15m]) > 2
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} started {{ $value }} times in 15 minutes"
-          description: Its log says why it ended. Exit code 74 is the disk.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} restarted {{ $value }} times in 15 minutes"
+          description: Check the node's log. Exit code 74 indicates a disk failure.
+          runbook: docs/runbook.md#mmapdrestarts
 
       - alert: MmapdMixedVersions
         expr: count by (cluster) (count by (cluster, version, commit) (mmapd_build_info{job="mmapd"})) > 1
         for: 1d
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $value }} versions run"
-          description: An upgrade was left half done.
+          summary: "{{ $labels.cluster }} is running {{ $value }} versions"
+          description: An upgrade is incomplete.
+          runbook: docs/runbook.md#mmapdmixedversions
 
   - name: mmapd-progress
     rules:
@@ -102,10 +125,9 @@ groups:
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.cluster }}: node {{ $labels.peer }} lacks {{ $value | humanize }} entries"
-          description: >-
-            The next failure could cost the majority. It is down, its disk or network is slow, or it
-            receives a snapshot.
+          summary: "{{ $labels.cluster }}: node {{ $labels.peer }} is {{ $value | humanize }} entries behind"
+          description: The follower is down, slow or receiving a snapshot. Another failure could cost the quorum.
+          runbook: docs/runbook.md#mmapdfollowerlags
 
       # Needs clocks that agree within a minute.
       - alert: MmapdApplyLags
@@ -113,17 +135,20 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind with applying"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind in applying entries"
           description: >-
-            Its reads wait, and so do the writes that clients sent to it. The disk is slow or full, the
-            database is being made anew, or one entry is too much work.
+            Requests to this node are delayed by a slow or full disk, a database rebuild or a large entry.
+          runbook: docs/runbook.md#mmapdapplylags
 
       - alert: MmapdSnapshotsRepeat
         expr: increase(mmapd_raft_snapshots_received_total{job="mmapd"}[1h]) > 3
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} got {{ $value | humanize }} snapshots in an hour"
-          description: It falls behind the log again and again. Raise storage.log_retain, or find out what slows it.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} received {{ $value | humanize }} snapshots in an hour"
+          description: >-
+            The node keeps falling behind the retained log. Raise storage.log_retain, or find what slows it
+            down.
+          runbook: docs/runbook.md#mmapdsnapshotsrepeat
 
       - alert: MmapdSlowSync
         expr: >-
@@ -132,8 +157,9 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: the log takes {{ $value | humanizeDuration }} to sync"
-          description: One sync in a hundred is that slow. Every write waits for it on a majority of the nodes.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: p99 log sync latency is {{ $value | humanizeDuration }}"
+          description: Every write waits for a quorum to sync its log. Check the disk.
+          runbook: docs/runbook.md#mmapdslowsync
 
       - alert: MmapdSlowCommits
         expr: >-
@@ -142,29 +168,30 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.cluster }}: writes take {{ $value | humanizeDuration }} to commit"
-          description: >-
-            One write in a hundred is that slow. See the syncs (MmapdSlowSync) and
-            mmapd_raft_peer_round_trip_seconds.
+          summary: "{{ $labels.cluster }}: p99 commit latency is {{ $value | humanizeDuration }}"
+          description: Check sync latency and mmapd_raft_peer_round_trip_seconds.
+          runbook: docs/runbook.md#mmapdslowcommits
 
       - alert: MmapdUnknownOutcomes
         expr: sum by (cluster) (rate(mmapd_raft_proposals_total{job="mmapd", outcome="unknown"}[5m])) > 0.1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $value | humanize }} writes a second with unknown outcome"
-          description: Leaders change, or commits take longer than clients wait.
+          summary: "{{ $labels.cluster }}: {{ $value | humanize }} writes/s have an unknown outcome"
+          description: Leadership is changing, or commits exceed the request timeout.
+          runbook: docs/runbook.md#mmapdunknownoutcomes
 
       - alert: MmapdErrors
-        # Not /readyz, which answers 503 to whom asks for the leader, nor messages between nodes.
+        # Excludes peer traffic, and /readyz, which returns 503 to leader checks on followers.
         expr: >-
           sum by (cluster) (rate(mmapd_http_requests_total{job="mmapd", route!~"/readyz|/v1/raft/.*", status=~"500|503|504"}[5m]))
           / sum by (cluster) (rate(mmapd_http_requests_total{job="mmapd", route!~"/readyz|/v1/raft/.*"}[5m])) > 0.05
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $value | humanizePercentage }} of the requests fail"
-          description: The code of each problem says why; the dashboard shows which routes.
+          summary: "{{ $labels.cluster }}: {{ $value | humanizePercentage }} of requests fail"
+          description: Grafana shows the failing routes, and the log has the error codes.
+          runbook: docs/runbook.md#mmapderrors
 
   - name: mmapd-limits
     rules:
@@ -173,32 +200,35 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} holds {{ $value | humanize1024 }}B"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} is near its quota at {{ $value | humanize1024 }}B"
           description: >-
-            At storage.quota writes answer 507. The history does not count, so deleted keys make room
-            at once. Delete keys, or raise the quota on all nodes.
+            Writes fail with 507 at storage.quota. Delete keys, which frees quota immediately, or raise it on
+            all nodes.
+          runbook: docs/runbook.md#mmapdquotanear
 
       - alert: MmapdWritesFull
-        # The series appears with the first such answer, which increase() does not count.
+        # The series appears with the first 507, which increase() does not count.
         expr: >-
           sum by (cluster) (increase(mmapd_http_requests_total{job="mmapd", status="507"}[5m])) > 0
           or sum by (cluster) (mmapd_http_requests_total{job="mmapd", status="507"}
           unless mmapd_http_requests_total{job="mmapd", status="507"} offset 5m) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.cluster }} refused {{ $value | humanize }} requests for lack of room"
+          summary: "{{ $labels.cluster }} rejected {{ $value | humanize }} requests for lack of space"
           description: >-
-            quota-exceeded: the database reached storage.quota. no-space: the disk is full. Reading
-            and deleting still work.
+            The database reached storage.quota (quota-exceeded) or the disk is full (no-space). Reads and
+            deletes still work.
+          runbook: docs/runbook.md#mmapdwritesfull
 
       - alert: MmapdDiskFull
         expr: mmapd_alarm{job="mmapd", alarm="no-space"} == 1
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: its disk is full"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has a full disk"
           description: >-
-            Nothing is lost, and reads go on. Deletions use room that was kept for this. Writes go on
-            if another node has room and leads. Free room: no restart is needed.
+            Reads and deletes still work, and so do writes if the leader has space. Free disk space; no
+            restart is needed.
+          runbook: docs/runbook.md#mmapddiskfull
 
       - alert: MmapdAuditLog
         expr: mmapd_alarm{job="mmapd", alarm="audit"} == 1
@@ -206,31 +236,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot write its audit log"
           description: >-
-            Lines wait, and are lost when there are too many. With log.audit_required it refuses all
-            changes.
+            Lines are dropped once the buffer fills. With log.audit_required, the node rejects all changes.
+          runbook: docs/runbook.md#mmapdauditlog
 
       - alert: MmapdOverloaded
         expr: sum by (cluster, instance) (increase(mmapd_http_requests_total{job="mmapd", status="429"}[5m])) > 10
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} refused {{ $value | humanize }} requests in 5 minutes"
-          description: More in flight than limits.in_flight, or more watches than limits.watches.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} rejected {{ $value | humanize }} requests in 5 minutes"
+          description: Clients exceed limits.in_flight or limits.watches.
+          runbook: docs/runbook.md#mmapdoverloaded
 
       - alert: MmapdWatchesNear
         expr: mmapd_watch_streams{job="mmapd"} > 0.8 * mmapd_watch_streams_limit{job="mmapd"}
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} serves {{ $value }} watches"
-          description: Beyond limits.watches new ones answer 429. Spread clients over the nodes, or raise it.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has {{ $value }} open watches"
+          description: New watches get 429 at limits.watches. Spread clients across nodes, or raise the limit.
+          runbook: docs/runbook.md#mmapdwatchesnear
 
       - alert: MmapdWatchesLag
         expr: increase(mmapd_watch_lagged_total{job="mmapd"}[15m]) > 10
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} ended {{ $value | humanize }} watches that were too slow"
-          description: Their clients take changes more slowly than they are made, or storage.history is too small.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} closed {{ $value | humanize }} lagging watches"
+          description: Clients read changes too slowly, or storage.history is too small.
+          runbook: docs/runbook.md#mmapdwatcheslag
 
   - name: mmapd-damage
     rules:
@@ -240,84 +273,86 @@ groups:
           + sum by (cluster, instance) (increase(mmapd_log_repaired_entries_total{job="mmapd"}[1h])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: the disk damaged {{ $value | humanize }} places"
-          description: A cluster repairs them from its other nodes; back up a single node now. Replace the disk soon.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} found corruption in {{ $value | humanize }} places"
+          description: A cluster repairs this from peers. Back up a single node now. Replace the disk soon.
+          runbook: docs/runbook.md#mmapddamagefound
 
-      # Lasts until a pass of the scrubber finds nothing, which the next one may do a day later.
+      # Fires until the next clean scrub, which may be a day later.
       - alert: MmapdDiskDamage
         expr: mmapd_alarm{job="mmapd", alarm="disk-damage"} == 1
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: its disk was damaged when it was read last"
-          description: >-
-            What was found is written again or had from the other nodes. POST /v1/admin/scrub reads all
-            once more, and says whether that helped.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: the last scrub found corruption"
+          description: Run mmapctl scrub against the node to check that the repair succeeded.
+          runbook: docs/runbook.md#mmapddiskdamage
 
       - alert: MmapdDamageStays
         expr: mmapd_alarm{job="mmapd", alarm=~"log-damaged|log-lost|database-damaged|database-rebuilding|digest-mismatch"} == 1
         for: 15m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} raises {{ $labels.alarm }} for 15 minutes"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has raised {{ $labels.alarm }} for 15 minutes"
           description: >-
-            What is damaged is had again from the other nodes, and was not until now. Do they answer?
-            A node alone has nobody to ask: save what can be read, as the runbook says.
+            Repair has not finished. Check that peers are reachable. On a single node, salvage the readable
+            keys.
+          runbook: docs/runbook.md#mmapddamagestays
 
       - alert: MmapdDatabaseLost
         expr: increase(mmapd_db_lost_total{job="mmapd"}[1h]) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} gave its database up"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} discarded its database"
           description: >-
-            It is made anew from the log or from the leader; until then reads of this node answer 503.
-            What was given up is in quarantine/ beside the database.
+            Reads on this node get 503 until it has rebuilt the database. The old file is in quarantine/.
+          runbook: docs/runbook.md#mmapddatabaselost
 
       - alert: MmapdStatesDiffer
         expr: increase(mmapd_db_digest_mismatches_total{job="mmapd"}[1h]) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has another state than a peer"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has diverged from a peer"
           description: >-
-            Memory or disk changed bytes, or mmapd has a bug. Take a backup (GET /v1/backup), keep the
-            logs and report it.
+            The cause is faulty memory, a faulty disk or a bug. Take a backup, keep the logs and report it.
+          runbook: docs/runbook.md#mmapdstatesdiffer
 
       - alert: MmapdEntriesReplaced
         expr: mmapd_alarm{job="mmapd", alarm="entries-replaced"} == 1
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.cluster }} lost committed entries, and {{ $labels.instance }} knows who still has them"
+          summary: "{{ $labels.cluster }} lost committed entries, reports {{ $labels.instance }}"
           description: >-
-            A majority was set back or emptied. The node that still has the entries has ended. Do not
-            empty its folder: replaced in /v1/status names node and entries.
+            A majority's disks were rolled back or wiped. The node that still has the entries has exited; see
+            replaced in /v1/status. Do not delete its data.
+          runbook: docs/runbook.md#mmapdentriesreplaced
 
       - alert: MmapdCompactionFailed
         expr: increase(mmapd_db_compactions_total{job="mmapd", outcome="failed"}[1h]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} could not compact its database"
-          description: The old file stays in use. Most often there was no room for a second one.
+          description: The old file remains in use. The usual cause is too little space for a second copy.
+          runbook: docs/runbook.md#mmapdcompactionfailed
 
       - alert: MmapdReloadFailed
         expr: increase(mmapd_config_reloads_total{job="mmapd", outcome="failed"}[1h]) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} was told to read its settings again and could not"
-          description: >-
-            The settings before stay in use, and a restart would fail. Its log names the mistake, and
-            mmapd --check-config finds it again.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} could not reload its configuration"
+          description: The old configuration remains active, but a restart would fail. Run mmapd --check-config.
+          runbook: docs/runbook.md#mmapdreloadfailed
 
-      # CERTIFICATES: less time than is left when yours are renewed.
+      # Keep this threshold below the remaining lifetime at which you renew certificates.
       - alert: MmapdCertificateEnds
         expr: (mmapd_certificate_end_time_seconds{job="mmapd"} > 0) - time() < 7 * 86400
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: its certificate ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: the certificate expires in {{ $value | humanizeDuration }}"
           description: >-
-            From then on neither clients nor other nodes connect to it. Replace the certificate: the
-            node takes it over within a minute.
+            Clients and peers cannot connect after that. Renew it; the node reloads it within a minute.
+          runbook: docs/runbook.md#mmapdcertificateends
 
-      # Not where storage.scrub_interval is 0 or more than a day.
+      # Does not apply if storage.scrub_interval is 0 or more than a day.
       - alert: MmapdNotScrubbed
         expr: >-
           increase(mmapd_scrub_passes_total{job="mmapd"}[3d]) == 0
@@ -325,10 +360,10 @@ groups:
           and 0 < mmapd_scrub_interval_seconds{job="mmapd"} <= 86400
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has not read its disk whole for three days"
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has not completed a scrub in three days"
           description: >-
-            Damage would go unnoticed. It restarts more often than storage.scrub_interval, or has more
-            data than storage.scrub_rate reads in that time. POST /v1/admin/scrub does it now.
+            Corruption could go unnoticed. The node restarts too often, or storage.scrub_rate is too low.
+          runbook: docs/runbook.md#mmapdnotscrubbed
 
       - alert: MmapdFragmented
         expr: >-
@@ -337,5 +372,6 @@ groups:
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: most of {{ $value | humanize1024 }}B is free pages"
-          description: POST /v1/admin/compact on that node gives the space back, while it serves.
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }}: the {{ $value | humanize1024 }}B database is mostly free pages"
+          description: Run mmapctl compact against the node to reclaim the space online.
+          runbook: docs/runbook.md#mmapdfragmented

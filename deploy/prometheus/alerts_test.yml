@@ -14,13 +14,46 @@ tests:
       - {series: 'up{job="mmapd", cluster="a", instance="1"}', values: '_x10 1x10'}
     promql_expr_test:
       - expr: &firing 'sum by (alertname, cluster, instance, peer) (ALERTS{alertstate="firing"})'
-        eval_time: 4m
+        eval_time: 0m
       - expr: *firing
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="MmapdNotScraped"}', value: 1}
       - expr: *firing
         eval_time: 12m
+
+  - name: a wrong scrape token is not reported as quorum loss
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd", cluster="a", instance="1"}', values: '1x5 0x10'}
+      - {series: 'up{job="mmapd", cluster="a", instance="2"}', values: '1x5 0x10'}
+      - {series: 'up{job="mmapd", cluster="a", instance="3"}', values: '1x5 0x10'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="3", alarm="peer-silent"}', values: '0x5 stale'}
+      - {series: 'mmapd_raft_has_leader{job="mmapd", cluster="a", instance="3"}', values: '1x5 stale'}
+      - {series: 'up{job="mmapd", cluster="b", instance="1"}', values: '1x15'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="MmapdNotScraped", cluster="a"}', value: 1}
+
+  # Two of three scrapes fail, but the third node has a leader and misses no peer.
+  - name: MmapdScrapeFailed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd", cluster="a", instance="1"}', values: '1x5 0x10'}
+      - {series: 'up{job="mmapd", cluster="a", instance="2"}', values: '1x5 0x10'}
+      - {series: 'up{job="mmapd", cluster="a", instance="3"}', values: '1x15'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="3", alarm="peer-silent"}', values: '0x15'}
+      - {series: 'mmapd_raft_has_leader{job="mmapd", cluster="a", instance="3"}', values: '1x15'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="MmapdScrapeFailed", cluster="a", instance="1"}', value: 1}
+          - {labels: '{alertname="MmapdScrapeFailed", cluster="a", instance="2"}', value: 1}
 
   # One of three.
   - name: MmapdMemberDown
@@ -29,6 +62,8 @@ tests:
       - {series: 'up{job="mmapd", cluster="a", instance="1"}', values: '1x5 0x10'}
       - {series: 'up{job="mmapd", cluster="a", instance="2"}', values: '1x15'}
       - {series: 'up{job="mmapd", cluster="a", instance="3"}', values: '1x15'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="2", alarm="peer-silent"}', values: '0x5 1x10'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="3", alarm="peer-silent"}', values: '0x15'}
     promql_expr_test:
       - expr: *firing
         eval_time: 6m
@@ -47,6 +82,10 @@ tests:
       - {series: 'up{job="mmapd", cluster="b", instance="1"}', values: '1x5 0x10'}
       - {series: 'up{job="mmapd", cluster="b", instance="2"}', values: '1x15'}
       - {series: 'up{job="mmapd", cluster="b", instance="3"}', values: '1x15'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="3", alarm="peer-silent"}', values: '0x5 1x10'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="b", instance="3", alarm="peer-silent"}', values: '0x5 1x10'}
+      - {series: 'mmapd_raft_has_leader{job="mmapd", cluster="a", instance="3"}', values: '1x5 0x10'}
+      - {series: 'mmapd_raft_has_leader{job="mmapd", cluster="b", instance="3"}', values: '1x15'}
     promql_expr_test:
       - expr: *firing
         eval_time: 5m
@@ -57,6 +96,8 @@ tests:
           - {labels: '{alertname="MmapdMemberDown", cluster="a", instance="2"}', value: 1}
           - {labels: '{alertname="MmapdMemberDown", cluster="b", instance="1"}', value: 1}
           - {labels: '{alertname="MmapdNoMajority", cluster="a"}', value: 1}
+          - {labels: '{alertname="MmapdNoLeader", cluster="a"}', value: 1}
+          - {labels: '{alertname="MmapdNodeWithoutLeader", cluster="a", instance="3"}', value: 1}
 
   # Nobody in a, all but one in b; that one is told of alone.
   - name: MmapdNoLeader

@@ -1,5 +1,5 @@
-# Prometheus for the three nodes of deploy/node1.toml and so on, on this machine. For your own:
-# put their addresses, and one name for the cluster, which the alerts go by.
+# Scrapes the local cluster of deploy/node*.toml. For your own, change the targets and the `cluster`
+# label, by which the alerts are grouped.
 #
 #     prometheus --config.file deploy/prometheus/prometheus.yml
 
@@ -17,7 +17,7 @@ rule_files: [alerts.yml]
 
 scrape_configs:
   - job_name: mmapd
-    # Where nodes ask who it is: a token of the role monitor (deploy/tokens.toml), and TLS.
+    # With authentication and TLS, use a token with the monitor role (deploy/tokens.toml):
     # authorization: {credentials_file: /etc/prometheus/mmapd-token}
     # scheme: https
     # tls_config: {ca_file: /etc/prometheus/mmapd-ca.pem}
