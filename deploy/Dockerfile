@@ -5,9 +5,9 @@
 #     docker run --rm -p 127.0.0.1:3001:3001 -v mmapd:/var/lib/mmapd \
 #         -e MMAPD_NODE__ADVERTISE=http://localhost:3001 -e MMAPD_AUTH__OPEN=true mmapd
 #
-# A node has to know the URL that others reach it at: so, or from MMAPD_PEERS (compose.yaml).
+# Set the node's advertised URL as above, or through MMAPD_PEERS (see compose.yaml).
 #
-# Linked with glibc and not with musl: this is the program that the tests run.
+# Linked against glibc, like the binary that the tests run.
 
 FROM node:22-bookworm-slim AS node
 
@@ -16,7 +16,7 @@ FROM rust:1.95-slim-bookworm AS build
 COPY --from=node /usr/local /usr/local
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
-# Cargo.toml names the benchmarks, so cargo wants to see it.
+# Cargo needs the benchmarks, because Cargo.toml lists them.
 COPY benches benches
 COPY crates crates
 COPY src src
@@ -27,17 +27,17 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && install -D -t /out target/dist/mmapd target/dist/mmapctl \
     && install -d -m 0700 /out/data
 
-# Has glibc, libgcc and nobody who could log in: no shell, no package manager. There is
-# no HEALTHCHECK: /livez and /readyz are asked from outside; by hand `mmapctl status` works inside too.
+# No shell, package manager or HEALTHCHECK. Probe /livez and /readyz from outside, or run `mmapctl
+# status` in the container.
 FROM gcr.io/distroless/cc-debian12:nonroot
 LABEL org.opencontainers.image.title="mmapd" \
       org.opencontainers.image.description="A distributed, strongly consistent key-value store served over plain HTTP" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0"
 COPY --from=build /out/mmapd /out/mmapctl /usr/local/bin/
-# A new volume takes over owner and mode of this directory.
+# A new volume inherits this directory's owner and mode.
 COPY --from=build --chown=65532:65532 /out/data /var/lib/mmapd
-# In a container loopback is nobody else's. So it does not start without MMAPD_AUTH__TOKENS and
-# MMAPD_AUTH__PEER_SECRET, or MMAPD_AUTH__OPEN=true where the port is published to nobody else.
+# The node listens on all interfaces, so it needs MMAPD_AUTH__TOKENS and MMAPD_AUTH__PEER_SECRET, or
+# MMAPD_AUTH__OPEN=true if only trusted clients can reach the port.
 ENV MMAPD_NODE__LISTEN=0.0.0.0:3001 \
     MMAPD_STORAGE__DB=/var/lib/mmapd/db.mmapd \
     MMAPD_STORAGE__LOG=/var/lib/mmapd/log

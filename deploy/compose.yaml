@@ -1,10 +1,9 @@
-# Three nodes on one machine, to try mmapd and to develop against it. One machine and its disk
-# are all that has to fail, so this is not how to keep data.
+# A three-node development cluster. It has one machine and disk, so do not use it in production.
 #
 #     docker compose -f deploy/compose.yaml up --build --detach
 #     curl http://127.0.0.1:3001/v1/cluster
 #
-# No healthchecks: the image has nothing that could ask (see Dockerfile). Wait from outside:
+# The image has no health check. Wait for readiness from outside:
 #
 #     curl -fsS --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:3001/readyz
 
@@ -15,7 +14,7 @@ x-node: &node
   build:
     context: ..
     dockerfile: deploy/Dockerfile
-  # A wrong setting ends a node with 78 each time; it is started again, ever less often.
+  # A misconfigured node exits with 78 and is restarted with backoff.
   restart: unless-stopped
   # http.drain_timeout is 10 s, then the files are synced.
   stop_grace_period: 30s
@@ -28,8 +27,7 @@ x-node: &node
 
 x-environment: &environment
   MMAPD_CLUSTER__NAME: compose
-  # Nobody is asked who they are: the network is the nodes' own, and the ports below are published
-  # on loopback only.
+  # No authentication: the network is private, and the ports are published on loopback only.
   MMAPD_AUTH__OPEN: "true"
   # The same list everywhere; each node finds itself in it by its id.
   MMAPD_PEERS: 1=http://node1:3001,2=http://node2:3001,3=http://node3:3001

@@ -1,16 +1,10 @@
-# Three nodes of mmapd in the current namespace. Needs Kubernetes 1.31 or later, an image named
-# `mmapd` that its machines can pull, and a StorageClass by default:
+# A three-node cluster in the current namespace. Needs Kubernetes 1.31 or later, a pullable `mmapd`
+# image, a default StorageClass, and the Secret `mmapd`: see "Kubernetes" in deploy/README.md.
 #
-#     mmapd token --peer >secret
-#     kubectl create secret generic mmapd --from-file=tokens.toml=deploy/tokens.toml --from-file=secret
-#     kubectl apply -f deploy/kubernetes/mmapd.yaml
-#
-# Clients in the cluster use http://mmapd-client:3001, carry the label mmapd-client: "true", and
-# have a token. What is sent is in the clear: without TLS (tls.cert in config.toml, and https in
-# the URLs below) the NetworkPolicy keeps others from asking, not from listening.
+# Clients connect to http://mmapd-client:3001 with a token and the label mmapd-client: "true".
+# Traffic is unencrypted unless you configure TLS (docs/tls.md) and use https in the URLs below.
 ---
-# Gives each node a name, mmapd-1.mmapd and so on, also before it is ready: the nodes need each
-# other to become ready.
+# Publishes mmapd-1.mmapd and so on before the pods are ready, because readiness needs a quorum.
 apiVersion: v1
 kind: Service
 metadata:
@@ -23,8 +17,7 @@ spec:
   ports:
     - {name: http, port: 3001, targetPort: http}
 ---
-# Any node that is ready. Each answers every request; who comes back comes to the same one, so that
-# the dashboard shows one node.
+# Routes to any ready node. Session affinity keeps a dashboard on one node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -53,13 +46,13 @@ spec:
             matchLabels: {app.kubernetes.io/name: mmapd}
         - podSelector:
             matchLabels: {mmapd-client: "true"}
-        # With a token of the role monitor.
+        # Prometheus needs a token with the monitor role.
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: monitoring}
           podSelector:
             matchLabels: {app.kubernetes.io/name: prometheus}
 ---
-# Draining machines takes one node away at a time; two of three are a majority.
+# Evict one node at a time to preserve quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -67,8 +60,7 @@ metadata:
   labels: {app.kubernetes.io/name: mmapd}
 spec:
   maxUnavailable: 1
-  # A node that is not ready may be evicted while the two others are ready, and not else: what it
-  # has on disk may be needed for a majority.
+  # Evict an unready node only if both others are ready: its data may be needed for quorum.
   unhealthyPodEvictionPolicy: IfHealthyBudget
   selector:
     matchLabels: {app.kubernetes.io/name: mmapd}
@@ -81,15 +73,12 @@ metadata:
 spec:
   serviceName: mmapd
   replicas: 3
-  # Pods are mmapd-1, mmapd-2, mmapd-3: ids of nodes start at 1, and the label pod-index, which
-  # Kubernetes sets on each pod, is then the id. The image has no shell that could compute it.
+  # Node IDs start at 1 and come from the pod-index label. The image has no shell to compute them.
   ordinals: {start: 1}
-  # All at once: they found the cluster together, and none is ready before. Updates still go one by
-  # one, from the last, each waiting until the one before is ready.
+  # Bootstrap needs all pods running. Updates still proceed one ready pod at a time.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
-  # Scaling down or deleting keeps the volumes. A node whose volume is lost is not taken back under
-  # its id before it was removed: see MMAPD_PEERS below.
+  # Keep the volumes: a node that loses its data must be removed before it can rejoin.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {app.kubernetes.io/name: mmapd}
@@ -99,7 +88,7 @@ spec:
     spec:
       # preStop, then http.drain_timeout (10 s), then the files are synced.
       terminationGracePeriodSeconds: 60
-      # Nothing here talks to Kubernetes, and no variables named MMAPD_... come from Services.
+      # mmapd needs no Kubernetes API access, and service links would inject MMAPD_* variables.
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -132,17 +121,14 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             - {name: MMAPD_NODE__LISTEN, value: "0.0.0.0:3001"}
-            # Also for nodes that no list names: those that join.
+            # Needed by nodes that join later and are not in MMAPD_PEERS.
             - {name: MMAPD_NODE__ADVERTISE, value: "http://mmapd-$(MMAPD_NODE__ID).mmapd:3001"}
-            # The members the cluster is founded with, once all of these pods run. /readyz says for
-            # whom they wait, and mmapctl found --without 3 begins without that one. Then put in the
-            # place of this
+            # The initial members. /readyz lists those still missing, and `mmapctl found --without
+            # 3` bootstraps without one. After bootstrap, replace this variable with:
             #
             #     - {name: MMAPD_CLUSTER__JOIN, value: "http://mmapd-client:3001"}
             #
-            # which pods with data ignore, and those without are taken in by. Then, to grow, raise
-            # replicas. To replace a lost volume, remove the member (mmapctl member remove 3), and
-            # delete the claim data-mmapd-3 and the pod. Both at once are refused (78).
+            # Only pods with an empty volume use it. Setting both is an error (exit code 78).
             - name: MMAPD_PEERS
               value: >-
                 1=http://mmapd-1.mmapd:3001,
@@ -159,12 +145,11 @@ spec:
           ports:
             - {name: http, containerPort: 3001}
             - {name: probes, containerPort: 3002}
-          # A node that was told to end accepts no connection any more. Clients hear of that some
-          # seconds later, so it is told when they have.
+          # A node refuses connections after SIGTERM, so wait for it to leave the Service first.
           lifecycle:
             preStop: {sleep: {seconds: 5}}
-          # The process itself, also while it recovers the log. Never /readyz: a node without a leader
-          # must not be restarted for it.
+          # Also passes during log recovery. Never use /readyz: a leaderless node must not be
+          # restarted.
           livenessProbe:
             httpGet: {path: /livez, port: probes}
             periodSeconds: 10
@@ -176,7 +161,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          # Maps of files count as memory while they are in use, and are given back under pressure.
+          # Mapped files count towards memory usage, but are reclaimed under pressure.
           resources:
             requests: {cpu: 250m, memory: 512Mi}
             limits: {memory: 2Gi}

@@ -57,14 +57,14 @@ def settings(env):
 
 
 def credentials():
-    """A directory with what nodes that others reach need: deploy/tokens.toml and a secret."""
+    """A directory with tokens.toml and secret, created by the Kubernetes recipe of deploy/README.md."""
     folder = WORK / "credentials"
     if not folder.exists():
         folder.mkdir()
-        token = run(BINARY, "token", "--name", "me", "--role", "admin")
-        [table] = re.findall(r"(?ms)^\[\[tokens\]\].*", token)
-        (folder / "tokens.toml").write_text((DEPLOY / "tokens.toml").read_text() + "\n" + table)
-        (folder / "secret").write_text(run(BINARY, "token", "--peer"))
+        (folder / "deploy").symlink_to(DEPLOY)
+        recipe = re.search(r"(?s)\n## Kubernetes\n.*?```sh\n(.*?)kubectl", (DEPLOY / "README.md").read_text())[1]
+        run("env", "-C", folder, f"PATH={os.path.dirname(BINARY)}:{os.environ['PATH']}", "bash", "-ec", recipe)
+        need(tomllib.loads((folder / "tokens.toml").read_text()).get("tokens"), "the Kubernetes Secret has no token")
     return folder
 
 

@@ -30,7 +30,7 @@ NODES = {n: f"http://127.0.0.1:300{n}" for n in (1, 2, 3)}
 # The one of the image and on Kubernetes.
 USER = 65532
 # Panels that are empty while nothing fails.
-EMPTY = {"Requests that fail"}
+EMPTY = {"Failed requests"}
 # What a slow and busy machine may set off, with alerts that wait for seconds and not for minutes.
 SLOW = {"MmapdSlowSync", "MmapdSlowCommits", "MmapdUnknownOutcomes", "MmapdLeaderChanges", "MmapdErrors"}
 # Series that appear only when requests fail.
