@@ -18,8 +18,6 @@ use api::answers;
 
 /// The name of the security scheme for tokens.
 const BEARER: &str = "token";
-/// What `api::parse_duration` accepts.
-const DURATION: &str = "^ *[0-9]+ *([mM][sS]|[sSmMhHdD])? *$";
 
 /// The durations in bodies, which may also be numbers of seconds.
 const SECONDS: [(&str, &str); 7] = [
@@ -155,7 +153,7 @@ fn parameter(parameter: &mut Parameter) {
     }
     let words = |words: &[&str]| Some(words.iter().map(|word| (*word).into()).collect());
     match parameter.name.as_str() {
-        "timeout" | "ttl" => object.pattern = Some(DURATION.into()),
+        "timeout" | "ttl" => object.pattern = Some(api::units::DURATION_PATTERN.into()),
         "consistency" => object.enum_values = words(&["linearizable", "stale", "lease"]),
         "order" => object.enum_values = words(&["asc", "desc"]),
         "role" => object.enum_values = words(&["leader"]),

@@ -20,7 +20,7 @@ def first_line(ctx, response):
     return json.loads(response.content.split(b"\n", 1)[0] or b"null")
 
 
-UNITS = {"ms": 1, "s": 1000, "": 1000}
+UNITS = {"ms": 1, "s": 1000, "": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 FLAGS = ("all", "buckets", "count_only", "counts", "in_values", "keys", "keys_only", "prev", "redirect", "verbose",
          "waiting")
 
@@ -37,8 +37,8 @@ def filter_case(ctx, case):
     if "min_revision" in query and query.get("consistency") == "stale":
         return False
     # Who gives the server a few milliseconds is told 503 or 504.
-    given = re.fullmatch("([0-9]+) *(ms|s?)", str(query.get("timeout")).strip().lower())
-    if given and int(given[1]) * UNITS[given[2]] < 2000:
+    terms = re.findall(r"([0-9]*\.?[0-9]+) *([^0-9. ]*)", str(query.get("timeout")).strip().lower())
+    if terms and sum(float(number) * UNITS.get(unit, 0) for number, unit in terms) < 2000:
         return False
     # `?verbose` is `?verbose=true`.
     return not any(query.get(flag) == "" for flag in FLAGS)

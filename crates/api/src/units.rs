@@ -1,5 +1,5 @@
-//! Durations and sizes as text, such as `"150ms"` and `"64MiB"`. The conversion is exact in both
-//! directions. Any unambiguous spelling is accepted.
+//! The one grammar for durations and sizes, such as `"1h30m"` and `"64MiB"`. Whatever is written
+//! parses back to the same value. Ambiguous spellings are rejected.
 
 use std::fmt;
 use std::time::Duration;
@@ -22,26 +22,66 @@ const OTHER_SIZES: [(&str, u64); 8] = [
     ("Ki", 1 << 10),
 ];
 
-/// Parses `"150ms"`, `"30s"`, `"5m"`, `"2h"` or `"1d"`, and `"30"`, which means seconds. `None`: the
-/// text is not a duration.
+/// Duration units that Go writes, in nanoseconds. They are accepted but never written.
+const SHORT_DURATIONS: [(&str, u64); 4] =
+    [("us", 1_000), ("\u{b5}s", 1_000), ("\u{3bc}s", 1_000), ("ns", 1)];
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// Describes valid durations, for error messages.
+pub const DURATION_FORMS: &str = "a duration with its unit, such as \"150ms\", \"1.5s\" or \
+    \"1h30m\" (m is minutes; M is ambiguous)";
+/// Describes valid sizes, for error messages.
+pub const SIZE_FORMS: &str = "a number of bytes or a size with its unit, such as \"64MiB\" or \
+    \"1.5GB\" (M and Mb are ambiguous)";
+/// What [`parse_duration`] accepts, as a regular expression.
+pub const DURATION_PATTERN: &str = "^ *(([0-9]*[.])?[0-9]+ *|\
+    (([0-9]*[.])?[0-9]+ *([mMuUnN\u{b5}\u{3bc}]?[sS]|[mhHdD]) *)+)$";
+
+/// Parses `"150ms"`, `"1.5s"`, `"1h30m"` or `"1d"`, and `"30"`, which means seconds. The result is
+/// rounded up to whole milliseconds. `None`: the text is not a duration.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    parse_exact_duration(text).or_else(|| parse(text, &[("", 1)]).map(Duration::from_secs))
+    match split_term(text.trim()) {
+        (seconds, "", "") => from_millis(scale(seconds, 1_000)?),
+        _ => parse_exact_duration(text),
+    }
 }
 
 /// Like [`parse_duration`], but requires a unit. For settings where a bare number could also mean
 /// milliseconds.
 fn parse_exact_duration(text: &str) -> Option<Duration> {
-    parse(text, &DURATIONS).map(Duration::from_millis)
+    let (mut text, mut nanos) = (text.trim(), 0_u128);
+    loop {
+        let (number, unit, rest) = split_term(text);
+        // In systemd, `M` is a month.
+        let millis = factor(unit, &DURATIONS).filter(|_| unit != "M");
+        let unit = millis.map(|it| it * NANOS_PER_MILLI).or_else(|| factor(unit, &SHORT_DURATIONS));
+        nanos = nanos.checked_add(scale(number, unit?)?)?;
+        if rest.is_empty() {
+            return from_millis(nanos.div_ceil(NANOS_PER_MILLI.into()));
+        }
+        text = rest;
+    }
 }
 
-/// Parses `"512B"`, `"16KiB"`, `"64MiB"`, `"2GiB"` or `"1TiB"`, and `"1GB"`, which is 10^9 bytes.
-/// `None`: the text is not a size.
+fn from_millis(millis: u128) -> Option<Duration> {
+    millis.try_into().ok().map(Duration::from_millis)
+}
+
+/// Parses `"512"`, `"512B"`, `"64MiB"` or `"1.5 GiB"`, and `"1GB"`, which is 10^9 bytes. The result
+/// is rounded up to whole bytes. `None`: the text is not a size.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
-    // `Gb` would be bits.
-    let is_bits = ["Tb", "Gb", "Mb", "Kb"].iter().any(|unit| text.trim().ends_with(unit));
-    parse(text, &SIZES).or_else(|| parse(text, &OTHER_SIZES)).filter(|_| !is_bits)
+    match split_term(text.trim()) {
+        (bytes, "" | "B" | "b", "") => bytes.parse().ok(),
+        // These would be bits.
+        (_, "Tb" | "Gb" | "Mb" | "Kb", _) => None,
+        (number, unit, "") => {
+            let unit = factor(unit, &SIZES).or_else(|| factor(unit, &OTHER_SIZES))?;
+            scale(number, unit)?.try_into().ok()
+        }
+        _ => None,
+    }
 }
 
 /// Writes a duration in the largest unit that is exact. Fractions of a millisecond are dropped.
@@ -56,13 +96,29 @@ pub fn show_size(bytes: u64) -> String {
     show(bytes, &SIZES, "B")
 }
 
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let unit = unit.trim_start();
-    let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    number.parse::<u64>().ok()?.checked_mul(*factor)
+/// Splits `text` into its first number, that number's unit, and the rest.
+fn split_term(text: &str) -> (&str, &str, &str) {
+    let after = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+    let unit = after.trim_start();
+    let rest = unit.trim_start_matches(char::is_alphabetic);
+    (&text[..text.len() - after.len()], &unit[..unit.len() - rest.len()], rest.trim_start())
+}
+
+fn factor(unit: &str, units: &[(&str, u64)]) -> Option<u64> {
+    units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).map(|(_, factor)| *factor)
+}
+
+/// Multiplies a decimal number by `factor` and rounds up, without floating-point error.
+fn scale(number: &str, factor: u64) -> Option<u128> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if number.is_empty() || number.ends_with('.') {
+        return None;
+    }
+    let digits = whole.chars().chain(fraction.chars()).try_fold(0_u128, |sum, digit| {
+        sum.checked_mul(10)?.checked_add(digit.to_digit(10)?.into())
+    })?;
+    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    Some(digits.checked_mul(factor.into())?.div_ceil(divisor))
 }
 
 fn show(number: u64, units: &[(&str, u64)], smallest: &str) -> String {
@@ -86,11 +142,7 @@ pub mod duration {
     /// # Errors
     /// The text is not a duration.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-        input.deserialize_any(Text {
-            read: parse_duration,
-            number: Some(Duration::from_secs),
-            wanted: "a duration with its unit, such as \"150ms\", \"30s\" or \"5m\"",
-        })
+        input.deserialize_any(Text { read: parse_duration, wanted: super::DURATION_FORMS })
     }
 }
 
@@ -105,11 +157,7 @@ pub mod exact_duration {
     /// # Errors
     /// The text is not a duration with a unit.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-        input.deserialize_str(Text {
-            read: parse_exact_duration,
-            number: None,
-            wanted: "a duration with its unit, such as \"150ms\", \"30s\" or \"5m\"",
-        })
+        input.deserialize_any(Text { read: parse_exact_duration, wanted: super::DURATION_FORMS })
     }
 }
 
@@ -127,18 +175,12 @@ pub mod size {
     /// # Errors
     /// The text is not a size.
     pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
-        input.deserialize_str(Text {
-            read: parse_size,
-            number: None,
-            wanted: "a size with its unit, such as \"512B\", \"64MiB\" or \"2GiB\"",
-        })
+        input.deserialize_any(Text { read: parse_size, wanted: super::SIZE_FORMS })
     }
 }
 
 struct Text<T> {
     read: fn(&str) -> Option<T>,
-    /// Converts a number without a unit, if that is unambiguous.
-    number: Option<fn(u64) -> T>,
     wanted: &'static str,
 }
 
@@ -154,15 +196,15 @@ impl<T> de::Visitor<'_> for Text<T> {
     }
 
     fn visit_u64<E: de::Error>(self, number: u64) -> Result<T, E> {
-        let wrong = || E::invalid_type(de::Unexpected::Unsigned(number), &self);
-        self.number.map(|of| of(number)).ok_or_else(wrong)
+        self.visit_str(&number.to_string())
     }
 
     fn visit_i64<E: de::Error>(self, number: i64) -> Result<T, E> {
-        match u64::try_from(number) {
-            Ok(number) => self.visit_u64(number),
-            Err(_) => Err(E::invalid_type(de::Unexpected::Signed(number), &self)),
-        }
+        self.visit_str(&number.to_string())
+    }
+
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<T, E> {
+        self.visit_str(&number.to_string())
     }
 }
 
@@ -186,7 +228,17 @@ mod tests {
 
     #[test]
     fn spellings_with_one_meaning_are_accepted() {
-        for (text, millis) in [("30", 30_000), (" 30 S ", 30_000), ("5 Ms", 5), ("2M", 120_000)] {
+        for (text, millis) in [
+            ("30", 30_000),
+            (" 30 S ", 30_000),
+            ("5 Ms", 5),
+            ("1h30m", 5_400_000),
+            ("1m 0s", 60_000),
+            ("1.1s", 1100),
+            (".5", 500),
+            ("1.000000001s", 1001),
+            ("250\u{b5}s", 1),
+        ] {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
         }
         for (text, bytes) in [
@@ -195,6 +247,8 @@ mod tests {
             ("2gib", 2 << 30),
             ("3Mi", 3 << 20),
             ("4 kb", 4000),
+            ("5", 5),
+            ("1.5 KiB", 1536),
         ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
@@ -202,11 +256,23 @@ mod tests {
 
     #[test]
     fn what_has_no_number_or_no_room_or_two_meanings_is_refused() {
-        for text in ["", "+5", "ms", "-5s", "1.5s", "5 sec", "99999999999999999999s"] {
+        for text in [
+            "",
+            "+5",
+            "ms",
+            "-5s",
+            "1M",
+            "1m30",
+            "1.s",
+            "1.2.3s",
+            "1,5s",
+            "5 sec",
+            "99999999999999999999s",
+        ] {
             assert_eq!(parse_duration(text), None, "{text:?}");
         }
         assert_eq!(parse_exact_duration("30"), None);
-        for text in ["", "5", "MiB", "5M", "5Mb", "18446744073709551615KiB"] {
+        for text in ["", "1.5", "1MiB2", "MiB", "5M", "5Mb", "18446744073709551615KiB"] {
             assert_eq!(parse_size(text), None, "{text:?}");
         }
     }

@@ -17,7 +17,9 @@ use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::endpoints::{delete_keys, error_name, node_clients, parse_time, random, random_below};
+use super::endpoints::{
+    delete_keys, error_name, node_clients, parse_bytes, parse_time, random, random_below,
+};
 use super::show;
 use super::signals::Signals;
 use super::{Common, Failure, Output};
@@ -61,7 +63,7 @@ pub struct Bench {
           value_parser = clap::value_parser!(u16).range(1..=4096))]
     connections: Vec<u16>,
     /// The size of each value in bytes.
-    #[arg(long, default_value_t = 128)]
+    #[arg(long, value_parser = parse_bytes, default_value_t = 128)]
     value_size: usize,
     /// The number of keys.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]

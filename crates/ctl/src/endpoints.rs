@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::signals::Signals;
 use super::{Common, Failure, show};
-use api::parse_duration;
+use api::units::{DURATION_FORMS, SIZE_FORMS, parse_duration, parse_size};
 use client::{Client, Error, url_without_user};
 
 /// How long to wait for the first endpoint to report its cluster id.
@@ -158,9 +158,16 @@ pub(super) fn random_below(state: &mut u64, bound: u64) -> u64 {
     *state % bound.max(1)
 }
 
-/// Parses `5` (seconds), `500ms`, `5s` or `2m`.
+/// Parses a size in bytes.
+pub(super) fn parse_bytes(text: &str) -> Result<usize, String> {
+    let bytes = parse_size(text).and_then(|bytes| bytes.try_into().ok());
+    bytes.ok_or_else(|| format!("expected {SIZE_FORMS}"))
+}
+
+/// Parses a duration above zero.
 pub(super) fn parse_time(text: &str) -> Result<Duration, String> {
-    parse_duration(text)
-        .filter(|duration| !duration.is_zero())
-        .ok_or_else(|| "a time such as 5, 500ms or 2m is needed".into())
+    match parse_duration(text) {
+        Some(Duration::ZERO) => Err("the duration must be above zero".into()),
+        duration => duration.ok_or_else(|| format!("expected {DURATION_FORMS}")),
+    }
 }

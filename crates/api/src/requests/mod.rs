@@ -205,7 +205,6 @@ pub struct LogRequest {
     /// How long the filter applies, such as `10m`, up to seven days. After that the settings apply
     /// again. Absent or `null`: until the filter is changed, or the settings are loaded again.
     #[serde(default, rename = "for", skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schema(pattern = "^[0-9]+ *(ms|s|m|h|d)$"))]
     pub duration: Option<String>,
 }
 
