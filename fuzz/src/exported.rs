@@ -17,7 +17,7 @@ impl Read for Slow<'_> {
 /// The keys, and how it ended.
 fn read(input: impl Read) -> (Vec<Exported>, String) {
     let mut keys = Vec::new();
-    let end = read_exported(input, &mut |key| {
+    let end = read_exported(input, None, &mut |key| {
         keys.push(key);
         Ok::<(), Refusal<()>>(())
     });

@@ -8,8 +8,9 @@ use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, NodeFiles, bar};
 use crate::config::Config;
 use crate::node::offline::import::{ImportError, Importer, leftovers};
-use api::exported::{ReadError, Refusal, read_exported};
+use api::exported::{ReadError, Refusal, Shape, read_exported};
 use api::text::not_text;
+use ctl::ShapeArgs;
 
 const NOTHING: &str = "there are no keys in it, and an empty store needs no import";
 
@@ -22,9 +23,8 @@ pub(super) struct ImportArgs {
     /// The file with the keys; - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Lines are recognised without it, since version 0.2.0
-    #[arg(long = "lines", hide = true)]
-    _lines: bool,
+    #[command(flatten)]
+    shape: ShapeArgs,
     /// Import the readable part of a truncated or corrupt export
     #[arg(long)]
     incomplete: bool,
@@ -78,6 +78,9 @@ pub(super) fn import(args: &ImportArgs) -> Result<Exit, Fatal> {
         Problem::Import(error) => error.into(),
     })?;
     let mut err = io::stderr();
+    if let Some(guessed) = others.guessed {
+        let _ = writeln!(err, "mmapd: {}", ShapeArgs::explain(guessed));
+    }
     if others.leased > 0 {
         let count = others.leased;
         let _ = writeln!(
@@ -136,11 +139,12 @@ impl From<ReadError<ImportError>> for Problem {
     }
 }
 
-/// Counts the keys that were skipped or changed during the import.
+/// What was skipped, changed or guessed during the import.
 #[derive(Default)]
 struct Others {
     leased: u64,
     flagged: u64,
+    guessed: Option<Shape>,
 }
 
 /// Creates a complete store or none.
@@ -175,7 +179,7 @@ fn fill(
     args: &ImportArgs,
     others: &mut Others,
 ) -> Result<(), Problem> {
-    let read = read_exported(input, &mut |key| {
+    let read = read_exported(input, args.shape.preferred(), &mut |key| {
         if key.leased && !args.leased {
             others.leased += 1;
             return Ok(());
@@ -187,6 +191,7 @@ fn fill(
         })
     })?;
     others.flagged = read.flagged;
+    others.guessed = read.guessed;
     let why = match read.missing {
         Some(why) if read.keys == 0 => format!("there are no keys in it: {why}"),
         None if read.keys == 0 => NOTHING.into(),

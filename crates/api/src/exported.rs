@@ -6,7 +6,7 @@
 //! | an object with a `header` and `kvs` | `etcdctl get --prefix '' -w json`, or the JSON gateway of etcd |
 //! | an array | `consul kv export`, or `/v1/kv/?recurse` of Consul |
 //! | an object with a string for each key | `mmapd export`, or people |
-//! | an object on each line | `mmapd dump`, or `mmapctl ls --values -o json` |
+//! | one object for each key | `mmapd dump`, `mmapctl ls --values -o json`, or `jq` |
 //!
 //! One key is in memory at a time.
 
@@ -27,8 +27,20 @@ use super::text::TextReader;
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Bytes needed to identify a binary file format.
 const START: u64 = 20;
-/// Maximum length of the first line for format detection. mmapd never writes a longer line.
+/// Maximum length of the first object for format detection. mmapd never writes a longer line.
 const LINE_MAX: u64 = 32 << 20;
+
+/// An object with more fields is not a line.
+const FIELDS_MAX: usize = 64;
+
+/// The two readings of a lone object such as `{"key":"a","value":"b"}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// The object describes one key.
+    Lines,
+    /// Each field is a key.
+    Map,
+}
 
 /// A key as it was exported.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +73,8 @@ pub struct Summary {
     pub flagged: u64,
     /// Why keys or values may be missing.
     pub missing: Option<String>,
+    /// The reading that was chosen for ambiguous input, if the caller had no preference.
+    pub guessed: Option<Shape>,
 }
 
 /// Why the callback rejected a key.
@@ -89,9 +103,10 @@ impl<E> From<io::Error> for ReadError<E> {
     }
 }
 
-/// Calls `take` for every key in `input`.
+/// Calls `take` for every key in `input`. `prefer` applies only if the input is ambiguous.
 pub fn read_exported<E>(
     mut input: impl Read,
+    prefer: Option<Shape>,
     take: &mut dyn FnMut(Exported) -> Result<(), Refusal<E>>,
 ) -> Result<Summary, ReadError<E>> {
     let mut start = Vec::new();
@@ -110,18 +125,15 @@ pub fn read_exported<E>(
             return Err(ReadError::Content(why.into()));
         }
     }
-    let may_be_line = start.strip_prefix(b"{").is_some_and(|rest| {
-        let names = [&br#""type""#[..], br#""key""#, br#""key_b64""#, br#""content_type""#];
-        names.iter().any(|name| rest.trim_ascii_start().starts_with(name))
-    });
-    let mut taker = Taker { take, failed: None, summary: Summary::default() };
-    let first = if may_be_line { first_line(&mut input)? } else { Vec::new() };
-    let is_line = serde_json::from_slice(&first).is_ok_and(|line: Line| line.is_of_mmapd());
+    let mut first = Vec::new();
+    let (shape, is_ambiguous) = detect(&mut input, &mut first)?;
+    let guessed = (is_ambiguous && prefer.is_none()).then_some(shape);
+    let mut taker =
+        Taker { take, failed: None, summary: Summary { guessed, ..Summary::default() } };
     let input = Cursor::new(first).chain(input);
-    if is_line {
-        read_lines(input, &mut taker)?
-    } else {
-        read_document(input, &mut taker)?
+    match prefer.filter(|_| is_ambiguous).unwrap_or(shape) {
+        Shape::Lines => read_lines(input, &mut taker)?,
+        Shape::Map => read_document(input, &mut taker)?,
     }
     Ok(taker.summary)
 }
@@ -142,12 +154,64 @@ fn other_file(start: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Reads up to and including the first non-blank line.
-fn first_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let mut lines = Vec::new();
-    let mut input = input.take(LINE_MAX);
-    while lines.trim_ascii().is_empty() && input.read_until(b'\n', &mut lines)? > 0 {}
-    Ok(lines)
+/// Returns the likely shape of the input, and whether the other one fits too. The bytes that were
+/// read are appended to `consumed`.
+fn detect(input: impl Read, consumed: &mut Vec<u8>) -> io::Result<(Shape, bool)> {
+    let mut json = serde_json::Deserializer::from_reader(Tee(input.take(LINE_MAX), consumed));
+    let (fields, is_alone) = match (json.deserialize_map(LineFields), json.end()) {
+        (Err(error), _) | (_, Err(error)) if error.is_io() => return Err(error.into()),
+        (Err(_), _) => return Ok((Shape::Map, false)),
+        (Ok(fields), end) => (fields, end.is_ok()),
+    };
+    let text = |name: &str| fields.get(name).and_then(Value::as_str);
+    let has_key = text("key").or(text("key_b64")).is_some();
+    let is_valid_map = is_alone && fields.values().all(|it| it.is_string() || it.is_object());
+    if !is_valid_map {
+        let kinds = ["hard_state", "entry", "damaged", "state", "key", "end"];
+        let is_line = has_key || text("type").is_some_and(|kind| kinds.contains(&kind));
+        return Ok((if is_line { Shape::Lines } else { Shape::Map }, false));
+    }
+    let is_typed = text("type") == Some("key");
+    let is_ambiguous = has_key && (is_typed || text("value").is_some());
+    let names = ["key", "key_b64", "value", "encoding", "content_type", "ttl"];
+    let is_record = is_typed || fields.keys().all(|name| names.contains(&name.as_str()));
+    // `mmapd export` starts each key on a new line and, unlike `jq`, does not indent it.
+    let is_export = consumed.windows(2).any(|pair| pair == b"\n\"");
+    let is_line = is_ambiguous && is_record && !is_export;
+    Ok((if is_line { Shape::Lines } else { Shape::Map }, is_ambiguous))
+}
+
+/// A reader that keeps a copy of what it reads.
+struct Tee<'a, R>(R, &'a mut Vec<u8>);
+
+impl<R: Read> Read for Tee<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let len = self.0.read(into)?;
+        self.1.extend_from_slice(&into[..len]);
+        Ok(len)
+    }
+}
+
+/// Collects an object's fields, and fails early on an object that holds a whole export.
+struct LineFields;
+
+impl<'de> Visitor<'de> for LineFields {
+    type Value = Map<String, Value>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a line")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Self::Value, M::Error> {
+        let mut fields = Map::new();
+        while let Some(name) = map.next_key::<String>()? {
+            if name == "kvs" || fields.len() == FIELDS_MAX {
+                return Err(de::Error::invalid_type(de::Unexpected::Map, &self));
+            }
+            fields.insert(name, map.next_value()?);
+        }
+        Ok(fields)
+    }
 }
 
 /// Passes keys to the callback and counts them.
@@ -399,8 +463,8 @@ struct Line {
     content_type: Option<String>,
     ttl: Option<Ttl>,
     lease: Option<u64>,
-    /// Present on key lines. In a plain map of keys, this field would be a string.
-    create_revision: Option<u64>,
+    /// Marks a Consul key, whose value is in base64 without saying so.
+    flags: Option<IgnoredAny>,
     /// Set on log entry lines.
     index: Option<u64>,
     /// Set on the state line: the last applied entry.
@@ -419,17 +483,14 @@ impl Line {
         match &self.kind {
             Some(kind) => Some(kind),
             None if self.end.is_some() => Some("end"),
-            None => self.create_revision.and(Some("key")),
+            None => self.key.as_ref().or(self.key_b64.as_ref()).and(Some("key")),
         }
     }
 
-    /// Checks the value of `type`, because a plain map could have a key with that name.
-    fn is_of_mmapd(&self) -> bool {
-        let kinds = ["hard_state", "entry", "damaged", "state", "key", "end"];
-        self.kind().is_some_and(|kind| kinds.contains(&kind))
-    }
-
     fn exported(&mut self) -> Result<Exported, String> {
+        if self.flags.is_some() {
+            return Err("Consul keys must be in one array; `jq -s` creates it".to_owned());
+        }
         let bytes = |text: String| STANDARD.decode(text).map_err(|error| error.to_string());
         let key = match (self.key.take(), self.key_b64.take()) {
             (Some(key), None) => key.into_bytes(),
@@ -508,7 +569,9 @@ impl DumpCheck {
 fn read_lines<E>(mut input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(), ReadError<E>> {
     let mut text = Vec::new();
     let mut check = DumpCheck::default();
-    for number in 1.. {
+    let mut number = 1;
+    loop {
+        number += text.iter().filter(|byte| **byte == b'\n').count();
         text.clear();
         if input.read_until(b'\n', &mut text)? == 0 {
             break;
@@ -517,8 +580,16 @@ fn read_lines<E>(mut input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<()
             continue;
         }
         let wrong = |why: String| ReadError::Content(format!("line {number}: {why}"));
-        let mut line: Line = serde_json::from_slice(&text)
-            .map_err(|error| wrong(format!("{error} (of that line)")))?;
+        let mut line = serde_json::from_slice::<Line>(&text);
+        if line.as_ref().is_err_and(serde_json::Error::is_eof) {
+            // `jq` spreads an object over several lines.
+            let object = Cursor::new(text.clone()).chain(Tee(&mut input, &mut text));
+            line = Line::deserialize(&mut serde_json::Deserializer::from_reader(object));
+        }
+        let mut line = line.map_err(|error| match error {
+            error if error.is_io() => ReadError::Input(error.into()),
+            error => wrong(format!("{error} (of that line)")),
+        })?;
         match line.kind() {
             Some("key") => {
                 let given = line.exported().and_then(|key| taker.give(key));

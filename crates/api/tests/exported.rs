@@ -38,7 +38,7 @@ type Read = Result<(Vec<Exported>, Summary), String>;
 
 fn read(bytes: &[u8]) -> Read {
     let mut keys = Vec::new();
-    let summary = read_exported::<Infallible>(bytes, &mut |key| {
+    let summary = read_exported::<Infallible>(bytes, None, &mut |key| {
         keys.push(key);
         Ok(())
     });
@@ -144,6 +144,8 @@ fn other_files_are_named() {
         (b"\"ClusterID\" : 1\n", "-w json"),
         (b"{\"name\":\"x\",\n\"files\":[]}", "line 2"),
         (b"{\"a\":7}", "integer `7`"),
+        (b"{\"key\":\"a\",\"flags\":0,\"value\":\"YQ==\"}", "jq -s"),
+        (b"{\n \"key\":\"a\",\n \"value\":\"1\"\n}\n{\n \"key\":\"b\"\n}", "line 5: there is no"),
         (b"[7]", "line 1"),
         (b"[{\"key\":\"YQ==\",\"create_revision\":1}]", "no flags"),
         (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"*\"}]", "no base64"),
@@ -160,10 +162,11 @@ fn other_files_are_named() {
 #[test]
 fn a_refusal_gets_its_place_and_other_failures_go_through() {
     for file in [ETCDCTL, CONSUL, MAP, DUMP] {
-        let unfit = read_exported::<&str>(file, &mut |_| Err(Refusal::Unfit("too long".into())));
+        let unfit =
+            read_exported::<&str>(file, None, &mut |_| Err(Refusal::Unfit("too long".into())));
         let Err(ReadError::Content(why)) = unfit else { panic!("{unfit:?}") };
         assert!(why.contains("too long") && why.contains("line "), "{why}");
-        let failed = read_exported(file, &mut |_| Err(Refusal::Failed("no disk")));
+        let failed = read_exported(file, None, &mut |_| Err(Refusal::Failed("no disk")));
         assert!(matches!(failed, Err(ReadError::Failed("no disk"))), "{failed:?}");
     }
 }

@@ -32,6 +32,7 @@ use api::{COMMIT, VERSION, node_url};
 use client::{Builder, Client};
 pub use endpoints::check_same_cluster;
 pub use exit::{Failure, HELP, USAGE, program, set_program};
+pub use load::ShapeArgs;
 
 /// A command's boxed future. An `async fn` is compiled in the crate that polls it, with everything
 /// it awaits. Boxing keeps that work in this crate, which builds in parallel with the server.

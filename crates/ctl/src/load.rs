@@ -13,7 +13,7 @@ use tokio::task::block_in_place;
 
 use super::show;
 use super::{Common, Failure};
-use api::exported::{Exported, ReadError, Refusal, Summary, read_exported};
+use api::exported::{Exported, ReadError, Refusal, Shape, Summary, read_exported};
 use api::text::not_text;
 use client::{Client, Done, Entry, Error, If, Op, OpResult, Outcome};
 
@@ -59,6 +59,36 @@ pub struct Load {
     /// Writes nothing, and shows what would be written.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    shape: ShapeArgs,
+}
+
+/// The options that choose how to read an ambiguous file.
+#[derive(Args, Debug)]
+pub struct ShapeArgs {
+    /// Read a lone {"key":"a","value":"b"} as one key, named a.
+    #[arg(long, conflicts_with = "map")]
+    lines: bool,
+    /// Read a lone {"key":"a","value":"b"} as two keys, named key and value.
+    #[arg(long)]
+    map: bool,
+}
+
+impl ShapeArgs {
+    /// The reading that the user asked for.
+    pub fn preferred(&self) -> Option<Shape> {
+        self.lines.then_some(Shape::Lines).or(self.map.then_some(Shape::Map))
+    }
+
+    /// Tells the user which reading was guessed, and how to choose the other.
+    pub fn explain(guessed: Shape) -> &'static str {
+        match guessed {
+            Shape::Lines => {
+                "read the object as one key and its value; --map makes each field a key"
+            }
+            Shape::Map => "read each field of the object as a key; --lines reads it as one key",
+        }
+    }
 }
 
 impl Load {
@@ -69,6 +99,9 @@ impl Load {
         let unreadable = |error: io::Error| Failure::other(format!("{name}: {error}"));
         let mut file = self.open().map_err(unreadable)?;
         let summary = block_in_place(|| self.check(&file))?;
+        if let Some(guessed) = summary.guessed {
+            show::aside(ShapeArgs::explain(guessed));
+        }
 
         file.rewind().map_err(unreadable)?;
         let bytes = file.metadata().map_err(unreadable)?.len();
@@ -78,7 +111,7 @@ impl Load {
         let runtime = Handle::current();
         let loaded = block_in_place(|| {
             let (mut batch, mut size) = (Vec::new(), 0);
-            let read = read_exported(bar.wrap_read(&file), &mut |key| {
+            let read = read_exported(bar.wrap_read(&file), self.shape.preferred(), &mut |key| {
                 if key.leased && !self.leased {
                     loader.counts.leased += 1;
                     return Ok(());
@@ -136,7 +169,7 @@ impl Load {
 
     /// Validates the whole file first, so that an invalid or incomplete one changes nothing.
     fn check(&self, file: &File) -> Result<Summary, Failure> {
-        let read = read_exported(file, &mut |key| match key.key.len() {
+        let read = read_exported(file, self.shape.preferred(), &mut |key| match key.key.len() {
             1..=KEY_MAX => Ok(()),
             len => {
                 let why = format!("a key has {len} bytes, and 1 to {KEY_MAX} are allowed");
