@@ -117,6 +117,7 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
     }
     check(&loaded)?;
     let mut access = read_access(&loaded)?;
+    loaded.warnings.extend(access.warnings().iter().map(|why| format!("auth.tokens: {why}")));
     if let Some(identity) = read_certificates(&loaded)? {
         if identity.knows_nodes() {
             let names = loaded.config.tls.node_names();

@@ -48,6 +48,7 @@ pub struct AuthStore {
     pub(super) hosts: Hosts,
     /// The peer secret that this node sends.
     own_secret: Option<Secret>,
+    warnings: Vec<String>,
 }
 
 /// A secret in plain text. Its debug output hides it.
@@ -154,7 +155,10 @@ impl AuthStore {
         let raw: RawFile =
             toml::from_str(text).map_err(|error| AuthError(without_quotes(text, &error)))?;
         let mut roles: BTreeMap<String, Vec<Right>> = BTreeMap::new();
+        let mut warnings = Vec::new();
         for role in raw.roles {
+            let found = role.rights.iter().filter_map(RawRight::warning);
+            warnings.extend(found.map(|why| format!("role {}: {why}", redacted(&role.name))));
             let rights = role.rights.into_iter().map(|right| right.read(&role.name));
             let rights = rights.collect::<Result<_, _>>()?;
             if roles.insert(role.name.clone(), rights).is_some() {
@@ -185,13 +189,7 @@ impl AuthStore {
             if tokens.iter().any(|other| other.hash == hash) {
                 return Err(wrong("another name has the same one"));
             }
-            if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
-                return Err(wrong("a name is made of visible ASCII"));
-            }
-            // The name appears in the audit log.
-            if is_secret(&name) {
-                return Err(wrong("the name is a token itself; choose another"));
-            }
+            read_name(&name).map_err(wrong)?;
             let expires_ms = token.expires.map(|end| {
                 let end = read_date(&end).and_then(|end| millis(&end));
                 end.ok_or_else(|| wrong("expires is not like 2027-01-31T00:00:00Z"))
@@ -214,7 +212,21 @@ impl AuthStore {
             clients.push(Client { name: name.into(), rights, owner });
         }
         let anonymous = of("anonymous", &raw.anonymous)?;
-        Ok(Self { tokens, clients, has_tokens: true, is_blank, anonymous, ..Self::default() })
+        Ok(Self {
+            tokens,
+            clients,
+            has_tokens: true,
+            is_blank,
+            anonymous,
+            warnings,
+            ..Self::default()
+        })
+    }
+
+    /// Describes the permissions in the tokens file that do not mean what they seem to.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Sets the secrets that nodes share.
@@ -269,15 +281,43 @@ fn read_date(value: &toml::Value) -> Option<Datetime> {
     value.as_datetime().copied().or_else(|| value.as_str()?.trim().parse().ok())
 }
 
-fn read_owner(owner: &str) -> Result<Arc<str>, &'static str> {
+/// Validates and trims a token's name.
+pub fn read_name(name: &str) -> Result<Arc<str>, &'static str> {
+    let name = name.trim();
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err("a name is made of visible ASCII characters, without spaces");
+    }
+    // The name appears in the audit log.
+    if is_secret(name) {
+        return Err("the name is a token itself; choose another");
+    }
+    Ok(name.into())
+}
+
+/// Validates and trims the owner of a token or certificate.
+pub fn read_owner(owner: &str) -> Result<Arc<str>, &'static str> {
     let owner = owner.trim();
     if owner.len() > NAME_MAX || !owner.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err("an owner is made of up to 64 visible ASCII characters");
+        return Err("an owner is made of up to 64 visible ASCII characters, without spaces");
     }
     Ok(owner.into())
 }
 
 impl RawRight {
+    fn warning(&self) -> Option<String> {
+        let scope = self.prefix.as_ref().or(self.key.as_ref()).filter(|it| !it.is_empty())?;
+        let shown = redacted(scope);
+        if let Some((start, _)) = scope.split_once('*') {
+            let start = if is_secret(scope) { shown.clone() } else { redacted(start) };
+            return Some(format!(
+                "* in {shown} is an ordinary character, not a wildcard; prefix = {start} covers \
+                 all keys with that prefix"
+            ));
+        }
+        let verb = self.verbs.iter().find(|verb| matches!(verb, Verb::Observe | Verb::Operate))?;
+        Some(format!("{} applies to the whole cluster; {shown} does not limit it", verb.as_str()))
+    }
+
     fn read(self, role: &str) -> Result<Right, AuthError> {
         let wrong = |why: &str| AuthError(format!("role {}: {why}", redacted(role)));
         if self.verbs.is_empty() {

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 pub use certificate::Certificate;
 use file::Client;
-pub use file::{AuthError, AuthStore, SECRET_MIN, read_secrets};
+pub use file::{AuthError, AuthStore, SECRET_MIN, read_name, read_owner, read_secrets};
 pub use hosts::is_same_host;
 pub use secret::{is_secret, without_quotes};
 pub use token::{Hash, new_token};
