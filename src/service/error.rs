@@ -14,8 +14,8 @@ pub(crate) enum ApiError {
     BadRequest(String),
     /// The credentials are missing, unknown or expired.
     Unauthenticated,
-    /// The caller lacks this permission.
-    Forbidden(&'static str),
+    /// The caller lacks a permission, which the text names.
+    Forbidden(String),
     /// A browser sent the request for a page that may not do this, for the given reason.
     FromPage(&'static str),
     /// There is no such route, member or lock.
@@ -182,6 +182,7 @@ impl ApiError {
             | Self::Draining(detail)
             | Self::Conflict(detail)
             | Self::Fenced(detail)
+            | Self::Forbidden(detail)
             | Self::Damaged(detail) => detail.clone(),
             Self::NotAudited(why) => {
                 format!("this node refuses changes while it cannot write its audit log: {why}")
@@ -189,7 +190,6 @@ impl ApiError {
             Self::Unauthenticated => {
                 "send a valid token that has not expired: Authorization: Bearer TOKEN".into()
             }
-            Self::Forbidden(verb) => format!("this token may not do that: it lacks {verb:?} there"),
             Self::MethodNotAllowed => "this route has other methods; see the Allow header".into(),
             Self::TooSlow => "the body did not arrive in time".into(),
             Self::PreconditionFailed { current: Some(revision) } => {

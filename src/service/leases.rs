@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::auth::forbidden;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::keys::Deletion;
@@ -64,8 +65,7 @@ pub(crate) fn readable_keys(
     id: u64,
     mut visit: impl FnMut(&[u8]) -> bool,
 ) -> Result<(), StoreError> {
-    let can_read =
-        |key: &[u8]| context.check(&[Permission::new(Verb::Read, KeyRange::key(key))]).is_ok();
+    let can_read = |key: &[u8]| context.has(&Permission::new(Verb::Read, KeyRange::key(key)));
     view.lease_keys(id, |key| !can_read(key) || visit(key))
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn check_keys(
     timeout: Duration,
     which: impl FnOnce(&View) -> Result<Option<u64>, ApiError> + Send + 'static,
 ) -> Result<(), ApiError> {
-    if context.check(&[Permission::all(Verb::Write)]).is_ok() {
+    if context.has(&Permission::all(Verb::Write)) {
         return Ok(());
     }
     let until = Instant::now() + timeout;
@@ -90,6 +90,11 @@ pub(super) async fn check_keys(
             allowed = caller.precheck(&[Permission::new(Verb::Write, KeyRange::key(key))]);
             allowed.is_ok()
         })?;
+        if let Err(ApiError::Forbidden(_)) = allowed {
+            // The caller did not name the key, and may have no permission to learn its name.
+            let target = format!("a key attached to lease {id}");
+            return Err(forbidden(&caller.origin.caller, Verb::Write, &target));
+        }
         allowed
     };
     long_read(context, until, check).await

@@ -113,7 +113,7 @@ fn leader_error(body: &[u8]) -> ApiError {
     match &*code {
         "bad-request" => ApiError::BadRequest(detail),
         "unauthenticated" => ApiError::Unauthenticated,
-        "forbidden" => ApiError::Forbidden(Verb::Operate.as_str()),
+        "forbidden" => ApiError::Forbidden(detail),
         "not-found" => ApiError::NotFound(detail),
         "request-timeout" => ApiError::TooSlow,
         "conflict" => ApiError::Conflict(detail),
@@ -133,6 +133,7 @@ mod tests {
     fn errors_of_the_leader_survive_relaying() {
         let with_detail = [
             ApiError::BadRequest,
+            ApiError::Forbidden,
             ApiError::NotFound,
             ApiError::Conflict,
             ApiError::Misdirected,
@@ -140,12 +141,7 @@ mod tests {
             ApiError::Unprocessable,
         ]
         .map(|error| error("why".into()));
-        let others = [
-            ApiError::Unauthenticated,
-            ApiError::Forbidden("operate"),
-            ApiError::TooSlow,
-            ApiError::Overloaded,
-        ];
+        let others = [ApiError::Unauthenticated, ApiError::TooSlow, ApiError::Overloaded];
         let relayed =
             |error: &ApiError| leader_error(&serde_json::to_vec(&error.problem("")).expect("JSON"));
         for error in with_detail.iter().chain(&others) {

@@ -116,9 +116,7 @@ impl RequestContext {
             (None, None) => Ok(()),
             (None, Some(audit_record)) => audit_record.check(permissions),
             (Some(denied), audit_record) => {
-                let is_lacking = |permission: &&Permission| {
-                    self.check(std::slice::from_ref(*permission)).is_err()
-                };
+                let is_lacking = |permission: &&Permission| !self.has(permission);
                 if let Some((audit_record, permission)) =
                     audit_record.zip(permissions.iter().find(is_lacking))
                 {
@@ -183,6 +181,12 @@ impl RequestContext {
         owner.map(|owner| Bytes::copy_from_slice(owner.as_bytes()))
     }
 
+    /// Whether the caller has a permission. Unlike [`Self::check`], this formats no error.
+    pub(crate) fn has(&self, permission: &Permission) -> bool {
+        let permissions = std::slice::from_ref(permission);
+        self.access.now().allow(&self.origin.caller, permissions, wall_ms()).is_ok()
+    }
+
     pub(crate) fn check(&self, permissions: &[Permission]) -> Result<(), ApiError> {
         check(&self.access.now(), &self.origin.caller, permissions)
     }
@@ -202,14 +206,42 @@ pub(crate) fn check(
             let is_denied = |permission: &&Permission| {
                 auth_store.allow(caller, &[(*permission).clone()], now_ms).is_err()
             };
-            ApiError::Forbidden(
-                permissions
-                    .iter()
-                    .find(is_denied)
-                    .map_or("", |permission| permission.verb.as_str()),
-            )
+            let Permission { verb, range } =
+                permissions.iter().find(is_denied).expect("one of them was denied");
+            forbidden(caller, *verb, &describe(*verb, range))
         }
     })
+}
+
+/// The error for a caller that lacks `verb` on `target`.
+pub(super) fn forbidden(caller: &Caller, verb: Verb, target: &str) -> ApiError {
+    let kind = if caller.has_token() { "token" } else { "certificate" };
+    let (name, verb) = (caller.name(), verb.as_str());
+    ApiError::Forbidden(format!("{kind} {name:?} has no {verb} permission on {target}"))
+}
+
+/// Names what a permission applies to.
+fn describe(verb: Verb, range: &KeyRange) -> String {
+    let (noun, start) = (if verb == Verb::Lock { "lock" } else { "key" }, quoted(&range.start));
+    match &range.end {
+        _ if !verb.has_keys() => "this cluster".into(),
+        _ if range.only_key().is_some() => format!("{noun} {start}"),
+        None if range.start.is_empty() => format!("the full range of {noun}s"),
+        _ if *range == KeyRange::prefix(&range.start) => format!("prefix {start}"),
+        Some(end) => format!("the {noun}s from {start} to {}", quoted(end)),
+        None => format!("the {noun}s from {start}"),
+    }
+}
+
+/// Quotes a key for a message: escaped, and shortened if it is long.
+fn quoted(key: &[u8]) -> String {
+    const SHOWN: usize = 256;
+    let mut text = String::from('"');
+    for chunk in key[..key.len().min(SHOWN)].utf8_chunks() {
+        text.extend(chunk.valid().escape_debug());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text + if key.len() > SHOWN { "\"..." } else { "\"" }
 }
 
 #[cfg(test)]
