@@ -491,6 +491,9 @@ fn a_cluster_is_looked_after() {
     assert_eq!(output.status.code(), UNAVAILABLE);
     let table = text(&output.stdout);
     assert!(table.lines().nth(1).expect("a row").contains("unavailable"), "{table}");
+    let why = text(&output.stderr);
+    assert!(why.starts_with(&format!("mmapctl: {}: ", ctl.endpoints[0])), "{why}");
+    assert_eq!(why.lines().count(), 1, "only the dead node is named: {why}");
     assert_eq!(table.lines().count(), 4);
     assert_eq!(ctl.says(&["get", "a"]), "1");
 

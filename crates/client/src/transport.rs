@@ -1,5 +1,6 @@
 //! Sends requests: chooses the node, retries, and classifies errors.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -500,11 +501,17 @@ impl Client {
         let mut end = start + settings.connect_deadline.min(settings.deadline);
         let mut pause = settings.pause;
         let (mut unknown, mut attempt) = (false, 0);
+        let mut causes = BTreeMap::new();
         loop {
             attempt += 1;
             let node = self.inner.node.load(Ordering::Relaxed);
             let error = match self.try_once(&call, node, whole).await {
                 Ok(answer) => return Ok(answer),
+                // Each endpoint may be unreachable for a different reason.
+                Err(Error::Unreachable(why)) => {
+                    causes.insert(node % settings.endpoints.len(), why);
+                    Error::Unreachable(causes.values().cloned().collect::<Vec<_>>().join("; "))
+                }
                 Err(error) => error,
             };
             unknown |= error.outcome() == Outcome::Unknown;
@@ -652,9 +659,10 @@ fn failure(url: &str, error: &reqwest::Error) -> Error {
     if let Some(other) = other {
         let remedy = format!("this port does not speak {scheme}; write {other}:// in its URL");
         Error::Unreachable(format!("{url}: {remedy}"))
-    } else if cause.contains("UnknownIssuer") {
-        let remedy = "none of the authorities to trust has signed its certificate";
-        Error::Unreachable(format!("{url}: {remedy} ({cause})"))
+    } else if let Some(why) = cause.strip_prefix("invalid peer certificate: ") {
+        // A CA that has the issuer's name but another key yields a bad signature.
+        let why = if matches!(why, "UnknownIssuer" | "BadSignature") { "unknown CA" } else { why };
+        Error::Unreachable(format!("{url}: TLS verification failed: {why}"))
     } else if error.is_connect() {
         Error::Unreachable(format!("{url}: {cause}"))
     } else if error.is_builder() {

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use client::{Error, Outcome, url_without_user};
+use client::{Error, Outcome};
 
 const FAILURE: u8 = 1;
 /// The command line is invalid.
@@ -38,13 +38,13 @@ pub fn program() -> &'static str {
 pub struct Failure {
     code: u8,
     text: String,
-    /// Could no node be reached?
-    is_unreachable: bool,
+    /// What the user can do about it.
+    advice: Option<&'static str>,
 }
 
 impl Failure {
     fn new(code: u8, text: impl Into<String>) -> Self {
-        Self { code, text: text.into(), is_unreachable: false }
+        Self { code, text: text.into(), advice: None }
     }
 
     /// Exit code 1, for failures without a code of their own.
@@ -102,26 +102,24 @@ impl Failure {
         Self { text: format!("{}; {what}", self.text), ..self }
     }
 
-    /// Adds a hint if no node could be reached.
-    pub(crate) fn with_advice(self, endpoints: &[String]) -> Self {
-        if !self.is_unreachable {
-            return self;
-        }
-        let urls: Vec<String> = endpoints.iter().map(|url| url_without_user(url)).collect();
-        let text = format!(
-            "no node answers at {}. `mmapd` starts one there. --endpoint URL or MMAPD_ENDPOINTS names \
-             another, and --timeout 30s waits for it\n  {}",
-            urls.join(", "),
-            self.text
-        );
-        Self { text, ..self }
+    /// The failure of a read from one node. If other nodes are up, it does not advise starting one.
+    pub(crate) fn of_node(url: &str, error: Error, others_are_up: bool) -> Self {
+        let text = match &error {
+            Error::Unreachable(why) | Error::Broken(why) => why.clone(),
+            Error::Refused(_) | Error::Unexpected(_) | Error::Invalid(_) => {
+                format!("{url}: {error}")
+            }
+        };
+        let Self { code, advice, .. } = Self::of_read(error);
+        Self { code, text, advice: advice.filter(|it| !others_are_up || *it != START_A_NODE) }
     }
 
     /// Prints the message and returns the exit code.
     pub fn report(&self) -> ExitCode {
         if !self.text.is_empty() {
+            let advice = self.advice.map(|it| format!("\n  {it}")).unwrap_or_default();
             // If standard error is closed, the exit code is enough.
-            let _ = writeln!(io::stderr(), "{}: {}", program(), self.text);
+            let _ = writeln!(io::stderr(), "{}: {}{advice}", program(), self.text);
         }
         self.code.into()
     }
@@ -143,8 +141,26 @@ impl From<Error> for Failure {
             },
             Error::Broken(_) | Error::Unexpected(_) => FAILURE,
         };
-        let is_unreachable = matches!(error, Error::Unreachable(_));
-        Self { code, text: error.to_string(), is_unreachable }
+        Self { code, text: error.to_string(), advice: advice(&error) }
+    }
+}
+
+const START_A_NODE: &str = "If no node is running, `mmapd` starts one. Use --endpoint URL or \
+    MMAPD_ENDPOINTS for another address, or --timeout 30s to wait.";
+
+/// The option or command that helps with an error.
+fn advice(error: &Error) -> Option<&'static str> {
+    let causes = if let Error::Unreachable(causes) = error { causes.as_str() } else { "" };
+    if causes.contains("unknown CA") {
+        Some("Pass the cluster's CA certificate with --cacert FILE or MMAPD_CACERT.")
+    } else if causes.split("; ").all(|cause| cause.contains("Connection refused")) {
+        Some(START_A_NODE)
+    } else if error.is("unauthenticated") {
+        Some("Pass a valid token with --token or MMAPD_TOKEN.")
+    } else if error.is("forbidden") {
+        Some("`mmapctl whoami` lists the token's permissions.")
+    } else {
+        None
     }
 }
 

@@ -265,9 +265,7 @@ impl Command {
 
     /// Runs the command.
     pub fn run(self, common: &Common) -> Running<'_> {
-        Box::pin(async {
-            self.perform(common).await.map_err(|failure| failure.with_advice(&common.endpoints))
-        })
+        Box::pin(self.perform(common))
     }
 
     async fn perform(self, common: &Common) -> Result<(), Failure> {

@@ -9,6 +9,7 @@ use super::endpoints::{Clusters, node_client, node_clients};
 use super::{Common, Failure, Output, show};
 use client::{Client, Error, Program, Running, url_without_user};
 
+const UNAVAILABLE: &str = "unavailable";
 const HEAD: [&str; 13] = [
     "ENDPOINT", "ID", "ROLE", "TERM", "LEADER", "REVISION", "APPLIED", "KEYS", "DB", "LOG",
     "VERSION", "RULES", "ALARMS",
@@ -18,8 +19,8 @@ const HEAD: [&str; 13] = [
 /// members of their cluster.
 ///
 /// # Errors
-/// Exit code 5 if an endpoint does not respond; the others are printed anyway. Exit code 1 if they
-/// belong to different clusters.
+/// Exit code 5 if an endpoint does not respond; the others are printed anyway. Exit code 1 if one
+/// rejects the token, or if they belong to different clusters.
 pub(super) async fn status(common: &Common) -> Result<(), Failure> {
     let mut asked = Vec::new();
     for (url, node) in common.endpoints.iter().zip(node_clients(common, STATUS_TIMEOUT)?) {
@@ -29,7 +30,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
     let mut rows = Vec::new();
     let mut clusters = Clusters::default();
     let mut replaced = BTreeSet::new();
-    let mut gone = None;
+    let mut errors = Vec::new();
     let mut answered = None;
     let mut ids = Vec::new();
     for (url, node, answer) in asked {
@@ -51,7 +52,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
         replaced.extend(known.map(|it| (it.node, it.first_index, it.last_index)));
         match answer {
             Ok(running) => ids.push(running.status.id),
-            Err(error) => gone = Some(Failure::of_read(error)),
+            Err(error) => errors.push((url.clone(), error)),
         }
     }
     if common.output != Output::Json {
@@ -77,13 +78,23 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
         }
     }
     let mixed = clusters.check_one(Failure::other, "other commands refuse to work with them");
-    match (mixed, gone) {
-        (Err(mixed), Some(gone)) => {
-            gone.report();
-            Err(mixed)
-        }
-        (mixed, gone) => mixed.and(gone.map_or(Ok(()), Err)),
+    let any_is_up = !ids.is_empty() || errors.iter().any(|(_, error)| state(error) != UNAVAILABLE);
+    let failures = errors.into_iter().map(|(url, error)| Failure::of_node(&url, error, any_is_up));
+    let mut failures: Vec<Failure> = failures.chain(mixed.err()).collect();
+    let last = failures.pop();
+    for failure in failures {
+        failure.report();
     }
+    last.map_or(Ok(()), Err)
+}
+
+/// What the table shows in place of the role of an endpoint that failed.
+fn state(error: &Error) -> &'static str {
+    let has = |cause: &str| matches!(error, Error::Unreachable(why) if why.contains(cause));
+    if has("TLS verification failed") || has("does not speak") {
+        return "tls-error";
+    }
+    ["forbidden", "unauthenticated"].into_iter().find(|code| error.is(code)).unwrap_or(UNAVAILABLE)
 }
 
 /// Rows for the members that are not among the endpoints. Their addresses may be reachable only
@@ -133,7 +144,7 @@ fn from_afar(url: String, program: &Program) -> Vec<String> {
     let state = match program.answers {
         Some(false) => "silent".into(),
         Some(true) => role(program.member.role),
-        None => "unavailable".into(),
+        None => UNAVAILABLE.into(),
     };
     let mut row = vec!["-".to_owned(); HEAD.len()];
     row[..3].clone_from_slice(&[url, program.member.id.to_string(), state]);
@@ -142,8 +153,9 @@ fn from_afar(url: String, program: &Program) -> Vec<String> {
 }
 
 fn row(url: &str, answer: &Result<Running, Error>) -> Vec<String> {
-    let Ok(Running { status: it, rules, .. }) = answer else {
-        return vec![url.into(), "-".into(), "unavailable".into()];
+    let Running { status: it, rules, .. } = match answer {
+        Ok(running) => running,
+        Err(error) => return vec![url.into(), "-".into(), state(error).into()],
     };
     let alarms = if it.alarms.is_empty() { "-".into() } else { it.alarms.join(",") };
     vec![

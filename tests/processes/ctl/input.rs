@@ -218,7 +218,20 @@ fn http_and_https_are_told_apart() {
     let strange = Ctl { endpoints: vec![format!("https://127.0.0.1:{port}")] };
     let (code, why) = strange.fails(&["--timeout", "300ms", "get", "a"]);
     assert_eq!(code, UNAVAILABLE, "{why}");
-    assert!(why.contains("none of the authorities"), "{why}");
+    assert!(why.contains("unknown CA") && why.contains("--cacert"), "{why}");
+
+    // Each endpoint gets its own cause.
+    let (_socket, dead) = nobody();
+    let all = Ctl { endpoints: [ctl.endpoints, strange.endpoints, vec![dead.clone()]].concat() };
+    for args in [&["status"][..], &["get", "a", "--timeout", "3s"]] {
+        let done = all.run(args);
+        let why = text(&done.stderr);
+        assert_eq!(done.status.code(), UNAVAILABLE, "{why}");
+        for cause in ["write https://", "unknown CA", &format!("{dead}: Connection refused")] {
+            assert!(why.contains(cause) && !why.contains("starts one"), "{why}");
+        }
+    }
+    assert_eq!(text(&all.run(&["status"]).stdout).matches("tls-error").count(), 2);
 
     let plain = Cluster::start(1, "");
     let ctl = Ctl { endpoints: vec![format!("https://127.0.0.1:{}", plain.nodes[0].port)] };
