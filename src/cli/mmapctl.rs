@@ -83,7 +83,7 @@ pub(super) fn client_commands() -> Vec<clap::Command> {
         let is_backup = command.get_name() == "backup";
         if is_backup { command.name("save").visible_alias(None) } else { command }
     };
-    command.get_subcommands().map(with_options).collect()
+    command.get_subcommands().filter(|it| !it.is_hide_set()).map(with_options).collect()
 }
 
 /// Runs the command line `args`, which begins with the program's name. `program` is how the program

@@ -116,13 +116,26 @@ enum Command {
 const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Keys",
-        &["get", "put", "del", "ls", "watch", "txn", "touch", "history", "lease", "lock", "load"],
+        &[
+            "get", "put", "del", "ls", "watch", "txn", "touch", "history", "revert", "lease",
+            "lock", "load",
+        ],
     ),
     (
         "Cluster",
         &[
-            "status", "cluster", "leader", "member", "found", "save", "verify", "compact", "scrub",
-            "log", "debug",
+            "status",
+            "whoami",
+            "cluster",
+            "leader",
+            "member",
+            "bootstrap",
+            "save",
+            "verify",
+            "compact",
+            "scrub",
+            "log",
+            "debug",
         ],
     ),
     ("Try it out", &["playground", "bench", "torture"]),

@@ -110,7 +110,7 @@ fn a_cluster_is_founded_without_a_late_node_which_is_taken_in_once() {
     let found = |id| ctl(&["--endpoint", &endpoint, "found", "--without", id]);
     let refused = found("2,3");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("no majority"), "{refused:?}");
-    let founded = found("3");
+    let founded = ctl(&["--endpoint", &endpoint, "bootstrap", "--without", "3"]);
     assert!(founded.status.success(), "{founded:?}");
     for node in &mut cluster.nodes[..2] {
         node.wait_ready();

@@ -10,7 +10,8 @@ use super::body::Body;
 use super::error::Error;
 use super::transport::{Call, Client, Kind};
 use api::answers::{
-    self, ClusterBody, Compaction, Finding, Leader, LogBody, Role, ScrubBody, StatusBody,
+    self, CallerBody, ClusterBody, Compaction, Finding, Leader, LogBody, Role, ScrubBody,
+    StatusBody,
 };
 use api::requests::{
     HandoverRequest, LeftOut, LogRequest, MemberPatch, MemberRole, MemberSet, NewMember,
@@ -207,6 +208,11 @@ impl Client {
     /// Returns the status of the responding node.
     pub async fn status(&self) -> Result<Status, Error> {
         self.json(Call::of_node(Method::GET, "/v1/status", Kind::Read)).await
+    }
+
+    /// Returns the name, expiry and permissions of the client's token.
+    pub async fn whoami(&self) -> Result<CallerBody, Error> {
+        self.json(Call::of_node(Method::GET, "/v1/whoami", Kind::Read)).await
     }
 
     /// Returns the members, as seen by the responding node.

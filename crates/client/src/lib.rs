@@ -50,7 +50,9 @@ mod txn;
 mod types;
 mod watch;
 
-pub use api::answers::{ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role};
+pub use api::answers::{
+    CallerBody, CallerRight, ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role,
+};
 pub use batch::{Batch, BatchResult, Done, If};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};
 pub use error::{Error, Outcome, Problem};

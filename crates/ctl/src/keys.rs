@@ -1,4 +1,4 @@
-//! The commands `get`, `put`, `del`, `touch` and `history` of `mmapctl`.
+//! The commands `get`, `put`, `del`, `touch`, `history` and `revert` of `mmapctl`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
@@ -344,5 +344,46 @@ impl History {
         };
         let rows: Vec<_> = past.history.changes.iter().zip(&past.times).map(row).collect();
         show::table(&["REVISION", "CHANGE", "VERSION", "VALUE", "TIME"], &rows)
+    }
+}
+
+/// Restore the value that a key had at an earlier revision.
+#[derive(Args, Debug)]
+pub struct Revert {
+    /// The key; it keeps its current lease or time to live.
+    key: OsString,
+    /// Restore the value and content type from this revision; `history` lists the revisions.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    revision: u64,
+    #[command(flatten)]
+    fence: Fence,
+}
+
+impl Revert {
+    /// Writes the old value as a new revision, unless another client changes the key meanwhile.
+    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
+        let (client, key, revision) =
+            (self.fence.client(common)?, self.key.as_bytes(), self.revision);
+        let unread = |error| Failure::of_read(error).more("nothing was changed");
+        let current = client.get(key).await.map_err(unread)?;
+        let Some(old) = client.get(key).at_revision(revision).await.map_err(unread)? else {
+            return Err(no_key(key)
+                .about(&format!("revision {revision}"))
+                .more("nothing was changed"));
+        };
+        let mut put = client.put(key, old.value);
+        if !old.content_type.is_empty() {
+            put = put.content_type(old.content_type);
+        }
+        let put = match current.map(|it| (it.mod_revision, it.lease, it.ttl)) {
+            None => put.only_if_absent(),
+            Some((at, Some(lease), _)) => put.if_revision(at).lease(lease),
+            Some((at, None, Some(ttl))) => put.if_revision(at).ttl(ttl),
+            Some((at, None, None)) => put.if_revision(at),
+        };
+        let done = put.await?;
+        show::either(common.output, &done, || {
+            format!("reverted to revision {revision}, written at revision {}", done.revision)
+        })
     }
 }

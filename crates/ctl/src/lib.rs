@@ -4,11 +4,11 @@
 #![forbid(unsafe_code)]
 
 mod bench;
+mod bootstrap;
 mod cluster;
 mod debug;
 mod endpoints;
 mod exit;
-mod found;
 mod hold;
 mod keys;
 mod leases;
@@ -21,6 +21,7 @@ pub mod signals;
 mod status;
 mod torture;
 mod txn;
+mod whoami;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -196,6 +197,8 @@ pub enum Command {
     Touch(keys::Touch),
     /// Shows the changes of a key.
     History(keys::History),
+    /// Restore the value that a key had at an earlier revision.
+    Revert(keys::Revert),
     /// Writes the keys of a file, such as an export of etcd or Consul.
     Load(load::Load),
     /// Creates, renews and ends leases.
@@ -206,10 +209,15 @@ pub enum Command {
     Lock(leases::Lock),
     /// Shows the status of the endpoints and of the other members.
     Status,
+    /// Show the token's name, expiry and permissions.
+    Whoami,
     /// Shows the members.
     Cluster(cluster::Cluster),
     /// Founds a cluster without waiting for late nodes.
-    Found(found::Found),
+    Bootstrap(bootstrap::Bootstrap),
+    /// The former name of `bootstrap`.
+    #[command(hide = true)]
+    Found(bootstrap::Bootstrap),
     /// Changes the members.
     #[command(subcommand)]
     Member(cluster::Member),
@@ -245,6 +253,8 @@ impl Command {
             | Self::Txn(_)
             | Self::Touch(_)
             | Self::History(_)
+            | Self::Revert(_)
+            | Self::Whoami
             | Self::Load(_)
             | Self::Lease(_)
             | Self::Lock(_)
@@ -259,7 +269,7 @@ impl Command {
             Self::Torture(it) => it.asks_a_cluster(),
             // `status` shows each endpoint separately, and reports several clusters itself.
             Self::Status => false,
-            Self::Found(_) | Self::Playground(_) | Self::Version => false,
+            Self::Bootstrap(_) | Self::Found(_) | Self::Playground(_) | Self::Version => false,
         }
     }
 
@@ -281,12 +291,14 @@ impl Command {
             Self::Txn(it) => it.run(any).await,
             Self::Touch(it) => it.run(any).await,
             Self::History(it) => it.run(any).await,
+            Self::Revert(it) => it.run(any).await,
+            Self::Whoami => whoami::whoami(any).await,
             Self::Load(it) => it.run(any).await,
             Self::Lease(it) => it.run(any).await,
             Self::Lock(it) => it.run(any).await,
             Self::Status => status::status(common).await,
             Self::Cluster(it) => it.run(any).await,
-            Self::Found(it) => it.run(common).await,
+            Self::Bootstrap(it) | Self::Found(it) => it.run(common).await,
             Self::Member(it) => it.run(any).await,
             Self::Leader(it) => it.run(any).await,
             Self::Compact => cluster::compact(common).await,

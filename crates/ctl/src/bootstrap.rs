@@ -1,4 +1,4 @@
-//! `mmapctl found`: bootstraps a cluster while some initial members are absent.
+//! `mmapctl bootstrap`: bootstraps a cluster while some initial members are absent.
 
 use clap::Args;
 
@@ -6,20 +6,20 @@ use super::{Common, Failure, show};
 
 /// Founds a cluster without late nodes.
 #[derive(Args, Debug)]
-pub struct Found {
+pub struct Bootstrap {
     /// The ID of a node not to wait for; repeat it for more nodes, or separate them by commas. The
     /// node joins when it arrives.
     #[arg(long, value_name = "ID", required = true, value_delimiter = ',')]
     without: Vec<u64>,
 }
 
-impl Found {
+impl Bootstrap {
     /// Sends the request. The responding node informs the others.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         let left = common.client()?.found_without(&self.without).await?;
         show::either(common.output, &left, || {
             let ids: Vec<String> = left.iter().map(u64::to_string).collect();
-            format!("the cluster is founded without {}", ids.join(", "))
+            format!("the cluster is bootstrapped without {}", ids.join(", "))
         })
     }
 }
