@@ -112,6 +112,8 @@ pub(crate) enum ApiError {
     NoSpace(&'static str),
     /// Another operation is running or an object exists that excludes this.
     Conflict(String),
+    /// The wait for a lock is over, and the caller keeps its place in the queue.
+    StillQueued,
     /// A page of the database is corrupt.
     Damaged(String),
     /// This node is rebuilding its database.
@@ -157,6 +159,7 @@ impl ApiError {
             Self::QuotaExceeded { .. } => "quota-exceeded",
             Self::NoSpace(_) => "no-space",
             Self::Conflict(_) | Self::LeaseExists(_) => "conflict",
+            Self::StillQueued => "still-queued",
             Self::Damaged(_) => "damaged",
             Self::Rebuilding => "rebuilding",
             Self::NotAudited(_) => "not-audited",
@@ -191,6 +194,9 @@ impl ApiError {
                 "send a valid token that has not expired: Authorization: Bearer TOKEN".into()
             }
             Self::MethodNotAllowed => "this route has other methods; see the Allow header".into(),
+            Self::StillQueued => {
+                "the lock is still held; repeat the request to keep waiting".into()
+            }
             Self::TooSlow => "the body did not arrive in time".into(),
             Self::PreconditionFailed { current: Some(revision) } => {
                 format!("the key is at revision {revision}")
@@ -284,6 +290,7 @@ impl ApiError {
             | Self::QuotaExceeded { .. }
             | Self::NoSpace(_)
             | Self::Conflict(_)
+            | Self::StillQueued
             | Self::Damaged(_) => false,
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::error::Error;
 use super::keys::none_if_missing;
@@ -16,6 +17,10 @@ use api::requests::LockRequest;
 
 /// The default time to live of the lease that holds a lock.
 pub(super) const TTL: Duration = Duration::from_secs(30);
+/// The length of one request within a long wait. A hung node is noticed only after this time.
+const POLL: Duration = Duration::from_secs(10);
+/// Longer waits are shortened to a century, so that deadlines do not overflow.
+const WAIT_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// A lock that a client holds.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -114,18 +119,19 @@ pub struct LockOptions {
     pub ttl: Option<Duration>,
     /// An existing lease that holds the lock instead, such as that of a [`super::Session`].
     pub lease: Option<u64>,
-    /// How long to wait in the queue; at most `limits.max_timeout`. `None`: do not wait.
+    /// How long to wait in the queue. `None`: do not wait. [`Duration::MAX`]: no limit.
+    /// [`Client::lock`] without a `lease` can wait for at most `limits.max_timeout`.
     pub wait: Option<Duration>,
     /// A human-readable description of the owner.
     pub owner: Option<String>,
 }
 
-fn request(name: &[u8], how: &LockOptions) -> Call {
+fn request(name: &[u8], how: &LockOptions, stay_queued: bool) -> Call {
     let ttl = how.lease.is_none().then(|| how.ttl.unwrap_or(TTL).into());
     let (lease, owner, wait) = (how.lease, how.owner.clone(), how.wait.map(Into::into));
-    let body = LockRequest { ttl, lease, owner, wait };
+    let body = LockRequest { ttl, lease, owner, wait, stay_queued };
     let call = Call::new(Method::POST, path::of_lock(name), Kind::Write);
-    let wait = how.wait.unwrap_or_default();
+    let wait = how.wait.unwrap_or_default().min(WAIT_MAX);
     Call { wait, ..call.json(&body) }
 }
 
@@ -174,7 +180,7 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `conflict` if another client holds the lock.
     pub async fn lock(&self, name: impl AsRef<[u8]>, how: &LockOptions) -> Result<Lock, Error> {
-        let call = self.named(request(name.as_ref(), how));
+        let call = self.named(request(name.as_ref(), how, false));
         let place = format!("{} {:?}", call.path, how.lease);
         if how.lease.is_some() {
             // A new request with the same lease gets the same queue position, so wait for any
@@ -184,15 +190,46 @@ impl Client {
         // The service deduplicates retries, so this request immediately returns the queue position
         // or the lock of the original one.
         let now = LockOptions { wait: how.wait.map(|_| Duration::ZERO), ..how.clone() };
-        let again = Call { headers: call.headers.clone(), ..request(name.as_ref(), &now) };
+        let again = Call { headers: call.headers.clone(), ..request(name.as_ref(), &now, false) };
         // Without an idempotency key or a lease, the service would treat the retry as a new
         // request.
         let is_known = again.headers.iter().any(|(name, _)| *name == "idempotency-key");
         let again = (is_known || how.lease.is_some()).then_some(again);
         let mut cancelled = Cancelled { client: self, again, place };
-        let answer = self.json(call).await;
+        let mut answer = self.json(call).await;
+        // The wait may exceed what the server allows for one request.
+        if let (Err(error), Some(_), Some(wait)) = (&answer, how.lease, how.wait)
+            && error.is("bad-request")
+        {
+            match self.poll_lock(name.as_ref(), how, wait).await {
+                // The request is invalid anyway, or the server does not know `stay_queued`.
+                Err(error) if error.is("bad-request") => {}
+                // Dropping `cancelled` leaves the queue.
+                Err(error) if error.is_retryable() => return Err(error),
+                polled => answer = polled,
+            }
+        }
         cancelled.again = None;
         answer
+    }
+
+    /// Waits for a lock with a series of requests, which share the lease's place in the queue.
+    async fn poll_lock(
+        &self,
+        name: &[u8],
+        how: &LockOptions,
+        wait: Duration,
+    ) -> Result<Lock, Error> {
+        let start = Instant::now();
+        loop {
+            let left = wait.saturating_sub(start.elapsed());
+            let how = LockOptions { wait: Some(left.min(POLL)), ..how.clone() };
+            let call = request(name, &how, !left.is_zero());
+            match self.json(Call { kind: Kind::Repeatable, ..call }).await {
+                Err(error) if error.is("still-queued") => {}
+                answer => return answer,
+            }
+        }
     }
 
     /// Releases a lock. Returns whether the lock was still held. If so, it was held without

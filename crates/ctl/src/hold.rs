@@ -41,12 +41,19 @@ pub struct Run {
     /// How long the lock stays taken if this program is killed.
     #[arg(long, value_parser = parse_time, default_value = "10s")]
     ttl: Duration,
-    /// How long to wait for the lock; if that is not enough, the exit code is 4.
-    #[arg(long, value_parser = parse_time, default_value = "30s")]
+    /// How long to wait for the lock, such as 10m, or `forever`; exit with code 4 after that.
+    #[arg(long, value_parser = parse_wait, default_value = "30s")]
     wait: Duration,
     /// A description of the owner, for people.
     #[arg(long)]
     owner: Option<String>,
+}
+
+fn parse_wait(text: &str) -> Result<Duration, String> {
+    if text.trim().eq_ignore_ascii_case("forever") {
+        return Ok(Duration::MAX);
+    }
+    parse_time(text).map_err(|why| format!("{why}; `forever` waits without a limit"))
 }
 
 impl Run {

@@ -136,7 +136,7 @@ impl Status {
             E::QuotaExceeded { .. } | E::NoSpace(_) => NO_SPACE,
             E::Damaged(_) => CORRUPT,
             E::NotFound(_) => own(Code::NotFound),
-            E::Conflict(_) | E::Unprocessable(_) | E::Beyond { .. } => {
+            E::Conflict(_) | E::StillQueued | E::Unprocessable(_) | E::Beyond { .. } => {
                 own(Code::FailedPrecondition)
             }
             E::Rebuilding | E::NotAudited(_) => own(Code::Unavailable),

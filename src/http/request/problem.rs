@@ -51,6 +51,7 @@ impl ApiError {
             Self::QuotaExceeded { .. } => (StatusCode::INSUFFICIENT_STORAGE, "Quota exceeded"),
             Self::NoSpace(_) => (StatusCode::INSUFFICIENT_STORAGE, "No space"),
             Self::Conflict(_) | Self::LeaseExists(_) => (StatusCode::CONFLICT, "Conflict"),
+            Self::StillQueued => (StatusCode::CONFLICT, "Still queued"),
             Self::Damaged(_) => (StatusCode::INTERNAL_SERVER_ERROR, "Damaged data"),
             Self::Rebuilding => (StatusCode::SERVICE_UNAVAILABLE, "Rebuilding"),
             Self::NotAudited(_) => (StatusCode::SERVICE_UNAVAILABLE, "No audit log"),
@@ -95,6 +96,7 @@ impl ApiError {
             | Self::OutcomeUnknown(_)
             | Self::NoSpace(_)
             | Self::Conflict(_)
+            | Self::StillQueued
             | Self::Damaged(_)
             | Self::Rebuilding
             | Self::NotAudited(_) => (None, None),

@@ -105,11 +105,16 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
         let (limit, actual) = (OWNER_MAX as u64, owner.len() as u64);
         return Err(ApiError::Beyond { what: "bytes of the owner", limit, actual });
     }
-    let Some(text) = request.wait else {
-        return Ok(LockOptions { lease, ttl_ms, owner, wait: None });
-    };
+    let stay_queued = request.stay_queued;
+    if stay_queued && (lease == 0 || request.wait.is_none()) {
+        return refused("stay_queued requires lease and wait".into());
+    }
+    let options = LockOptions { lease, ttl_ms, owner, wait: None, stay_queued };
+    let Some(text) = request.wait else { return Ok(options) };
     match parse_duration(&text) {
-        Some(wait) if wait <= most => Ok(LockOptions { lease, ttl_ms, owner, wait: Some(wait) }),
+        Some(wait) if wait <= most || stay_queued => {
+            Ok(LockOptions { wait: Some(wait.min(most)), ..options })
+        }
         Some(_) => refused(format!("wait is at most {}", show_duration(most))),
         None => refused(format!("wait is a duration such as 500ms or 10s, not {:?}", &*text)),
     }
@@ -133,7 +138,8 @@ parameters! {
 ///
 /// With `wait` the request joins the queue and is answered once it holds the lock. It leaves the
 /// queue when the wait is over, when the client closes the connection, or when its lease ends.
-/// During the wait, the server keeps a lease alive that it created for the lock.
+/// During the wait, the server keeps a lease alive that it created for the lock. To wait for
+/// longer than one request may last, use `stay_queued`.
 ///
 /// A client that was paused may believe that it still holds the lock. So send `token` with every
 /// write, as `Mmapd-Fence: NAME;TOKEN`: the write is rejected with 412 once another client holds
@@ -151,7 +157,7 @@ parameters! {
         (status = 200, body = LockHeld, description = "the lock is held"),
         (status = 404, description = "`not-found`: there is no such lease"),
         (status = 408, description = "`request-timeout`: the body did not arrive in time"),
-        (status = 409, description = "`conflict`: another client holds the lock and the wait is over, or the lease ended during the wait"),
+        (status = 409, description = "`conflict`: another client holds the lock and the wait is over, or the lease ended during the wait; `still-queued`: see `stay_queued`"),
         (status = 413, description = "`too-large`: the body"),
         (status = 422, description = "`unprocessable`: the owner is too long, or the `Idempotency-Key` was used for another request"),
         (status = 503, description = "`no-leader`, `rebuilding`; `draining`: the node is shutting down, which ends the wait"),
@@ -375,6 +381,8 @@ mod tests {
             r#"{"ttl":"30s","lease":7}"#,
             r#"{"ttl":"999ms"}"#,
             r#"{"ttl":0}"#,
+            r#"{"ttl":30,"wait":1,"stay_queued":true}"#,
+            r#"{"lease":7,"stay_queued":true}"#,
             r#"{"ttl":"30s","wait":"60001ms"}"#,
             r#"{"ttl":"30s","wait":"long"}"#,
             r#"{"ttl":"30s","name":"x"}"#,

@@ -26,6 +26,8 @@ pub(crate) struct LockOptions {
     pub(crate) ttl_ms: u64,
     pub(crate) owner: String,
     pub(crate) wait: Option<Duration>,
+    /// The place in the queue outlives the request.
+    pub(crate) stay_queued: bool,
 }
 
 /// The leader's result for a lock request.
@@ -107,6 +109,7 @@ pub(crate) async fn claim(
                 lease,
                 Instant::now() + wait,
                 release_timeout,
+                options.stay_queued,
             );
             let new_lease_ttl = (options.lease == 0).then(|| Duration::from_millis(options.ttl_ms));
             wait_in_queue(context, queued, name, new_lease_ttl, disconnected).await
@@ -140,13 +143,18 @@ async fn wait_in_queue(
         }
         Err(wait_error) => wait_error,
     };
+    let stays = queued.is_claimed() && !matches!(wait_error, WaitError::Revoked(_));
     let why = match wait_error {
         WaitError::Unreadable(error) | WaitError::Revoked(error) => error,
         WaitError::Draining => ApiError::shutting_down(),
+        WaitError::TimedOut if stays => ApiError::StillQueued,
         WaitError::Removed | WaitError::TimedOut | WaitError::Disconnected => {
             conflict(context, name, None)
         }
     };
+    if stays {
+        return Err(why);
+    }
     queued.leave().await.map_err(|_| {
         ApiError::OutcomeUnknown("the place in the queue stays there until its lease ends")
     })?;

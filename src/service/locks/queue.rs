@@ -2,9 +2,9 @@
 //!
 //! The queue is part of the replicated state, so a waiting request only reads this replica each
 //! time an entry was applied. [`QueuedLock`] owns the place in the queue and releases it however
-//! the wait ends, unless the client gets the lock. A lease that was created for the lock is kept
-//! alive during the wait, since the client does not know it yet. If this node crashes, the lease
-//! ends, and the place in the queue with it.
+//! the wait ends, unless the client gets the lock or asked to stay queued. A lease that was created
+//! for the lock is kept alive during the wait, since the client does not know it yet. If this node
+//! crashes, the lease ends, and the place in the queue with it.
 //!
 //! If this node hangs, the client retries on another node and resumes the same place in the queue.
 //! When this node recovers and finds the client gone, it must not release that place.
@@ -64,8 +64,14 @@ impl QueuedLock {
         lease: u64,
         deadline: Instant,
         release_timeout: Duration,
+        is_claimed: bool,
     ) -> Self {
-        Self { handle, name, ticket, lease, deadline, release_timeout, is_claimed: false }
+        Self { handle, name, ticket, lease, deadline, release_timeout, is_claimed }
+    }
+
+    /// Whether the client is responsible for the place, so that it is not released on drop.
+    pub(crate) fn is_claimed(&self) -> bool {
+        self.is_claimed
     }
 
     fn is_late(&self) -> bool {

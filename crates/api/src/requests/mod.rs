@@ -251,4 +251,10 @@ pub struct LockRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub wait: Option<DurationText>,
+    /// Stay in the queue when this request ends without the lock. Requires `lease` and `wait`. After
+    /// `wait` or `limits.max_timeout`, whichever is shorter, the response is 409 `still-queued`:
+    /// repeat the request on any node to continue. To leave the queue, repeat it without this field
+    /// or revoke the lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stay_queued: bool,
 }
