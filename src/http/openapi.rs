@@ -15,6 +15,7 @@ use super::routes::{self, keys};
 use super::shared_answers;
 use crate::http::request::{NUMBER_MAX, is_probe};
 use api::answers;
+use api::units::DURATION_PATTERN;
 
 /// The name of the security scheme for tokens.
 const BEARER: &str = "token";
@@ -109,6 +110,11 @@ fn complete(mut document: OpenApi) -> OpenApi {
             or_number(field);
         }
     }
+    if let Some(RefOr::T(Schema::Object(body))) = components.schemas.get_mut("LogRequest")
+        && let Some(RefOr::T(Schema::Object(field))) = body.properties.get_mut("for")
+    {
+        field.pattern = Some(DURATION_PATTERN.into());
+    }
     for (path, item) in &mut document.paths.paths {
         shared_answers::add_the_others(path, item);
         for (_, operation) in shared_answers::operations(item) {
@@ -153,7 +159,7 @@ fn parameter(parameter: &mut Parameter) {
     }
     let words = |words: &[&str]| Some(words.iter().map(|word| (*word).into()).collect());
     match parameter.name.as_str() {
-        "timeout" | "ttl" => object.pattern = Some(api::units::DURATION_PATTERN.into()),
+        "timeout" | "ttl" => object.pattern = Some(DURATION_PATTERN.into()),
         "consistency" => object.enum_values = words(&["linearizable", "stale", "lease"]),
         "order" => object.enum_values = words(&["asc", "desc"]),
         "role" => object.enum_values = words(&["leader"]),
