@@ -182,8 +182,8 @@ fn failure(fatal: Fatal) -> Failure {
 /// Arguments of `backup`.
 #[derive(Args, Debug)]
 pub(super) struct Backup {
-    /// The file; - for standard output. An older backup is replaced once the new one is verified,
-    /// any other file never.
+    /// The backup file; - for standard output. An existing backup is replaced only after the new
+    /// one is verified. Other files are never overwritten.
     file: PathBuf,
 }
 
@@ -363,8 +363,8 @@ impl Completions {
 /// Arguments of `man`.
 #[derive(Args, Debug)]
 pub(super) struct Man {
-    /// Writes a page for each command into this directory, instead of one on standard output.
-    #[arg(long, value_name = "FOLDER")]
+    /// Write a page for each command into this directory, instead of one on standard output.
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 

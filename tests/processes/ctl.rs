@@ -809,7 +809,7 @@ fn usage_and_absence_have_their_codes() {
     }
 
     let help = ctl.says(&["--help"]);
-    assert!(help.contains("Exit codes: 0 done"), "{help}");
+    assert!(help.contains("Exit codes: 0 success"), "{help}");
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         assert!(ctl.says(&["completions", shell]).contains("playground"), "{shell}");
     }

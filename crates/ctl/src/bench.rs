@@ -32,7 +32,7 @@ enum Mix {
     Put,
     /// Linearizable reads.
     Get,
-    /// Reads from the node that answers, which may return old values.
+    /// Stale reads from the node's local state.
     LocalGet,
     /// One write for every three linearizable reads.
     Mixed,
@@ -49,32 +49,32 @@ impl Mix {
     }
 }
 
-/// Measures the speed of a running cluster.
+/// Benchmark a running cluster.
 #[derive(Args, Debug)]
 pub struct Bench {
-    /// How long each phase lasts, in seconds or as 500ms.
+    /// The duration of each phase, such as 500ms or 1m.
     #[arg(long, value_parser = parse_time, default_value = "5", conflicts_with = "operations")]
     duration: Duration,
-    /// The number of operations of each phase, instead of its duration.
+    /// Run this many operations per phase, instead of a fixed duration.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     operations: Option<u64>,
-    /// The numbers of concurrent connections, as a list; each gets a phase of its own.
+    /// Comma-separated connection counts; each runs as a separate phase.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64",
           value_parser = clap::value_parser!(u16).range(1..=4096))]
     connections: Vec<u16>,
-    /// The size of each value in bytes.
+    /// The value size, such as 128 or 4KiB.
     #[arg(long, value_parser = parse_bytes, default_value_t = 128)]
     value_size: usize,
     /// The number of keys.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     keys: u64,
-    /// The kinds of operations, as a list; each gets phases of its own.
+    /// Comma-separated workloads; each runs separately.
     #[arg(long, value_enum, ignore_case = true, value_delimiter = ',', default_value = "put,get")]
     mix: Vec<Mix>,
-    /// The prefix of all keys; they are deleted at the end.
+    /// The prefix for the test keys; all keys with this prefix are deleted afterwards.
     #[arg(long, default_value = "mmapctl-bench/")]
     prefix: String,
-    /// Shows the distribution of the latencies.
+    /// Show a latency histogram.
     #[arg(long)]
     histogram: bool,
 }

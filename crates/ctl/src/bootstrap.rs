@@ -4,11 +4,11 @@ use clap::Args;
 
 use super::{Common, Failure, show};
 
-/// Founds a cluster without late nodes.
+/// Bootstrap a cluster without waiting for absent nodes.
 #[derive(Args, Debug)]
 pub struct Bootstrap {
-    /// The ID of a node not to wait for; repeat it for more nodes, or separate them by commas. The
-    /// node joins when it arrives.
+    /// The ID of an absent node, which joins when it starts; repeat the option or use commas for
+    /// several.
     #[arg(long, value_name = "ID", required = true, value_delimiter = ',')]
     without: Vec<u64>,
 }

@@ -24,7 +24,7 @@ pub(super) fn role(role: Role) -> String {
     name.into()
 }
 
-/// Shows the members.
+/// List the cluster's members.
 #[derive(Args, Debug)]
 pub struct Cluster {
     #[command(subcommand)]
@@ -33,9 +33,9 @@ pub struct Cluster {
 
 #[derive(Subcommand, Clone, Copy, Debug)]
 enum About {
-    /// Prints the id of the cluster, for cluster.id in the settings of its nodes.
+    /// Print the cluster ID, for cluster.id in the config file.
     Id,
-    /// Shows which members delay an upgrade.
+    /// Show which members delay an upgrade.
     Upgrade {
         /// Finalize an upgrade that cluster.hold_upgrade holds. No node can be rolled back afterwards.
         #[arg(long)]
@@ -155,47 +155,47 @@ fn table(common: &Common, all: &Programs) -> Result<(), Failure> {
     ))
 }
 
-/// Changes the members.
+/// Add, change and remove members.
 #[derive(Subcommand, Debug)]
 pub enum Member {
-    /// Shows the members.
+    /// List the cluster's members.
     #[command(visible_alias = "ls")]
     List,
-    /// Adds a node as a learner; it becomes a voter once it has caught up.
+    /// Add a node as a learner; it becomes a voter once it has caught up.
     Add {
-        /// The id of the node.
+        /// The node ID.
         id: u64,
         /// The URL at which the other members reach it.
         #[arg(value_hint = ValueHint::Url)]
         url: String,
     },
-    /// Makes a learner a voter.
+    /// Promote a learner to voter.
     Promote {
-        /// The id of the member.
+        /// The member ID.
         id: u64,
     },
-    /// Makes a voter a learner.
+    /// Demote a voter to learner.
     Demote {
-        /// The id of the member.
+        /// The member ID.
         id: u64,
     },
-    /// Changes the URL of a member.
+    /// Change a member's URL.
     Url {
-        /// The id of the member.
+        /// The member ID.
         id: u64,
         /// The URL at which the other members reach it.
         #[arg(value_hint = ValueHint::Url)]
         url: String,
-        /// Takes the URL although the node does not answer there, because it is still off.
+        /// Accept the URL even if the node is not reachable there yet.
         #[arg(long)]
         force: bool,
     },
-    /// Removes a member.
+    /// Remove a member.
     Remove {
-        /// The id of the member.
+        /// The member ID.
         id: u64,
     },
-    /// Replaces the voters by exactly these nodes, in one step.
+    /// Replace the set of voters atomically.
     Set {
         /// ID=URL of each voter.
         #[arg(required = true, value_parser = member, value_hint = ValueHint::Url)]
@@ -241,10 +241,10 @@ impl Member {
     }
 }
 
-/// Shows or moves the leader.
+/// Show the leader, or transfer leadership.
 #[derive(Args, Debug)]
 pub struct Leader {
-    /// Moves leadership to this node or, without an ID, to the voter with the most entries.
+    /// Transfer leadership to this node or, without an ID, to the most up-to-date voter.
     #[arg(long, value_name = "ID", num_args = 0..=1)]
     #[expect(clippy::option_option, reason = "the option, and its value")]
     transfer: Option<Option<u64>>,
@@ -292,12 +292,12 @@ pub(super) async fn scrub(common: &Common) -> Result<(), Failure> {
     }
 }
 
-/// Shows or changes the log filter of the first endpoint.
+/// Show or change a node's log filter.
 #[derive(Args, Debug)]
 pub struct Log {
-    /// The new filter, such as mmapd=debug,mmapd::raft=trace; without it, prints the current one.
+    /// The new filter, such as mmapd=debug,mmapd::raft=trace; omit it to print the current one.
     filter: Option<String>,
-    /// How long the filter stays in effect; by default until the settings are reloaded.
+    /// How long the filter stays in effect; by default until the configuration is reloaded.
     #[arg(long = "for", value_name = "TIME", value_parser = parse_time, requires = "filter")]
     lasts: Option<Duration>,
 }

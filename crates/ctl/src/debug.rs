@@ -31,13 +31,13 @@ const PAGES: &[(&str, &str)] = &[
     ("/metrics", "metrics-1.txt"),
 ];
 
-/// Collects the data for a report.
+/// Collect diagnostics for a bug report.
 #[derive(Args, Debug)]
 pub struct Debug {
     /// The file to write.
     #[arg(long, value_name = "FILE", default_value = "mmapd-debug.tar.gz")]
     out: PathBuf,
-    /// The time between the two readings of the metrics, in seconds or as 500ms.
+    /// The interval between the two metrics samples, such as 500ms or 10s.
     #[arg(long, value_parser = parse_time, default_value = "3")]
     interval: Duration,
 }

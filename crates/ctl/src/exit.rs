@@ -16,8 +16,8 @@ const UNKNOWN: u8 = 6;
 
 /// The exit codes, for `--help`.
 pub const HELP: &str = "\
-Exit codes: 0 done, 1 failure, 2 usage, 3 not found, 4 precondition failed, 5 unavailable,
-6 outcome unknown (a write that may have happened, or may still).";
+Exit codes: 0 success, 1 failure, 2 usage, 3 not found, 4 precondition failed, 5 unavailable,
+6 outcome unknown (the write may have been applied, or may be applied later).";
 
 /// The name of this program. `mmapd` has the same commands as `mmapctl`.
 static PROGRAM: OnceLock<&str> = OnceLock::new();

@@ -30,21 +30,21 @@ use super::signals::Signals;
 use super::{Common, Failure};
 use client::{Client, Lock, LockGuard, LockOptions};
 
-/// Runs a command while holding a lock.
+/// Run a command while holding a lock.
 #[derive(Args, Debug)]
 pub struct Run {
-    /// The name of the lock.
+    /// The lock's name.
     name: OsString,
     /// The command, after --, with its arguments.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
-    /// How long the lock stays taken if this program is killed.
+    /// How long the lock stays held if mmapctl is killed.
     #[arg(long, value_parser = parse_time, default_value = "10s")]
     ttl: Duration,
     /// How long to wait for the lock, such as 10m, or `forever`; exit with code 4 after that.
     #[arg(long, value_parser = parse_wait, default_value = "30s")]
     wait: Duration,
-    /// A description of the owner, for people.
+    /// A human-readable description of the holder.
     #[arg(long)]
     owner: Option<String>,
 }

@@ -19,12 +19,12 @@ use client::{ChangeKind, Client, Consistency};
 /// The consistency of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Fresh {
-    /// Sees every write that was acknowledged before.
+    /// See every acknowledged write.
     #[default]
     Linearizable,
-    /// The same without a round trip, if the cluster has raft.lease on.
+    /// Like linearizable, but without a quorum round trip if raft.lease is enabled.
     Lease,
-    /// The current state of the node that answers, which may be old.
+    /// Read the node's local state, which may be out of date.
     Stale,
 }
 
@@ -41,7 +41,7 @@ impl From<Fresh> for Consistency {
 /// The option for a fencing token.
 #[derive(Args, Debug)]
 pub(super) struct Fence {
-    /// Writes only while this lock is held with this token, as printed by `mmapctl lock`.
+    /// Write only while this lock is held with this token, as printed by `mmapctl lock`.
     #[arg(long, value_name = "LOCK:TOKEN", value_parser = OsStringValueParser::new().try_map(fence))]
     fence: Option<(Vec<u8>, u64)>,
 }
@@ -64,18 +64,18 @@ fn fence(text: OsString) -> Result<(Vec<u8>, u64), String> {
     Ok((lock.to_owned(), token))
 }
 
-/// Reads a key.
+/// Read a key.
 #[derive(Args, Debug)]
 pub struct Get {
     /// The key.
     key: OsString,
-    /// Prints all keys that begin so, with their values.
+    /// Print all keys with this prefix, and their values.
     #[arg(long)]
     prefix: bool,
-    /// The consistency of the read.
+    /// The consistency level.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     consistency: Fresh,
-    /// Reads the key as it was at this revision.
+    /// Read the key as it was at this revision.
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
 }
@@ -119,7 +119,7 @@ fn no_key(key: &[u8]) -> Failure {
     Failure::not_found(format!("there is no key {:?}", show::text(key)))
 }
 
-/// Writes a key.
+/// Write a key.
 #[derive(Args, Debug)]
 pub struct Put {
     /// The key.
@@ -127,31 +127,31 @@ pub struct Put {
     /// The value, such as blue or ''; without it, or with -, it is read from standard input.
     #[arg(conflicts_with = "file")]
     value: Option<OsString>,
-    /// Reads the value from this file.
+    /// Read the value from this file.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Deletes the key after this time: 30, 500ms, 5m.
+    /// Delete the key after this time, such as 30s or 1h30m.
     #[arg(long, value_parser = parse_time, conflicts_with = "lease")]
     ttl: Option<Duration>,
-    /// Deletes the key when this lease ends.
+    /// Attach the key to this lease.
     #[arg(long, value_name = "ID")]
     lease: Option<u64>,
-    /// Writes only if the key does not exist.
+    /// Write only if the key does not exist.
     #[arg(long, conflicts_with_all = ["if_exists", "if_revision"])]
     if_absent: bool,
-    /// Writes only if the key exists.
+    /// Write only if the key exists.
     #[arg(long, conflicts_with = "if_revision")]
     if_exists: bool,
-    /// Writes only if this revision last wrote the key.
+    /// Write only if the key was last modified at this revision (compare-and-swap).
     #[arg(long, value_name = "N")]
     if_revision: Option<u64>,
-    /// The content type of the value.
+    /// The value's content type.
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
-    /// Prints the previous value too.
+    /// Print the previous value too.
     #[arg(long)]
     prev: bool,
-    /// The idempotency key; a repeated write with the same one has no effect.
+    /// Make retries safe: writes with the same idempotency key are applied once.
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
     #[command(flatten)]
@@ -223,24 +223,24 @@ impl Put {
     }
 }
 
-/// Deletes one key or many.
+/// Delete a key, a prefix or a range.
 #[derive(Args, Debug)]
 #[group(id = "what", required = true, multiple = true, args = ["key", "prefix", "range", "all"])]
 pub struct Del {
     /// The key.
     #[arg(conflicts_with_all = ["range", "all"])]
     key: Option<OsString>,
-    /// Deletes all keys with the prefix. It may stand before this option, too.
+    /// Delete all keys with this prefix, given before or after the option.
     #[arg(long, num_args = 0..=1, conflicts_with_all = ["range", "all"])]
     #[expect(clippy::option_option, reason = "the option, and its value")]
     prefix: Option<Option<OsString>>,
-    /// Deletes all keys from START up to, but not including, END.
+    /// Delete all keys from START up to, but not including, END.
     #[arg(long, num_args = 2, value_names = ["START", "END"], conflicts_with = "all")]
     range: Option<Vec<OsString>>,
-    /// Deletes all keys.
+    /// Delete all keys.
     #[arg(long)]
     all: bool,
-    /// Deletes the key only if this revision last wrote it.
+    /// Delete the key only if it was last modified at this revision.
     #[arg(long, value_name = "N", requires = "key", conflicts_with = "prefix")]
     if_revision: Option<u64>,
     #[command(flatten)]
@@ -285,15 +285,15 @@ impl Del {
     }
 }
 
-/// Changes the time to live of a key.
+/// Change a key's time to live.
 #[derive(Args, Debug)]
 pub struct Touch {
     /// The key.
     key: OsString,
-    /// Deletes the key after this time, counted from now.
+    /// Delete the key after this time, counted from now.
     #[arg(long, value_parser = parse_time, required_unless_present = "keep", conflicts_with = "keep")]
     ttl: Option<Duration>,
-    /// Removes the time to live.
+    /// Remove the time to live.
     #[arg(long)]
     keep: bool,
 }
@@ -306,15 +306,15 @@ impl Touch {
     }
 }
 
-/// Shows the changes of a key.
+/// Show a key's history.
 #[derive(Args, Debug)]
 pub struct History {
     /// The key.
     key: OsString,
-    /// The largest number of changes to print.
+    /// Print at most this many changes.
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Prints only changes before this revision.
+    /// Print only changes before this revision.
     #[arg(long, value_name = "N")]
     before: Option<u64>,
 }

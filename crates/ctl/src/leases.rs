@@ -18,36 +18,36 @@ const PAGE: u64 = 1000;
 /// How long an interrupted request for a lock may take to leave the queue.
 const RELEASE: Duration = Duration::from_secs(5);
 
-/// Creates, renews and ends leases.
+/// Grant, renew and revoke leases.
 #[derive(Subcommand, Debug)]
 pub enum Lease {
-    /// Creates a lease and prints its ID.
+    /// Create a lease and print its ID.
     Grant {
-        /// How long the lease lasts after each renewal: 30, 5m.
+        /// The time to live, such as 30s or 5m; each renewal restarts it.
         #[arg(value_parser = parse_time)]
         ttl: Duration,
-        /// The ID of the lease; by default the service chooses one.
+        /// The lease ID; by default the server generates one.
         #[arg(long)]
         id: Option<u64>,
     },
-    /// Renews leases once.
+    /// Renew leases once.
     #[command(name = "keepalive")]
     KeepAlive {
-        /// The IDs of the leases.
+        /// The lease IDs.
         #[arg(required = true)]
         id: Vec<u64>,
     },
-    /// Ends a lease; this deletes its keys and releases its locks.
+    /// Revoke a lease, which deletes its keys and releases its locks.
     Revoke {
-        /// The ID of the lease.
+        /// The lease ID.
         id: u64,
     },
-    /// Shows the remaining time of a lease, and its keys.
+    /// Show a lease's remaining time and its keys.
     Show {
-        /// The ID of the lease.
+        /// The lease ID.
         id: u64,
     },
-    /// Lists all leases.
+    /// List all leases.
     Ls,
 }
 
@@ -117,43 +117,42 @@ impl Lease {
     }
 }
 
-/// Acquires and releases locks.
+/// Acquire and release locks.
 #[derive(Subcommand, Debug)]
 pub enum Lock {
-    /// Runs a command while holding a lock; the variable MMAPD_FENCE has the token, in the form
-    /// that --fence takes.
+    /// Run a command while holding a lock; MMAPD_FENCE holds the value for --fence.
     Run(Run),
-    /// Acquires a lock and prints its token; renew its lease to keep it.
+    /// Acquire a lock and print its fencing token; renew its lease to keep it.
     Acquire {
-        /// The name of the lock.
+        /// The lock's name.
         name: OsString,
         /// How long the lock is held after each renewal of its lease.
         #[arg(long, value_parser = parse_time, default_value = "30s", conflicts_with = "lease")]
         ttl: Duration,
-        /// The ID of an existing lease that holds the lock instead.
+        /// Hold the lock with this existing lease.
         #[arg(long, value_name = "ID")]
         lease: Option<u64>,
-        /// How long to wait for the lock.
+        /// How long to wait for the lock; without --lease, at most the server's limits.max_timeout.
         #[arg(long, value_parser = parse_time)]
         wait: Option<Duration>,
-        /// A description of the owner, for people.
+        /// A human-readable description of the holder.
         #[arg(long)]
         owner: Option<String>,
     },
-    /// Releases a lock; this succeeds even if the lock is no longer held.
+    /// Release a lock; this succeeds even if the lock is no longer held.
     Release {
-        /// The name of the lock.
+        /// The lock's name.
         name: OsString,
         /// The token that acquire printed.
         #[arg(id = "LOCK_TOKEN", value_name = "TOKEN")]
         token: u64,
     },
-    /// Shows the holder and the queue of a lock.
+    /// Show a lock's holder and queue.
     Show {
-        /// The name of the lock.
+        /// The lock's name.
         name: OsString,
     },
-    /// Lists all held locks.
+    /// List all held locks.
     Ls,
 }
 

@@ -50,20 +50,20 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// Tables and text, for people.
+    /// Human-readable tables and text.
     #[default]
     Table,
-    /// JSON, for scripts: one document, or one in each line.
+    /// JSON: one document, or one per line.
     Json,
-    /// Only the bytes of the value.
+    /// The value's raw bytes.
     Raw,
 }
 
 /// The options that every command has.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Options of all commands")]
+#[command(next_help_heading = "Global options")]
 pub struct Common {
-    /// The URL of a node; repeat it for more nodes of the same cluster.
+    /// A node's URL; repeat the option for more nodes of the same cluster.
     #[arg(
         long = "endpoint",
         alias = "endpoints",
@@ -78,10 +78,11 @@ pub struct Common {
     /// The token to authenticate with.
     #[arg(long, global = true, env = "MMAPD_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
-    /// A file with the certificate authorities to trust, in PEM; no others are trusted.
+    /// A PEM file with the CA certificates to trust; system CAs are not used.
     #[arg(long, global = true, env = "MMAPD_CACERT", hide_env_values = true, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
-    /// When to give up: 30, 500ms, 2m. By default after 30s, or after 1s if no node can be reached.
+    /// Give up after this time, such as 500ms or 1m30s [default: 30s, or 1s if no node is
+    /// reachable].
     #[arg(long, global = true, value_name = "TIME", value_parser = endpoints::parse_time)]
     timeout: Option<Duration>,
     /// The output format.
@@ -178,66 +179,66 @@ fn plain(text: &str) -> Result<String, Failure> {
 /// The client commands.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Reads a key.
+    /// Read a key.
     Get(keys::Get),
-    /// Writes a key.
+    /// Write a key.
     #[command(visible_alias = "set")]
     Put(keys::Put),
-    /// Deletes one key or many.
+    /// Delete a key, a prefix or a range.
     #[command(visible_alias = "delete", alias = "rm")]
     Del(keys::Del),
-    /// Lists keys.
+    /// List keys.
     #[command(visible_alias = "list")]
     Ls(lists::Ls),
-    /// Prints changes as they happen.
+    /// Print changes as they happen.
     Watch(lists::Watch),
-    /// Changes several keys at once, if comparisons hold.
+    /// Run an atomic transaction.
     Txn(txn::Txn),
-    /// Changes the time to live of a key.
+    /// Change a key's time to live.
     Touch(keys::Touch),
-    /// Shows the changes of a key.
+    /// Show a key's history.
     History(keys::History),
     /// Restore the value that a key had at an earlier revision.
     Revert(keys::Revert),
-    /// Writes the keys of a file, such as an export of etcd or Consul.
+    /// Load keys from a file, such as an etcd or Consul export.
     Load(load::Load),
-    /// Creates, renews and ends leases.
+    /// Grant, renew and revoke leases.
     #[command(subcommand)]
     Lease(leases::Lease),
-    /// Acquires and releases locks; runs a command while holding one.
+    /// Acquire and release locks, or run a command under a lock.
     #[command(subcommand)]
     Lock(leases::Lock),
-    /// Shows the status of the endpoints and of the other members.
+    /// Show the status of each node.
     Status,
     /// Show the token's name, expiry and permissions.
     Whoami,
-    /// Shows the members.
+    /// List the cluster's members.
     Cluster(cluster::Cluster),
-    /// Founds a cluster without waiting for late nodes.
+    /// Bootstrap a cluster without waiting for absent nodes.
     Bootstrap(bootstrap::Bootstrap),
     /// The former name of `bootstrap`.
     #[command(hide = true)]
     Found(bootstrap::Bootstrap),
-    /// Changes the members.
+    /// Add, change and remove members.
     #[command(subcommand)]
     Member(cluster::Member),
-    /// Shows the leader, or moves leadership.
+    /// Show the leader, or transfer leadership.
     Leader(cluster::Leader),
-    /// Compacts the database file of a node.
+    /// Defragment a node's database file.
     Compact,
-    /// Checks the files of a node for damage.
+    /// Check a node's files for corruption.
     Scrub,
-    /// Shows or changes the log filter of a node.
+    /// Show or change a node's log filter.
     Log(cluster::Log),
-    /// Measures the speed of a running cluster.
+    /// Benchmark a running cluster.
     Bench(bench::Bench),
-    /// Tests whether a running cluster is linearizable.
+    /// Test whether a running cluster is linearizable.
     Torture(torture::Torture),
-    /// Starts a cluster on this machine for experiments.
+    /// Start a local cluster for experiments.
     Playground(playground::Playground),
-    /// Collects the data for a report about a cluster.
+    /// Collect diagnostics for a bug report.
     Debug(debug::Debug),
-    /// Prints the version of this program.
+    /// Print the version.
     Version,
 }
 

@@ -14,33 +14,33 @@ use client::{Change, ChangeKind, Entry, Line};
 /// How many rows are collected before the widths of the columns are set.
 const ROWS: usize = 1000;
 
-/// Lists keys.
+/// List keys.
 #[derive(Args, Debug)]
 pub struct Ls {
-    /// Lists only keys with this prefix; without it, all keys.
+    /// List only keys with this prefix; without it, all keys.
     prefix: Option<OsString>,
-    /// Lists keys from START up to, but not including, END.
+    /// List keys from START up to, but not including, END.
     #[arg(long, num_args = 2, value_names = ["START", "END"], conflicts_with = "prefix")]
     range: Option<Vec<OsString>>,
-    /// Groups keys that are equal up to the next occurrence of this text.
+    /// Group keys by their prefix up to this delimiter, like directories.
     #[arg(short, long, value_name = "TEXT")]
     delimiter: Option<OsString>,
-    /// Prints the values too.
+    /// Print the values too.
     #[arg(long)]
     values: bool,
-    /// The largest number of keys to print.
+    /// Print at most this many keys.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Lists the keys in reverse order.
+    /// List the keys in reverse order.
     #[arg(long)]
     reverse: bool,
-    /// Prints only the number of keys.
+    /// Print only the number of keys.
     #[arg(long, conflicts_with_all = ["delimiter", "values", "limit", "reverse"])]
     count: bool,
-    /// Lists the keys as they were at this revision.
+    /// List the keys as they were at this revision.
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
-    /// The consistency of the read.
+    /// The consistency level.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     consistency: Fresh,
 }
@@ -138,21 +138,21 @@ impl Ls {
     }
 }
 
-/// Prints changes as they happen.
+/// Print changes as they happen.
 #[derive(Args, Debug)]
 pub struct Watch {
-    /// Watches keys with these prefixes; by default all keys.
+    /// Watch keys with these prefixes; by default all keys.
     prefix: Vec<OsString>,
-    /// Watches this key; repeat it for more keys.
+    /// Watch this key; repeat it for more keys.
     #[arg(long)]
     key: Vec<OsString>,
-    /// Starts with the change after this revision; by default with the next change.
+    /// Start with the change after this revision; by default with the next change.
     #[arg(long, value_name = "REVISION")]
     after: Option<u64>,
-    /// Includes the previous values; only -o json prints them.
+    /// Include the previous values; only -o json prints them.
     #[arg(long)]
     prev: bool,
-    /// Ends after this many revisions.
+    /// Exit after this many revisions.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
 }

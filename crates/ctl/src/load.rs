@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The supported formats, for `--help`.
 const HELP: &str = "\
-It reads what these commands write, and recognises it by itself:
+The format is detected automatically: JSON lines with `key` and `value`, or the output of
 
   etcdctl get --prefix '' -w json
   consul kv export
@@ -40,23 +40,22 @@ It reads what these commands write, and recognises it by itself:
 The whole file is checked before the first key is written. To continue after a failure, run the same
 command again: it writes what is missing.";
 
-/// Writes the keys of a file into a running cluster.
+/// Write the keys of a file into a running cluster.
 #[derive(Args, Debug)]
 #[command(after_help = HELP)]
 pub struct Load {
     /// The file; - for standard input.
     file: PathBuf,
-    /// Replaces the values of keys that exist. Without it they keep their values.
+    /// Overwrite existing keys; by default they keep their values.
     #[arg(long)]
     overwrite: bool,
-    /// Also writes keys that a lease of etcd or a session of Consul held. They stay until somebody
-    /// deletes them.
+    /// Also load keys held by an etcd lease or a Consul session; they become permanent.
     #[arg(long)]
     leased: bool,
-    /// Takes what there is of an export that is not complete.
+    /// Load the readable part of an incomplete export.
     #[arg(long)]
     incomplete: bool,
-    /// Writes nothing, and shows what would be written.
+    /// Show what would be written, without writing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

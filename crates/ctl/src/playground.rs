@@ -38,7 +38,7 @@ macro_rules! say {
     };
 }
 
-/// Starts a cluster on this machine.
+/// Start a local cluster for experiments.
 #[derive(Args, Debug)]
 pub struct Playground {
     /// The number of nodes: 1, 3 or 5.
@@ -47,10 +47,10 @@ pub struct Playground {
     /// The port of the first node; the others get the next ones. 0 picks free ports.
     #[arg(long, default_value_t = 3001)]
     port: u16,
-    /// The mmapd program; by default the one in the directory of this program.
+    /// The mmapd binary; by default the one next to this binary.
     #[arg(long, value_name = "PATH")]
     mmapd: Option<PathBuf>,
-    /// The directory for the data; by default a temporary one that is deleted at the end.
+    /// The data directory; by default a temporary one that is deleted on exit.
     #[arg(long)]
     dir: Option<PathBuf>,
 }

@@ -30,10 +30,10 @@ use client::{Client, Deleted, Error, Outcome as Fate, Written};
 /// The timeout of a request. A longer one would only lead to more unknown outcomes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Tests whether a running cluster is linearizable.
+/// Test whether a running cluster is linearizable.
 #[derive(Args, Debug)]
 pub struct Torture {
-    /// How long the clients run, in seconds or as 500ms.
+    /// How long the clients run, such as 30s or 5m.
     #[arg(long, value_parser = parse_time, default_value = "10")]
     duration: Duration,
     /// The number of clients.
@@ -42,16 +42,16 @@ pub struct Torture {
     /// The number of keys that the clients share.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     keys: u64,
-    /// The prefix of all keys; they are deleted at the end.
+    /// The prefix for the test keys; all keys with this prefix are deleted afterwards.
     #[arg(long, default_value = "mmapctl-torture/")]
     prefix: String,
-    /// Writes the history to this file, as lines of JSON, whatever the result is.
+    /// Write the history to this file as JSON lines, even if the check passes.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Checks the history in this file, without a cluster.
+    /// Check the history in this file, without a cluster.
     #[arg(long, value_name = "FILE", conflicts_with = "history")]
     check: Option<PathBuf>,
-    /// The largest number of steps of the check for each key.
+    /// The checker's step limit per key.
     #[arg(long, default_value_t = STEPS)]
     steps: u64,
 }

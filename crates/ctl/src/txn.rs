@@ -16,7 +16,7 @@ use client::{Cmp, Compare, Op, OpResult, Txn as Request};
 
 /// The syntax of the lines, for `--help`.
 const HELP: &str = "\
-Each line is a comparison or a step, quoted as in a shell. Capital letters are as good:
+Each line is a comparison or an operation, with shell quoting. Keywords are case-insensitive:
 
   if exists KEY | if missing KEY
   if value KEY =|!=|<|> VALUE
@@ -25,17 +25,17 @@ Each line is a comparison or a step, quoted as in a shell. Capital letters are a
   get KEY | get-prefix PREFIX
   del KEY | del-prefix PREFIX
   lease TIME        creates the lease that `lease=new` in later lines uses
-  else              the steps after it run if a comparison does not hold
+  else              the operations after it run if a comparison fails
 
 Example: mmapctl txn 'if value state = idle' 'put state busy' else 'get state'";
 
-/// Runs a transaction.
+/// Run a transaction.
 #[derive(Args, Debug)]
 #[command(after_help = HELP)]
 pub struct Txn {
-    /// A comparison or a step; without any, they are read from standard input.
+    /// Comparisons and operations; by default they are read from standard input.
     line: Vec<OsString>,
-    /// Exits with code 4 if a comparison does not hold.
+    /// Exit with code 4 if a comparison fails.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
