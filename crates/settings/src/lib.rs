@@ -75,17 +75,18 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Id of this node, from 1 on, unique in the cluster.
+    /// This node's ID: 1 or higher, unique in the cluster.
     ///
-    /// Never give the id of one machine's data to another.
+    /// Never reuse an ID for another machine's data.
     #[serde(deserialize_with = "spelling::number")]
     pub id: u64,
-    /// Address and port to bind. An address that other machines reach needs [tokens and a secret,
-    /// or TLS](security.md#protect-a-node).
+    /// Address and port to bind. A non-loopback address requires
+    /// [authentication](security.md#protect-a-node): `auth.tokens` for clients, and
+    /// `auth.peer_secret` or `tls.ca` for nodes. TLS alone is not enough.
     #[serde(deserialize_with = "address::required")]
     pub listen: SocketAddr,
-    /// URL at which other nodes and clients reach this node. If empty: what `cluster.peers` says,
-    /// else `listen`.
+    /// URL at which other nodes and clients reach this node. Defaults to this node's entry in
+    /// `cluster.peers`, or else to `node.listen`.
     pub advertise: String,
 }
 
@@ -93,74 +94,79 @@ pub struct Node {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
-    /// The database file.
+    /// Path of the database file.
     pub db: PathBuf,
-    /// The directory of the log, which nothing else may use.
+    /// Directory for the Raft log. Nothing else may use it.
     pub log: PathBuf,
-    /// Size of one log file: 64KiB to 1GiB, a multiple of 4KiB. The node removes whole files.
+    /// Size of a log segment file: 64KiB to 1GiB, a multiple of 4KiB. The log is trimmed by whole
+    /// segments.
     ///
-    /// Entries that do not fit get a larger file.
+    /// Entries that do not fit get a larger segment.
     #[serde(with = "units::size")]
     pub segment: u64,
-    /// Size that the database may reach. Beyond it writes get 507; reads and deletes still work.
+    /// Maximum database size. Above it, writes fail with 507; reads and deletes still work.
     #[serde(with = "units::size")]
     pub quota: u64,
-    /// Address space reserved for the database, so that it is mapped only once. It costs no memory.
+    /// Virtual address space reserved for the database, so that it is mapped only once. It uses no
+    /// memory.
     ///
-    /// Lower it where `ulimit -v` is set; a node that does not start then says how far.
+    /// Lower it if `ulimit -v` is set; the startup error suggests a value.
     #[serde(with = "units::size")]
     pub map_max: u64,
-    /// The database is made durable (a checkpoint) after this much applied log.
+    /// Flush the database to disk (a checkpoint) after applying this much log.
     #[serde(with = "units::size")]
     pub checkpoint_log: u64,
-    /// A checkpoint is also made this long after the first change that no checkpoint has.
+    /// Maximum time between a change and the next checkpoint.
     ///
     /// See [checkpoints](#checkpoints).
     #[serde(with = "units::duration")]
     pub checkpoint_interval: Duration,
-    /// Log kept behind a checkpoint, so that followers that were away briefly need no snapshot.
+    /// Log retained after a checkpoint, so that briefly disconnected followers need no snapshot.
     ///
-    /// For a member that gets a snapshot, the log keeps what follows it, until that takes half as
-    /// much room as is free.
+    /// While a member receives a snapshot, later entries are retained too, up to half of the free
+    /// disk space.
     #[serde(with = "units::size")]
     pub log_retain: u64,
-    /// Past changes to keep, for watches that resume and reads of the past.
+    /// Number of past changes to keep, for resuming watches and reading old revisions.
     ///
-    /// The leader's value counts. History is not part of the quota.
+    /// The leader's setting applies cluster-wide. History does not count towards the quota.
     #[serde(deserialize_with = "spelling::number")]
     pub history: u64,
-    /// Size of these changes.
+    /// Maximum size of the history.
     ///
-    /// The leader's value counts. Beyond 64MiB the history takes no more space than is still free
-    /// on its disk.
+    /// The leader's setting applies cluster-wide. Above 64MiB, the history is also limited to the
+    /// disk's remaining free space.
     #[serde(with = "units::size")]
     pub history_bytes: u64,
-    /// Younger changes are kept beyond `storage.history`, as far as `storage.history_bytes` allows.
+    /// Keep changes for this long even if they exceed `storage.history`, up to
+    /// `storage.history_bytes`.
     ///
-    /// The leader's value counts. `0s`: only the number and the size count.
+    /// The leader's setting applies cluster-wide. `0s`: only the count and size limits apply.
     #[serde(with = "units::duration")]
     pub history_age: Duration,
-    /// Whether the three settings above trim the history. If not, only clients do, as with etcd.
+    /// Trim the history according to the three settings above. If false, clients must compact it,
+    /// as with etcd.
     ///
-    /// The leader's value counts. The history is still trimmed when the disk runs low.
+    /// The leader's setting applies cluster-wide. The history is still trimmed when disk space runs
+    /// low.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub auto_compaction: bool,
-    /// How long the outcome of a request with an `Idempotency-Key` is kept, at most 366d.
+    /// How long to keep the result of a request with an `Idempotency-Key`, at most 366d.
     ///
-    /// The leader's value counts.
+    /// The leader's setting applies cluster-wide.
     #[serde(with = "units::duration")]
     pub idempotency_window: Duration,
-    /// Size of these outcomes.
+    /// Maximum total size of the results kept for idempotency keys.
     ///
-    /// The [owner](security.md#owners) whose outcomes take the most loses the oldest ones first.
-    /// The leader's value counts.
+    /// The [owner](security.md#owners) using the most space loses its oldest results first. The
+    /// leader's setting applies cluster-wide.
     #[serde(with = "units::size")]
     pub idempotency_bytes: u64,
-    /// How long after the start, and after each pass, the node reads all of its files and compares
-    /// them with their checksums. `0s`: never.
+    /// Delay after startup, and between passes, before the node verifies the checksums of all its
+    /// files. `0s` disables scrubbing.
     #[serde(with = "units::duration")]
     pub scrub_interval: Duration,
-    /// Bytes a second that it reads then, at least 64KiB.
+    /// Bytes per second that a scrub reads, at least 64KiB.
     #[serde(with = "units::size")]
     pub scrub_rate: u64,
 }
@@ -169,28 +175,28 @@ pub struct Storage {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
-    /// Nodes of clusters with different names refuse each other's messages.
+    /// Cluster name. Nodes with different cluster names reject each other's messages.
     ///
-    /// It counts when several nodes found a cluster, not later.
+    /// Used only when several nodes bootstrap a cluster.
     pub name: String,
-    /// The cluster that this node belongs to, as `mmapctl cluster id` prints it.
+    /// Expected cluster ID, as printed by `mmapctl cluster id`.
     ///
-    /// With the data of another cluster, or with none, the node serves nobody.
+    /// A node with another cluster's data, or with no data, rejects all requests.
     pub id: String,
-    /// The members that found the cluster, this node included; the same list on every node:
-    /// `[{id = 1, url = "http://10.0.0.1:3001"}, ...]`.
+    /// Initial members for bootstrap, including this node. Use the same list on every node: `[{id =
+    /// 1, url = "http://10.0.0.1:3001"}, ...]`.
     ///
-    /// Once `cluster.id` is set, remove it. Without a list the node is a cluster of its own.
+    /// Remove it once `cluster.id` is set. Without a list, the node forms a single-node cluster.
     #[serde(deserialize_with = "peers::deserialize")]
     pub peers: Vec<Peer>,
-    /// Members of a running cluster, separated by commas.
+    /// Comma-separated URLs of members to contact when joining a running cluster.
     ///
-    /// A node without data asks them to take it in. It counts only then.
+    /// Ignored once the node has data.
     #[serde(deserialize_with = "spelling::list")]
     pub join: String,
-    /// A node that joins gets no vote until it is promoted.
+    /// Join as a non-voting learner until promoted.
     ///
-    /// Otherwise it votes as soon as it is caught up.
+    /// Otherwise the node becomes a voter as soon as it has caught up.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub learner: bool,
     /// Keep the formats of the previous release until `mmapctl cluster upgrade --finalize`.
@@ -221,44 +227,46 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Raft {
-    /// The clock of the protocol. The next two are whole numbers of ticks.
+    /// Raft's timer resolution. `raft.heartbeat` and `raft.election_timeout` must be multiples of
+    /// it.
     #[serde(with = "units::exact_duration")]
     pub tick: Duration,
-    /// How often a leader reports to the followers. Below a third of `raft.election_timeout`, so
-    /// that one lost message starts no election.
+    /// Interval between the leader's heartbeats. Must be below a third of `raft.election_timeout`,
+    /// so that one lost message does not trigger an election.
     #[serde(with = "units::exact_duration")]
     pub heartbeat: Duration,
-    /// A follower that hears no leader for this long, and up to twice as long, starts an election.
+    /// Time without contact from the leader before a follower starts an election, randomised up to
+    /// twice this value.
     #[serde(with = "units::exact_duration")]
     pub election_timeout: Duration,
-    /// Entries in one message to a follower.
+    /// Maximum size of the entries in one message to a follower.
     ///
-    /// A larger entry travels alone.
+    /// A larger entry is sent on its own.
     #[serde(with = "units::size")]
     pub max_batch: u64,
-    /// A leader with this much uncommitted refuses new writes. At least `limits.value` and 64KiB.
+    /// Size of uncommitted entries at which the leader rejects new writes. At least `limits.value`
+    /// plus 64KiB.
     #[serde(with = "units::size")]
     pub max_uncommitted: u64,
-    /// Messages with entries on their way to one follower.
+    /// Maximum number of unacknowledged append messages per follower.
     #[serde(deserialize_with = "spelling::number")]
     pub max_inflight: u32,
-    /// Bytes of entries on their way to one follower.
+    /// Maximum size of unacknowledged entries per follower.
     ///
-    /// A larger message travels alone.
+    /// A larger message is sent on its own.
     #[serde(with = "units::size")]
     pub max_inflight_bytes: u64,
-    /// Lets the leader answer reads with `consistency=lease` without asking the others, for a
-    /// little less than `raft.election_timeout` after it last heard a majority. It trusts that the
-    /// clocks of the machines run evenly, so it is not safe on machines that can be paused, such as
-    /// virtual ones.
+    /// Let the leader serve `consistency=lease` reads locally, for slightly less than
+    /// `raft.election_timeout` after its last contact with a quorum. This assumes bounded clock
+    /// drift, so it is unsafe on machines that can be paused, such as VMs.
     ///
-    /// A leader whose process ended is then noticed only after the whole `raft.election_timeout`.
-    /// The same on all nodes.
+    /// Detecting a crashed leader then takes the full `raft.election_timeout`. Use the same value
+    /// on all nodes.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub lease: bool,
-    /// How far the clocks of two nodes may run apart, at most 50.
+    /// Maximum clock drift between two nodes, in percent, at most 50.
     ///
-    /// It shortens the lease.
+    /// The leader lease is shortened by this much.
     #[serde(deserialize_with = "spelling::number")]
     pub clock_drift_percent: u32,
 }
@@ -296,65 +304,65 @@ fn ticks(span: Duration, tick: Duration) -> u32 {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Bytes of a value, at most 16MiB less 64KiB. Beyond: 413.
+    /// Maximum value size, at most 16MiB minus 64KiB. Larger values get 413.
     #[serde(with = "units::size")]
     pub value: u64,
-    /// Open connections, those of nodes included.
+    /// Maximum number of open connections, including those from other nodes.
     ///
-    /// A new one beyond that takes the place of the client that has waited longest without a
-    /// complete request. If all have requests in progress, it is closed, except for a few for
-    /// `/livez`, `/readyz`, `/metrics` and other nodes. See [open files](#open-files).
+    /// At the limit, a new connection evicts the one that has waited longest without a complete
+    /// request. If all are busy, the new one is closed, except for a small reserve for `/livez`,
+    /// `/readyz`, `/metrics` and other nodes. See [open files](#open-files).
     #[serde(deserialize_with = "spelling::number")]
     pub connections: u32,
-    /// Connections from one address (of IPv6: one /64). Raise it, or set `0` for no limit of its
-    /// own, where many clients come through one proxy.
+    /// Maximum number of connections per IP address (per /64 for IPv6). Raise it, or disable it
+    /// with `0`, if many clients share a proxy.
     ///
-    /// Other members have no such limit.
+    /// Cluster members are exempt.
     #[serde(deserialize_with = "spelling::number")]
     pub connections_per_address: u32,
-    /// Requests in progress on one connection of HTTP/2. Further ones wait.
+    /// Maximum number of concurrent requests per HTTP/2 connection. Further requests wait.
     ///
-    /// Watches, other streams and requests that wait for a lock do not count.
+    /// Watches, other streams and requests waiting for a lock do not count.
     #[serde(deserialize_with = "spelling::number")]
     pub streams: u32,
-    /// Requests to the data API in progress. Beyond: 429.
+    /// Maximum number of concurrent data API requests. Further requests get 429.
     #[serde(deserialize_with = "spelling::number")]
     pub in_flight: u32,
-    /// Bytes of their bodies and answers in memory, until a client has its answer.
+    /// Memory for the bodies of in-flight requests and responses.
     ///
-    /// One address may use three quarters. Beyond: 429, before anything is written. Writes of etcd's
-    /// API wait for room first.
+    /// One IP address may use three quarters of it. At the limit, requests get 429 before anything
+    /// is written. etcd API writes first wait for capacity.
     #[serde(with = "units::size")]
     pub in_flight_bytes: u64,
-    /// Changed pages that stay in memory while long answers are read from an older state: [listings
-    /// in lines](api.md#ranges) and watches.
+    /// Memory for modified pages that are retained while [NDJSON streams](api.md#ranges) and
+    /// watches read an older snapshot.
     ///
-    /// Beyond it they read the history. One write changes several pages of 4KiB. Raise it for large
-    /// listings while much is written.
+    /// At the limit, they read from the history instead. Each write modifies several 4KiB pages.
+    /// Raise it for large listings under heavy write load.
     #[serde(with = "units::size")]
     pub pinned_bytes: u64,
-    /// Items in one page of a listing.
+    /// Maximum number of items per page of a listing.
     #[serde(deserialize_with = "spelling::number")]
     pub list_items: u32,
-    /// Comparisons and steps of one transaction.
+    /// Maximum number of comparisons and operations per transaction.
     #[serde(deserialize_with = "spelling::number")]
     pub txn_operations: u32,
-    /// Bytes of its body, at most 12MiB.
+    /// Maximum size of a transaction's request body, at most 12MiB.
     #[serde(with = "units::size")]
     pub txn_bytes: u64,
-    /// Open watches. Beyond: 429.
+    /// Maximum number of open watches. Further watches get 429.
     #[serde(deserialize_with = "spelling::number")]
     pub watches: u32,
-    /// How long a request without `?timeout=` may take.
+    /// Timeout for requests without `?timeout=`.
     #[serde(with = "units::duration")]
     pub request_timeout: Duration,
-    /// The longest `?timeout=`.
+    /// Maximum `?timeout=`, and the longest that one request waits for a lock or a change.
     #[serde(with = "units::duration")]
     pub max_timeout: Duration,
-    /// Headers of one request. Beyond: 431.
+    /// Maximum number of headers per request. Requests with more get 431.
     #[serde(deserialize_with = "spelling::number")]
     pub headers: u32,
-    /// Bytes of the first line and the headers, 8KiB to 1MiB. Beyond: 431.
+    /// Maximum size of the request line and headers, 8KiB to 1MiB. Larger requests get 431.
     #[serde(with = "units::size")]
     pub header_bytes: u64,
 }
@@ -363,16 +371,15 @@ pub struct Limits {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Watch {
-    /// How often a watch without changes reports its position.
+    /// Interval between progress events on an idle watch.
     #[serde(with = "units::duration")]
     pub progress: Duration,
-    /// Recent changes that all watches share in memory.
+    /// Size of the in-memory buffer of recent changes that all watches share.
     ///
-    /// A slower watch reads the history, which costs it time and the node no memory.
+    /// A watch that falls behind reads from the history, which is slower but needs no extra memory.
     #[serde(with = "units::size")]
     pub recent: u64,
-    /// A client that reads nothing for this long, while there is something to read, is
-    /// disconnected.
+    /// Disconnect a watch client that leaves pending events unread for this long.
     #[serde(with = "units::duration")]
     pub patience: Duration,
 }
@@ -381,15 +388,15 @@ pub struct Watch {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Etcd {
-    /// Whether the node speaks [etcd's API](etcd.md) and HTTP/2.
+    /// Serve the [etcd API](etcd.md) and HTTP/2.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub enabled: bool,
-    /// Open streams of that API, such as those for watches and for renewals of leases.
+    /// Maximum number of open etcd API streams, such as watch and lease keep-alive streams.
     #[serde(deserialize_with = "spelling::number")]
     pub streams: u32,
-    /// Bytes of keys and values that wait for its clients, at most 2GiB.
+    /// Memory for keys and values in pending etcd API responses, at most 2GiB.
     ///
-    /// A range, or a revision in a watch, is one message. So this is also the largest one.
+    /// This also limits the size of one range response, and of one revision in a watch.
     #[serde(with = "units::size")]
     pub answer_bytes: u64,
 }
@@ -398,39 +405,39 @@ pub struct Etcd {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Http {
-    /// How long the headers of a request may take to arrive.
+    /// Timeout for receiving a request's headers.
     #[serde(with = "units::duration")]
     pub header_timeout: Duration,
-    /// How long its body may take.
+    /// Timeout for receiving a request's body.
     #[serde(with = "units::duration")]
     pub body_timeout: Duration,
-    /// A client that reads nothing of its answer for this long is disconnected.
+    /// Disconnect a client that stops reading its response for this long.
     ///
-    /// For watches `watch.patience` counts. See [slow clients](#slow-clients).
+    /// Watches use `watch.patience` instead. See [slow clients](#slow-clients).
     #[serde(with = "units::duration")]
     pub write_timeout: Duration,
-    /// How long a connection may wait for its next request.
+    /// Close a keep-alive connection that is idle for this long.
     ///
-    /// It must be longer than a load balancer in front keeps its connections, or requests fail now
-    /// and then; the usual ones keep them for 1 to 10 minutes.
+    /// It must exceed your load balancer's idle timeout, typically 1 to 10 minutes, or requests
+    /// fail intermittently.
     #[serde(with = "units::duration")]
     pub idle_timeout: Duration,
-    /// How long requests may take to finish after SIGTERM.
+    /// Grace period for in-flight requests after SIGTERM.
     #[serde(with = "units::duration")]
     pub drain_timeout: Duration,
-    /// Threads that serve clients, at most 1024. `0`: one for each processor.
+    /// Number of threads that serve clients, at most 1024. `0`: one per CPU.
     ///
-    /// Traffic between nodes has two threads of its own.
+    /// Traffic between nodes has two dedicated threads.
     #[serde(deserialize_with = "spelling::number")]
     pub workers: usize,
-    /// Address and port for `/livez`, `/readyz` and `/metrics` alone.
+    /// Separate address and port that serves only `/livez`, `/readyz` and `/metrics`.
     ///
     /// See [probes](#probes).
     #[serde(with = "address")]
     pub probe_listen: Option<SocketAddr>,
-    /// The names by which clients address this node, separated by commas.
+    /// Comma-separated host names that clients use to reach this node.
     ///
-    /// See [names](security.md#names-of-a-node).
+    /// See [host names](security.md#names-of-a-node).
     #[serde(deserialize_with = "spelling::list")]
     pub hosts: String,
 }
@@ -452,12 +459,12 @@ fn listed(text: &str) -> impl Iterator<Item = &str> {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Auth {
-    /// The file of tokens and roles. If empty, every client may do everything.
+    /// Path of the file with tokens and roles. If empty, every client has full access.
     pub tokens: PathBuf,
-    /// The file with the secret by which nodes know each other.
+    /// Path of the file with the shared secret that authenticates nodes to each other.
     pub peer_secret: PathBuf,
-    /// Listens beyond this machine although tokens or a secret are missing. Every client that
-    /// reaches the port can then do everything.
+    /// Allow a non-loopback address without client and node authentication. Anyone who can reach
+    /// the port may then have full access.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub open: bool,
 }
@@ -466,22 +473,22 @@ pub struct Auth {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsFiles {
-    /// The certificate of this node and its intermediates, in PEM. If empty, there is no TLS. It must
-    /// name the host of `node.advertise`, since other nodes compare the two.
+    /// PEM file with this node's certificate and intermediates. If empty, TLS is disabled. The
+    /// certificate must cover the host in `node.advertise`, which other nodes verify.
     ///
-    /// With it the port speaks TLS alone, and URLs begin with `https`.
+    /// When set, the port accepts only TLS, and URLs begin with `https`.
     pub cert: PathBuf,
-    /// Its key, in PEM.
+    /// PEM file with the certificate's private key.
     pub key: PathBuf,
-    /// The authority that signs the certificates of this cluster's nodes, and no others unless
-    /// `tls.names` is set.
+    /// PEM file with the CA that signs the nodes' certificates. It must sign no other certificates
+    /// unless `tls.names` is set.
     pub ca: PathBuf,
-    /// The names in the certificates of [nodes](security.md#nodes), separated by commas. If empty,
-    /// every certificate of `tls.ca` is that of a node.
+    /// Comma-separated certificate names that identify [nodes](security.md#nodes). If empty, anyone
+    /// with a certificate signed by `tls.ca` is trusted as a cluster member.
     #[serde(deserialize_with = "spelling::list")]
     pub names: String,
-    /// The port answers plain HTTP too, while a cluster [moves from http to
-    /// https](operations.md#move-from-http-to-https).
+    /// Also accept plain HTTP on the same port, while [migrating to
+    /// HTTPS](operations.md#move-from-http-to-https).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub also_plain: bool,
 }
@@ -520,15 +527,15 @@ pub struct Log {
     /// `error`, `warn`, `info`, `debug` or `trace`.
     #[serde(deserialize_with = "spelling::name")]
     pub level: Level,
-    /// `text`, or `json` for one object a line. Both go to standard error.
+    /// `text`, or `json` for one object per line. Logs go to standard error.
     #[serde(deserialize_with = "spelling::name")]
     pub format: Format,
-    /// The [audit log](metrics.md#audit-log). If empty, there is none.
+    /// Path of the [audit log](metrics.md#audit-log). If empty, auditing is disabled.
     pub audit: PathBuf,
-    /// The audit log records reads too.
+    /// Also record reads in the audit log.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub audit_reads: bool,
-    /// A node refuses changes (503 `not-audited`) while it cannot write its audit log.
+    /// Reject changes (503 `not-audited`) while the audit log cannot be written.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub audit_required: bool,
 }

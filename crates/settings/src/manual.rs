@@ -1,4 +1,4 @@
-//! Writes `config.toml` and the tables of `docs/configuration.md` from the comments in `mod.rs`.
+//! Writes `config.toml` and the tables of `docs/configuration.md` from the comments in `lib.rs`.
 //! `UPDATE=1 cargo test --lib manual` does it after a change there.
 
 use std::collections::BTreeMap;
@@ -8,12 +8,12 @@ use std::path::Path;
 use super::Config;
 
 const HEAD: &str = "\
-# Every setting of mmapd with its default. Without any file mmapd behaves exactly as with this one.
+# Every mmapd setting with its default value. Running without a config file is equivalent.
 #
-# docs/configuration.md says more about each setting, and how files, environment and flags are
-# combined. `mmapd --print-config` shows what is in effect and where each value came from.
+# docs/configuration.md has details, and explains how files, environment variables and flags are
+# merged. `mmapd --print-config` shows each effective value and its source.
 #
-# Durations are whole numbers with a unit: ms, s, m, h, d. Sizes: B, KiB, MiB, GiB, TiB.
+# Durations: 500ms, 1.5s, 1h30m, 7d. Sizes: 4096 (bytes), 64KiB, 1.5GiB, 2GB.
 ";
 /// Characters of a line in `config.toml`.
 const WIDTH: usize = 100;
