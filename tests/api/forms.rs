@@ -474,3 +474,64 @@ fn commands_are_read_in_all_forms_and_endpoints_as_people_write_them() {
         assert!(code == Some(1) && said.contains("correct the path"), "{said}");
     }
 }
+
+#[test]
+fn files_and_variables_share_one_grammar_for_durations_and_sizes() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for (key, given, want) in [
+        ("history_age", "'1h30m'", Some("90m")),
+        ("history_age", "1.5", Some("1500ms")),
+        ("history_age", "'1M'", None),
+        ("quota", "8589934592", Some("8GiB")),
+        ("quota", "'1.5 GiB'", Some("1536MiB")),
+        ("quota", "'1G'", None),
+    ] {
+        fs::write(dir.join("a.toml"), format!("[storage]\n{key} = {given}")).unwrap();
+        let variable = format!("MMAPD_STORAGE__{}", key.to_uppercase());
+        for done in [
+            output(dir, &["--config", "a.toml", "--print-config"], &[]),
+            output(dir, &["--print-config"], &[(&variable, given)]),
+        ] {
+            match want {
+                Some(want) => expect(&done, 0, &[&format!("{key} = {want:?}")], &[]),
+                None => expect(&done, 78, &[], &["ambiguous"]),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_lone_record_is_one_key_and_an_export_stays_a_map() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let import = |args: &[&str], said: &[&str]| {
+        expect(&output(dir, &[&["import"], args].concat(), &[]), 0, &[], said);
+        fs::write(dir.join("export"), output(dir, &["export"], &[]).stdout).unwrap();
+        fs::remove_dir_all(dir.join("data")).unwrap();
+    };
+    fs::write(dir.join("in"), r#"{"key":"a","value":"b"}"#).unwrap();
+    import(&["in"], &["imported 1 keys", "--map"]);
+    import(&["in", "--lines"], &["imported 1 keys"]);
+    import(&["in", "--map"], &["imported 2 keys"]);
+    import(&["export"], &["imported 2 keys"]);
+}
+
+#[test]
+fn misleading_permissions_and_invalid_token_names_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    for (right, why) in [
+        ("verbs = ['read'], prefix = 'billing/*'", "not a wildcard; prefix = \"billing/\""),
+        ("verbs = ['read'], key = '*'", "not a wildcard; prefix = \"\""),
+        ("verbs = ['operate'], prefix = 'a/'", "operate applies to the whole cluster"),
+    ] {
+        let role = format!("[[roles]]\nname = 'r'\nrights = [{{ {right} }}]");
+        fs::write(dir.join("tokens"), role).unwrap();
+        let checked = output(dir, &["--check-config"], &[("MMAPD_AUTH__TOKENS", "tokens")]);
+        expect(&checked, 0, &[], &["warning", "role \"r\"", why]);
+    }
+    for option in ["--name", "--owner"] {
+        expect(&output(dir, &["token", option, "nightly job"], &[]), 2, &[], &["without spaces"]);
+    }
+}

@@ -1,7 +1,11 @@
 //! `mmapctl`, as a real program against real nodes: what it prints, and how it ends.
 
+mod formats;
 mod habits;
 mod input;
+mod permissions;
+mod revert;
+mod standby;
 
 use crate::support;
 
