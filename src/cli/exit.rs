@@ -131,7 +131,7 @@ impl From<StoreError> for Fatal {
                 Exit::Corrupt,
                 "do not empty the folder of any node: some disks were set back to an older state, \
                  and acknowledged writes may be on one node only; see \"Committed entries were \
-                 replaced\" in docs/operations.md",
+                 replaced\" in docs/recovery.md",
             ),
             StoreError::Corrupt { .. } => (
                 Exit::Corrupt,

@@ -69,9 +69,9 @@ fn command(message: &str, start: &str) -> String {
 /// The chapter of the manual that a message names in quotes, which has to be there.
 #[track_caller]
 fn chapter(message: &str) -> String {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/recovery.md");
     let manual = fs::read_to_string(manual).expect("a file");
-    let (before, _) = message.split_once("\" in docs/operations.md").expect("it names a chapter");
+    let (before, _) = message.split_once("\" in docs/recovery.md").expect("it names a chapter");
     let title = before.rsplit('"').next().expect("a title").trim_end_matches('\\');
     let chapter = manual.split("\n## ").find(|text| text.starts_with(&format!("{title}\n")));
     chapter.unwrap_or_else(|| panic!("there is no chapter {title:?}")).to_owned()
@@ -448,12 +448,12 @@ fn deleted_values_end_the_alert_about_the_quota() {
 
 /// The commands in a section of the runbook, for a node with its settings in `node.toml`.
 fn runbook(alert: &str) -> Vec<String> {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/runbook.md");
     let manual = fs::read_to_string(manual).expect("a file");
     let section = manual.split("\n### ").find(|text| text.starts_with(&format!("{alert}\n")));
     let quoted = section.expect("each alert has a section").split('`').skip(1).step_by(2);
     let commands = quoted.filter(|text| text.starts_with("mmapd "));
-    commands.map(|text| text.replace("ITS-SETTINGS", "node.toml")).collect()
+    commands.map(|text| text.replace("CONFIG", "node.toml")).collect()
 }
 
 #[test]
@@ -500,9 +500,9 @@ fn what_is_left_of_a_single_node_is_saved_as_the_runbook_says() {
 
 /// Everything that the runbook puts into backticks.
 fn named_in_runbook() -> Vec<String> {
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/runbook.md");
     let manual = fs::read_to_string(manual).expect("a file");
-    let (_, runbook) = manual.split_once("\n## Runbook\n").expect("it has a runbook");
+    let (_, runbook) = manual.split_once("# Runbook\n").expect("it has a runbook");
     runbook.split('`').skip(1).step_by(2).map(|text| text.replace('\n', " ")).collect()
 }
 

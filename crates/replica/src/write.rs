@@ -48,7 +48,7 @@ pub enum Unavailable {
     #[error(
         "this node was removed from the cluster, or its data directory is not the one that the \
          cluster knows; use another node. To add it again, see \"Add a removed member again\" in \
-         docs/operations.md"
+         docs/members.md"
     )]
     Removed,
     /// Its log cannot be synced, and another node leads.

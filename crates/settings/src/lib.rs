@@ -437,7 +437,7 @@ pub struct Http {
     pub probe_listen: Option<SocketAddr>,
     /// Comma-separated host names that clients use to reach this node.
     ///
-    /// See [host names](security.md#names-of-a-node).
+    /// See [host names](security.md#host-names).
     #[serde(deserialize_with = "spelling::list")]
     pub hosts: String,
 }
@@ -488,7 +488,7 @@ pub struct TlsFiles {
     #[serde(deserialize_with = "spelling::list")]
     pub names: String,
     /// Also accept plain HTTP on the same port, while [migrating to
-    /// HTTPS](operations.md#move-from-http-to-https).
+    /// HTTPS](tls.md#enable-tls-on-a-running-cluster).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub also_plain: bool,
 }

@@ -255,7 +255,7 @@ fn lost(config: &Config) -> String {
         "{} and {} hold no data, and this node belongs to a cluster: mount their volume. If the \
          data is lost and a majority of the nodes still runs, run `mmapctl member remove {}` \
          there, {join} in the settings of this node, and start it again. If the majority is lost \
-         too, see \"Quorum lost for good\" in docs/operations.md{alone}",
+         too, see \"Quorum lost for good\" in docs/recovery.md{alone}",
         storage.db.display(),
         storage.log.display(),
         node.id

@@ -498,7 +498,7 @@ fn agree(
 pub fn meaning(finding: &Finding, checked: &Checked) -> (Repair, String) {
     let text = |repair, text: &str| (repair, text.to_owned());
     let replace = "repairable from peers, which have a copy: replace this node as \"Replace a \
-                   machine\" in docs/operations.md says";
+                   machine\" in docs/members.md says";
     let save = "not repairable: this node is alone; restore a backup, or save what was written \
                 before the damage: `mmapd dump >keys`, move the files away, then `mmapd import \
                 --lines --incomplete keys`";
