@@ -108,17 +108,18 @@ async fn member(call: &Call, id: u64) -> Result<Member> {
     Ok(current(call).await?.into_iter().find(|member| member.id == id).ok_or(MEMBER_NOT_FOUND)?)
 }
 
-/// Returns the members after a change. `if_unsafe` is etcd's error if the leader rejects it as unsafe.
+/// Returns the members after a change. `if_rejected` is etcd's error if the change would endanger
+/// the quorum.
 async fn change(
     call: &Call,
     operation: &Operation<'_>,
     change: MemberChange,
-    if_unsafe: Option<Status>,
+    if_rejected: Option<Status>,
 ) -> Result<Vec<Member>> {
     // In etcd a member moves after its URL has changed, so it cannot be reachable there yet.
     let force = matches!(change, MemberChange::Set { url: Some(_), .. });
     let cluster =
-        members::change(operation, change, force).await.map_err(|error| match if_unsafe {
+        members::change(operation, change, force).await.map_err(|error| match if_rejected {
             Some(status) if matches!(error, ApiError::Unprocessable(_)) => {
                 Error::from(error).with_status(status)
             }

@@ -265,6 +265,13 @@ impl Exchange {
             };
             audit_record.end(replay.is_some(), |_| ending);
         }
+        if let Some(replay) = replay {
+            let headers = response.headers_mut();
+            headers.insert(REPLAYED, HeaderValue::from_static("true"));
+            if *replay == Replay::WithoutValues {
+                headers.insert(WITHOUT_VALUES, HeaderValue::from_static("true"));
+            }
+        }
         if let Some(error) = error {
             let mut problem = error.problem(log.trace().request_id());
             name_unreachable(&error, &mut problem, &context.handle.status().silent);
@@ -274,12 +281,6 @@ impl Exchange {
             (route.protocol.reject)(&error, &problem, &mut response);
         }
         let headers = response.headers_mut();
-        if let Some(replay) = replay {
-            headers.insert(REPLAYED, HeaderValue::from_static("true"));
-            if *replay == Replay::WithoutValues {
-                headers.insert(WITHOUT_VALUES, HeaderValue::from_static("true"));
-            }
-        }
         headers.insert(REQUEST_ID, id);
         // Without `Cache-Control`, caches may choose their own expiry.
         let mut caching = NO_CACHE;

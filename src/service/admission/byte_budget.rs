@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::limit_reached;
+use super::limit_log::limit_reached;
 use crate::service::error::ApiError;
 
 /// A waiting body has about this many unread bytes in its connection.

@@ -692,7 +692,7 @@ fn random_requests_lead_to_the_state_of_the_model() {
         "Unlocked",
         "Txn",
         "Batch",
-        "Tidied",
+        "Swept",
         "ConditionFailed",
         "NoKey",
         "NoLease",

@@ -555,8 +555,7 @@ mod tests {
     /// Reads the source, so that a new alarm cannot be missing from `/metrics`.
     #[test]
     fn each_alarm_of_a_node_is_a_metric() {
-        let mut named = vec!["quota", "audit"]; // raised by the HTTP service
-        named.extend(include_str!("../alarm.rs").split('"').skip(1).step_by(2));
+        let mut named: Vec<_> = include_str!("../alarm.rs").split('"').skip(1).step_by(2).collect();
         named.sort_unstable();
         let mut declared = metrics::ALARMS.to_vec();
         declared.sort_unstable();

@@ -10,10 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use super::context::RequestContext;
+use super::error::ApiError;
 use crate::auth::{AuthStore, Caller, Denied, Permission, Verb};
 use crate::node::wall_ms;
-use crate::service::context::RequestContext;
-use crate::service::error::ApiError;
 use state::{Command, Conditions, KeyRange, Op, Request, Txn, Write};
 
 /// How often the expiry of a token is compared with the clock.

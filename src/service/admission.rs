@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
+use super::context::RequestContext;
+use super::error::ApiError;
 use crate::config::Config;
 use crate::node::watch::WatchPermit;
-use crate::service::context::RequestContext;
-use crate::service::error::ApiError;
 use long_reads::LongReads;
 
 pub(crate) use byte_budget::{ByteBudget, ByteShare, address_group};
