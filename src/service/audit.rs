@@ -158,7 +158,7 @@ pub(super) fn describe(
 
 /// Names the object of a command whose permissions name no keys. Returns the command's
 /// transaction if [`applied`] will need it.
-pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<Txn> {
+pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<Box<Txn>> {
     context.origin.audit_record.as_ref()?;
     match command {
         Command::Grant { id: 0, .. } => describe(context, "grant", || "lease".into()),
@@ -172,7 +172,7 @@ pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<T
             let action = if *raised { "raise" } else { "clear" };
             describe(context, action, || format!("alarm NOSPACE of member {member}"));
         }
-        Command::Txn(txn) => return Some(txn.clone()),
+        Command::Txn(txn) => return Some(Box::new(txn.clone())),
         Command::Put { .. }
         | Command::Delete { .. }
         | Command::DeleteRange { .. }
@@ -186,7 +186,7 @@ pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<T
 }
 
 /// Adds what only the result reveals: the executed branches of `txn`, and the ids of new leases.
-pub(super) fn applied(context: &RequestContext, txn: Option<Txn>, applied: &Applied) {
+pub(super) fn applied(context: &RequestContext, txn: Option<Box<Txn>>, applied: &Applied) {
     let Some(audit_record) = &context.origin.audit_record else { return };
     let mut granted = Vec::new();
     if let Applied::Granted(lease) = applied {

@@ -1,6 +1,7 @@
 //! Writes to keys: single keys, ranges, batches and transactions.
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use super::context::RequestContext;
 use super::error::ApiError;
@@ -67,13 +68,14 @@ impl From<Put> for Command {
     }
 }
 
-pub(crate) async fn put(
+/// Not an `async fn`, whose future would hold a second copy of the arguments on the hottest path.
+pub(crate) fn put(
     context: &RequestContext,
     options: WriteOptions,
     put: Put,
-) -> Result<Committed<Written>, ApiError> {
-    let committed = propose(context, options, put.into()).await?;
-    typed!(committed, Applied::Put(written) => written)
+) -> impl Future<Output = Result<Committed<Written>, ApiError>> {
+    propose(context, options, put.into())
+        .map(|committed| typed!(committed?, Applied::Put(written) => written))
 }
 
 pub(crate) async fn delete(
@@ -124,11 +126,11 @@ pub(crate) async fn transact(
 
 /// Executes one operation of a transaction with the cheapest command that can. Returns its revision
 /// and result.
-pub(crate) async fn execute(
+pub(crate) fn execute(
     context: &RequestContext,
     options: WriteOptions,
     op: Op,
-) -> Result<Committed<(u64, OpResult)>, ApiError> {
+) -> impl Future<Output = Result<Committed<(u64, OpResult)>, ApiError>> {
     let command = if let Op::Put { key, content, keep: Keep::NOTHING, prev } = op {
         Put { key, content, conditions: Conditions::default(), prev }.into()
     } else if let Op::Delete { range, prev: false } = op {
@@ -136,12 +138,14 @@ pub(crate) async fn execute(
     } else {
         Command::Txn(Txn { then: vec![op], whole: true, ..Txn::default() })
     };
-    typed!(propose(context, options, command).await?,
+    propose(context, options, command).map(|committed| {
+        typed!(committed?,
         Applied::Put(written) => (written.revision, OpResult::Put(written)),
         Applied::Deleted { deleted, revision, .. } =>
             (revision, OpResult::Deleted { deleted, prev: Vec::new() }),
         Applied::Txn { revision, mut results, .. } =>
             (revision, results.pop().ok_or(ApiError::NOT_UNDERSTOOD)?))
+    })
 }
 
 /// Executes independent writes in one log entry, and returns the result of each.

@@ -117,7 +117,7 @@ fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
 /// # Errors
 /// `Unauthenticated`: the credentials are unknown, expired or missing.
 pub(crate) fn caller(
-    context: &RequestContext,
+    access: &AuthStore,
     request: &Request,
     log: &RequestLog,
 ) -> Result<Caller, ApiError> {
@@ -128,8 +128,7 @@ pub(crate) fn caller(
         }
         ApiError::Unauthenticated
     };
-    let access = context.access.now();
-    let caller = identify(&access, request).map_err(|()| refused("unknown credentials"))?;
+    let caller = identify(access, request).map_err(|()| refused("unknown credentials"))?;
     if access.has_no_rights(&caller) && !is_public(request.uri().path()) {
         return Err(refused("no credentials"));
     }

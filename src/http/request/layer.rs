@@ -16,13 +16,14 @@ use std::time::{Duration, Instant};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt as _;
 use tower::{Layer, Service};
 use tracing::Instrument;
 
 use super::access_log::RequestLog;
 use super::problem::{name_unreachable, write_problem};
 use super::{authenticate, is_probe, short_value};
-use crate::auth::{Caller, Permission, Verb};
+use crate::auth::{AuthStore, Caller, Permission, Verb};
 use crate::http::connection::{Arrival, CutHead};
 use crate::metrics;
 use crate::metrics::HttpSeries;
@@ -159,10 +160,7 @@ where
             return Box::pin(ready(Ok(exchange.end(*refusal))));
         }
         let answer = self.inner.call(request).instrument(exchange.log.span());
-        Box::pin(async move {
-            let Ok(response) = answer.await;
-            Ok(exchange.end(response.into_response()))
-        })
+        Box::pin(answer.map(|Ok(response)| Ok(exchange.end(response.into_response()))))
     }
 }
 
@@ -198,16 +196,16 @@ impl Exchange {
 
     /// Prepares the request for its handler, or rejects it.
     fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
-        let access = &self.route.context.access;
-        let caller = self.route.authenticate(request, &self.log);
+        let access = self.route.context.access.now();
+        let caller = self.route.authenticate(&access, request, &self.log);
         // A caller without any permission does not learn the revision either.
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
         self.learns_revision = request.uri().path().starts_with("/v1/")
-            && access.now().allows_any(known, &Verb::OF_CLIENTS, wall_ms());
+            && access.allows_any(known, &Verb::OF_CLIENTS, wall_ms());
         let arrival = request.extensions().get::<Arrival>();
         if let Some(streams) = arrival.and_then(|it| it.client.streams.as_ref())
             && !streams.is_authenticated()
-            && caller.as_ref().is_ok_and(|caller| !access.now().has_no_rights(caller))
+            && caller.as_ref().is_ok_and(|caller| !access.has_no_rights(caller))
         {
             streams.authenticate();
         }
@@ -302,7 +300,12 @@ impl Exchange {
 
 impl Route {
     /// Validates and authenticates the request.
-    fn authenticate(&self, request: &Request, log: &RequestLog) -> Result<Caller, ApiError> {
+    fn authenticate(
+        &self,
+        access: &AuthStore,
+        request: &Request,
+        log: &RequestLog,
+    ) -> Result<Caller, ApiError> {
         if let Some(cut) = request.extensions().get().and_then(|it: &Arrival| it.cut) {
             let limits = &self.context.config.limits;
             return Err(match cut {
@@ -321,7 +324,7 @@ impl Route {
             limit_reached("limits.header_bytes");
             return Err(ApiError::HeadTooLarge { limit, actual: head });
         }
-        let valid = authenticate::validate(request, &self.context.access.now(), |host| {
+        let valid = authenticate::validate(request, access, |host| {
             authenticate::is_own_host(&self.context, host)
         });
         if let Err(refused @ (ApiError::Misdirected(_) | ApiError::FromPage(_))) = valid {
@@ -330,7 +333,7 @@ impl Route {
             return Err(refused);
         }
         valid?;
-        authenticate::caller(&self.context, request, log)
+        authenticate::caller(access, request, log)
     }
 
     /// `None`: the route has no name.

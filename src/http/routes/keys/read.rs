@@ -82,8 +82,9 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let timeout = context.timeout(reading.timeout)?;
-    let view = reads::view(&context, reading.options(&context)?).await?;
+    let options = reading.options(&context)?;
+    let timeout = options.timeout;
+    let view = reads::view(&context, options).await?;
     let lookup = KeyLookup { context, head, key, conditions };
     let Some(wait) = wait else {
         return lookup.answer_in_turn(view, revision, start + timeout).await;
