@@ -123,7 +123,7 @@ spec:
             - {name: MMAPD_NODE__LISTEN, value: "0.0.0.0:3001"}
             # Needed by nodes that join later and are not in MMAPD_PEERS.
             - {name: MMAPD_NODE__ADVERTISE, value: "http://mmapd-$(MMAPD_NODE__ID).mmapd:3001"}
-            # The initial members. /readyz lists those still missing, and `mmapctl found --without
+            # The initial members. /readyz lists those still missing, and `mmapctl bootstrap --without
             # 3` bootstraps without one. After bootstrap, replace this variable with:
             #
             #     - {name: MMAPD_CLUSTER__JOIN, value: "http://mmapd-client:3001"}
