@@ -18,6 +18,7 @@ mod last_resort;
 mod lost_sectors;
 mod old_programs;
 mod ready;
+mod renewals;
 mod repairs;
 mod replaced;
 mod rot;

@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::command::{Applied, Granted};
 use super::history::Reason;
+use super::rules;
 use super::state::{State, tree_key};
 use store::{StoreError, Tree};
 
@@ -46,6 +47,20 @@ impl Lease {
     #[must_use]
     pub fn belongs_to(&self, owner: Option<&Bytes>) -> bool {
         self.owner.is_empty() || owner.is_none_or(|owner| *owner == self.owner)
+    }
+
+    /// What a logged renewal adds beyond the TTL. Further renewals within this time are covered by the
+    /// stored expiry, and need no log entry. The credit is so small that the lease may simply expire
+    /// that much later, so the leader needs no deadlines of its own.
+    #[must_use]
+    pub fn credit_ms(&self) -> u64 {
+        (self.ttl_ms / 20).min(50)
+    }
+
+    /// The remaining time that clients are told. It never exceeds the TTL.
+    #[must_use]
+    pub fn left_ms(&self, now_ms: u64) -> u64 {
+        self.expiry_ms.saturating_sub(now_ms).min(self.ttl_ms)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -146,7 +161,13 @@ impl State<'_, '_> {
                 ttls_ms.push(None);
                 continue;
             };
-            self.end_at(*id, &old, self.now_ms.saturating_add(old.ttl_ms))?;
+            let credit_ms =
+                if self.txn.state().rules >= rules::RENEWAL_CREDIT { old.credit_ms() } else { 0 };
+            self.end_at(
+                *id,
+                &old,
+                self.now_ms.saturating_add(old.ttl_ms).saturating_add(credit_ms),
+            )?;
             ttls_ms.push(Some(old.ttl_ms));
         }
         Ok(Applied::KeptAlive { ttls_ms })

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::changed_keys::ChangedKeys;
-use super::command::KeyRange;
+use super::command::{Applied, KeyRange};
 use super::deletion_reads::Budgeted;
 use super::deletions::Deletions;
 use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
@@ -369,6 +369,20 @@ impl View {
         let stored = self.snapshot.get(Tree::Meta, &leases::lease_key(id))?;
         let stored = stored.filter(|_| !deletions.has_lease(id));
         stored.map(|bytes| self.lease_of(&deletions, id, bytes)).transpose()
+    }
+
+    /// The result of renewing these leases at `now_ms`, if each already has its whole TTL left then.
+    /// Otherwise the renewal must go through the log.
+    #[must_use]
+    pub fn covered_renewal(&self, ids: &[u64], now_ms: u64) -> Option<Applied> {
+        let deletions = Deletions::of(&self.snapshot).ok()?;
+        let covered = |id: &u64| {
+            let lease =
+                Lease::decode(self.snapshot.get(Tree::Meta, &leases::lease_key(*id)).ok()??)?;
+            (lease.left_ms(now_ms) == lease.ttl_ms && !deletions.has_lease(*id))
+                .then_some(Some(lease.ttl_ms))
+        };
+        Some(Applied::KeptAlive { ttls_ms: ids.iter().map(covered).collect::<Option<_>>()? })
     }
 
     /// Does a lease belong to another owner than the caller? See [`super::Request::owner`].

@@ -105,7 +105,7 @@ pub(super) async fn time_to_live(
             })?;
         }
         // Round down: part of the current millisecond has passed.
-        let ttl = seconds(lease.expiry_ms.saturating_sub(view.time_ms() + 1));
+        let ttl = seconds(lease.left_ms(view.time_ms()).saturating_sub(1));
         fits.map(|()| LeaseTimeToLiveResponse {
             header,
             id,

@@ -48,7 +48,7 @@ pub(crate) fn lease_made(granted: Granted) -> LeaseMade {
 }
 
 fn lease_info(view: &View, it: &LeaseView) -> LeaseInfo {
-    let left = it.lease.expiry_ms.saturating_sub(view.time_ms());
+    let left = it.lease.left_ms(view.time_ms());
     let (ttl, left) = (format_ms(it.lease.ttl_ms), format_ms(left.max(1)));
     LeaseInfo { id: it.id, id_text: id_text(it.id), ttl, left, keys: it.keys, attached: None }
 }

@@ -102,7 +102,10 @@ impl Sim {
         };
         let view = state::View::new(core.published().snapshot());
         let lease_of_lock = view.lease(lease).ok().flatten().map(|it| it.lease);
-        if let Some(it) = lease_of_lock.filter(|it| it.expiry_ms > view.time_ms() + it.ttl_ms) {
+        let now_ms = view.time_ms();
+        if let Some(it) = lease_of_lock.filter(|it| {
+            it.left_ms(now_ms) > it.ttl_ms || it.expiry_ms > now_ms + it.ttl_ms + it.credit_ms()
+        }) {
             return Err(Violation(format!("{it:?} has more than its time to live left")));
         }
         let holder = view.lock(b"kept", 0).ok().flatten().map(|lock| lock.holder);

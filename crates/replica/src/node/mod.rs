@@ -190,6 +190,7 @@ impl Node {
                 scrubbing: Arc::clone(&scrubber.busy),
                 changes,
                 time_ms: core.time_ms(),
+                read_time_ms: core.read_time_ms(),
                 renewals: Renewals::default(),
             }),
             trace: None,

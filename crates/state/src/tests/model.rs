@@ -456,7 +456,8 @@ impl Model {
             return None;
         }
         let lease = self.leases.get_mut(&id)?;
-        lease.expiry_ms = self.now_ms + lease.ttl_ms;
+        let credit_ms = if self.rules >= Rules(6) { lease.ttl_ms.min(1000) / 20 } else { 0 };
+        lease.expiry_ms = self.now_ms + lease.ttl_ms + credit_ms;
         Some(lease.ttl_ms)
     }
 

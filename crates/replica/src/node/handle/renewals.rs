@@ -3,14 +3,18 @@
 //! The leader writes a renewal at once. Those that arrive while that entry is in flight share the
 //! next one, which names each lease once. Each client is answered when the entry with its renewal
 //! was applied. So no renewal is lost with the leader.
+//!
+//! A renewal that the stored expiry already covers needs only a linearizable read. It is as safe as
+//! a logged one, because every later leader has that expiry too.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::Handle;
+use super::{Consistency, Handle};
 use crate::peers::LeaderPosition;
 use crate::tasks;
 use crate::write::{WriteError, WriteResult};
@@ -114,6 +118,9 @@ impl Handle {
 
     /// Renews leases on the leader, together with the renewals of other clients.
     pub(super) async fn renew(&self, ids: Vec<u64>, deadline: Instant) -> WriteResult {
+        if let Some(applied) = self.renew_without_log(&ids, deadline).await {
+            return Ok(applied);
+        }
         let (reply, outcome) = oneshot::channel();
         if self.shared.renewals.add(Renewal { ids, deadline, reply }) {
             // Use a separate task, because this future is dropped if the client disconnects.
@@ -124,6 +131,17 @@ impl Handle {
             Ok(Err(_)) => Err(WriteError::Unknown("the node stopped")),
             Err(_) => Err(WriteError::Unknown("not confirmed in time")),
         }
+    }
+
+    async fn renew_without_log(&self, ids: &[u64], deadline: Instant) -> Option<Applied> {
+        // Most renewals are not covered, and should not wait for a read first.
+        {
+            let view = self.stale_view();
+            view.covered_renewal(ids, view.time_ms())?;
+        }
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let view = self.view(Consistency::Linearizable, timeout).await.ok()?;
+        view.covered_renewal(ids, self.shared.read_time_ms.load(Ordering::Relaxed))
     }
 
     async fn write_renewals(self) {

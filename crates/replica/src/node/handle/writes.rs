@@ -216,7 +216,8 @@ impl Handle {
     ) -> WriteResult {
         match renewed {
             Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
-                self.renew(ids.to_vec(), deadline).await
+                // Boxed, so that other writes do not pay for its size.
+                Box::pin(self.renew(ids.to_vec(), deadline)).await
             }
             Some(_) | None => self.propose_here(payload, deadline).await,
         }

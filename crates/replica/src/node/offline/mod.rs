@@ -294,7 +294,10 @@ fn time_left(view: &View, record: &Record<'_>) -> Result<Option<u64>, StoreError
     let end = if record.lease == 0 {
         Some(record.expiry_ms).filter(|end| *end != 0)
     } else {
-        Some(view.lease(record.lease)?.map_or(0, |found| found.lease.expiry_ms))
+        Some(
+            view.lease(record.lease)?
+                .map_or(0, |found| view.time_ms() + found.lease.left_ms(view.time_ms())),
+        )
     };
     // A key that has expired but is not deleted yet gets the minimum TTL.
     Ok(end.map(|end| end.saturating_sub(view.time_ms()).max(1)))
