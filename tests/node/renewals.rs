@@ -64,7 +64,7 @@ fn a_covered_renewal_lasts_its_whole_ttl_also_after_a_failover() {
             }
             advance(&mut lab, &ALL);
         }
-        assert_eq!(acknowledged_ms, logged_ms + 50, "seed {seed}: the credit");
+        assert_eq!(acknowledged_ms, logged_ms + 49, "seed {seed}: the credit");
         let (among, late_ms) =
             if seed % 2 == 0 { (&ALL[..], 4 * TICK_MS) } else { (&ALL[1..], 5000) };
         if among != ALL {

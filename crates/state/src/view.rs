@@ -371,7 +371,7 @@ impl View {
         stored.map(|bytes| self.lease_of(&deletions, id, bytes)).transpose()
     }
 
-    /// The result of renewing these leases at `now_ms`, if each already has its whole TTL left then.
+    /// The result of renewing these leases at `now_ms`, if each still has some of its credit then.
     /// Otherwise the renewal must go through the log.
     #[must_use]
     pub fn covered_renewal(&self, ids: &[u64], now_ms: u64) -> Option<Applied> {
@@ -379,7 +379,7 @@ impl View {
         let covered = |id: &u64| {
             let lease =
                 Lease::decode(self.snapshot.get(Tree::Meta, &leases::lease_key(*id)).ok()??)?;
-            (lease.left_ms(now_ms) == lease.ttl_ms && !deletions.has_lease(*id))
+            (lease.expiry_ms.saturating_sub(now_ms) > lease.ttl_ms && !deletions.has_lease(*id))
                 .then_some(Some(lease.ttl_ms))
         };
         Some(Applied::KeptAlive { ttls_ms: ids.iter().map(covered).collect::<Option<_>>()? })
@@ -388,6 +388,9 @@ impl View {
     /// Does a lease belong to another owner than the caller? See [`super::Request::owner`].
     #[must_use]
     pub fn is_foreign(&self, id: u64, owner: Option<&Bytes>) -> bool {
+        if owner.is_none() {
+            return false;
+        }
         let Ok(stored) = self.snapshot.get(Tree::Meta, &leases::lease_key(id)) else { return true };
         stored.and_then(Lease::decode).is_some_and(|lease| !lease.belongs_to(owner))
     }

@@ -533,7 +533,7 @@ fn check_leases_and_locks(draw: &mut Draw<'_>, view: &View) {
         leases.iter().filter(|it| it.id > after).take(2).cloned().collect::<Vec<_>>()
     );
     for id in (0..16).chain(model.leases.keys().copied()) {
-        let lease = model.leases.get(&id).filter(|it| it.expiry_ms >= view.time_ms() + it.ttl_ms);
+        let lease = model.leases.get(&id).filter(|it| it.expiry_ms > view.time_ms() + it.ttl_ms);
         let renewed = lease.map(|it| Applied::KeptAlive { ttls_ms: vec![Some(it.ttl_ms)] });
         assert_eq!(view.covered_renewal(&[id], view.time_ms()), renewed);
     }

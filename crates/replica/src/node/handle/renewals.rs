@@ -4,8 +4,8 @@
 //! next one, which names each lease once. Each client is answered when the entry with its renewal
 //! was applied. So no renewal is lost with the leader.
 //!
-//! A renewal that the stored expiry already covers needs only a linearizable read. It is as safe as
-//! a logged one, because every later leader has that expiry too.
+//! A batch that the stored expiries already cover needs only a linearizable read. It is as safe as
+//! a logged one, because every later leader has those expiries too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -31,6 +31,10 @@ pub struct RenewalBatch(BTreeSet<u64>);
 impl RenewalBatch {
     /// Adds the leases of a request. Returns `false` if the batch is too full for them.
     pub fn add(&mut self, ids: &[u64]) -> bool {
+        if self.0.len() + ids.len() <= RENEWALS_MAX {
+            self.0.extend(ids);
+            return true;
+        }
         let new: BTreeSet<u64> = ids.iter().copied().filter(|id| !self.0.contains(id)).collect();
         let fits = self.0.is_empty() || self.0.len() + new.len() <= RENEWALS_MAX;
         if fits {
@@ -118,9 +122,6 @@ impl Handle {
 
     /// Renews leases on the leader, together with the renewals of other clients.
     pub(super) async fn renew(&self, ids: Vec<u64>, deadline: Instant) -> WriteResult {
-        if let Some(applied) = self.renew_without_log(&ids, deadline).await {
-            return Ok(applied);
-        }
         let (reply, outcome) = oneshot::channel();
         if self.shared.renewals.add(Renewal { ids, deadline, reply }) {
             // Use a separate task, because this future is dropped if the client disconnects.
@@ -133,15 +134,14 @@ impl Handle {
         }
     }
 
-    async fn renew_without_log(&self, ids: &[u64], deadline: Instant) -> Option<Applied> {
-        // Most renewals are not covered, and should not wait for a read first.
-        {
-            let view = self.stale_view();
-            view.covered_renewal(ids, view.time_ms())?;
-        }
+    async fn renew_without_log(&self, batch: &RenewalBatch, deadline: Instant) -> Option<Applied> {
+        let (ids, stale) = (Vec::from_iter(batch.0.iter().copied()), self.stale_view());
+        // Most batches are not covered, and should not wait for a read first.
+        stale.covered_renewal(&ids, stale.time_ms()).filter(|_| !ids.is_empty())?;
+        drop(stale);
         let timeout = deadline.saturating_duration_since(Instant::now());
         let view = self.view(Consistency::Linearizable, timeout).await.ok()?;
-        view.covered_renewal(ids, self.shared.read_time_ms.load(Ordering::Relaxed))
+        view.covered_renewal(&ids, self.shared.read_time_ms.load(Ordering::Relaxed))
     }
 
     async fn write_renewals(self) {
@@ -150,7 +150,10 @@ impl Handle {
             let Some(deadline) = renewals.iter().map(|renewal| renewal.deadline).max() else {
                 return;
             };
-            let outcome = self.propose_here(batch.command().encode(), deadline).await;
+            let outcome = match self.renew_without_log(&batch, deadline).await {
+                Some(applied) => Ok(applied),
+                None => self.propose_here(batch.command().encode(), deadline).await,
+            };
             let split = outcome.map(|applied| batch.split(applied));
             for Renewal { ids, reply, .. } in renewals {
                 let own = split.as_ref().map(|split| split(&ids)).map_err(WriteError::clone);

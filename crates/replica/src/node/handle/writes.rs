@@ -216,8 +216,7 @@ impl Handle {
     ) -> WriteResult {
         match renewed {
             Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
-                // Boxed, so that other writes do not pay for its size.
-                Box::pin(self.renew(ids.to_vec(), deadline)).await
+                self.renew(ids.to_vec(), deadline).await
             }
             Some(_) | None => self.propose_here(payload, deadline).await,
         }
