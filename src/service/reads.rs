@@ -44,7 +44,9 @@ pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Resu
     // The response names this revision: a client that watched from a newer one would miss changes.
     context.origin.viewed.set(view.revision());
     // The token may have expired while we waited, so check it again.
-    context.check(&[])?;
+    if consistency != Consistency::Stale || min_revision.is_some() {
+        context.check(&[])?;
+    }
     // A linearizable view holds everything that was acknowledged before the request came.
     if let Some(revision) = min_revision
         && view.applied().0 < revision
@@ -61,6 +63,7 @@ pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Resu
 /// because a follower acknowledges a forwarded write before it applies it.
 pub(crate) async fn local_view(context: &RequestContext) -> Result<View, ApiError> {
     context.handle.reached(context.handle.known_revision(), OWN_WRITES_WAIT).await;
+    context.check(&[])?;
     view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await
 }
 

@@ -21,7 +21,10 @@ impl KeyRange {
     #[must_use]
     #[inline]
     pub fn key(key: &[u8]) -> Self {
-        let end = Bytes::from([key, &[0]].concat());
+        let mut end = Vec::with_capacity(key.len() + 1);
+        end.extend_from_slice(key);
+        end.push(0);
+        let end = Bytes::from(end);
         Self { start: end.slice(..key.len()), end: Some(end) }
     }
 

@@ -197,12 +197,12 @@ impl Exchange {
     /// Prepares the request for its handler, or rejects it.
     fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
         let access = self.route.context.access.now();
-        let caller = self.route.authenticate(&access, request, &self.log);
+        let arrival = request.extensions().get::<Arrival>();
+        let caller = self.route.authenticate(&access, request, arrival, &self.log);
         // A caller without any permission does not learn the revision either.
         let known = caller.as_ref().unwrap_or(&Caller::Anonymous);
         self.learns_revision = request.uri().path().starts_with("/v1/")
             && access.allows_any(known, &Verb::OF_CLIENTS, wall_ms());
-        let arrival = request.extensions().get::<Arrival>();
         if let Some(streams) = arrival.and_then(|it| it.client.streams.as_ref())
             && !streams.is_authenticated()
             && caller.as_ref().is_ok_and(|caller| !access.has_no_rights(caller))
@@ -215,10 +215,9 @@ impl Exchange {
                     audit_record: self.audit_record(request, &caller),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),
-                    remote: Arrival::address(request.extensions()),
+                    remote: arrival.map(|it| it.client.address),
                     ..Origin::default()
                 });
-                request.extensions_mut().insert(Arc::clone(&origin));
                 self.origin = Some(origin);
             }
             // Probes need no credentials.
@@ -227,7 +226,13 @@ impl Exchange {
         }
         // This registers the series, so that even the first scrape includes the request metrics.
         self.is_measured = self.route.series(request.method()).is_some();
-        self.route.take_permit(request).map_err(|error| Box::new(error.into_response()))
+        self.route
+            .take_permit(request.method(), arrival)
+            .map_err(|error| Box::new(error.into_response()))?;
+        if let Some(origin) = &self.origin {
+            request.extensions_mut().insert(Arc::clone(origin));
+        }
+        Ok(())
     }
 
     /// `None` if there is no audit log.
@@ -304,9 +309,10 @@ impl Route {
         &self,
         access: &AuthStore,
         request: &Request,
+        arrival: Option<&Arrival>,
         log: &RequestLog,
     ) -> Result<Caller, ApiError> {
-        if let Some(cut) = request.extensions().get().and_then(|it: &Arrival| it.cut) {
+        if let Some(cut) = arrival.and_then(|it| it.cut) {
             let limits = &self.context.config.limits;
             return Err(match cut {
                 CutHead::Bytes(actual) => {
@@ -355,12 +361,12 @@ impl Route {
     }
 
     /// Gives a request of the data API an in-flight permit, or refuses if there are too many.
-    fn take_permit(&self, request: &Request) -> Result<(), ApiError> {
-        if !(self.needs_permit)(request.method()) {
+    fn take_permit(&self, method: &Method, arrival: Option<&Arrival>) -> Result<(), ApiError> {
+        if !(self.needs_permit)(method) {
             return Ok(());
         }
         let permit = admission::request_permit(&self.context)?;
-        if let Some(arrival) = request.extensions().get::<Arrival>() {
+        if let Some(arrival) = arrival {
             arrival.permit.hold(permit);
         }
         Ok(())
