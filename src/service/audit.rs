@@ -180,6 +180,7 @@ pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<B
         | Command::Lock { .. }
         | Command::Unlock { .. }
         | Command::Batch(_)
+        | Command::Catalog { .. }
         | Command::Sweep(_) => {}
     }
     None

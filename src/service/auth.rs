@@ -52,6 +52,7 @@ pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
         Command::Sweep(_)
         | Command::Compact { .. }
         | Command::CompactBefore { .. }
+        | Command::Catalog { .. }
         | Command::Alarm { .. } => {
             vec![Permission::all(Verb::Operate)]
         }

@@ -335,6 +335,7 @@ impl ApiError {
             | Applied::Unlocked { .. }
             | Applied::Txn { .. }
             | Applied::Batch { .. }
+            | Applied::Cataloged { .. }
             | Applied::Alarmed { .. }
             | Applied::Swept { .. } => Self::NOT_UNDERSTOOD,
         }

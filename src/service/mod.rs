@@ -9,6 +9,7 @@ pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod backups;
+pub(crate) mod catalog;
 pub(crate) mod cluster;
 mod context;
 mod error;

@@ -46,6 +46,7 @@ impl ResponseSize {
             | Command::Sweep(_)
             | Command::Compact { .. }
             | Command::CompactBefore { .. }
+            | Command::Catalog { .. }
             | Command::Alarm { .. } => {}
         }
         Ok(size.bytes())

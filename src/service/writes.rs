@@ -10,7 +10,7 @@ use super::context::{Replay, RequestContext};
 use super::error::ApiError;
 use super::response_size::ResponseSize;
 use super::{admission, audit};
-use crate::node::{LeaderPosition, WriteError};
+use crate::node::{Handle, LeaderPosition, WriteError};
 use raft::types::Rules;
 use state::{Applied, Command, Fence, Idempotency, PREVIOUS_RULES, Request};
 
@@ -76,7 +76,7 @@ pub(super) async fn propose(
     let mut share = share.unwrap_or_else(|| admission::share(context));
     share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
     request.owner = context.owner();
-    wait_for_rules(context, request.command.rules(), timeout).await?;
+    wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
     let (mut result, position) = context.handle.propose_with_position(request, timeout).await?;
     if let Applied::Replayed(first) = result {
         let replay;
@@ -92,15 +92,15 @@ pub(super) async fn propose(
 }
 
 /// Waits for `rules`, which a cluster activates shortly after its last member supports them.
-async fn wait_for_rules(
-    context: &RequestContext,
+pub(super) async fn wait_for_rules(
+    handle: &Handle,
     rules: Rules,
     timeout: Duration,
 ) -> Result<(), ApiError> {
-    if rules == Rules::FIRST || context.handle.until(timeout, |view| view.rules() >= rules).await {
+    if rules == Rules::FIRST || handle.until(timeout, |view| view.rules() >= rules).await {
         return Ok(());
     }
-    let status = context.handle.status();
+    let status = handle.status();
     status.leader.ok_or(WriteError::NoLeader)?;
     let remedy = if status.upgrade_held && rules > PREVIOUS_RULES {
         "the upgrade is held until `mmapctl cluster upgrade --finalize`"

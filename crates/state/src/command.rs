@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::catalog::Table;
 use super::query::{Found, Query};
 use super::record::OwnedRecord;
 use super::rules;
@@ -165,6 +166,13 @@ pub enum Command {
         member: u64,
         /// `true` raises the alarm, `false` clears it.
         raised: bool,
+    },
+    /// Change rows of a table, if the table still has this version: see `catalog.rs`.
+    Catalog {
+        table: Table,
+        version: u64,
+        /// Names with their new contents; `None` deletes the row.
+        changes: Vec<(Bytes, Option<Bytes>)>,
     },
 }
 
@@ -378,6 +386,7 @@ impl Command {
             Self::Txn(txn) => txn.steps(),
             Self::Batch(writes) => writes.len(),
             Self::KeepAlive { ids } => ids.len(),
+            Self::Catalog { changes, .. } => changes.len(),
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::DeleteRange { .. }
@@ -414,6 +423,9 @@ impl Command {
     /// The oldest rules that support this command.
     #[must_use]
     pub fn rules(&self) -> Rules {
+        if let Self::Catalog { .. } = self {
+            return rules::CATALOG;
+        }
         if let Self::CompactBefore { .. } = self {
             return rules::HIGH_WATER_MARKS;
         }
@@ -442,6 +454,8 @@ impl Command {
             | Self::Compact { .. }
             | Self::CompactBefore { .. }
             | Self::Alarm { .. } => false,
+            // Credentials must be revocable in a full database.
+            Self::Catalog { .. } => false,
         }
     }
 }
@@ -566,6 +580,8 @@ pub enum Applied {
         /// Whether its state changed.
         changed: bool,
     },
+    /// The table was changed, and now has this version.
+    Cataloged { version: u64 },
     /// The transaction would read more than [`DELETE_MAX`] keys or exceed its budget of steps, or
     /// its result would have more than [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
     TooLarge,

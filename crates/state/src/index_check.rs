@@ -265,6 +265,7 @@ impl<'a> Indexes<'a> {
             b'o' => self.add_actual(Kind::Locks, Tree::Meta, key, value),
             b'A' if rest.is_empty() && value.len().is_multiple_of(size_of::<u64>()) => {}
             b'M' | b'R' if rest.is_empty() && value.len() == size_of::<u64>() => {}
+            b'C' if !rest.is_empty() => {}
             b'D' if is_deletion(key, value) => {}
             _ => return None,
         }

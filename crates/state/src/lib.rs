@@ -17,6 +17,7 @@
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
 
 mod alarms;
+mod catalog;
 mod changed_keys;
 mod codec;
 mod command;
@@ -46,6 +47,7 @@ mod view;
 #[cfg(test)]
 mod tests;
 
+pub use catalog::{Catalog, ROW_NAME_MAX, Table};
 pub use changed_keys::ChangedKeys;
 pub use command::{
     Applied, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, DELETE_MAX, Fence, Granted,
@@ -250,6 +252,9 @@ impl State<'_, '_> {
                 Ok(self.compact_history(revision.saturating_sub(1)))
             }
             Command::Alarm { member, raised } => self.alarm(*member, *raised),
+            Command::Catalog { table, version, changes } => {
+                self.change_catalog(*table, *version, changes)
+            }
         }
     }
 

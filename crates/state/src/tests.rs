@@ -1,6 +1,7 @@
 //! Tests of the state machine without a log or a cluster.
 
 mod bounded_work;
+mod catalog;
 mod deletions;
 mod limits;
 mod model;

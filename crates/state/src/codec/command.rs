@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Code, Input, put_bytes};
+use crate::catalog::{ROW_NAME_MAX, Table};
 use crate::command::{
     CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, Fence, IDEMPOTENCY_KEY_MAX,
     Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime, OWNER_MAX, Op, Relation,
@@ -305,6 +306,7 @@ const SWEEP_OF_OLD: u8 = 14;
 const COMPACT: u8 = 15;
 const ALARM: u8 = 16;
 const COMPACT_BEFORE: u8 = 17;
+const CATALOG: u8 = 18;
 
 impl Code for Command {
     fn put(&self, out: &mut Vec<u8>) {
@@ -388,6 +390,11 @@ impl Code for Command {
                 out.push(COMPACT_BEFORE);
                 revision.put(out);
             }
+            Self::Catalog { table, version, changes } => {
+                out.extend([CATALOG, *table as u8]);
+                version.put(out);
+                changes.put(out);
+            }
             Self::Alarm { member, raised } => {
                 out.push(ALARM);
                 (*member, *raised).put(out);
@@ -441,6 +448,14 @@ impl Code for Command {
             }
             COMPACT => Self::Compact { revision: u64::parse(input)? },
             COMPACT_BEFORE => Self::CompactBefore { revision: u64::parse(input)? },
+            CATALOG => {
+                let table = *Table::ALL.get(usize::from(input.byte()?))?;
+                let version = u64::parse(input)?;
+                let changes: Vec<(Bytes, Option<Bytes>)> = Vec::parse(input)?;
+                let is_valid =
+                    changes.iter().all(|(name, _)| (1..=ROW_NAME_MAX).contains(&name.len()));
+                is_valid.then_some(Self::Catalog { table, version, changes })?
+            }
             ALARM => Self::Alarm { member: u64::parse(input)?, raised: bool::parse(input)? },
             _ => return None,
         })
@@ -608,6 +623,11 @@ mod tests {
             Command::Compact { revision: 3 },
             Command::CompactBefore { revision: 3 },
             Command::Alarm { member: 2, raised: true },
+            Command::Catalog {
+                table: Table::Enrollment,
+                version: 7,
+                changes: vec![("a".into(), Some("b".into())), ("c".into(), None)],
+            },
             Command::Sweep(Sweep { young: Some(8), ..Sweep::default() }),
             Command::Batch(vec![
                 Write { key: key.clone(), put: Some(content()), conditions },

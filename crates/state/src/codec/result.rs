@@ -177,6 +177,10 @@ impl Applied {
             }
             Self::TooLarge => out.push(24),
             Self::Postponed => out.push(26),
+            Self::Cataloged { version } => {
+                out.push(27);
+                version.put(out);
+            }
             Self::Alarmed { changed } => {
                 out.push(25);
                 changed.put(out);
@@ -233,6 +237,7 @@ impl Applied {
             23 => Self::WithoutValues(Box::new(Self::parse(input, deeper)?)),
             24 => Self::TooLarge,
             26 => Self::Postponed,
+            27 => Self::Cataloged { version: u64::parse(input)? },
             25 => Self::Alarmed { changed: bool::parse(input)? },
             _ => return None,
         })
@@ -320,6 +325,7 @@ mod tests {
             Applied::TooLarge,
             Applied::Postponed,
             Applied::Alarmed { changed: true },
+            Applied::Cataloged { version: 7 },
         ];
         let batch = Applied::Batch { outcomes: all.clone() };
         let stored_outcome = Applied::Replayed(Box::new(batch.clone()));

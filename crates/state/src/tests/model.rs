@@ -253,6 +253,7 @@ impl Model {
                 self.compact = self.compact.max(self.revision.min(*revision).saturating_sub(1));
                 Applied::Swept { more: true }
             }
+            Command::Catalog { .. } => unreachable!("tests/catalog.rs covers the catalog"),
             Command::Alarm { member, raised } => {
                 let all = &mut self.alarms;
                 Applied::Alarmed {

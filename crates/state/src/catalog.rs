@@ -1,0 +1,97 @@
+//! Replicated tables of small records outside the key space. They have no history and no watches,
+//! and the state machine does not interpret their rows.
+//!
+//! In the tree `Meta`, the key `C` + table holds the table's version (u64, little-endian), and
+//! `C` + table + name holds a row.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::command::Applied;
+use super::state::{State, as_slices, prefix_bounds, tree_key};
+use super::view::View;
+use store::{StoreError, Tree};
+
+/// The longest name of a row, in bytes. A name is not empty.
+pub const ROW_NAME_MAX: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Table {
+    /// Users, roles and tokens.
+    Accounts = 0,
+    /// Join tokens, and the certificates of the cluster's CA.
+    Enrollment = 1,
+    /// The state of continuous backups.
+    Backups = 2,
+}
+
+impl Table {
+    pub const ALL: [Self; 3] = [Self::Accounts, Self::Enrollment, Self::Backups];
+
+    fn key(self) -> [u8; 2] {
+        [b'C', self as u8]
+    }
+}
+
+/// The contents of one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    /// The index of the entry that last changed the table; 0 if none has.
+    pub version: u64,
+    pub rows: BTreeMap<Bytes, Bytes>,
+}
+
+fn version(stored: Option<&[u8]>) -> u64 {
+    stored.and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+impl State<'_, '_> {
+    /// Applies [`Command::Catalog`](super::Command::Catalog).
+    pub(super) fn change_catalog(
+        &mut self,
+        table: Table,
+        expected: u64,
+        changes: &[(Bytes, Option<Bytes>)],
+    ) -> Result<Applied, StoreError> {
+        let old = self.txn.get(Tree::Meta, &table.key())?;
+        let current = version(old.as_deref());
+        if current != expected {
+            return Ok(Applied::ConditionFailed { current: Some(current) });
+        }
+        self.set(Tree::Meta, &table.key(), &self.revision.to_le_bytes(), old.as_deref())?;
+        for (name, row) in changes {
+            let key = tree_key(&[&table.key(), name]);
+            match (row, self.txn.get(Tree::Meta, &key)?) {
+                (Some(row), old) => self.set(Tree::Meta, &key, row, old.as_deref())?,
+                (None, Some(old)) => self.unset(Tree::Meta, &key, &old)?,
+                (None, None) => {}
+            }
+        }
+        Ok(Applied::Cataloged { version: self.revision })
+    }
+}
+
+impl View {
+    /// [`Catalog::version`], without reading the rows.
+    pub fn catalog_version(&self, table: Table) -> Result<u64, StoreError> {
+        self.snapshot.get(Tree::Meta, &table.key()).map(version)
+    }
+
+    pub fn catalog(&self, table: Table) -> Result<Catalog, StoreError> {
+        let bounds = prefix_bounds(&table.key());
+        let (low, high) = as_slices(&bounds);
+        let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
+        let mut catalog = Catalog::default();
+        while let Some((key, row)) = scan.next()? {
+            let name = &key[table.key().len()..];
+            if name.is_empty() {
+                catalog.version = version(Some(row));
+            } else {
+                catalog.rows.insert(Bytes::copy_from_slice(name), Bytes::copy_from_slice(row));
+            }
+        }
+        Ok(catalog)
+    }
+}
