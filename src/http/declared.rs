@@ -7,7 +7,7 @@ use utoipa::openapi::OpenApi;
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::shared_answers;
-use crate::http::request::layer::{NeedsPermit, RouteLayer};
+use crate::http::request::layer::RouteLayer;
 use crate::service::RequestContext;
 
 /// The parameters of a path that may have any bytes, also a `/`.
@@ -17,23 +17,23 @@ const NAMES: [&str; 2] = ["{key}", "{name}"];
 pub(crate) struct Declared {
     routes: UtoipaMethodRouter<RequestContext>,
     is_data: bool,
-    needs_permit: NeedsPermit,
+    liveness: Option<Method>,
 }
 
 impl Declared {
     /// A path of the data API. Each of its requests needs an in-flight permit.
     pub(crate) fn data(routes: UtoipaMethodRouter<RequestContext>) -> Self {
-        Self { routes, is_data: true, needs_permit: |_| true }
+        Self { routes, is_data: true, liveness: None }
     }
 
-    /// Like [`Self::data`], except for POST, whose handler takes the permit itself.
-    pub(crate) fn data_but_post(routes: UtoipaMethodRouter<RequestContext>) -> Self {
-        Self { routes, is_data: true, needs_permit: |method| method != Method::POST }
+    /// Requests with this method renew or release something, and use the capacity reserved for that.
+    pub(crate) fn with_liveness(self, method: Method) -> Self {
+        Self { liveness: Some(method), ..self }
     }
 
     /// Any other path.
     pub(crate) fn other(routes: UtoipaMethodRouter<RequestContext>) -> Self {
-        Self { routes, is_data: false, needs_permit: |_| false }
+        Self { routes, is_data: false, liveness: None }
     }
 
     /// The tags of its operations.
@@ -63,7 +63,7 @@ impl Declared {
     ) -> Router<RequestContext> {
         let (_, paths, methods) = self.routes;
         let path = paths.paths.keys().next().expect("`routes!` takes a handler");
-        let methods = methods.layer(RouteLayer::of(context, path, self.needs_permit, self.is_data));
+        let methods = methods.layer(RouteLayer::of(context, path, self.liveness, self.is_data));
         let Some(parent) = NAMES.iter().find_map(|name| path.strip_suffix(name)) else {
             return router.route(path, methods);
         };

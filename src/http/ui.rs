@@ -69,7 +69,7 @@ fn is_in(tag: &str, given: &HeaderValue) -> bool {
 
 /// Redirects `/ui/` to `/ui`.
 pub(crate) fn slash(context: &RequestContext) -> Router<RequestContext> {
-    let layer = RouteLayer::of(context, "/ui", |_| false, false);
+    let layer = RouteLayer::of(context, "/ui", None, false);
     Router::new().route("/ui/", get(page_without_slash).layer(layer))
 }
 

@@ -1,92 +1,212 @@
-//! Admission control: every scarce resource of a request is acquired here, for both APIs.
+//! Admission control: every scarce resource of a request is acquired here, for both APIs, and is
+//! shared fairly among [`Caller`]s. What a request holds comes from a [`Pool`], which rejects. What
+//! it passes through has a [`Queue`], where it waits.
 
 mod byte_budget;
+mod caller;
 mod limit_log;
 mod long_reads;
+mod pool;
+mod queue;
+mod write_cost;
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
 
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::timings::Phase;
 use crate::config::Config;
-use crate::node::watch::WatchPermit;
+use crate::node::watch::{HISTORY_READERS, WatchAdmission, WatchPermit};
+use crate::node::{RENEWALS_MAX, WriteError};
+use caller::CallerId;
 use long_reads::LongReads;
+use pool::Pool;
+use queue::{Queue, Turn};
+use state::Command;
 
-pub(crate) use byte_budget::{ByteBudget, ByteShare, address_group};
+pub(crate) use byte_budget::{ByteBudget, ByteShare};
+pub(crate) use caller::{Caller, address_group};
 pub(crate) use limit_log::limit_reached;
-pub(crate) use long_reads::SLICE;
+pub(crate) use long_reads::{SLICE, Slice};
+pub(crate) use pool::Permit;
 
-/// These permits only let a shutdown wait for their holders. The node's inbox is the real limit.
-const SHUTDOWN_PERMITS: u32 = 1 << 24;
+/// The least capacity for each [`Class`] other than data.
+const RESERVE: u64 = 64;
+
+/// Which requests compete with each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    Data,
+    /// Renewals and releases of leases and locks. They have a reserve, so that a caller's own
+    /// load cannot cost it a lock.
+    Liveness,
+    /// Status, metrics, administration, and the start of a stream.
+    Control,
+}
 
 /// The resources that all requests of a node share.
 #[derive(Debug)]
 pub(crate) struct Budgets {
     /// `limits.in_flight`
-    in_flight: Arc<Semaphore>,
-    shutdown: Semaphore,
+    in_flight: Arc<Pool>,
+    liveness: Arc<Pool>,
+    control: Arc<Pool>,
+    /// Unlimited. It only lets a shutdown wait for the holders.
+    shutdown: Arc<Pool>,
     /// `limits.in_flight_bytes`
     bytes: Arc<ByteBudget>,
     /// `etcd.answer_bytes`
     etcd_bytes: Arc<ByteBudget>,
     /// `etcd.streams`
-    etcd_streams: Arc<Semaphore>,
-    pub(crate) long_reads: LongReads,
+    etcd_streams: Arc<Pool>,
+    /// REST requests that wait or stream. Only clients of HTTP/2 can reach this limit.
+    rest_streams: Arc<Pool>,
+    /// `limits.watches`
+    watches: Arc<Pool>,
+    writes: Arc<Queue>,
+    renewals: Arc<Queue>,
+    /// Watches that read the history.
+    catch_ups: Arc<Queue>,
+    long_reads: Arc<LongReads>,
+}
+
+/// A pool of which a lone caller may hold seven eighths.
+fn counter(limit: impl Into<u64>) -> Arc<Pool> {
+    Arc::new(Pool::new(limit.into(), 8))
 }
 
 impl Budgets {
     pub(super) fn new(Config { limits, etcd, .. }: &Config) -> Self {
-        let permits = |count: u32| Semaphore::new((count as usize).min(Semaphore::MAX_PERMITS));
-        let largest = limits.value.max(limits.txn_bytes);
+        let reserve = RESERVE.max(limits.in_flight.into());
         Self {
-            in_flight: Arc::new(permits(limits.in_flight)),
-            shutdown: permits(SHUTDOWN_PERMITS),
-            bytes: Arc::new(ByteBudget::new(limits.in_flight_bytes, largest)),
-            etcd_bytes: Arc::new(
-                ByteBudget::new(etcd.answer_bytes, u64::MAX).named("etcd.answer_bytes"),
-            ),
-            etcd_streams: Arc::new(permits(etcd.streams)),
+            in_flight: counter(limits.in_flight),
+            liveness: counter(reserve),
+            control: counter(reserve),
+            shutdown: counter(u64::MAX),
+            bytes: ByteBudget::new("limits.in_flight_bytes", limits.in_flight_bytes),
+            etcd_bytes: ByteBudget::new("etcd.answer_bytes", etcd.answer_bytes),
+            etcd_streams: counter(etcd.streams),
+            rest_streams: counter(2 * u64::from(limits.connections)),
+            watches: counter(limits.watches),
+            writes: Queue::new(write_cost::ALONE, write_cost::SHARED),
+            renewals: Queue::new(2 * RENEWALS_MAX as u64, RENEWALS_MAX as u64),
+            catch_ups: Queue::new(HISTORY_READERS as u64, HISTORY_READERS as u64),
             long_reads: LongReads::new(),
         }
     }
 }
 
+fn caller(context: &RequestContext) -> CallerId {
+    context.origin.tenant.id()
+}
+
+fn overloaded(context: &RequestContext, setting: &'static str) -> ApiError {
+    if context.handle.is_draining() {
+        return ApiError::shutting_down();
+    }
+    limit_reached(setting);
+    ApiError::Overloaded
+}
+
+/// Admits a request that has no context of its own yet.
+pub(crate) fn admit(
+    server: &RequestContext,
+    caller: &Caller,
+    class: Class,
+) -> Result<Permit, ApiError> {
+    let pool = match class {
+        Class::Data => &server.budgets.in_flight,
+        Class::Liveness => &server.budgets.liveness,
+        Class::Control => &server.budgets.control,
+    };
+    if class != Class::Control {
+        check_cluster(server)?;
+    }
+    pool.acquire(caller.id()).ok_or_else(|| overloaded(server, "limits.in_flight"))
+}
+
 /// Admits a request of the data API.
-pub(crate) fn request_permit(context: &RequestContext) -> Result<OwnedSemaphorePermit, ApiError> {
-    check_cluster(context)?;
-    context.budgets.in_flight.clone().try_acquire_owned().map_err(|_| {
-        if context.handle.is_draining() {
-            return ApiError::shutting_down();
-        }
-        limit_reached("limits.in_flight");
-        ApiError::Overloaded
-    })
+pub(crate) fn request_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+    admit(context, &context.origin.tenant, Class::Data)
 }
 
 /// Makes a shutdown wait for work that holds no request permit: forwarded writes and lock waiters.
-pub(crate) fn shutdown_permit(context: &RequestContext) -> Result<SemaphorePermit<'_>, ApiError> {
-    context.budgets.shutdown.try_acquire().map_err(|_| ApiError::shutting_down())
+pub(crate) fn shutdown_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+    context.budgets.shutdown.acquire(caller(context)).ok_or_else(ApiError::shutting_down)
 }
 
 /// Admits a streaming call of etcd's API.
-pub(crate) fn stream_permit(context: &RequestContext) -> Result<OwnedSemaphorePermit, ApiError> {
+pub(crate) fn stream_permit(context: &RequestContext) -> Result<Permit, ApiError> {
     check_cluster(context)?;
-    context.budgets.etcd_streams.clone().try_acquire_owned().map_err(|_| {
-        limit_reached("etcd.streams");
-        ApiError::Overloaded
-    })
+    context
+        .budgets
+        .etcd_streams
+        .acquire(caller(context))
+        .ok_or_else(|| overloaded(context, "etcd.streams"))
+}
+
+/// Admits a REST request that waits or streams for as long as its client likes.
+pub(crate) fn rest_stream_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+    context
+        .budgets
+        .rest_streams
+        .acquire(caller(context))
+        .ok_or_else(|| overloaded(context, "limits.connections"))
 }
 
 /// An empty share of `limits.in_flight_bytes`.
 pub(crate) fn share(context: &RequestContext) -> ByteShare {
-    context.budgets.bytes.share(context.origin.remote.map(|remote| remote.ip()))
+    context.budgets.bytes.share(caller(context))
 }
 
 /// An empty share of `etcd.answer_bytes`.
 pub(crate) fn etcd_share(context: &RequestContext) -> ByteShare {
-    context.budgets.etcd_bytes.share(None)
+    context.budgets.etcd_bytes.share(caller(context))
+}
+
+/// The caller's turn to propose `command`, or what to pass to [`wait_for_turn`].
+pub(super) fn write_turn(
+    context: &RequestContext,
+    command: &Command,
+) -> Result<Turn, oneshot::Receiver<Turn>> {
+    let Budgets { writes, renewals, .. } = &context.budgets;
+    if let Command::KeepAlive { ids } = command {
+        renewals.join(caller(context), ids.len() as u64)
+    } else if let Command::Unlock { .. } | Command::Revoke { .. } = command {
+        // These do not share an entry, so they take more of the window than a renewal.
+        renewals.join(caller(context), RENEWALS_MAX as u64 / write_cost::SHARED)
+    } else {
+        writes.join(caller(context), write_cost::of(command))
+    }
+}
+
+/// Waits in a queue of writes, and deducts that time from `timeout`. A write with little time left
+/// is rejected, which is better than an unknown outcome.
+pub(super) async fn wait_for_turn(
+    context: &RequestContext,
+    turn: oneshot::Receiver<Turn>,
+    timeout: &mut Duration,
+) -> Result<Turn, ApiError> {
+    let (start, _timer) = (Instant::now(), context.origin.timings.start(Phase::Queue));
+    let Ok(Ok(turn)) = tokio::time::timeout(*timeout * 3 / 4, turn).await else {
+        context.handle.status().leader.ok_or(WriteError::NoLeader)?;
+        return Err(overloaded(context, "limits.request_timeout"));
+    };
+    *timeout = timeout.saturating_sub(start.elapsed());
+    Ok(turn)
+}
+
+/// Runs `read` on the threads for long reads, when it is the caller's turn.
+pub(crate) async fn read_in_turn<T: Send + 'static>(
+    context: &RequestContext,
+    read: impl FnOnce(&mut Slice) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let _timer = context.origin.timings.start(Phase::Read);
+    Arc::clone(&context.budgets.long_reads).run(caller(context), read).await
 }
 
 /// Fails if nodes of another cluster claim this node as their member.
@@ -107,22 +227,34 @@ pub(crate) fn check_available(context: &RequestContext) -> Result<(), ApiError> 
     context.handle.unavailable().map_or(Ok(()), |why| Err(why.into()))
 }
 
+#[derive(Debug)]
+struct AdmittedWatch {
+    _permit: Permit,
+    caller: CallerId,
+    catch_ups: Arc<Queue>,
+}
+
+impl WatchAdmission for AdmittedWatch {
+    fn turn(&self) -> BoxFuture<'_, Box<dyn Send>> {
+        Box::pin(async { Box::new(self.catch_ups.turn(self.caller).await) as Box<dyn Send> })
+    }
+}
+
 /// A permit for one more watch.
 pub(crate) fn watch_permit(context: &RequestContext) -> Result<WatchPermit, ApiError> {
-    context.handle.watch(context.config.limits.watches).ok_or_else(|| {
+    let (caller, catch_ups) = (caller(context), Arc::clone(&context.budgets.catch_ups));
+    let _permit = context.budgets.watches.acquire(caller).ok_or_else(|| {
         limit_reached("limits.watches");
         ApiError::TooManyWatches
-    })
+    })?;
+    Ok(context.handle.watch(Arc::new(AdmittedWatch { _permit, caller, catch_ups })))
 }
 
 /// Waits until all admitted requests are finished, and admits no further ones.
 pub(crate) async fn drain(context: &RequestContext) {
-    let Budgets { in_flight, shutdown, .. } = &context.budgets;
-    for (semaphore, all) in
-        [(&**in_flight, context.config.limits.in_flight), (shutdown, SHUTDOWN_PERMITS)]
-    {
-        if let Ok(permits) = semaphore.acquire_many(all).await {
-            permits.forget();
-        }
+    let Budgets { in_flight, liveness, shutdown, .. } = &context.budgets;
+    for pool in [in_flight, liveness, shutdown] {
+        pool.close();
+        pool.until_unused().await;
     }
 }

@@ -102,6 +102,9 @@ impl RequestContext {
             return Err(ApiError::Conflict(DENIED.into()));
         }
         self.precheck(permissions)?;
+        if let Some(first) = permissions.iter().find(|it| it.verb.has_keys()) {
+            self.origin.range.get_or_init(|| first.range.clone());
+        }
         if let Some(audit_record) = &self.origin.audit_record {
             audit_record.allowed(permissions);
         }
@@ -222,7 +225,7 @@ pub(super) fn forbidden(caller: &Caller, verb: Verb, target: &str) -> ApiError {
 }
 
 /// Names what a permission applies to.
-fn describe(verb: Verb, range: &KeyRange) -> String {
+pub(crate) fn describe(verb: Verb, range: &KeyRange) -> String {
     let (noun, start) = (if verb == Verb::Lock { "lock" } else { "key" }, quoted(&range.start));
     match &range.end {
         _ if !verb.has_keys() => "this cluster".into(),

@@ -6,9 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::admission::Budgets;
+use futures_util::future::BoxFuture;
+
+use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
+use super::timings::Timings;
 use crate::auth::{Caller, SharedAuthStore};
 use crate::config::Config;
 use crate::logs::{Audit, Switch, Trace};
@@ -16,6 +19,7 @@ use crate::metrics::load::Load;
 use crate::node::Handle;
 use crate::tls::Tls;
 use crate::{Credentials, Resources};
+use state::KeyRange;
 
 /// The state of every handler. Each layer and each handler gets a copy, so it is cheap to clone.
 #[derive(Clone, Debug)]
@@ -105,6 +109,12 @@ impl RequestContext {
 #[derive(Debug, Default)]
 pub(crate) struct Origin {
     pub(crate) caller: Caller,
+    /// Whose share of the node the request uses.
+    pub(crate) tenant: admission::Caller,
+    /// The first keys that the request was authorized for.
+    pub(crate) range: OnceLock<KeyRange>,
+    pub(crate) timings: Timings,
+    pub(crate) disconnect: Option<Arc<dyn Disconnect>>,
     /// `None` for work that no request caused.
     pub(crate) trace: Option<Arc<Trace>>,
     pub(crate) remote: Option<SocketAddr>,
@@ -113,6 +123,11 @@ pub(crate) struct Origin {
     pub(crate) viewed: Viewed,
     /// Set if an earlier request with the same idempotency key has executed the write.
     pub(crate) replay: OnceLock<Replay>,
+}
+
+/// Detects that a client has closed its connection or cancelled its request.
+pub(crate) trait Disconnect: std::fmt::Debug + Send + Sync {
+    fn wait(self: Arc<Self>) -> BoxFuture<'static, ()>;
 }
 
 /// How much of a write's first result a retry gets.

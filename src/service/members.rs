@@ -110,12 +110,9 @@ pub(crate) async fn transfer_leadership(
             Err(HandoverError::Refused(TransferError::NotLeader(leader))) => {
                 match operation.relay(leader, &request).await {
                     Ok(Some(Leader { id, .. })) => break id,
+                    Ok(None) => {}
                     // Without a response, the next leader gets the request.
-                    Ok(None) | Err(ApiError::OutcomeUnknown(_))
-                        if !operation.time_left().is_zero() => {}
-                    Ok(None) | Err(ApiError::OutcomeUnknown(_)) => {
-                        return Err(HandoverError::NoLeader.into());
-                    }
+                    Err(ApiError::OutcomeUnknown(_)) if !operation.time_left().is_zero() => {}
                     Err(error) => return Err(error),
                 }
             }

@@ -22,10 +22,11 @@ mod operation;
 mod pinned_view;
 pub(crate) mod reads;
 mod response_size;
+pub(crate) mod timings;
 pub(crate) mod watches;
 mod writes;
 
-pub(crate) use context::{Origin, Replay, RequestContext, log_late};
+pub(crate) use context::{Disconnect, Origin, Replay, RequestContext, log_late};
 pub(crate) use error::ApiError;
 pub(crate) use operation::Operation;
 pub(crate) use pinned_view::PinnedView;

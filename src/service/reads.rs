@@ -2,16 +2,21 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use super::admission::{Slice, read_in_turn};
 use super::auth::required_by;
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::timings::Phase;
 use crate::node::Consistency;
 use state::{Applied, Command, Fence, Request, Txn, View};
 
 /// How long a read of this replica waits for the writes that this node has acknowledged.
 const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
+/// A client of HTTP/1.1 that closes only its sending side looks as if it had gone. It still gets
+/// the response to a read that takes less than this.
+const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadOptions {
@@ -40,6 +45,8 @@ pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Resu
     {
         return Err(ApiError::NoLeader("this replica has not applied that revision in time"));
     }
+    let _timer =
+        (consistency != Consistency::Stale).then(|| context.origin.timings.start(Phase::Raft));
     let view = context.handle.view(consistency, timeout).await?;
     // The response names this revision: a client that watched from a newer one would miss changes.
     context.origin.viewed.set(view.revision());
@@ -102,8 +109,36 @@ pub(crate) async fn long_read<T: Send + 'static>(
     until: Instant,
     read: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let done = timeout_at(until, context.budgets.long_reads.run(read)).await;
-    done.map_err(|_| ApiError::OutOfTime)?
+    sliced_read(context, until, |_| read()).await
+}
+
+/// Like [`long_read`], for a read that calls [`Slice::proceed`].
+pub(crate) async fn sliced_read<T: Send + 'static>(
+    context: &RequestContext,
+    until: Instant,
+    read: impl FnOnce(&mut Slice) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    while_wanted(context, until, read_in_turn(context, read)).await
+}
+
+/// Drops `read` at `until`, or when the client has gone.
+pub(crate) async fn while_wanted<T>(
+    context: &RequestContext,
+    until: Instant,
+    read: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let gone = async {
+        sleep(HALF_CLOSE_GRACE).await;
+        match context.origin.disconnect.clone() {
+            Some(disconnect) => disconnect.wait().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        result = read => result,
+        _ = timeout_at(until, gone) => Err(ApiError::OutOfTime),
+    }
 }
 
 /// Checks that the state as of `revision` is still known, and that the revision exists.

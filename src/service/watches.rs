@@ -1,4 +1,4 @@
-//! Opens watches. Both APIs then read changes through the same cursor, [`Watch::poll_next`].
+//! Opens watches. Both APIs then read changes through the same cursor, `Watch::poll_next`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use crate::auth::{Permission, Verb};
 use crate::node::Consistency;
-use crate::node::watch::{Selector, Watch};
+use crate::node::watch::Selector;
 
 /// Why this node ends a watch that could go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,15 +39,6 @@ pub(crate) async fn start_position(
     };
     context.handle.view(Consistency::Stale, timeout).await?.kept(revision)?;
     Ok(revision)
-}
-
-/// Opens a cursor after `position`, within `limits.watches`.
-pub(crate) fn open(
-    context: &RequestContext,
-    selectors: Vec<Selector>,
-    position: u64,
-) -> Result<Watch, ApiError> {
-    Ok(admission::watch_permit(context)?.watch(selectors, position))
 }
 
 /// Completes when the node must end a watch that needs these permissions.

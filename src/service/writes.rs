@@ -9,6 +9,7 @@ use super::auth::required_by;
 use super::context::{Replay, RequestContext};
 use super::error::ApiError;
 use super::response_size::ResponseSize;
+use super::timings::Phase;
 use super::{admission, audit};
 use crate::node::{Handle, LeaderPosition, WriteError};
 use raft::types::Rules;
@@ -64,7 +65,7 @@ pub(super) async fn propose(
     options: WriteOptions,
     command: Command,
 ) -> Result<Committed<Applied>, ApiError> {
-    let WriteOptions { timeout, fence, idempotency_key, share } = options;
+    let WriteOptions { mut timeout, fence, idempotency_key, share } = options;
     let mut request = Request { fence, ..command.into() };
     // The fingerprint detects the reuse of a key for a different request.
     request.idempotency = idempotency_key.map(|key| Idempotency {
@@ -73,9 +74,15 @@ pub(super) async fn propose(
     });
     context.allow(&required_by(&request))?;
     let txn = audit::proposing(context, &request.command);
+    let _turn = match admission::write_turn(context, &request.command) {
+        Ok(turn) => turn,
+        // Boxed, so that other writes do not pay for its size.
+        Err(later) => Box::pin(admission::wait_for_turn(context, later, &mut timeout)).await?,
+    };
     let mut share = share.unwrap_or_else(|| admission::share(context));
     share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
     request.owner = context.owner();
+    let _timer = context.origin.timings.start(Phase::Raft);
     wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
     let (mut result, position) = context.handle.propose_with_position(request, timeout).await?;
     if let Applied::Replayed(first) = result {

@@ -538,6 +538,10 @@ pub struct Log {
     /// Reject changes (503 `not-audited`) while the audit log cannot be written.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub audit_required: bool,
+    /// Log [data requests that take this long](sharing.md#slow-requests), with their caller and keys.
+    /// `0` disables it.
+    #[serde(with = "units::duration")]
+    pub slow_request: Duration,
 }
 
 /// The severity of a log line.
@@ -784,6 +788,7 @@ impl Default for Log {
             audit: PathBuf::new(),
             audit_reads: false,
             audit_required: false,
+            slow_request: Duration::from_secs(1),
         }
     }
 }

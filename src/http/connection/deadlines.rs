@@ -35,6 +35,7 @@ use super::in_flight::InFlightPermit;
 use super::limits::ConnectionPermit;
 use super::stream::Stream;
 use crate::config::Config;
+use crate::service::Disconnect;
 
 /// Bytes of a head that `limits.header_bytes` does not count: the method, the version, line ends.
 const HEAD_EXTRA: u64 = 1 << 10;
@@ -145,7 +146,17 @@ impl Drop for RequestBody {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DisconnectSignal(Arc<Progress>);
 
+impl Disconnect for Progress {
+    fn wait(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async { DisconnectSignal(self).disconnected().await })
+    }
+}
+
 impl DisconnectSignal {
+    pub(crate) fn for_service(&self) -> Arc<dyn Disconnect> {
+        self.0.clone()
+    }
+
     pub(super) fn raise(&self) {
         self.0.disconnected.notify_one();
     }

@@ -6,6 +6,7 @@ use axum::http::Extensions;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Arrival;
+use crate::service::admission::Permit;
 
 /// Holds a `limits.in_flight` permit, and an HTTP/2 stream's `limits.streams` slot, until the
 /// response is sent. Routes with streaming responses release both earlier, so that they do not
@@ -15,7 +16,7 @@ pub(crate) struct InFlightPermit(Arc<Mutex<Permits>>);
 
 #[derive(Debug, Default)]
 struct Permits {
-    request: Option<OwnedSemaphorePermit>,
+    request: Option<Permit>,
     slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -24,7 +25,7 @@ impl InFlightPermit {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn hold(&self, permit: OwnedSemaphorePermit) {
+    pub(crate) fn hold(&self, permit: Permit) {
         self.permits().request = Some(permit);
     }
 
@@ -34,6 +35,13 @@ impl InFlightPermit {
 
     pub(crate) fn give_away(&self) {
         *self.permits() = Permits::default();
+    }
+
+    /// Exchanges what a request holds for the permit of a stream.
+    pub(crate) fn exchange(request: &Extensions, stream: Permit) {
+        if let Some(arrival) = request.get::<Arrival>() {
+            *arrival.permit.permits() = Permits { request: Some(stream), slot: None };
+        }
     }
 
     /// Releases the permit of a request, if it has one.

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::error::{COMPACTED, Code, Error, FUTURE, Result};
 use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams};
 use crate::node::{Consistency, ReadError};
-use crate::service::admission::{ByteShare, limit_reached};
-use crate::service::reads::{ReadOptions, long_read};
+use crate::service::admission::{ByteShare, Slice, limit_reached};
+use crate::service::reads::{ReadOptions, sliced_read};
 use crate::service::{ApiError, RequestContext, WriteOptions, admission, reads};
 use etcd::messages::ResponseHeader;
 use etcd::{Codec, Message};
@@ -150,15 +150,15 @@ impl Call {
         finish: impl FnOnce(&Self, T, ByteShare) -> Result<R> + Send + 'static,
     ) -> Result<R> {
         let (call, until) = (self.clone(), Instant::now() + self.local_timeout);
-        let run = move || {
+        let run = move |slice: &mut Slice| {
             let (mut share, mut fits) = (call.answer_share(), Ok(()));
             let found = read(&mut Meter::new(&mut |cost: Cost| {
                 fits = call.reserve(&mut share, cost.bytes);
-                fits.is_ok() && Instant::now() < until
+                fits.is_ok() && slice.proceed()
             }));
             Ok(fits.and_then(|()| finish(&call, found?, share)))
         };
-        long_read(self, until, run).await?
+        sliced_read(self, until, run).await?
     }
 
     /// An empty share of `etcd.answer_bytes`.

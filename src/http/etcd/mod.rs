@@ -27,7 +27,7 @@ use crate::service::RequestContext;
 use call::Call;
 use error::Result;
 use etcd::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};
-use rpc::Kind::{Other, Read, Write};
+use rpc::Kind::{Other, Read, Release, Write};
 use rpc::Rpc;
 use streams::{Replies, Requests};
 
@@ -46,7 +46,12 @@ fn calls() -> Vec<Rpc> {
         Rpc::unary("KV/Compact", &["kv/compaction"], Write, kv::compact),
         Rpc::both_ways("Watch/Watch", &["watch"], watch::watch),
         Rpc::unary("Lease/LeaseGrant", &["lease/grant"], Write, lease::grant),
-        Rpc::unary("Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], Write, lease::revoke),
+        Rpc::unary(
+            "Lease/LeaseRevoke",
+            &["lease/revoke", "kv/lease/revoke"],
+            Release,
+            lease::revoke,
+        ),
         Rpc::both_ways("Lease/LeaseKeepAlive", &["lease/keepalive"], lease::keep_alive),
         Rpc::unary(
             "Lease/LeaseTimeToLive",
@@ -80,12 +85,12 @@ fn calls() -> Vec<Rpc> {
         Rpc::unary("Auth/Authenticate", &["auth/authenticate"], Other, auth::authenticate),
         Rpc::unary("Auth/AuthStatus", &["auth/status"], Other, auth::status),
         Rpc::unary("Lock/Lock", &["lock/lock"], Write, lock::lock),
-        Rpc::unary("Lock/Unlock", &["lock/unlock"], Write, lock::unlock),
+        Rpc::unary("Lock/Unlock", &["lock/unlock"], Release, lock::unlock),
         Rpc::unary("Election/Campaign", &["election/campaign"], Write, election::campaign),
         Rpc::unary("Election/Proclaim", &["election/proclaim"], Write, election::proclaim),
         Rpc::unary("Election/Leader", &["election/leader"], Read, election::leader),
         Rpc::streaming("Election/Observe", &["election/observe"], election::observe),
-        Rpc::unary("Election/Resign", &["election/resign"], Write, election::resign),
+        Rpc::unary("Election/Resign", &["election/resign"], Release, election::resign),
         Rpc::unary("Health/Check", &[], Other, probes::check),
     ]
 }

@@ -26,7 +26,7 @@ pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
         ("/readyz/{check}", get(single)),
     ];
     routes.into_iter().fold(Router::new(), |router, (path, route)| {
-        router.route(path, route.layer(RouteLayer::of(context, path, |_| false, false)))
+        router.route(path, route.layer(RouteLayer::of(context, path, None, false)))
     })
 }
 

@@ -37,7 +37,9 @@ pub(super) enum Kind {
     Read,
     /// A data request that may write. Only these may have large bodies.
     Write,
-    /// It needs no in-flight permit.
+    /// A write that releases a lease or a lock.
+    Release,
+    /// Not a data request.
     Other,
 }
 
@@ -184,7 +186,8 @@ fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Kind) -> Rout
         reject: if codec == Codec::Grpc { write_grpc } else { write_json },
         only_reads: kind == Kind::Read,
     };
-    RouteLayer::with_protocol(context, name, protocol, kind != Kind::Other)
+    let liveness = (kind == Kind::Release).then_some(axum::http::Method::POST);
+    RouteLayer::with_protocol(context, name, protocol, liveness, kind != Kind::Other)
 }
 
 /// Answers the calls of etcd that this service does not have.

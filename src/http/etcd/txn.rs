@@ -27,14 +27,15 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
     let txn = survey.txn(&call, &request)?;
     survey.check(&call, &txn)?;
     let serializable = txn.is_read_only() && survey.serializable == Some(true);
-    let (mut past, mut _share) = (Past::new(), None);
+    let (mut past, mut past_share) = (Past::new(), None);
     if !survey.past.is_empty() {
         call.precheck(&required_by_txn(&txn))?;
-        (past, _share) = read_past(&call, survey.past, serializable).await?;
+        (past, past_share) = read_past(&call, survey.past, serializable).await?;
     }
     let reply = move |call: &Call, TxnResult { succeeded, revision, results }, share| {
         let answer = response(call.header(revision), &request, succeeded, results, &past);
-        Ok(call.reply(&answer).held(share))
+        // What was read from the past stays counted until the response is sent.
+        Ok(call.reply(&answer).held(past_share.unwrap_or(share)))
     };
     if txn.is_read_only() {
         call.allow(&required_by_txn(&txn))?;

@@ -11,7 +11,7 @@ use crate::auth::Permission;
 use crate::node::ReadError;
 use crate::node::watch::{PastError, Piece, Revision, Watch};
 use crate::service::admission::ByteShare;
-use crate::service::{ApiError, watches};
+use crate::service::{ApiError, admission, watches};
 use etcd::Message as _;
 use etcd::messages::Event;
 use state::{Change, Gone, KeyRange, View};
@@ -44,7 +44,7 @@ impl Watcher {
         let selectors: Vec<_> = ranges.into_iter().map(Into::into).collect();
         Ok(Self {
             permissions: watches::permissions(&selectors),
-            watch: watches::open(call, selectors, position)?,
+            watch: admission::watch_permit(call)?.watch(selectors, position),
             view: None,
             gone: call.handle.stale_view().kept(position).err(),
         })

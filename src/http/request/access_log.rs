@@ -10,11 +10,16 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tracing::Span;
 
 use super::is_probe;
+use crate::auth::Verb;
 use crate::http::connection::Arrival;
 use crate::logs::{Audit, Line, TRACEPARENT, TRACESTATE, Trace};
+use crate::service::timings::Phase;
+use crate::service::{Origin, auth};
 
 /// The log target of the access log.
 const ACCESS: &str = "mmapd::access";
+/// The log target of slow requests. Unlike the access log, these lines name keys.
+const SLOW: &str = "mmapd::slow";
 
 /// What the log says about a request.
 pub(crate) struct RequestLog {
@@ -87,6 +92,24 @@ impl RequestLog {
         } else {
             log!(debug);
         }
+    }
+
+    /// Logs a request that took longer than `log.slow_request`.
+    pub(crate) fn slow(&self, origin: &Origin, status: u16, took: Duration) {
+        tracing::warn!(
+            target: SLOW,
+            request_id = self.trace.request_id(),
+            caller = origin.tenant.to_string(),
+            method = method(&self.method),
+            route = self.route(),
+            range = origin.range.get().map(|range| auth::describe(Verb::Read, range)),
+            status,
+            duration_ms = millis(took),
+            queue_ms = millis(origin.timings.of(Phase::Queue)),
+            raft_ms = millis(origin.timings.of(Phase::Raft)),
+            read_ms = millis(origin.timings.of(Phase::Read)),
+            "slow request"
+        );
     }
 
     /// Records in the audit log that the request was rejected before authorization.

@@ -112,7 +112,6 @@ impl HttpBody for CountedBody {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use http_body_util::BodyExt as _;
 
@@ -121,8 +120,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_counts_until_it_is_sent() {
-        let of = Arc::new(ByteBudget::new(100_000, 25_000));
-        let mut share = of.share(None);
+        let of = ByteBudget::new("test", 100_000);
+        let mut share = of.test_share();
         share.reserve(7).expect("room");
         let response = counted_response(share, Response::new(Body::from(vec![b'x'; 50_000])));
         let mut body = response.into_body();
@@ -132,7 +131,7 @@ mod tests {
         assert_eq!(of.total(), 50_000, "the connection has yet to send it");
         drop(frame);
         assert_eq!(of.total(), 0);
-        let mut share = of.share(None);
+        let mut share = of.test_share();
         share.reserve(50_000).expect("room");
         let short = counted_response(share, Response::new(Body::from("short")));
         assert_eq!(of.total(), 0, "a short answer is not counted");

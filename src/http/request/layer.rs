@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 use std::future::ready;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -28,7 +29,7 @@ use crate::http::connection::{Arrival, CutHead};
 use crate::metrics;
 use crate::metrics::HttpSeries;
 use crate::node::{RELAYED, wall_ms};
-use crate::service::admission::limit_reached;
+use crate::service::admission::{Class, limit_reached};
 use crate::service::audit::{AuditRecord, AuditedRequest, Ending};
 use crate::service::{ApiError, Origin, Replay, RequestContext, admission, auth};
 use api::answers::Problem;
@@ -50,9 +51,6 @@ pub(crate) struct Waited(pub(crate) Duration);
 /// Marks the rejection of a request that has no credentials at all.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoCredentials;
-
-/// Whether requests with this method need an in-flight permit.
-pub(crate) type NeedsPermit = fn(&Method) -> bool;
 
 /// What differs between the protocols that the routes speak.
 #[derive(Clone, Copy)]
@@ -80,7 +78,8 @@ struct Route {
     /// The name of the route in the metrics. `None`: the handler counts its requests itself.
     name: Option<String>,
     series: RouteSeries,
-    needs_permit: NeedsPermit,
+    /// Requests with this method are of [`Class::Liveness`].
+    liveness: Option<Method>,
     /// Its requests count as load.
     is_data: bool,
     protocol: Protocol,
@@ -89,17 +88,17 @@ struct Route {
 impl RouteLayer {
     /// A layer for routes that are not measured.
     pub(crate) fn any(context: &RequestContext) -> Self {
-        Self::new(context, None, |_| false, false, REST)
+        Self::new(context, None, None, false, REST)
     }
 
     /// A layer that counts and times requests under this name.
     pub(crate) fn of(
         context: &RequestContext,
         name: &str,
-        needs_permit: NeedsPermit,
+        liveness: Option<Method>,
         is_data: bool,
     ) -> Self {
-        Self::new(context, Some(name.to_owned()), needs_permit, is_data, REST)
+        Self::new(context, Some(name.to_owned()), liveness, is_data, REST)
     }
 
     /// The same for a route of another protocol.
@@ -107,21 +106,21 @@ impl RouteLayer {
         context: &RequestContext,
         name: &str,
         protocol: Protocol,
+        liveness: Option<Method>,
         is_data: bool,
     ) -> Self {
-        let needs_permit: NeedsPermit = if is_data { |_| true } else { |_| false };
-        Self::new(context, Some(name.to_owned()), needs_permit, is_data, protocol)
+        Self::new(context, Some(name.to_owned()), liveness, is_data, protocol)
     }
 
     fn new(
         context: &RequestContext,
         name: Option<String>,
-        needs_permit: NeedsPermit,
+        liveness: Option<Method>,
         is_data: bool,
         protocol: Protocol,
     ) -> Self {
         let (context, series) = (context.clone(), RouteSeries::default());
-        Self(Arc::new(Route { context, name, series, needs_permit, is_data, protocol }))
+        Self(Arc::new(Route { context, name, series, liveness, is_data, protocol }))
     }
 }
 
@@ -211,11 +210,14 @@ impl Exchange {
         }
         match caller {
             Ok(caller) => {
+                let remote = arrival.map(|it| it.client.address);
                 let origin = Arc::new(Origin {
-                    audit_record: self.audit_record(request, &caller),
+                    audit_record: self.audit_record(&access, request, &caller, remote),
+                    tenant: admission::Caller::of(&access, &caller, remote.map(|it| it.ip())),
+                    disconnect: arrival.map(|it| it.disconnect.for_service()),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),
-                    remote: arrival.map(|it| it.client.address),
+                    remote,
                     ..Origin::default()
                 });
                 self.origin = Some(origin);
@@ -226,9 +228,11 @@ impl Exchange {
         }
         // This registers the series, so that even the first scrape includes the request metrics.
         self.is_measured = self.route.series(request.method()).is_some();
-        self.route
-            .take_permit(request.method(), arrival)
-            .map_err(|error| Box::new(error.into_response()))?;
+        if let Some((origin, arrival)) = self.origin.as_ref().zip(arrival) {
+            self.route
+                .take_permit(request.method(), origin, arrival)
+                .map_err(|error| Box::new(error.into_response()))?;
+        }
         if let Some(origin) = &self.origin {
             request.extensions_mut().insert(Arc::clone(origin));
         }
@@ -236,15 +240,20 @@ impl Exchange {
     }
 
     /// `None` if there is no audit log.
-    fn audit_record(&self, request: &Request, caller: &Caller) -> Option<Box<AuditRecord>> {
+    fn audit_record(
+        &self,
+        access: &AuthStore,
+        request: &Request,
+        caller: &Caller,
+        remote: Option<SocketAddr>,
+    ) -> Option<Box<AuditRecord>> {
         let context = &self.route.context;
         if !context.audit.is_on() {
             return None;
         }
-        let is_peer =
-            || auth::check(&context.access.now(), caller, &[Permission::all(Verb::Peer)]).is_ok();
+        let is_peer = || auth::check(access, caller, &[Permission::all(Verb::Peer)]).is_ok();
         let request = AuditedRequest {
-            line: self.log.line(caller.name(), Arrival::address(request.extensions())),
+            line: self.log.line(caller.name(), remote),
             path: request.uri().path().to_owned(),
             is_read_only: matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
             is_relayed: request.headers().contains_key(RELAYED) && is_peer(),
@@ -256,7 +265,7 @@ impl Exchange {
         let Self { route, id, log, learns_revision, origin, is_measured, has_credentials } = self;
         let (context, origin, status) = (&route.context, origin.as_deref(), response.status());
         if is_measured {
-            route.measure(&log, &response);
+            route.measure(&log, origin, &response);
         }
         let error = response.extensions_mut().remove::<ApiError>();
         let replay = origin.and_then(|origin| origin.replay.get());
@@ -348,7 +357,7 @@ impl Route {
     }
 
     /// Counts and times a request.
-    fn measure(&self, log: &RequestLog, response: &Response) {
+    fn measure(&self, log: &RequestLog, origin: Option<&Origin>, response: &Response) {
         let Some(series) = self.series(log.method()) else { return };
         let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
         let (now, status) = (Instant::now(), response.status().as_u16());
@@ -357,18 +366,34 @@ impl Route {
         if self.is_data {
             let is_read = self.protocol.only_reads || log.method().is_safe();
             self.context.load.record(now, is_read, status, took);
+            let threshold = self.context.config.log.slow_request;
+            if took >= threshold
+                && !threshold.is_zero()
+                && let Some(origin) = origin
+            {
+                log.slow(origin, status, took);
+            }
         }
     }
 
-    /// Gives a request of the data API an in-flight permit, or refuses if there are too many.
-    fn take_permit(&self, method: &Method, arrival: Option<&Arrival>) -> Result<(), ApiError> {
-        if !(self.needs_permit)(method) {
+    /// Gives a request an in-flight permit, or rejects it if its caller has too many.
+    fn take_permit(
+        &self,
+        method: &Method,
+        origin: &Origin,
+        arrival: &Arrival,
+    ) -> Result<(), ApiError> {
+        let class = if self.liveness.as_ref() == Some(method) {
+            Class::Liveness
+        } else if self.is_data {
+            Class::Data
+        } else if arrival.client.streams.is_some() {
+            Class::Control
+        } else {
+            // Probes and other nodes use HTTP/1.1, where the limit on connections is enough.
             return Ok(());
-        }
-        let permit = admission::request_permit(&self.context)?;
-        if let Some(arrival) = arrival {
-            arrival.permit.hold(permit);
-        }
+        };
+        arrival.permit.hold(admission::admit(&self.context, &origin.tenant, class)?);
         Ok(())
     }
 

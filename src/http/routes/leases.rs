@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Request};
-use axum::http::{StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 use utoipa_axum::routes;
@@ -32,9 +32,9 @@ use state::{Granted, LeaseView, View};
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
         Declared::data(routes!(make, list)),
-        Declared::data(routes!(look, end)),
-        Declared::data(routes!(keep_one)),
-        Declared::data(routes!(keep_many)),
+        Declared::data(routes!(look, end)).with_liveness(Method::DELETE),
+        Declared::data(routes!(keep_one)).with_liveness(Method::POST),
+        Declared::data(routes!(keep_many)).with_liveness(Method::POST),
     ]
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::Request;
+use axum::http::Method;
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
 use super::write::write_options;
 use crate::auth::{Permission, Verb};
-use crate::http::connection::Arrival;
+use crate::http::connection::{Arrival, InFlightPermit};
 use crate::http::declared::Declared;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Forwarding, Reading, name_in_path, parameters, query};
@@ -32,7 +33,10 @@ use api::{parse_duration, show_duration};
 use state::{Claim, KeyRange, LOCK_NAME_MAX, OWNER_MAX, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::data_but_post(routes!(look, release, take)), Declared::data(routes!(list))]
+    vec![
+        Declared::data(routes!(look, release, take)).with_liveness(Method::DELETE),
+        Declared::data(routes!(list)),
+    ]
 }
 
 const PREFIX: &str = "/v1/locks/";
@@ -176,13 +180,13 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     }
     // A waiting request holds no in-flight permit. Otherwise, with many waiting clients, the holder
     // could not release the lock.
-    let permit = admission::request_permit(&context)?;
+    let waiter = admission::rest_stream_permit(&context)?;
     let _shutdown = admission::shutdown_permit(&context)?;
     let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
     let options = lock_options(json_body::json(&body)?, context.config.limits.max_timeout)?;
     let write = write_options(&head.headers, timeout)?;
     let attempt = locks::request(&context, write, &name, &options).await?.result;
-    drop(permit);
+    InFlightPermit::exchange(&head.extensions, waiter);
     let disconnect = head.extensions.remove::<Arrival>().map(|arrival| arrival.disconnect);
     let disconnected = async {
         match disconnect {

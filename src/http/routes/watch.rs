@@ -35,7 +35,7 @@ use crate::http::request::parameters::{parameters, query};
 use crate::metrics;
 use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector, Watch};
 use crate::service::watches::CutOff;
-use crate::service::{ApiError, PinnedView, RequestContext, log_late, watches};
+use crate::service::{ApiError, PinnedView, RequestContext, admission, log_late, watches};
 use api::answers::{
     WatchChange, WatchDenied, WatchDraining, WatchEvent, WatchKind, WatchLagged, WatchPrev,
     WatchProgress, WatchReason,
@@ -230,9 +230,10 @@ async fn start(
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
     let timeout = context.timeout(given.timeout)?;
+    let permit = admission::watch_permit(&context)?;
     let position = watches::start_position(&context, after, timeout).await?;
     let settings = &context.config.watch;
-    let mut watch = watches::open(&context, selectors, position)?;
+    let mut watch = permit.watch(selectors, position);
     watch.omit_values_over(LONG);
     let stream = Stream::new(watch, fields, settings.progress, cut_off, context.clone());
     InFlightPermit::free(&head.extensions);
@@ -546,11 +547,11 @@ impl futures_util::Stream for Stream {
         if !self.out.is_empty() {
             let mut out = std::mem::take(&mut self.out);
             let view = self.pin.as_ref().and_then(PinnedView::last_view);
-            let reads = self.context.budgets.long_reads.clone();
+            let context = self.context.clone();
             self.value_read = Some(Box::pin(async move {
                 let late = || ApiError::Damaged("the client took too long".into());
                 let read = move || Ok((out.next(&view.ok_or_else(late)?)?.into(), out));
-                reads.run(read).await
+                admission::read_in_turn(&context, |_| read()).await
             }));
         }
         let Some(value_read) = &mut self.value_read else { return Poll::Ready(None) };

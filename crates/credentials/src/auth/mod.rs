@@ -319,7 +319,13 @@ impl AuthStore {
         if self.allow(caller, &[Permission::all(Verb::Operate)], now_ms).is_ok() {
             return None;
         }
-        Some(match caller {
+        Some(self.declared_owner(caller))
+    }
+
+    /// The owner that the caller's token or certificate names, or an empty string.
+    #[must_use]
+    pub fn declared_owner(&self, caller: &Caller) -> Arc<str> {
+        match caller {
             Caller::Token { hash, .. } => {
                 let token = self.tokens.iter().find(|token| token.hash == *hash);
                 token.map(|token| Arc::clone(&token.owner)).unwrap_or_default()
@@ -329,7 +335,7 @@ impl AuthStore {
                 client.map(|client| Arc::clone(&client.owner)).unwrap_or_default()
             }
             Caller::Anonymous | Caller::Peer(_) | Caller::CertifiedPeer(_) => Arc::default(),
-        })
+        }
     }
 
     /// When the credentials of `caller` expire, in milliseconds since 1970. `None`: never.

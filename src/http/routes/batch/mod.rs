@@ -133,7 +133,7 @@ pub(crate) async fn batch(context: RequestContext, request: Request) -> Result<R
     input.fill().await?;
     // From here on each entry takes its own permit. A batch may last as long as its client likes,
     // and the body budget counts the bytes it holds.
-    InFlightPermit::free(&head.extensions);
+    InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(&context)?);
     let carried_over = None;
     let batch =
         Batch { context, fence, timeout, input, carried_over, lines: 0, applied: 0, done: None };

@@ -22,7 +22,7 @@ use crate::http::request::lazy_body::Step;
 use crate::http::request::{accept, lazy_body};
 use crate::http::routes::pieces::{LONG, LongValue, Pieces};
 use crate::node::Consistency;
-use crate::service::admission::SLICE;
+use crate::service::admission::{SLICE, read_in_turn};
 use crate::service::{ApiError, PinnedView, RequestContext, log_late};
 use api::answers::ListLine;
 use api::encoding::encode_key;
@@ -82,8 +82,8 @@ fn step(mut lines: Lines) -> Step<Lines> {
             return Ok(None);
         }
         let view = lines.view().await;
-        let reads = lines.context.budgets.long_reads.clone();
-        let made = reads.run(move || {
+        let context = lines.context.clone();
+        let made = read_in_turn(&context, move |_| {
             let piece = match view.and_then(|view| lines.piece(&view)) {
                 Ok(piece) => piece,
                 Err(error) if lines.rest.is_empty() => lines.failed(&error).into(),

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::Request;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::envelope::entry_json;
 use super::lines;
@@ -16,6 +16,7 @@ use crate::http::request::parameters::{Reading, query};
 use crate::http::routes::redirect::leader_redirect;
 use crate::service::admission::ByteShare;
 use crate::service::reads::long_read;
+use crate::service::reads::while_wanted;
 use crate::service::{ApiError, RequestContext, admission};
 use api::answers::{Envelope, Group, ListLine, Page};
 use api::encoding::encode_key;
@@ -62,12 +63,12 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     let vary = [(header::VARY, "Accept")];
     let count = if wanted.count_only {
         let counting = count(&context, view.clone(), wanted.clone(), revision);
-        timeout_at(until, counting).await.map_err(|_| ApiError::OutOfTime)??
+        while_wanted(&context, until, counting).await?
     } else {
         0
     };
     if lines::wanted(&head.headers) {
-        InFlightPermit::free(&head.extensions);
+        InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(&context)?);
         return Ok((vary, lines::response(context, view, wanted, revision, count)).into_response());
     }
     if wanted.count_only {
@@ -116,7 +117,7 @@ async fn count(
             let (count, is_complete) = wanted.count(&view, revision, &mut changed)?;
             Ok(((wanted, changed), count, is_complete))
         };
-        let (rest, count, is_complete) = context.budgets.long_reads.run(slice).await?;
+        let (rest, count, is_complete) = admission::read_in_turn(context, |_| slice()).await?;
         total += count;
         if is_complete {
             return Ok(total);

@@ -150,7 +150,7 @@ mod tests {
     const KEY: Bytes = Bytes::from_static(b"k");
 
     fn share() -> ByteShare {
-        Arc::new(ByteBudget::new(1 << 30, 0)).share(None)
+        ByteBudget::new("test", 1 << 30).test_share()
     }
 
     fn body(view: &View, record: &Record<'_>, part: Range<usize>) -> Body {

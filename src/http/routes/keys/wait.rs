@@ -16,7 +16,7 @@ use crate::http::connection::InFlightPermit;
 use crate::http::request::layer::Waited;
 use crate::node::Consistency;
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, RequestContext, reads};
+use crate::service::{ApiError, RequestContext, admission, reads};
 use state::{KeyRange, Tags, View};
 
 /// A request to wait for a change.
@@ -65,7 +65,7 @@ impl Wait {
         // Subscribe first, so that no change after `first` is missed.
         let mut applied = context.handle.applied();
         let mut view = first;
-        let mut timed_out = false;
+        let (mut timed_out, mut is_waiting) = (false, false);
         let revoked = context.until_revoked(vec![Permission::new(Verb::Read, KeyRange::key(key))]);
         let mut revoked = pin!(revoked);
         loop {
@@ -75,7 +75,9 @@ impl Wait {
             }
             // A view keeps the database from reusing pages, so none is kept during the wait.
             drop(view);
-            InFlightPermit::free(&head.extensions);
+            if !std::mem::replace(&mut is_waiting, true) {
+                InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(context)?);
+            }
             tokio::select! {
                 biased;
                 error = &mut revoked => return Err(error),

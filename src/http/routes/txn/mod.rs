@@ -19,9 +19,9 @@ use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, fence, write_options};
 use crate::node::Consistency;
-use crate::service::admission::ByteShare;
+use crate::service::admission::{ByteShare, Slice};
 use crate::service::keys::TxnResult;
-use crate::service::reads::long_read;
+use crate::service::reads::sliced_read;
 use crate::service::{ApiError, Committed, RequestContext, keys, reads};
 use api::answers::{Envelope, StepDeleted, StepItems, StepResult, TxnAnswer};
 use api::requests::TxnRequest;
@@ -115,13 +115,13 @@ async fn read(
 ) -> Result<Response, ApiError> {
     let until = Instant::now() + context.timeout(reading.timeout)?;
     let view = reads::txn_view(context, reading.options(context)?, &txn, fence(headers)?).await?;
-    let read = move || {
+    let read = move |slice: &mut Slice| {
         share.reserve(ANSWER_MAX as u64)?;
-        let read = state::read(&view, &txn, &mut Meter::new(&mut |_| Instant::now() < until))?;
+        let read = state::read(&view, &txn, &mut Meter::new(&mut |_| slice.proceed()))?;
         let answer = answer(&txn, read.try_into()?, view.time_ms());
         Ok(counted_response(share, Json(answer).into_response()))
     };
-    long_read(context, until, read).await
+    sliced_read(context, until, read).await
 }
 
 /// `now_ms` is the clock of the log, which decides the remaining TTLs.

@@ -36,7 +36,7 @@ use super::runtime::scrub::ScrubRequest;
 use super::runtime::status::Status;
 use super::runtime::task::Task;
 use super::runtime::throttle::DiskThrottle;
-use super::watch::{Changes, WatchPermit};
+use super::watch::{Changes, WatchAdmission, WatchPermit};
 use crate::peers::Peers;
 use crate::write::Unavailable;
 use raft::types::NodeId;
@@ -196,10 +196,10 @@ impl Handle {
         self.status().members.iter().filter_map(|member| error(member.id)).collect()
     }
 
-    /// A permit for one more watch, if there are fewer than `limit`.
+    /// Prepares a watch that has been admitted.
     #[must_use]
-    pub fn watch(&self, limit: u32) -> Option<WatchPermit> {
-        self.shared.changes.permit(limit)
+    pub fn watch(&self, admission: Arc<dyn WatchAdmission>) -> WatchPermit {
+        self.shared.changes.permit(admission)
     }
 }
 

@@ -16,7 +16,7 @@ mod hub;
 
 use std::cell::RefCell;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -40,7 +40,7 @@ const PIECE: (usize, usize) = (4096, 256 << 10);
 /// memory.
 const SHARED_MAX: (usize, usize) = (16 * PIECE.0, 4 * PIECE.1);
 /// Watches that may read the history at the same time. Others wait.
-const READERS: usize = 2;
+pub const HISTORY_READERS: usize = 2;
 /// Polling interval while the database is corrupt or being rebuilt. No event signals its recovery.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -191,8 +191,7 @@ pub(super) struct Changes {
     recent_bytes: usize,
     hub: Mutex<Hub>,
     demand: watch::Sender<Demand>,
-    /// Permits in use, by running watches and by those that are about to begin.
-    permits: AtomicUsize,
+
     readers: Semaphore,
 }
 
@@ -222,8 +221,8 @@ impl Changes {
             recent_bytes: usize::try_from(recent_bytes).unwrap_or(usize::MAX),
             hub: Mutex::default(),
             demand: watch::Sender::default(),
-            permits: AtomicUsize::new(0),
-            readers: Semaphore::new(READERS),
+
+            readers: Semaphore::new(HISTORY_READERS),
         })
     }
 
@@ -231,13 +230,9 @@ impl Changes {
         self.hub.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A permit for one more watch, if there are fewer than `limit`.
-    pub(super) fn permit(self: &Arc<Self>, limit: u32) -> Option<WatchPermit> {
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let more = |taken: usize| (taken < limit).then_some(taken + 1);
-        self.permits.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+    pub(super) fn permit(self: &Arc<Self>, admission: Arc<dyn WatchAdmission>) -> WatchPermit {
         self.metrics.streams.increment(1.0);
-        Some(WatchPermit(Arc::clone(self)))
+        WatchPermit(Arc::clone(self), admission)
     }
 
     /// Ends all watches, including later ones.
@@ -344,13 +339,18 @@ impl Changes {
     }
 }
 
-/// A slot within the limit on concurrent watches.
+/// What admission control grants a watch. The watch holds it until it ends.
+pub trait WatchAdmission: std::fmt::Debug + Send + Sync {
+    /// Waits until the watch may read the history. It holds the result while it reads.
+    fn turn(&self) -> Pin<Box<dyn Future<Output = Box<dyn Send>> + Send + '_>>;
+}
+
+/// An admitted watch that has not begun yet.
 #[derive(Debug)]
-pub struct WatchPermit(Arc<Changes>);
+pub struct WatchPermit(Arc<Changes>, Arc<dyn WatchAdmission>);
 
 impl Drop for WatchPermit {
     fn drop(&mut self) {
-        self.0.permits.fetch_sub(1, Ordering::Relaxed);
         self.0.metrics.streams.decrement(1.0);
     }
 }
@@ -480,6 +480,7 @@ impl Watch {
             let view = self.within.as_ref().and_then(|_| view());
             let from = self.within.clone().unwrap_or_else(|| ChangePosition::after(self.position));
             Mutex::new(Box::pin(Arc::clone(changes).past(
+                Arc::clone(&self.permit.1),
                 Arc::clone(selectors),
                 self.longest,
                 from,
@@ -576,6 +577,7 @@ pub enum PastError {
 impl Changes {
     async fn past(
         self: Arc<Self>,
+        admission: Arc<dyn WatchAdmission>,
         selectors: Arc<[Selector]>,
         longest: usize,
         from: ChangePosition,
@@ -585,6 +587,7 @@ impl Changes {
         loop {
             applied.mark_unchanged();
             let read = {
+                let _turn = admission.turn().await;
                 let _permit = self.readers.acquire().await.map_err(|_| PastError::Stopping)?;
                 let (changes, selectors) = (Arc::clone(&self), Arc::clone(&selectors));
                 let (from, view) = (from.clone(), view.clone());

@@ -1,0 +1,66 @@
+//! The identity by which resources are shared out.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::auth::{self, AuthStore};
+
+/// The owner of a token or certificate, else its name, else the client's address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Caller {
+    Owner(Arc<str>),
+    Token(Arc<str>),
+    Address(IpAddr),
+    /// Work that no client requested.
+    #[default]
+    Node,
+}
+
+/// A hash of a [`Caller`], which is cheaper to copy and compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CallerId(pub(crate) u64);
+
+impl Caller {
+    pub(crate) fn of(access: &AuthStore, caller: &auth::Caller, address: Option<IpAddr>) -> Self {
+        if let auth::Caller::Anonymous = caller {
+            return address.map(address_group).map_or(Self::Node, Self::Address);
+        }
+        let owner = access.declared_owner(caller);
+        if owner.is_empty() { Self::Token(caller.name().into()) } else { Self::Owner(owner) }
+    }
+
+    pub(super) fn id(&self) -> CallerId {
+        CallerId(match self {
+            Self::Owner(name) => xxh3_64_with_seed(name.as_bytes(), 1),
+            Self::Token(name) => xxh3_64_with_seed(name.as_bytes(), 2),
+            Self::Address(IpAddr::V4(address)) => address.to_bits().into(),
+            Self::Address(IpAddr::V6(address)) => xxh3_64_with_seed(&address.octets(), 3),
+            Self::Node => 0,
+        })
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Owner(name) => write!(f, "owner:{name}"),
+            Self::Token(name) => write!(f, "token:{name}"),
+            Self::Address(address) => address.fmt(f),
+            Self::Node => f.write_str("node"),
+        }
+    }
+}
+
+/// The key to count an address under. A client with one IPv6 address usually has the whole /64.
+pub(crate) fn address_group(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V4(address) => IpAddr::V4(address),
+        IpAddr::V6(address) => {
+            let [a, b, c, d, ..] = address.segments();
+            IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0))
+        }
+    }
+}

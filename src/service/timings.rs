@@ -1,0 +1,37 @@
+//! Where the time of a request goes, for the log of slow requests.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Phase {
+    /// Waiting behind the caller's other writes.
+    Queue,
+    /// Committing a write, or confirming a linearizable read.
+    Raft,
+    /// A long read, including its waits for a turn.
+    Read,
+}
+
+/// Microseconds for each [`Phase`].
+#[derive(Debug, Default)]
+pub(crate) struct Timings([AtomicU64; 3]);
+
+impl Timings {
+    /// Adds to a phase until the result is dropped.
+    pub(super) fn start(&self, phase: Phase) -> Timer<'_> {
+        Timer(&self.0[phase as usize], Instant::now())
+    }
+
+    pub(crate) fn of(&self, phase: Phase) -> Duration {
+        Duration::from_micros(self.0[phase as usize].load(Ordering::Relaxed))
+    }
+}
+
+pub(super) struct Timer<'a>(&'a AtomicU64, Instant);
+
+impl Drop for Timer<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_add(self.1.elapsed().as_micros().try_into().unwrap_or(0), Ordering::Relaxed);
+    }
+}
