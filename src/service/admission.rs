@@ -24,13 +24,13 @@ use crate::node::watch::{HISTORY_READERS, WatchAdmission, WatchPermit};
 use crate::node::{RENEWALS_MAX, WriteError};
 use caller::CallerId;
 use long_reads::LongReads;
-use pool::Pool;
+use pool::{Pool, counter};
 use queue::{Queue, Turn};
 use state::Command;
 
 pub(crate) use byte_budget::{ByteBudget, ByteShare};
 pub(crate) use caller::{Caller, address_group};
-pub(crate) use limit_log::limit_reached;
+pub(crate) use limit_log::{limit_reached, sample};
 pub(crate) use long_reads::{SLICE, Slice};
 pub(crate) use pool::Permit;
 
@@ -72,11 +72,6 @@ pub(crate) struct Budgets {
     /// Watches that read the history.
     catch_ups: Arc<Queue>,
     long_reads: Arc<LongReads>,
-}
-
-/// A pool of which a lone caller may hold seven eighths.
-fn counter(limit: impl Into<u64>) -> Arc<Pool> {
-    Arc::new(Pool::new(limit.into(), 8))
 }
 
 impl Budgets {
@@ -215,9 +210,9 @@ pub(crate) fn check_cluster(context: &RequestContext) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(ApiError::NoCluster(
-        "stop it and mount its volume: other nodes take this one for a member of another \
-             cluster. Only if that one is obsolete, set cluster.id to the cluster_id in /v1/status \
-             of this node"
+        "other nodes expect this node as a member of another cluster: stop it and mount its \
+         volume. Only if that cluster is obsolete, set cluster.id to the cluster_id in this \
+         node's /v1/status"
             .into(),
     ))
 }

@@ -13,6 +13,7 @@ use super::is_probe;
 use crate::auth::Verb;
 use crate::http::connection::Arrival;
 use crate::logs::{Audit, Line, TRACEPARENT, TRACESTATE, Trace};
+use crate::service::admission::sample;
 use crate::service::timings::Phase;
 use crate::service::{Origin, auth};
 
@@ -83,7 +84,7 @@ impl RequestLog {
                     route = self.route(),
                     status = status.as_u16(),
                     duration_ms = millis(self.start.elapsed()),
-                    "answered"
+                    "request completed"
                 )
             };
         }
@@ -96,6 +97,8 @@ impl RequestLog {
 
     /// Logs a request that took longer than `log.slow_request`.
     pub(crate) fn slow(&self, origin: &Origin, status: u16, took: Duration) {
+        // A stalled disk makes every request slow.
+        let Some(skipped) = sample(SLOW, Duration::from_millis(100)) else { return };
         tracing::warn!(
             target: SLOW,
             request_id = self.trace.request_id(),
@@ -108,6 +111,7 @@ impl RequestLog {
             queue_ms = millis(origin.timings.of(Phase::Queue)),
             raft_ms = millis(origin.timings.of(Phase::Raft)),
             read_ms = millis(origin.timings.of(Phase::Read)),
+            skipped,
             "slow request"
         );
     }

@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::caller::CallerId;
 use super::limit_log::limit_reached;
-use super::pool::{Exhausted, Pool};
+use super::pool::{Exhausted, Pool, counter};
 use crate::service::error::ApiError;
 
 /// A waiting body has about this many unread bytes in its connection.
@@ -37,7 +37,7 @@ pub(crate) struct ByteBudget {
 impl ByteBudget {
     /// A caller leaves a quarter of what is available. With the defaults that holds the largest body.
     pub(crate) fn new(name: &'static str, limit: u64) -> Arc<Self> {
-        let (pool, waiting) = (Pool::new(limit, 4), super::counter(limit / UNREAD));
+        let (pool, waiting) = (Pool::new(limit, 4), counter(limit / UNREAD));
         Arc::new(Self { pool, name, waiting, excess: Arc::new(Semaphore::new(1)) })
     }
 

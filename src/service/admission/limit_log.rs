@@ -9,14 +9,20 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Logs that this setting has rejected something, unless that was logged recently.
 pub(crate) fn limit_reached(setting: &'static str) {
-    /// The time of the last warning, and the rejections since.
+    if let Some(skipped) = sample(setting, INTERVAL) {
+        tracing::warn!(parent: None, setting, rejected = skipped + 1, "a limit is reached");
+    }
+}
+
+/// Selects one event of a kind per `interval`, and returns how many were skipped before it.
+pub(crate) fn sample(kind: &'static str, interval: Duration) -> Option<u64> {
     static SEEN: Mutex<BTreeMap<&str, (Option<Instant>, u64)>> = Mutex::new(BTreeMap::new());
     let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (logged, rejected) = seen.entry(setting).or_default();
-    *rejected += 1;
-    if logged.is_none_or(|at| at.elapsed() >= INTERVAL) {
-        *logged = Some(Instant::now());
-        let rejected = std::mem::take(rejected);
-        tracing::warn!(parent: None, setting, rejected, "a limit is reached");
+    let (logged, skipped) = seen.entry(kind).or_default();
+    if logged.is_some_and(|at| at.elapsed() < interval) {
+        *skipped += 1;
+        return None;
     }
+    *logged = Some(Instant::now());
+    Some(std::mem::take(skipped))
 }

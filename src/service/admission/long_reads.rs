@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::caller::CallerId;
-use super::pool::Pool;
+use super::pool::{Pool, counter};
 use super::queue::{Queue, Turn};
 use crate::service::error::ApiError;
 use crate::tasks;
@@ -43,7 +43,7 @@ impl LongReads {
         Arc::new(Self {
             queue: Queue::new(turns, turns),
             threads: Arc::new(Semaphore::new(THREADS)),
-            suspended: super::counter(SUSPENDED),
+            suspended: counter(SUSPENDED),
         })
     }
 

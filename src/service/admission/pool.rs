@@ -139,6 +139,11 @@ impl Drop for Permit {
     }
 }
 
+/// A pool of which a lone caller may hold seven eighths.
+pub(super) fn counter(limit: impl Into<u64>) -> Arc<Pool> {
+    Arc::new(Pool::new(limit.into(), 8))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
