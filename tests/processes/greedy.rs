@@ -355,7 +355,8 @@ fn expensive_requests_do_not_block_on_nearly_full_disks() {
         rustix::fs::fallocate(&filler, FallocateFlags::empty(), 0, rest).expect("room");
     }
     others_notice_nothing(&cluster, revision, true);
-    cluster.settle();
+    // Removing the deleted keys takes log entries in proportion to their number.
+    cluster.settle_within(Duration::from_secs(20 + keys() as u64 / 10_000));
 }
 
 /// Reads all long values, a little at a time.

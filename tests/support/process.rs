@@ -351,8 +351,12 @@ impl Cluster {
     /// Waits until all nodes have applied the same, and answers that index. A status is a picture
     /// that may be some ticks old, so several in a row have to agree.
     pub(crate) fn settle(&self) -> u64 {
+        self.settle_within(PATIENCE)
+    }
+
+    pub(crate) fn settle_within(&self, limit: Duration) -> u64 {
         let (mut before, mut looks) = (0, 0);
-        wait("all nodes have applied the same", || {
+        wait_at_most(limit, "all nodes have applied the same", || {
             let now = self.agreed()?;
             looks = if now == before { looks + 1 } else { 0 };
             before = now;
