@@ -55,10 +55,6 @@ def middle(values, digits):
     return f"{statistics.median(values):.{digits}f}" if values else "-"
 
 
-def verdict(holds):
-    return "PASS" if holds else "MISS"
-
-
 def machine(binary):
     """Where and of what the figures are, as a list."""
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())

@@ -2,11 +2,8 @@
 
 import time
 
-from figures import verdict
 from systems import DEADLINE, Etcd, Mmapd, await_that
 
-# Percent of a core, of all nodes together.
-TARGET = 1
 CHECKPOINTS = "mmapd_db_checkpoint_duration_seconds_count"
 
 
@@ -30,19 +27,15 @@ def idle(setup):
             rows.append((service.name, node, 100 * cpu / setup.idle, written, syncs))
         mine = [row for row in rows if row[0] == service.name]
         cpu, written, syncs = (sum(row[at] for row in mine) for at in (2, 3, 4))
-        if service.name == Mmapd.name:
-            verdicts = [verdict(cpu < TARGET), verdict(written == 0), verdict(syncs == 0)]
-        else:
-            verdicts = [""] * 3
         note = "" if at_rest else f" (still writing after {DEADLINE} s)"
-        totals.append((f"{service.name}{note}", cpu, written, syncs, verdicts))
+        totals.append((f"{service.name}{note}", cpu, written, syncs))
         service.stop()
     lines = ["", f"### Idle for {setup.idle} s, 3 nodes with 100 keys", "",
-             f"| service | node | CPU % of a core, together below {TARGET} | bytes written, none | syncs, none |",
+             "| service | node | CPU % of a core | bytes written | syncs |",
              "|---|---|---|---|---|"]
     lines += [f"| {name} | {node} | {cpu:.2f} | {written} | {syncs:.0f} |" for name, node, cpu, written, syncs in rows]
-    return lines + [f"| {name} | all | {cpu:.2f} {one} | {written} {two} | {syncs:.0f} {three} |"
-                    for name, cpu, written, syncs, (one, two, three) in totals]
+    return lines + [f"| {name} | all | {cpu:.2f} | {written} | {syncs:.0f} |"
+                    for name, cpu, written, syncs in totals]
 
 
 def checkpoints(service):

@@ -28,6 +28,7 @@ from figures import device_of, machine, processor_ticks, stolen_since
 from idle import idle
 from leases import leases
 from load import KEYS, SIZE
+from neighbour import neighbour
 from over_grpc import WORK, calls, objects
 from stalls import CASES, stalls
 from stores import restart, sizes, values
@@ -39,7 +40,7 @@ from writes import writes
 HERE = pathlib.Path(__file__).resolve().parent
 PARTS = {"throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
-         "writes": writes}
+         "writes": writes, "neighbour": neighbour}
 
 
 class Setup:
@@ -156,7 +157,7 @@ def main():
     folder.mkdir(parents=True, exist_ok=True)
     arguments.out.mkdir(parents=True, exist_ok=True)
     setup = Setup(arguments, folder)
-    setup.grpc = built("grpc", arguments.grpc) if {"grpc", "objects"} & set(parts) else None
+    setup.grpc = built("grpc", arguments.grpc) if {"grpc", "objects", "neighbour"} & set(parts) else None
     # Also then nothing is left running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
     try:

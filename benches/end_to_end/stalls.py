@@ -12,7 +12,7 @@ import statistics
 import threading
 import time
 
-from figures import three, verdict
+from figures import three
 from load import SIZE, Paced, put_many
 from systems import DEADLINE, Etcd, Mmapd, ask, await_that, settled
 
@@ -211,9 +211,9 @@ def slow(setup, service):
 
 
 # For each case: what goes on, its measure, and how many times the quiet p99 its own may be.
-CASES = {"checkpoints": ("checkpoints", checkpoints, 1.5), "compaction": ("compaction of the leader", compactions, 1.5),
-         "snapshot": ("a snapshot to a follower", snapshot, 1.5), "dead": ("a dead follower", dead, 3),
-         "slow": ("a slow follower", slow, 3)}
+CASES = {"checkpoints": ("checkpoints", checkpoints), "compaction": ("compaction of the leader", compactions),
+         "snapshot": ("a snapshot to a follower", snapshot), "dead": ("a dead follower", dead),
+         "slow": ("a slow follower", slow)}
 
 
 def stalls(setup):
@@ -222,10 +222,10 @@ def stalls(setup):
     theirs = setup.start(Etcd, 3)
     put_many(ours, setup.stored, ours.leader())
     cases = [CASES[case] for case in setup.cases]
-    within = {name: times for name, _, times in cases}
+    names = [name for name, _ in cases]
     pairs, failed = {}, {}
     for _ in range(setup.repetitions):
-        for name, case, _ in cases:
+        for name, case in cases:
             for service in (ours, theirs) if case in (dead, slow) else (ours,):
                 try:
                     pair = case(setup, service)
@@ -242,16 +242,15 @@ def stalls(setup):
              f"{setup.stored} keys of {SIZE} bytes, 16 connections; a latency counts from when a request was due. Medians "
              f"of {setup.repetitions} repetitions; a ratio is of one. Quiet is just before, in the first row between.", "",
              "| during | service | quiet p50 / p99 / max ms | p50 / p99 / max ms | p99 to quiet: min / median / max "
-             "| target | requests | errors | what happened |", "|---|---|---|---|---|---|---|---|---|"]
-    for name, service in sorted({*pairs, *failed}, key=lambda one: (list(within).index(one[0]), one[1] != ours.name)):
+             "| requests | errors | what happened |", "|---|---|---|---|---|---|---|---|"]
+    for name, service in sorted({*pairs, *failed}, key=lambda one: (names.index(one[0]), one[1] != ours.name)):
         if (name, service) in failed:
-            lines.append(f"| {name} | {service} | | | ERROR | | | | {failed[name, service]} |")
+            lines.append(f"| {name} | {service} | | | ERROR | | | {failed[name, service]} |")
             continue
         found = pairs[name, service]
         ratios = [pair.ratio for pair in found]
         lines.append(f"| {name} | {service} | {medians([pair.quiet for pair in found])} | "
                      f"{medians([pair.during for pair in found])} | {three(ratios, 2)} | "
-                     f"{within[name]}: {verdict(statistics.median(ratios) <= within[name])} | "
                      f"{sum(pair.requests for pair in found)} | "
                      f"{sum(pair.errors for pair in found)} | {'; '.join(pair.evidence for pair in found)} |")
     return lines

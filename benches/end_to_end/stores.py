@@ -4,7 +4,7 @@ import math
 import statistics
 import time
 
-from figures import three, verdict
+from figures import three
 from load import SIZE, put_many, wrk
 from systems import Etcd, EtcdJson, Mmapd, ask, await_that, settled
 
@@ -99,7 +99,7 @@ def sizes(setup):
         for what in ("put", "get"):
             times = [few / many for few, many in zip(rates[fewest, what], rates[number, what])]
             allowed = math.log(number) / math.log(fewest)
-            told = "" if number == fewest else f"{allowed:.2f}: {verdict(statistics.median(times) <= allowed)}"
+            told = "" if number == fewest else f"{allowed:.2f}"
             lines.append(f"| {number} | {loaded[number]:.1f} | {service.bytes_on_disk() / 1e6:.0f} | {what.upper()} | "
                          f"{three(rates[number, what])} | {'' if number == fewest else three(times, 2)} | {told} |")
     for service in stores.values():

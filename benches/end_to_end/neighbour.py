@@ -1,0 +1,69 @@
+"""The latency of a quiet client beside a busy one at another address, on three nodes."""
+
+import base64
+import http.client
+import json
+import subprocess
+import time
+from collections import defaultdict
+from typing import Any
+
+from figures import middle, quantile, three
+from over_grpc import drive
+from systems import EtcdGrpc, Mmapd, its_turn
+
+NEIGHBOURS = {
+    "2000 concurrent Puts": ["put", "--clients=2000", "--connections=2"],
+    "32 concurrent Puts of 256 KiB": ["put", "--clients=32", "--size=262144", "--keys=100"],
+    "2000 concurrent Ranges": ["get", "--clients=2000", "--connections=2"],
+    "64 concurrent listings": ["list", "--clients=64"],
+}
+KEYS = 10_000
+
+
+def quiet_p99(address: str, seconds: float) -> float:
+    """Alternates Put and Range through the JSON gateway, and returns the p99 in milliseconds."""
+    connection = http.client.HTTPConnection(address, source_address=("127.0.0.2", 0))
+    key, end = (base64.b64encode(name).decode() for name in (b"quiet/", b"quiet0"))
+    times: list[float] = []
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        for call, body in (("put", {"key": key, "value": key}), ("range", {"key": key, "range_end": end})):
+            start = time.monotonic()
+            connection.request("POST", f"/v3/kv/{call}", json.dumps(body))
+            response = connection.getresponse()
+            text = response.read()
+            if response.status != 200:
+                raise RuntimeError(f"the quiet client got {response.status}: {text!r}")
+            times.append(1000 * (time.monotonic() - start))
+    connection.close()
+    return float(quantile(times, 0.99))
+
+
+def beside(setup: Any, address: str, load: list[str]) -> float:
+    keys = [] if any(flag.startswith("--keys") for flag in load) else [f"--keys={KEYS}"]
+    command = [setup.grpc, address, *load, *keys, f"--seconds={setup.seconds}"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as busy:
+        p99 = quiet_p99(address, setup.seconds)
+    if busy.returncode:
+        setup.complain(f"the neighbour {load} failed")
+    return p99
+
+
+def neighbour(setup: Any) -> list[str]:
+    lines = ["", "| service | neighbour | p99 alone, ms | p99 beside it, ms | ratio: min / median / max |", "|---|---|---|---|---|"]
+    samples: dict[tuple[str, str], list[tuple[float, float]]] = defaultdict(list)
+    for title, load in NEIGHBOURS.items():
+        for kind in (Mmapd, EtcdGrpc):
+            service = setup.start(kind, 3)
+            drive(setup, service, "fill", clients=4, keys=KEYS)
+            with its_turn(service):
+                address = service.bases[service.leader()].removeprefix("http://")
+                alone = quiet_p99(address, setup.seconds)
+                for _ in range(setup.repetitions):
+                    samples[service.name, title].append((alone, beside(setup, address, load)))
+            setup.stop_all()
+    for (name, title), pairs in samples.items():
+        before, during = zip(*pairs, strict=True)
+        lines.append(f"| {name} | {title} | {middle(before, 1)} | {middle(during, 1)} | {three([b / a for a, b in pairs], 1)} |")
+    return lines
