@@ -38,7 +38,7 @@ pub(super) fn backup(args: &BackupArgs) -> Result<Exit, Fatal> {
     let config = args.node_files.load()?;
     let files = Files::open(&config.storage.db, &config.storage.log)?;
     if fs::symlink_metadata(&args.file).is_ok() {
-        let message = format!("{} is there already; nothing was written", args.file.display());
+        let message = format!("{} already exists; nothing was written", args.file.display());
         return Err(Fatal { exit: Exit::Usage, message });
     }
     let ids = node_ids(&config.members());
@@ -96,13 +96,13 @@ fn summary(saved: &Saved, args: &BackupArgs) -> String {
     if *voters != [*node] {
         if *committed < last.index {
             text.push_str(&format!(
-                "mmapd: entries {} to {} are in it, and nothing here says that a majority had them\n",
+                "mmapd: entries {} to {} are included, but are not known to be committed\n",
                 committed.next(),
                 last.index
             ));
         }
         text.push_str(
-            "mmapd: what was acknowledged without this node is missing: where several nodes are \
+            "mmapd: writes acknowledged without this node are missing: if several nodes are \
              left, take the one whose last entry has the greatest term, then index\n",
         );
     }
@@ -114,10 +114,10 @@ fn refused(error: OfflineError) -> Fatal {
         OfflineError::NotAlone { node, voters } => {
             let voters: Vec<String> = voters.iter().map(|voter| voter.0.to_string()).collect();
             let message = format!(
-                "node {} is not the only voter of its cluster, which are {}: the others may have \
-                 writes that were acknowledged and are not here. If a majority of them can be \
-                 started, start it and use GET /v1/backup. If it is lost for good, say \
-                 --majority-is-lost",
+                "node {} is not the only voter of its cluster, whose voters are {}: the \
+                 others may have writes that were acknowledged and are not here. If a \
+                 majority of them can be started, start it and use GET /v1/backup. If it is \
+                 lost for good, pass --majority-is-lost",
                 node.0,
                 voters.join(", ")
             );

@@ -56,7 +56,7 @@ fn report(checked: &Checked, out: &mut dyn Write) -> io::Result<()> {
     log_section(&checked.log, out)?;
     match &checked.db {
         Some(db) => db_section(db, out)?,
-        None => writeln!(out, "Database: there is none")?,
+        None => writeln!(out, "Database: not found")?,
     }
     if !checked.notes.is_empty() {
         writeln!(out, "Notes")?;
@@ -65,7 +65,7 @@ fn report(checked: &Checked, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "  {note}")?;
     }
     if checked.findings.is_empty() {
-        return writeln!(out, "Clean: nothing is damaged, and log and database agree.");
+        return writeln!(out, "Clean: nothing is corrupt, and log and database agree.");
     }
     let count = checked.findings.list.len() as u64 + checked.findings.omitted;
     writeln!(out, "Damage: {count} found")?;
@@ -87,7 +87,7 @@ fn report(checked: &Checked, out: &mut dyn Write) -> io::Result<()> {
 
 fn log_section(log: &LogReport, out: &mut dyn Write) -> io::Result<()> {
     if !log.found {
-        return writeln!(out, "Log {}: there is none", log.dir);
+        return writeln!(out, "Log {}: not found", log.dir);
     }
     writeln!(out, "Log {}", log.dir)?;
     if let Some(slot) = log.saved() {
@@ -97,12 +97,12 @@ fn log_section(log: &LogReport, out: &mut dyn Write) -> io::Result<()> {
     let whole = log.slots.iter().flatten().count();
     let vote = log.hard.vote.map_or("no vote".into(), |vote| format!("vote for {}", vote.0));
     let stop = match log.saved() {
-        Some(slot) if slot.clean => "stopped as asked",
-        Some(_) | None => "not stopped as asked",
+        Some(slot) if slot.clean => "clean shutdown",
+        Some(_) | None => "unclean shutdown",
     };
     writeln!(
         out,
-        "  hard.state: {whole} of 4 slots whole, term {}, {vote}, {stop}",
+        "  hard.state: {whole} of 4 slots intact, term {}, {vote}, {stop}",
         log.hard.term
     )?;
     for segment in &log.segments {
@@ -139,7 +139,7 @@ fn db_section(db: &DbChecked, out: &mut dyn Write) -> io::Result<()> {
     for (number, slot) in (1..).zip(&db.slots) {
         match slot {
             MetaSlot::Empty => writeln!(out, "  meta page {number}: not used yet")?,
-            MetaSlot::Damaged => writeln!(out, "  meta page {number}: damaged")?,
+            MetaSlot::Damaged => writeln!(out, "  meta page {number}: corrupt")?,
             MetaSlot::Checkpoint { seq, state } => {
                 writeln!(out, "  meta page {number}: checkpoint {seq} at entry {}", state.applied)?;
             }

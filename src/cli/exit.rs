@@ -84,14 +84,14 @@ fn remedy_of_io(action: &str, file: &str, source: &io::Error) -> String {
         if action == "mkdir" {
             let folder = std::path::absolute(file).unwrap_or_else(|_| file.into());
             return format!(
-                "this process runs as user {user}, who may not make this folder: make it with \
-                 `install -d -o {user} -g {group} -m 0700 {}`, then start again",
+                "this process runs as user {user}, who may not create this directory: create \
+                 it with `install -d -o {user} -g {group} -m 0700 {}`, then start again",
                 shell_word(&folder)
             );
         }
         return format!(
-            "this process runs as user {user}: give it the folder with the data, as with \
-             `chown -R {user}:{group} FOLDER`, then start again"
+            "this process runs as user {user}: make it the owner of the data directory with \
+             `chown -R {user}:{group} DIRECTORY`, then start again"
         );
     }
     if kind == io::ErrorKind::OutOfMemory && action == "mmap" {
@@ -104,8 +104,8 @@ fn remedy_of_io(action: &str, file: &str, source: &io::Error) -> String {
         );
     }
     if kind == io::ErrorKind::ReadOnlyFilesystem {
-        return "the file system is read-only: mount it for writing, and see in the kernel's \
-                messages (`dmesg`) whether its disk failed, then start again"
+        return "the file system is read-only: remount it read-write, and check in the kernel log \
+         (`dmesg`) whether its disk failed, then start again"
             .into();
     }
     "check the disk and its free space, then start again".into()
@@ -129,9 +129,9 @@ impl From<StoreError> for Fatal {
             StoreError::Full { .. } => (Exit::Failure, "raise storage.quota"),
             StoreError::Corrupt { file, .. } if file == FROM_LEADER => (
                 Exit::Corrupt,
-                "do not empty the folder of any node: some disks were set back to an older state, \
-                 and acknowledged writes may be on one node only; see \"Committed entries were \
-                 replaced\" in docs/recovery.md",
+                "do not empty the directory of any node: some disks were rolled back to an \
+                 older state, and acknowledged writes may be on one node only; see \
+                 \"Committed entries were replaced\" in docs/recovery.md",
             ),
             StoreError::Corrupt { .. } => (
                 Exit::Corrupt,
@@ -188,7 +188,7 @@ impl From<node::Fatal> for Fatal {
         match fatal {
             node::Fatal::Store(error) => error.into(),
             node::Fatal::Panicked(_) => {
-                Self::failure(format!("{fatal}; keep the log lines above, they name the place"))
+                Self::failure(format!("{fatal}; keep the log lines above, which show the location"))
             }
         }
     }

@@ -95,7 +95,7 @@ fn finish(
     if newest.certain < newest.last {
         let _ = writeln!(
             err,
-            "mmapd: entries {} to {} are left out: nothing here says that a majority has them",
+            "mmapd: entries {} to {} are omitted: they are not known to be committed",
             newest.certain.next(),
             newest.last
         );

@@ -12,7 +12,7 @@ use api::exported::{ReadError, Refusal, Shape, read_exported};
 use api::text::not_text;
 use ctl::ShapeArgs;
 
-const NOTHING: &str = "there are no keys in it, and an empty store needs no import";
+const NOTHING: &str = "the input contains no keys, and an empty store needs no import";
 
 /// Creates a new store at the configured paths from the output of `mmapd export`, `mmapd dump`,
 /// `mmapctl ls --values -o json`, `etcdctl get --prefix '' -w json` or `consul kv export`, or from
@@ -40,14 +40,15 @@ pub(super) fn import(args: &ImportArgs) -> Result<Exit, Fatal> {
     let members = config.members().len();
     if members > 1 {
         let message = format!(
-            "the settings name {members} members, and their logs must be equal from the start; \
-             import on a node alone, or write the keys into the running cluster with mmapd load"
+            "the configuration lists {members} members, and their logs must be equal from \
+             the start; import on a single node, or write the keys into the running cluster \
+             with mmapd load"
         );
         return Err(Fatal { exit: Exit::Config, message });
     }
     if !config.cluster.id.is_empty() {
-        let message = "every import makes a new cluster, and cluster.id names another one: remove \
-                       it from the settings; the new one is logged at the first start";
+        let message = "an import creates a new cluster, but cluster.id names an existing one: remove it \
+         from the config file; the new id is logged at the first start";
         return Err(Fatal { exit: Exit::Config, message: message.into() });
     }
     let name = args.file.display().to_string();
@@ -85,17 +86,18 @@ pub(super) fn import(args: &ImportArgs) -> Result<Exit, Fatal> {
         let count = others.leased;
         let _ = writeln!(
             err,
-            "mmapd: left out {count} keys that a lease or session held; --leased takes them"
+            "mmapd: left out {count} keys that a lease or session held; --leased includes \
+             them"
         );
     }
     if others.flagged > 0 {
         let count = others.flagged;
-        let _ = writeln!(err, "mmapd: {count} keys had flags of Consul, which mmapd lacks");
+        let _ = writeln!(err, "mmapd: {count} keys had Consul flags, which mmapd does not store");
     }
     let repeated = match outcome.repeated {
         0 => String::new(),
-        1 => " (1 key came more than once, and its last value counts)".into(),
-        more => format!(" ({more} keys came more than once, and their last values count)"),
+        1 => " (1 key occurred more than once, and its last value is used)".into(),
+        more => format!(" ({more} keys occurred more than once, and their last values are used)"),
     };
     let _ = writeln!(
         err,
@@ -193,13 +195,13 @@ fn fill(
     others.flagged = read.flagged;
     others.guessed = read.guessed;
     let why = match read.missing {
-        Some(why) if read.keys == 0 => format!("there are no keys in it: {why}"),
+        Some(why) if read.keys == 0 => format!("the input contains no keys: {why}"),
         None if read.keys == 0 => NOTHING.into(),
         Some(why) if !args.incomplete => {
-            format!("{why}. To take what there is, add --incomplete")
+            format!("{why}. To load the remaining keys anyway, add --incomplete")
         }
         _ if read.keys == others.leased => {
-            "a lease or session held all of its keys; --leased takes them".into()
+            "a lease or session held all of its keys; --leased includes them".into()
         }
         _ => return Ok(()),
     };

@@ -97,7 +97,7 @@ pub fn run(program: &'static str, args: Vec<OsString>) -> ExitCode {
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::other(format!("no runtime: {error}")).report(),
+        Err(error) => return Failure::other(format!("cannot start the runtime: {error}")).report(),
     };
     match runtime.block_on(perform(cli)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -115,7 +115,7 @@ fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
     }
     let mut matches = command.try_get_matches_from_mut(args).map_err(|error| report(&error))?;
     if let Some(name) = misplaced_secret(&command, &matches) {
-        let why = "this is a key or a token itself, or has a line break; name a file that has it";
+        let why = "expected a file path, but this looks like a key or token, or has a line break";
         return Err(Failure::usage(format!("{name}: {why}")).report());
     }
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| report(&error))
@@ -229,7 +229,9 @@ impl Backup {
         let older = is_file.then(|| BackupReader::open(file).ok()).flatten();
         older.map(|backup| Some(backup.description().clone())).ok_or_else(|| {
             let file = self.file.display();
-            Failure::usage(format!("{file} is there already, and it is no backup; name another"))
+            Failure::usage(format!(
+                "{file} already exists and is not a backup; choose another name"
+            ))
         })
     }
 
@@ -255,7 +257,7 @@ impl Backup {
         let part = draft.path().to_owned();
         let done = apart(move || verify_transfer(&part)).await?.map_err(failure)?;
         if done.revision != revision {
-            return Err(Failure::other("the backup has another revision than its header says"));
+            return Err(Failure::other("the backup's revision does not match its header"));
         }
         match older {
             // A cluster that lost everything must not overwrite its last backup.
@@ -306,7 +308,7 @@ async fn fetch<W: Write>(
                     Ok(_) | Err(_) => return Err(Failure::of_read(broken)),
                 };
                 progress.reset();
-                show::aside(&format!("the transfer broke off and starts again: {broken}"));
+                show::aside(&format!("the transfer was interrupted; retrying: {broken}"));
             }
         }
     }
@@ -335,7 +337,7 @@ impl Verify {
         let done = verify(&self.file).map_err(failure)?;
         show::either(common.output, &summary(&self.file, &done), || {
             let (cluster, size) = (done.cluster, show::size(done.bytes));
-            format!("whole: revision {} of cluster {cluster:032x}, {size}", done.revision)
+            format!("intact: revision {} of cluster {cluster:032x}, {size}", done.revision)
         })
     }
 }

@@ -209,7 +209,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 fn why_hidden(arg: &str) -> Option<&'static str> {
     if is_secret(&arg.replace(['\n', '\r'], " ")) {
         return Some(
-            "an argument is a key or a token itself; write it into a file, and name that file",
+            "an argument looks like a key or token; store it in a file and pass that path",
         );
     }
     // Multi-line text may be a secret, unless a file has that name. Version 0.1.0 created such
@@ -217,7 +217,7 @@ fn why_hidden(arg: &str) -> Option<&'static str> {
     let value = arg.strip_prefix("--").and_then(|flag| flag.split_once('='));
     let value = value.map_or(arg, |(_, value)| value);
     (is_secret(arg) && !Path::new(value).exists())
-        .then_some("an argument has a control character, such as a line end; remove it")
+        .then_some("an argument has a control character, such as a line break; remove it")
 }
 
 fn dispatch(args: &Args) -> Result<Exit, Fatal> {
@@ -237,7 +237,9 @@ fn dispatch(args: &Args) -> Result<Exit, Fatal> {
 fn openapi() -> Result<(), Fatal> {
     match crate::http::openapi().to_pretty_json() {
         Ok(text) => print(&format!("{text}\n")),
-        Err(error) => Err(Fatal::failure(format!("the description has no JSON form: {error}"))),
+        Err(error) => {
+            Err(Fatal::failure(format!("cannot serialize the OpenAPI document: {error}")))
+        }
     }
 }
 
@@ -315,7 +317,8 @@ fn summary(loaded: &Loaded) -> String {
     let config = &loaded.config;
     let members = config.members().len();
     format!(
-        "the settings are sound: node {} of {members}, listening on {}, reached at {}\n",
+        "the configuration is valid: node {} of {members}, listening on {}, advertised as \
+         {}\n",
         config.node.id, config.node.listen, config.node.advertise
     )
 }

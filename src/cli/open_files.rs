@@ -27,9 +27,10 @@ pub(super) fn limit_connections(config: &mut Config) -> Result<(), Fatal> {
     if most < CONNECTIONS_MIN.min(wanted.into()) {
         let reserved = reserved(&config.storage);
         let message = format!(
-            "the limit of {files} open files leaves no room for clients: the node needs {reserved} \
-             itself, one for each segment of the longest log. Raise the limit (`ulimit -Hn`, \
-             LimitNOFILE of systemd) to at least {}, raise storage.segment, or lower storage.log_retain",
+            "the limit of {files} open files leaves none for clients: the node needs \
+             {reserved} itself, one for each segment of the longest log. Raise the limit \
+             (`ulimit -Hn`, LimitNOFILE of systemd) to at least {}, raise storage.segment, \
+             or lower storage.log_retain",
             reserved + 2 * CONNECTIONS_MIN
         );
         return Err(Fatal { exit: Exit::Config, message });

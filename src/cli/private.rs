@@ -25,7 +25,7 @@ const STICKY: u32 = 0o1000;
 pub(super) fn warn_of_readable(config: &Config) {
     for (path, remedy) in readable(config) {
         let path = path.display();
-        tracing::warn!(%path, "others on this machine can read this file; {remedy}");
+        tracing::warn!(%path, "other users on this machine can read this file; {remedy}");
     }
 }
 
@@ -119,12 +119,13 @@ fn close(folder: &Path, is_ours: impl Fn(&OsString) -> bool) {
     let path = folder.display();
     match closed {
         Ok(()) => {
-            tracing::info!(%path, "others could look into this folder of data; now it is 0700")
+            tracing::info!(%path, "the data directory was accessible to other users; changed its mode to 0700")
         }
         Err(why) => tracing::warn!(
             %path,
             why,
-            "others can look into this folder of data; make it 0700 where that is not meant"
+            "the data directory is accessible to other users; set its mode to 0700 unless \
+             that is intended"
         ),
     }
 }
@@ -135,11 +136,11 @@ fn close_open(
     is_ours: impl Fn(&OsString) -> bool,
 ) -> Result<(), String> {
     if meta.uid() != rustix::process::geteuid().as_raw() {
-        return Err("it is somebody else's".into());
+        return Err("another user owns it".into());
     }
     let text = |error: io::Error| error.to_string();
     if meta.mode() & STICKY != 0 {
-        return Err("it is for everybody".into());
+        return Err("it is a shared directory".into());
     }
     for entry in fs::read_dir(folder).map_err(text)? {
         let name = entry.map_err(text)?.file_name();

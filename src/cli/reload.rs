@@ -91,15 +91,13 @@ impl Reloader {
             Ok(next) => {
                 self.apply(&next);
                 reloads.done.increment(1);
-                tracing::info!(
-                    "tokens, peer secrets and certificates were replaced and taken over"
-                );
+                tracing::info!("credentials reloaded");
             }
             Err(error) if self.unfit.as_ref() == Some(&stamps) => {
                 self.files.note(stamps);
                 self.unfit = None;
                 reloads.failed.increment(1);
-                tracing::error!("files with credentials were replaced and left alone: {error}");
+                tracing::error!("credentials not reloaded, the previous ones stay in use: {error}");
             }
             Err(_) => self.unfit = Some(stamps),
         }
@@ -121,13 +119,13 @@ impl Reloader {
                 tracing::info!(
                     level = level.as_str(),
                     tokens = self.resources.credentials.access.now().len(),
-                    "settings read again; log level, tokens, peer secrets and certificates are taken over"
+                    "configuration reloaded: log level, tokens, peer secrets and certificates"
                 );
             }
             Err(error) => {
                 self.files.note(stamps); // the next look need not say it again
                 reloads.failed.increment(1);
-                tracing::error!("settings read again and left alone: {error}");
+                tracing::error!("configuration not reloaded: {error}");
             }
         }
     }

@@ -130,7 +130,7 @@ async fn run(
     }
     if is_new {
         let id = handle.cluster_id();
-        tracing::info!("the node has a cluster; its settings may say so: cluster.id = \"{id}\"");
+        tracing::info!("cluster ready; add this to the config file: cluster.id = \"{id}\"");
     }
     let (stop, stopping) = watch::channel(false);
     let server = tasks::spawn_on(nodes, {
@@ -145,7 +145,7 @@ async fn run(
         api = %format_args!("{url}/docs"),
         db = %absolute(&config.storage.db).display(),
         log = %absolute(&config.storage.log).display(),
-        "where to find what this node has"
+        "endpoints and data paths"
     );
     tracing::info!(
         node = config.node.id,
@@ -201,7 +201,7 @@ async fn start(
         match started {
             Err(why @ StoreError::BeingRead { .. }) if begun.elapsed() < READER_MAX => {
                 if !std::mem::replace(&mut is_said, true) {
-                    tracing::warn!(%why, "the node starts when the tool is done");
+                    tracing::warn!(%why, "waiting for another command to release the data files");
                 }
                 tokio::time::sleep(READER_POLL).await;
             }
@@ -247,7 +247,7 @@ async fn wait_for_cluster(
     );
     let answers = tasks::spawn(answers);
     // Without this, a supervisor would take the waiting process for one that hangs.
-    notify("READY=1\nSTATUS=waits for its cluster");
+    notify("READY=1\nSTATUS=waiting for its cluster");
     settle(action, config, credentials, &waiting).await?;
     let _ = stop.send(true);
     // Finish the current requests, but do not wait for streams.
@@ -289,7 +289,7 @@ fn cannot_listen(address: SocketAddr, error: &std::io::Error, setting: &str) -> 
     let remedy = if error.kind() == ErrorKind::AddrInUse {
         format!("stop the process that uses the port, or choose another with {port}")
     } else if error.kind() == ErrorKind::PermissionDenied {
-        format!("choose a port from 1024 on with {port}")
+        format!("choose a port of 1024 or above with {port}")
     } else {
         format!("correct the address in {setting}")
     };
@@ -320,8 +320,10 @@ struct Signals {
 
 impl Signals {
     fn new(config: &Config, resources: &Resources) -> Result<Self, Fatal> {
-        let listen =
-            |kind| signal(kind).map_err(|error| Fatal::failure(format!("no signals: {error}")));
+        let listen = |kind| {
+            signal(kind)
+                .map_err(|error| Fatal::failure(format!("cannot install signal handlers: {error}")))
+        };
         Ok(Self {
             _file_size: listen(SignalKind::from_raw(FILE_SIZE_SIGNAL))?,
             terminate: listen(SignalKind::terminate())?,
@@ -356,7 +358,7 @@ mod tests {
             (ErrorKind::AddrInUse, "node.listen", "another with --port or node.listen"),
             (ErrorKind::AddrInUse, "http.probe_listen", "another with http.probe_listen"),
             (ErrorKind::AddrNotAvailable, "node.listen", "; correct the address in node.listen"),
-            (ErrorKind::PermissionDenied, "node.listen", "; choose a port from 1024 on with"),
+            (ErrorKind::PermissionDenied, "node.listen", "; choose a port of 1024 or above with"),
         ] {
             let said = said(kind, setting);
             assert!(said.contains(remedy), "{said}");

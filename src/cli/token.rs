@@ -25,7 +25,7 @@ pub(super) struct TokenArgs {
 
 /// Prints a new token. It is stored nowhere else.
 pub(super) fn token(args: &TokenArgs) -> Result<(), Fatal> {
-    let failed = |error| Fatal::failure(format!("the system has no chance to give: {error}"));
+    let failed = |error| Fatal::failure(format!("cannot get random bytes: {error}"));
     let token = new_token().map_err(failed)?;
     if args.peer {
         return print(&format!("{token}\n"));

@@ -26,7 +26,7 @@ const POLICY: &str = "default-src 'self'; img-src 'self' data:; \
 static CONFIG: LazyLock<Arc<Config<'static>>> = LazyLock::new(|| {
     let descriptions = [
         Url::with_primary("API", "/v1/openapi.json", true),
-        Url::new("API with old and internal routes", "/openapi.json"),
+        Url::new("API with legacy and internal routes", "/openapi.json"),
     ];
     Arc::new(Config::new(descriptions).validator_url("none"))
 });

@@ -35,9 +35,9 @@ const SECONDS: [(&str, &str); 7] = [
 #[openapi(
     info(
         title = "mmapd",
-        description = "A distributed, strongly consistent key-value store. Any node answers any request; \
-            reads and writes are linearizable unless a request asks for less; every failure says whether \
-            the write happened.",
+        description = "A distributed, strongly consistent key-value store. Any node serves any request; \
+         reads and writes are linearizable unless a request chooses weaker consistency; \
+         every failure says whether the write happened.",
     ),
     security(()),
     servers((url = "/", description = "this node")),
@@ -47,8 +47,8 @@ const SECONDS: [(&str, &str); 7] = [
         (name = "leases", description = "Leases: the keys and locks attached to a lease are removed when it ends"),
         (name = "locks", description = "Fair locks with fencing tokens"),
         (name = "cluster", description = "Members, the leader and the state of nodes"),
-        (name = "operations", description = "Probes, metrics, this description"),
-        (name = "legacy", description = "Old routes, kept for old clients"),
+        (name = "operations", description = "Probes, metrics and the OpenAPI document"),
+        (name = "legacy", description = "Legacy routes, kept for compatibility"),
         (name = "raft (internal)", description = "Routes between nodes; not for clients"),
     ),
     components(schemas(
@@ -189,7 +189,7 @@ fn or_number(field: &mut Object) {
     };
     field.schema_type = types.into_iter().chain([Type::Integer]).collect();
     field.minimum = Some(0_usize.into());
-    field.description.get_or_insert_default().push_str(" A number counts seconds.");
+    field.description.get_or_insert_default().push_str(" A plain number means seconds.");
 }
 
 /// Parameters may be absent, but are never `null`.

@@ -74,7 +74,7 @@ pub(super) fn add_the_others(path: &str, item: &mut PathItem) {
             add_header(operation, "307", "Location", None);
         }
         if has_parameter(operation, "Idempotency-Key") {
-            let about = "`true`: the request is a repetition, and this is the first response";
+            let about = "`true`: the request is a retry, and this is the original response";
             add_header(operation, "2", "Idempotency-Replayed", Some(about));
         }
         if operation.request_body.is_some() {

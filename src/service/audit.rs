@@ -140,7 +140,7 @@ impl AuditRecord {
 /// A request is dropped when its client disconnects. A write that it proposed may still be applied.
 impl Drop for AuditRecord {
     fn drop(&mut self) {
-        self.end(false, |_| Ending::Unknown("the client went away"));
+        self.end(false, |_| Ending::Unknown("the client disconnected"));
     }
 }
 

@@ -88,15 +88,15 @@ async fn send(
             };
             match tokio::time::timeout(STALL_LIMIT, sender.send(Ok(piece))).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Some("the client went away".to_owned()),
-                Err(_) => return Some("the client took nothing for too long".to_owned()),
+                Ok(Err(_)) => return Some("the client disconnected".to_owned()),
+                Err(_) => return Some("the client stopped reading".to_owned()),
             }
         }
     };
     let failed = tokio::select! {
         failed = sending => failed,
         () = handle.stopped() => Some("this node is shutting down".to_owned()),
-        _ = revoked => Some("its client may not read it any more".to_owned()),
+        _ = revoked => Some("the client's permission was revoked".to_owned()),
     };
     if let Some(why) = failed {
         log_late!(warn, handle.trace(), %why, "a backup was not sent completely");

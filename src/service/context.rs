@@ -98,7 +98,7 @@ impl RequestContext {
         let (timeout, most) = (given.unwrap_or(limits.request_timeout), limits.max_timeout);
         if given.is_some() && (timeout.is_zero() || timeout > most) {
             return Err(ApiError::BadRequest(format!(
-                "query parameter \"timeout\" lies between 1ms and {most:?}"
+                "query parameter \"timeout\" must be between 1ms and {most:?}"
             )));
         }
         Ok(timeout)

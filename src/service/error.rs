@@ -175,7 +175,7 @@ impl ApiError {
         match self {
             Self::NoKey => "there is no such key".into(),
             Self::NoLease(id) => format!("there is no lease {id}"),
-            Self::LeaseExists(id) => format!("there is a lease {id} already"),
+            Self::LeaseExists(id) => format!("lease {id} already exists"),
             Self::BadRequest(detail)
             | Self::NotFound(detail)
             | Self::Misdirected(detail)
@@ -188,12 +188,14 @@ impl ApiError {
             | Self::Forbidden(detail)
             | Self::Damaged(detail) => detail.clone(),
             Self::NotAudited(why) => {
-                format!("this node refuses changes while it cannot write its audit log: {why}")
+                format!("this node rejects changes while it cannot write its audit log: {why}")
             }
             Self::Unauthenticated => {
                 "send a valid token that has not expired: Authorization: Bearer TOKEN".into()
             }
-            Self::MethodNotAllowed => "this route has other methods; see the Allow header".into(),
+            Self::MethodNotAllowed => {
+                "this route does not support the method; see the Allow header".into()
+            }
             Self::StillQueued => {
                 "the lock is still held; repeat the request to keep waiting".into()
             }
@@ -203,31 +205,35 @@ impl ApiError {
             }
             Self::PreconditionFailed { current: None } => "there is no such key".into(),
             Self::KeyTooLarge { limit, actual } => {
-                format!("a key has at most {limit} bytes, this one has {actual}")
+                format!("the key exceeds the limit of {limit} bytes: it has {actual}")
             }
             Self::HeadTooLarge { limit, .. } => {
-                format!("the first line and the headers may have at most {limit} bytes")
+                format!("the request line and the headers may have at most {limit} bytes")
             }
-            Self::TooManyHeaders { limit } => format!("a request has at most {limit} headers"),
+            Self::TooManyHeaders { limit } => format!("a request may have at most {limit} headers"),
             Self::TooLarge { limit, .. } => format!("the body may have at most {limit} bytes"),
-            Self::UnsupportedType { wanted, .. } => format!("the body has to be {wanted}"),
+            Self::UnsupportedType { wanted, .. } => format!("the body must be {wanted}"),
             Self::Encoded => {
-                "the body has a Content-Encoding, which would be lost; send it as it is, \
-                              without compression"
-                    .into()
+                "Content-Encoding is not supported; send the body without compression".into()
             }
-            Self::Rebuilding => "this node's database was damaged and is being rebuilt".into(),
+            Self::Rebuilding => "this node's database was corrupt and is being rebuilt".into(),
             Self::Beyond { what, limit, actual } => {
-                format!("{what}: at most {limit} are allowed, these are {actual}")
+                format!("{what}: the limit is {limit}, got {actual}")
             }
             Self::Compacted { oldest } => {
-                format!("the oldest revision that is still known is {oldest}")
+                format!("the oldest available revision is {oldest}")
             }
             Self::NotSatisfiable { size } => format!("the value has {size} bytes"),
-            Self::Overloaded => "too many requests are in flight on this node".into(),
-            Self::TooManyWatches => "this node has as many watches as limits.watches allows".into(),
+            Self::Overloaded => {
+                "too many requests are in flight: the caller has used its share of this node".into()
+            }
+            Self::TooManyWatches => {
+                "too many watches: the caller has used its share of limits.watches".into()
+            }
             Self::TooManyBytes { .. } => {
-                "too many bytes of bodies and answers are in flight on this node".into()
+                "too many request and response bytes are in flight: the caller has used its \
+                 share of this node"
+                    .into()
             }
             Self::OutOfTime => {
                 "the read did not finish in time: give a longer timeout, or read a smaller range"
@@ -306,12 +312,12 @@ impl ApiError {
             ),
             Applied::LeaseExists { id } => Self::LeaseExists(id),
             Applied::Held { token } => {
-                Self::Conflict(format!("somebody holds this lock, with token {token}"))
+                Self::Conflict(format!("another client holds this lock, with token {token}"))
             }
             Applied::Fenced { current: Some(token) } => {
                 Self::Fenced(format!("the lock is held with token {token}"))
             }
-            Applied::Fenced { current: None } => Self::Fenced("nobody holds the lock".into()),
+            Applied::Fenced { current: None } => Self::Fenced("the lock is not held".into()),
             Applied::OtherRequest => Self::Unprocessable(
                 "this Idempotency-Key was used for another request before".into(),
             ),
@@ -405,7 +411,7 @@ impl From<PeerError> for ApiError {
             PeerError::Misdirected(why) => Self::Misdirected(why),
             PeerError::Malformed(why) => Self::BadRequest(why),
             PeerError::Damaged(why) => Self::Unprocessable(why),
-            PeerError::NoSpace => Self::NoSpace("the disk has no room for the snapshot"),
+            PeerError::NoSpace => Self::NoSpace("the disk has no space for the snapshot"),
             PeerError::Unavailable(why) => Self::Draining(why),
         }
     }

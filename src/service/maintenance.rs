@@ -78,7 +78,9 @@ pub(crate) async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), Ap
             )));
         }
         if !context.handle.finalize_upgrade(timeout).await {
-            return Err(ApiError::OutcomeUnknown("the new rules did not begin in time"));
+            return Err(ApiError::OutcomeUnknown(
+                "the new feature version was not activated in time",
+            ));
         }
     }
     Ok(())
@@ -93,14 +95,14 @@ pub(crate) fn set_log_filter(
     audit::describe(context, "set", || format!("log filter {filter}"));
     let switch = context.log_filter.clone();
     // Logged before the change, since the new filter may suppress this line.
-    tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "the log filter is changed");
+    tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "log filter changed");
     let change = switch.set(filter, duration);
     if let Some(duration) = duration {
         tasks::spawn(async move {
             tokio::time::sleep(duration).await;
             if switch.expire(change) {
                 let filter = switch.now().filter;
-                tracing::info!(%filter, "the log filter from the settings applies again");
+                tracing::info!(%filter, "log filter reset to the configured one");
             }
         });
     }
@@ -110,18 +112,18 @@ impl From<DefragRequestError> for ApiError {
     fn from(error: DefragRequestError) -> Self {
         match error {
             DefragRequestError::Refused(DefragError::Busy) => {
-                Self::Conflict("a compaction is under way already".into())
+                Self::Conflict("a compaction is already running".into())
             }
             DefragRequestError::Refused(DefragError::Superseded) => {
-                Self::Conflict("a snapshot took the place of the database meanwhile".into())
+                Self::Conflict("a snapshot replaced the database during the compaction".into())
             }
             DefragRequestError::Refused(DefragError::NoSpace) => {
-                Self::NoSpace("the disk has no room for a second database file")
+                Self::NoSpace("the disk has no space for a second database file")
             }
             DefragRequestError::Refused(DefragError::Damaged(why)) => Self::Damaged(why),
-            DefragRequestError::Refused(DefragError::Differs) => Self::Damaged(
-                "the new file did not hold what the old one does, and was thrown away".into(),
-            ),
+            DefragRequestError::Refused(DefragError::Differs) => {
+                Self::Damaged("the new file differed from the old one and was discarded".into())
+            }
             DefragRequestError::Refused(DefragError::Ended) | DefragRequestError::Stopping => {
                 Self::shutting_down()
             }
@@ -132,7 +134,7 @@ impl From<DefragRequestError> for ApiError {
 impl From<ScrubError> for ApiError {
     fn from(error: ScrubError) -> Self {
         match error {
-            ScrubError::Busy => Self::Conflict("the disk is being read already".into()),
+            ScrubError::Busy => Self::Conflict("a scrub is already running".into()),
             ScrubError::Failed(why) => Self::Damaged(why),
             ScrubError::Stopping => Self::shutting_down(),
         }

@@ -24,7 +24,8 @@ pub(crate) async fn change(
     let is_addition = matches!(change, MemberChange::Add { .. });
     if is_addition && !context.access.now().allows_peers() {
         return Err(ApiError::Unprocessable(
-            "there are tokens, and nothing says who is a node: set auth.peer_secret or tls.ca first"
+            "authentication is enabled, but nodes have no credentials for each other: set \
+             auth.peer_secret or tls.ca first"
                 .into(),
         ));
     }
@@ -136,7 +137,7 @@ pub(crate) fn checked_url(context: &RequestContext, url: &str) -> Result<String,
     }
     if !context.config.allows_url(&context.certificates, url) {
         let scheme = context.config.tls.scheme();
-        return refused(format!("{url} does not begin with {scheme}://, as nodes here do"));
+        return refused(format!("{url} does not begin with {scheme}://, which this cluster uses"));
     }
     match host(url) {
         Some(host) if is_link_local(&host) => refused(format!("{url} is a link-local address")),
@@ -193,9 +194,10 @@ impl From<HandoverError> for ApiError {
             HandoverError::Refused(TransferError::Learner(to)) => {
                 Self::Unprocessable(format!("node {} is a learner, which cannot lead", to.0))
             }
-            HandoverError::Refused(TransferError::Silent(to)) => {
-                Self::Unprocessable(format!("node {} did not answer for an election timeout", to.0))
-            }
+            HandoverError::Refused(TransferError::Silent(to)) => Self::Unprocessable(format!(
+                "node {} did not respond for an election timeout",
+                to.0
+            )),
             HandoverError::Refused(TransferError::Behind(to, entries)) => Self::Unprocessable(
                 format!("node {} lacks {entries} entries, too many to catch up now", to.0),
             ),
@@ -203,7 +205,7 @@ impl From<HandoverError> for ApiError {
                 Self::Unprocessable("there is no other voter".into())
             }
             HandoverError::Refused(TransferError::AllSilent) => {
-                Self::NotTransferred("no other voter answered for an election timeout".into())
+                Self::NotTransferred("no other voter responded for an election timeout".into())
             }
         }
     }

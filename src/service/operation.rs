@@ -90,7 +90,7 @@ impl<'a> Operation<'a> {
                 }
                 Ok(_) | Err(RelayError::NotSent) => {}
                 Err(RelayError::Lost) => {
-                    return Err(ApiError::OutcomeUnknown("the leader did not answer"));
+                    return Err(ApiError::OutcomeUnknown("the leader did not respond"));
                 }
             }
         }

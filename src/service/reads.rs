@@ -59,7 +59,7 @@ pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Resu
         && view.applied().0 < revision
     {
         return Err(ApiError::Unprocessable(format!(
-            "min_revision {revision} is still to come; {} is the newest",
+            "min_revision {revision} is in the future; {} is the newest",
             view.revision()
         )));
     }

@@ -114,5 +114,8 @@ pub(super) async fn wait_for_rules(
     } else {
         "upgrade and start all members first"
     };
-    Err(ApiError::Unprocessable(format!("this request needs rules {}: {remedy}", rules.0)))
+    Err(ApiError::Unprocessable(format!(
+        "this request needs feature version {}: {remedy}",
+        rules.0
+    )))
 }

@@ -351,8 +351,8 @@ fn bodies_in_flight_have_a_limit_of_bytes_that_announcing_does_not_fill() {
         (&problem["code"], &problem["outcome"]),
         (&"overloaded".into(), &"not_applied".into())
     );
-    assert_eq!(problem["limit"], 1 << 20, "{problem}");
-    assert!(problem["actual"].as_u64() > Some(1 << 20), "{problem}");
+    assert_eq!(problem["limit"], 3 << 18, "{problem}");
+    assert!(problem["actual"].as_u64() > Some(3 << 18), "{problem}");
     assert_eq!(problem["retryable"], true);
     // What is small still fits, also in chunks.
     write_soon(&mut client, 1);

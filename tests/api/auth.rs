@@ -619,7 +619,7 @@ fn tokens_are_read_again() {
     for (count, text) in (1..).zip(["x = 1", "", "# tokens\n"]) {
         fs::write(&file, text).expect("a file");
         node.signal(Signal::HUP);
-        let refused = || node.log_tail().matches("left alone").count() == count;
+        let refused = || node.log_tail().matches("not reloaded").count() == count;
         wait("it complains", || refused().then_some(()));
         assert_eq!(status_of(node, "another", "/v1/keys/k"), Some(404), "{text:?}");
     }
@@ -709,13 +709,13 @@ fn a_reload_never_opens_what_is_guarded() {
     let file = node.dir.join("node.toml");
     fs::write(&file, listen("0.0.0.0", guard)).expect("a file");
     node.start();
-    let refusals = || node.log_tail().matches("left alone").count();
+    let refusals = || node.log_tail().matches("not reloaded").count();
     // The address of the file is safe, that of the process is not.
     for (count, auth) in (1..).zip(["", "[auth]\ntokens = \"tokens.toml\"\n"]) {
         fs::write(&file, listen("127.0.0.1", auth)).expect("a file");
         node.signal(Signal::HUP);
         wait("it refuses", || (refusals() == count).then_some(()));
-        assert!(node.log_tail().contains("whoever reaches 0.0.0.0"), "{}", node.log_tail());
+        assert!(node.log_tail().contains("anyone who reaches 0.0.0.0"), "{}", node.log_tail());
         assert_eq!(node.client().get("/v1/keys/k").expect("an answer").status, 401);
     }
     let metrics = [("Authorization", "Bearer admin-token")];

@@ -61,7 +61,7 @@ fn sound_settings_are_confirmed_and_printed_with_their_layers() {
     let args = ["--config", "a.toml", "--id", "3", "-port", "4001", "-db", "x/db", "-log", "x/log"];
     let env = [("MMAPD_LOG__FORMAT", "json"), ("MMAPD_PEERS", "3=http://127.0.0.1:4001")];
     let check = output(dir.path(), &[&args[..], &["--check-config"]].concat(), &env);
-    expect(&check, 0, &["sound: node 3 of 1", "127.0.0.1:4001"], &[]);
+    expect(&check, 0, &["valid: node 3 of 1", "127.0.0.1:4001"], &[]);
     let printed = output(dir.path(), &[&args[..], &["--print-config"]].concat(), &env);
     let lines = [
         "id = 3 # --id\n",
@@ -78,7 +78,7 @@ fn sound_settings_are_confirmed_and_printed_with_their_layers() {
 
     std::fs::write(dir.path().join("b.toml"), &printed.stdout).unwrap();
     let again = output(dir.path(), &["-config=b.toml", "--check-config"], &[]);
-    expect(&again, 0, &["sound: node 3 of 1"], &[]);
+    expect(&again, 0, &["valid: node 3 of 1"], &[]);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn mistakes_in_a_file_name_the_file_the_key_and_the_remedy() {
         ("[raft]\nheartbeat = \"200ms\"\n", &["bad.toml: raft.heartbeat: ", "a third", "shorten"]),
         (
             "[[cluster.peers]]\nid = 2\nurl = \"http://a:1\"\n",
-            &["bad.toml: cluster.peers: ", "no node 1", "add it"],
+            &["bad.toml: cluster.peers: ", "this node (1)", "add it"],
         ),
         ("[node]\nlisten = \"0.0.0.0:1\"\n", &["bad.toml: node.listen: ", "set node.advertise"]),
         ("[storage]\ndb = \"data/log/db\"\n", &["bad.toml: storage.db: ", "inside", "move"]),
@@ -117,12 +117,12 @@ fn mistakes_in_environment_and_flags_name_them() {
         (&[], &[("MMAPD_NODE__IDD", "1")], &["variable MMAPD_NODE__IDD", "node.idd", "remove it"]),
         (&[], &[("MMAPD_NODE_ID", "1")], &["rename it to MMAPD_NODE__ID"]),
         (&[], &[("PORT", "x")], &["variable PORT: node.listen: ", "0 to 65535"]),
-        (&["--id", "0"], &[], &["--id: node.id: ", "from 1 on"]),
+        (&["--id", "0"], &[], &["--id: node.id: ", "start at 1"]),
         (&["--id", "x"], &[], &["--id: node.id = \"x\"", "the default is 1"]),
         (&["--port", "70000"], &[], &["--port: node.listen: ", "0 to 65535"]),
         (&["--listen", "0.0.0.0:3001"], &[], &["--listen: node.listen: ", "set node.advertise"]),
         (&["--peer", "http://a:1"], &[], &["--peer: cluster.peers: ", "ID=URL"]),
-        (&["--peer", "2=http://a:1"], &[], &["--peer: cluster.peers: ", "no node 1"]),
+        (&["--peer", "2=http://a:1"], &[], &["--peer: cluster.peers: ", "this node (1)"]),
         (&["--log-level", "loud"], &[], &["--log-level: log.level", "`info`"]),
         (&["--db", "a", "--log", "./a"], &[], &["--db: storage.db: ", "path of its own"]),
     ] {
@@ -235,7 +235,7 @@ fn a_node_says_ready_serves_metrics_and_ends_on_sigterm() {
     node.signal("TERM");
     let (code, log) = node.end();
     assert_eq!(code, Some(0), "{log}");
-    assert!(log.contains("settings read again") && log.contains("stopped"), "{log}");
+    assert!(log.contains("configuration reloaded") && log.contains("stopped"), "{log}");
     let len = supervisor.recv(&mut told).unwrap();
     assert_eq!(&told[..len], b"STOPPING=1");
 }
@@ -311,10 +311,10 @@ fn a_map_survives_import_serving_and_export_and_looking_changes_nothing() {
     let seed = r#"{"color":"blue","a":"1","shape/round":"\u00e9\n","a":"2","z":""}"#;
     std::fs::write(dir.path().join("seed.json"), seed).unwrap();
     let imported = output(dir.path(), &["import", "seed.json"], &[]);
-    let said = ["imported 4 keys", "1 key came more than once", "revision 6"];
+    let said = ["imported 4 keys", "1 key occurred more than once", "revision 6"];
     expect(&imported, 0, &[], &said);
     let again = output(dir.path(), &["import", "seed.json"], &[]);
-    expect(&again, 2, &[], &["data/db.mmapd", "there is data already"]);
+    expect(&again, 2, &[], &["data/db.mmapd", "data already exists"]);
 
     let node = Running::start(dir.path(), &[]);
     let got = node.get("/v1/keys/color");
@@ -326,7 +326,7 @@ fn a_map_survives_import_serving_and_export_and_looking_changes_nothing() {
     assert_eq!(node.end().0, Some(0));
 
     let check = look(dir.path(), &["check"]);
-    expect(&check, 0, &["Clean", "4 keys at revision 6", "stopped as asked", "entries 1"], &[]);
+    expect(&check, 0, &["Clean", "4 keys at revision 6", ", clean shutdown", "entries 1"], &[]);
     let check = look(dir.path(), &["check", "--json", "data/db.mmapd", "data/log"]);
     assert_eq!(json(&check.stdout)["clean"], true);
     assert_eq!(json(&check.stdout)["database"]["newest"]["keys"], 4);
@@ -380,8 +380,8 @@ fn bad_json_is_named_by_its_place_and_leaves_no_store() {
         ("{\"a\":\"b\"} x", &["bad.json: ", "trailing", "line 1 column 11"]),
         ("{\"a\":{\"base64\":\"*\"}}", &["bad.json: ", "line 1"]),
         ("{\"\":\"b\"}", &["bad.json: ", "1 to 4096", "line 1"]),
-        ("[]", &["bad.json: ", "there are no keys in it"]),
-        ("color=blue", &["bad.json: ", "neither an object nor an array", "consul kv export"]),
+        ("[]", &["bad.json: ", "the input contains no keys"]),
+        ("color=blue", &["bad.json: ", "expected a JSON object or array", "consul kv export"]),
     ] {
         std::fs::write(dir.path().join("bad.json"), text).unwrap();
         expect(&output(dir.path(), &["import", "bad.json"], &[]), 65, &[], parts);
@@ -393,9 +393,9 @@ fn bad_json_is_named_by_its_place_and_leaves_no_store() {
     std::fs::write(dir.path().join("good.json"), "{}").unwrap();
     let peers = [("MMAPD_PEERS", "1=http://127.0.0.1:3001,2=http://127.0.0.1:3002")];
     let cluster = output(dir.path(), &["import", "good.json"], &peers);
-    expect(&cluster, 78, &[], &["2 members", "import on a node alone"]);
+    expect(&cluster, 78, &[], &["2 members", "import on a single node"]);
     let nothing = output(dir.path(), &["import", "good.json"], &[]);
-    expect(&nothing, 65, &[], &["there are no keys in it", "nothing was imported"]);
+    expect(&nothing, 65, &[], &["the input contains no keys", "nothing was imported"]);
     std::fs::write(dir.path().join("good.json"), "{\"a\":\"b\"}").unwrap();
     expect(&output(dir.path(), &["import", "good.json"], &[]), 0, &[], &["imported 1 keys"]);
     expect(&look(dir.path(), &["check"]), 0, &["Clean"], &[]);
@@ -517,7 +517,7 @@ const DAMAGES: &[Damage] = &[
             let page = number(&bytes, newest * 4096 + 72);
             flip(db, page * 4096 + 3);
         },
-        &["bitmap", "is damaged"],
+        &["bitmap", "is corrupt"],
     ),
     ("database cut", |db, _| cut(db, 20 * 4096), &["too short"]),
     ("database gone", |db, _| std::fs::remove_file(db).unwrap(), &["the file is missing"]),
@@ -540,7 +540,7 @@ const DAMAGES: &[Damage] = &[
             let file = log.join("0000000000000001.seg");
             flip(&file, position(&file, b"key-000003") + 2);
         },
-        &["0000000000000001.seg", "the payload is damaged", "entry 5 of term 1", "export"],
+        &["0000000000000001.seg", "the payload is corrupt", "entry 5 of term 1", "export"],
     ),
     (
         "frame header",
@@ -548,7 +548,7 @@ const DAMAGES: &[Damage] = &[
             let file = log.join("0000000000000001.seg");
             flip(&file, position(&file, b"key-000003") - 8 - 48 + 9);
         },
-        &["the header of a frame is damaged", "entries 5 to "],
+        &["the header of a frame is corrupt", "entries 5 to "],
     ),
     (
         "batch header",
@@ -574,7 +574,7 @@ const DAMAGES: &[Damage] = &[
             let newest = names.filter(|path| path.extension().is_some_and(|e| e == "seg")).max();
             cut(&newest.unwrap(), 4200);
         },
-        &["the file was cut"],
+        &["the file is truncated"],
     ),
 ];
 

@@ -84,7 +84,7 @@ fn a_dump_of_damaged_files_says_so_and_is_imported_on_request() {
     expect(&dump, 65, &lines, &[]);
     std::fs::write(dir.join("lines"), dump.stdout).unwrap();
     let import = ["import", "--lines", "lines", "--db", "new/db", "--log", "new/log"];
-    expect(&output(dir, &import, &[]), 65, &[], &["damaged", "add --incomplete"]);
+    expect(&output(dir, &import, &[]), 65, &[], &["corrupt", "add --incomplete"]);
     let import = [&import[..], &["--incomplete"]].concat();
     expect(&output(dir, &import, &[]), 0, &[], &["imported 3 keys"]);
 }
@@ -109,18 +109,21 @@ fn an_import_of_half_a_dump_or_of_nothing_fails_and_leaves_no_store() {
         output(dir, &[&args, more].concat(), &[])
     };
     for (text, why) in [
-        (String::new(), "there are no keys"),
-        (lines[..first_key - 1].join("\n"), "there are no keys"),
-        (lines[..=first_key].join("\n"), "cut off: it has 1 of 4 keys"),
-        (lines[first_key + 1..].join("\n"), "had 4 keys, and 3"),
-        (lines[lines.len() - 1].to_owned(), "there are no keys in it: the dump had 4 keys"),
+        (String::new(), "contains no keys"),
+        (lines[..first_key - 1].join("\n"), "contains no keys"),
+        (lines[..=first_key].join("\n"), "truncated: it has 1 of 4 keys"),
+        (lines[first_key + 1..].join("\n"), "should have 4 keys, but has 3"),
+        (lines[lines.len() - 1].to_owned(), "contains no keys: the dump should have 4 keys"),
         (
             [&lines[..first_key - 1], &lines[first_key..=first_key]].concat().join("\n"),
             "is missing",
         ),
-        ([&lines[..first_key], &lines[first_key + 1..]].concat().join("\n"), "had 4 keys, and 3"),
-        (dump.replace("\"complete\":true", "\"complete\":false"), "damaged"),
-        (old.join("\n"), "changes that its keys lack"),
+        (
+            [&lines[..first_key], &lines[first_key + 1..]].concat().join("\n"),
+            "should have 4 keys, but has 3",
+        ),
+        (dump.replace("\"complete\":true", "\"complete\":false"), "corrupt"),
+        (old.join("\n"), "its keys lack changes"),
     ] {
         expect(&import(&text, &[]), 65, &[], &["part: ", why, "nothing was imported"]);
         assert!(!dir.join("new/db").exists(), "{why}");
@@ -129,7 +132,7 @@ fn an_import_of_half_a_dump_or_of_nothing_fails_and_leaves_no_store() {
     std::fs::remove_dir_all(dir.join("new")).unwrap();
     // Lines that somebody chose from a dump are no dump.
     let twice = [lines[first_key]; 2].join("\n");
-    let said = ["imported 1 keys", "1 key came more than once"];
+    let said = ["imported 1 keys", "1 key occurred more than once"];
     expect(&import(&twice, &[]), 0, &[], &said);
 }
 
@@ -199,7 +202,7 @@ fn the_keys_of_a_node_without_its_log_are_saved_as_the_message_says() {
     expect(&output(dir, &["import", "map"], &[]), 0, &[], &["imported 2 keys"]);
     std::fs::remove_dir_all(dir.join("data/log")).unwrap();
     let refused = output(dir, &["--port", "0"], &[]);
-    expect(&refused, 65, &[], &["no log beside it", "nobody else has them"]);
+    expect(&refused, 65, &[], &["but the log does not", "the only copy of the keys"]);
     let said = String::from_utf8(refused.stderr).unwrap();
     assert!(!said.contains("join") && !said.contains("remove"), "{said}");
     let commands: Vec<&str> = said.split('`').skip(1).step_by(2).collect();
@@ -230,7 +233,7 @@ fn the_keys_before_a_damaged_entry_are_saved_as_the_check_says() {
     let segment = dir.join("data/log/0000000000000000.seg");
     flip(&segment, position(&segment, b"value-10-"));
     let check = output(dir, &["check"], &[]);
-    expect(&check, 65, &["this node is alone"], &[]);
+    expect(&check, 65, &["this is the only node"], &[]);
     let said = String::from_utf8(check.stdout).unwrap();
     let commands: Vec<Vec<&str>> =
         said.split('`').skip(1).step_by(2).map(|command| command.split(' ').collect()).collect();
@@ -241,7 +244,7 @@ fn the_keys_before_a_damaged_entry_are_saved_as_the_check_says() {
     std::fs::rename(dir.join("data"), dir.join("kept")).unwrap();
     // The new store is a new cluster.
     let old = [("MMAPD_CLUSTER__ID", "0123456789abcdef0123456789abcdef")];
-    expect(&output(dir, &commands[1][1..], &old), 78, &[], &["remove it from the settings"]);
+    expect(&output(dir, &commands[1][1..], &old), 78, &[], &["remove it from the config file"]);
     expect(&output(dir, &commands[1][1..], &[]), 0, &[], &["imported 9 keys"]);
     let node = Running::start(dir, &[]);
     assert!(node.get("/v1/keys/key9").ends_with("value-9-"));

@@ -132,7 +132,11 @@ fn a_refusal_has_the_words_of_etcd_and_changes_nothing() {
     let reads = vec![json!({"request_range": all}); 60];
     for (path, body, wanted) in [
         ("kv/put", json!({}), "400 3 etcdserver: key is not provided"),
-        ("kv/put", json!({"key": 1}), "400 3 mmapd: the request is invalid: key: expected a text"),
+        (
+            "kv/put",
+            json!({"key": 1}),
+            "400 3 mmapd: the request is invalid: key: expected a base64",
+        ),
         ("kv/put", json!({"key": "k".repeat(4097)}), "400 3 etcdserver: request is too large"),
         (
             "kv/put",
@@ -142,7 +146,7 @@ fn a_refusal_has_the_words_of_etcd_and_changes_nothing() {
         ("kv/put", json!({"key": "z", "lease": 9}), "404 5 etcdserver: requested lease not found"),
         ("kv/put", json!({"key": "z", "ignore_value": true}), "400 3 etcdserver: key not found"),
         ("kv/range", json!({"key": "a", "revision": 999}), "400 11 etcdserver: mvcc: required"),
-        ("kv/range", all.clone(), "429 8 mmapd: the answer is larger than etcd.answer_bytes"),
+        ("kv/range", all.clone(), "429 8 mmapd: the response is larger than etcd.answer_bytes"),
         ("kv/txn", json!({"success": [write, write]}), "400 3 etcdserver: duplicate key"),
         ("kv/txn", json!({"compare": vec![&all; 1025]}), "400 3 etcdserver: too many operations"),
         ("kv/txn", deep, "400 3 etcdserver: too many operations"),

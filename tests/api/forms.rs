@@ -64,14 +64,14 @@ fn settings_are_read_in_all_forms_of_text() {
     for (bytes, why) in [
         (utf16(SETTINGS), "a.toml: it is in UTF-16; save it as UTF-8"),
         (windows_1252(SETTINGS), "a.toml: line 1 is not in UTF-8, but perhaps in Windows-1252"),
-        (b"[node]\nlisten = \"localhost:3002\"".into(), "write 127.0.0.1:3002 for this machine"),
+        (b"[node]\nlisten = \"localhost:3002\"".into(), "write 127.0.0.1:3002 for loopback"),
         (b"[node]\nlisten = 3002".into(), "correct it, as in listen = \"127.0.0.1:3001\""),
         (b"[storage]\ndb = 5".into(), "correct it, as in db = \"data/db.mmapd\""),
         (b"[cluster]\nname = true".into(), "correct it, as in name = \"...\""),
         (b"[cluster]\npeers = [\"a\"]".into(), "write for example 2=http://10.0.0.2:3001"),
         (b"[cluster.peers]\nid = 1".into(), "such as [{ id = 1, url = "),
         (b"[log]\nlevel = INFO".into(), "a.toml: log.level: "),
-        (b"[log]\nlevel = INFO".into(), "text needs quotes: write \"INFO\""),
+        (b"[log]\nlevel = INFO".into(), "a string needs quotes: write \"INFO\""),
     ] {
         fs::write(dir.join("a.toml"), bytes).unwrap();
         expect(&output(dir, &args, &[]), 78, &[], &[why]);
@@ -145,8 +145,8 @@ fn variables_are_read_as_people_and_tools_set_them() {
         (("MMAPD_CLUSTER__NAME", "a\tb"), "control character"),
         (("MMAPD_STORAGE__DB", "a\nb/db"), "control character"),
         (("MMAPD_STORAGE__DB", "a\rb/db"), "control character"),
-        (("MMAPD_STORAGE__DB", "~/db"), "write the whole path"),
-        (("MMAPD_LOG__AUDIT", "$HOME/audit"), "only shells replace ~ and $"),
+        (("MMAPD_STORAGE__DB", "~/db"), "use an absolute path"),
+        (("MMAPD_LOG__AUDIT", "$HOME/audit"), "~ and $ are not expanded"),
     ] {
         let parts = [&format!("environment variable {name}: ")[..], why];
         expect(&check(&[(name, text)]), 78, &[], &parts);
@@ -200,7 +200,7 @@ fn a_store_with_a_strange_name_is_used_until_it_is_renamed() {
     let home = [("MMAPD_STORAGE__DB", "~/db.mmapd"), ("MMAPD_STORAGE__LOG", "~/log")];
     fs::rename(dir.join("data"), dir.join("~")).unwrap();
     serves(&home);
-    let why = ["\"~\" is really called so", "write its whole new path"];
+    let why = ["\"~\" is the literal name", "set its new absolute path"];
     expect(&output(dir, &["--check-config"], &home), 0, &[], &why);
 }
 
@@ -233,7 +233,7 @@ fn a_store_with_a_strange_name_is_not_forgotten_when_the_settings_are_corrected(
         let env =
             |db, log| [("HOME", &*home), ("MMAPD_STORAGE__DB", db), ("MMAPD_STORAGE__LOG", log)];
         let uncorrected = output(dir, &["export"], &env(&db, &log));
-        expect(&uncorrected, 0, &["blue"], &["is really called so"]);
+        expect(&uncorrected, 0, &["blue"], &["is the literal name"]);
 
         let env = env(&right_db, &right_log);
         for args in [&["--port", "0"][..], &["export"], &["import", "seed.json"]] {
@@ -265,10 +265,10 @@ fn an_argument_with_a_line_end_is_no_secret_and_may_name_a_store() {
     expect(&output(dir, &["import", "seed.json"], &[]), 0, &[], &[]);
     fs::rename(dir.join("data"), dir.join("a\nb")).unwrap();
     fs::rename(dir.join("a\nb/db.mmapd"), dir.join("a\nb/db")).unwrap();
-    expect(&output(dir, &[&["export"][..], &args].concat(), &[]), 0, &["blue"], &["really called"]);
+    expect(&output(dir, &[&["export"][..], &args].concat(), &[]), 0, &["blue"], &["literal name"]);
     let key = "-----BEGIN PRIVATE KEY-----\nabcd\n";
     let refused = output(dir, &["--db", key], &[]);
-    expect(&refused, 2, &[], &["an argument is a key or a token itself"]);
+    expect(&refused, 2, &[], &["an argument looks like a key or token"]);
 }
 
 #[test]
@@ -390,13 +390,13 @@ fn certificates_tokens_and_secrets_are_read_in_all_forms_of_text() {
         for (name, text) in &texts {
             fs::write(dir.join(name), &forms(text)[form]).unwrap();
         }
-        expect(&check(), 0, &["sound"], &[]);
+        expect(&check(), 0, &["is valid"], &[]);
     }
     let der = CertificateDer::from_pem_slice(cert.as_bytes()).unwrap().to_vec();
     let encrypted = key.replace("PRIVATE", "ENCRYPTED PRIVATE");
     for (name, bytes, why) in [
         ("tls.cert", der, "is in the binary form DER; convert it"),
-        ("tls.key", encrypted.into(), "is encrypted, and nobody can type its passphrase"),
+        ("tls.key", encrypted.into(), "is encrypted, and passphrases are not supported"),
         ("tls.key", key.replace('\n', " ").into(), "must keep its line breaks"),
         ("tls.ca", utf16(&authorities), "UTF-16"),
         (

@@ -204,8 +204,11 @@ fn a_body_that_breaks_off_is_not_stored() {
 
     let client = Http2::to(server.address);
     for (body, wanted) in [
-        (&b"\0\0\0\0\x09\x0a\x01a"[..], "3 mmapd: the request is invalid: the body ends within"),
-        (b"\x01\0\0\0\x03\x0a\x01a", "12 mmapd: the request is invalid: of compressed"),
+        (
+            &b"\0\0\0\0\x09\x0a\x01a"[..],
+            "3 mmapd: the request is invalid: the message is truncated",
+        ),
+        (b"\x01\0\0\0\x03\x0a\x01a", "12 mmapd: the request is invalid: only gzip"),
     ] {
         let mut call = client.stream("KV/Put").expect("a stream");
         call.finish(body.into());

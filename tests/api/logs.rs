@@ -222,7 +222,7 @@ fn settings_that_are_wrong_change_nothing() {
     assert_eq!(filter(node), "info,mmapd::access=debug");
     let complaint = || lines(node).into_iter().find(|line| line["level"] == "ERROR");
     let complaint = wait("the node complains", complaint).to_string();
-    assert!(complaint.contains("left alone") && complaint.contains("none.toml"), "{complaint}");
+    assert!(complaint.contains("not reloaded") && complaint.contains("none.toml"), "{complaint}");
     fs::write(&file, debug).expect("a file");
     node.signal(Signal::HUP);
     wait("it is counted", || (reloads(node, "done") == 1).then_some(()));

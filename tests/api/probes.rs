@@ -49,7 +49,7 @@ fn probes_show_what_a_node_waits_for() {
     node.spawn();
     let reply = wait("why it waits", || {
         let reply = Client::new(port).get("/readyz").ok()?;
-        (reply.text().contains("waits to found")).then_some(reply)
+        (reply.text().contains("waiting to bootstrap")).then_some(reply)
     });
     assert_eq!(reply.status, 503, "{}", reply.text());
     assert_eq!(Client::new(port).get("/livez").expect("an answer").status, 200);

@@ -70,7 +70,7 @@ fn a_certificate_for_another_host_is_left_alone_and_refused_at_the_start() {
         node.signal(Signal::HUP);
         wait("it says which hosts the certificate is for", || {
             let log = node.log_tail();
-            (log.contains("left alone") && log.contains(&host)).then_some(())
+            (log.contains("not reloaded") && log.contains(&host)).then_some(())
         });
     }
     for node in &cluster.nodes {

@@ -36,7 +36,7 @@ fn what_is_a_part_or_compressed_replaces_no_value() {
         // As `curl -C 6 -T file` sends it.
         let part = ask(&server, &format!("{start}Content-Range: bytes 6-10/11"), "value");
         assert_eq!(part.status(), 400, "{method} {path}");
-        assert!(problem(&part)["detail"].as_str().is_some_and(|it| it.contains("a part")));
+        assert!(problem(&part)["detail"].as_str().is_some_and(|it| it.contains("partial")));
         let packed = ask(&server, &format!("{start}Content-Encoding: gzip"), "\u{1f}");
         assert_eq!(packed.status(), 415, "{method} {path}");
         assert_eq!(packed.header("accept-encoding"), Some("identity"));

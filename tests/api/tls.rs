@@ -320,7 +320,7 @@ fn certificates_are_replaced_while_the_cluster_works() {
         let now = shown(node);
         fs::write(node.dir.join("key.pem"), authority.sign("x").1).expect("a file");
         node.signal(Signal::HUP);
-        wait("it complains", || node.log_tail().contains("left alone").then_some(()));
+        wait("it complains", || node.log_tail().contains("not reloaded").then_some(()));
         assert_eq!(shown(node), now);
         // Nor does one that the others would not take.
         let other = Authority::new("theirs");
@@ -329,7 +329,7 @@ fn certificates_are_replaced_while_the_cluster_works() {
         {
             write(&node.dir, &pair, None);
             node.signal(Signal::HUP);
-            let refused = || node.log_tail().matches("left alone").count() == count;
+            let refused = || node.log_tail().matches("not reloaded").count() == count;
             wait("it complains again", || refused().then_some(()));
             assert!(node.log_tail().contains("is not accepted"), "{}", node.log_tail());
             assert_eq!(shown(node), now);
@@ -501,7 +501,7 @@ fn a_node_that_is_known_by_http_goes_on_to_answer_there() {
     edit(node, "http://", "https://");
     edit(node, "also_plain = true", "also_plain = false");
     node.signal(Signal::HUP);
-    wait("it says why", || node.log_tail().contains("is reached at http://").then_some(()));
+    wait("it says why", || node.log_tail().contains("advertises http://").then_some(()));
     assert!(node.client().get("/livez").is_ok(), "all is as it was");
 }
 
@@ -539,12 +539,12 @@ fn files_that_do_not_fit_are_refused_at_the_start() {
         ("[tls]\nca = \"ca.pem\"\n", "set tls.cert"),
         ("[tls]\nalso_plain = true\n", "set tls.cert"),
         ("[tls]\nnames = \"a\"\n", "set tls.ca"),
-        ("[tls]\ncert = \"cert.pem\"\nkey = \"other.pem\"\n", "does not fit"),
+        ("[tls]\ncert = \"cert.pem\"\nkey = \"other.pem\"\n", "does not match"),
         (
             "[tls]\ncert = \"none.pem\"\nkey = \"key.pem\"\n",
             "tls.cert: none.pem: the file cannot be read",
         ),
-        ("[tls]\ncert = \"empty.pem\"\nkey = \"key.pem\"\n", "holds no certificate"),
+        ("[tls]\ncert = \"empty.pem\"\nkey = \"key.pem\"\n", "contains no PEM certificate"),
         (&with("theirs", "ca = \"ca.pem\"\n"), "is not accepted by tls.ca"),
         (&with("over", "ca = \"ca.pem\"\n"), "is not accepted by tls.ca"),
         (&with("over", ""), "is not accepted"),
@@ -554,7 +554,7 @@ fn files_that_do_not_fit_are_refused_at_the_start() {
                 "{pair}[[cluster.peers]]\nid = 1\nurl = \"https://127.0.0.1:3001\"\n\
                  [[cluster.peers]]\nid = 2\nurl = \"https://127.0.0.1:3002\"\n"
             ),
-            "need tls.ca",
+            "requires tls.ca",
         ),
     ] {
         let (code, text_of) = check(text);

@@ -536,7 +536,7 @@ fn a_place_in_the_queue_ends_with_its_lease() {
     let (status, problem) = lock_answer(waiting);
     assert_eq!(status, 409);
     let detail = problem["detail"].as_str().expect("a text");
-    assert!(detail.contains("its lease ended"), "{detail}");
+    assert!(detail.contains("its lease expired"), "{detail}");
     assert_eq!(queue(&server), [""; 0]);
     release(&server, &first["token"]);
 }

@@ -22,11 +22,11 @@ fn a_voter_is_not_sent_to_an_address_where_it_does_not_answer() {
     let nobody = format!("http://127.0.0.1:{}", free_port());
     let refused = patch(other, json!({"url": nobody}));
     assert_eq!(refused.status, 422, "{}", refused.text());
-    assert!(refused.text().contains("nothing answers"), "{}", refused.text());
+    assert!(refused.text().contains("nothing responds"), "{}", refused.text());
     let leader_by_name = format!("http://localhost:{}", cluster.nodes[leader].port);
     let refused = patch(other, json!({"url": leader_by_name}));
     assert_eq!(refused.status, 422, "{}", refused.text());
-    let who = format!("node {} answers", leader + 1);
+    let who = format!("node {} responds", leader + 1);
     assert!(refused.text().contains(&who), "{}", refused.text());
 
     // Its own address by another name is right, and so is one of a machine that is still off.

@@ -99,7 +99,7 @@ fn what_was_backed_up_comes_back_as_another_cluster() {
     fs::write(home.join("b"), &taken.body).expect("a file");
     let places = ["b", "--db", "db", "--log", "log"];
     ends(&restore(&home, &places), 0, "restored 200 keys");
-    ends(&restore(&home, &places), 2, "there is data already");
+    ends(&restore(&home, &places), 2, "data already exists");
     let mut names: Vec<String> = fs::read_dir(home.join("log"))
         .expect("a directory")
         .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
@@ -352,12 +352,12 @@ fn the_last_node_of_a_lost_majority_becomes_a_new_cluster() {
 
     let before = files(&home);
     let refused = offline(&home, &["b", "--config", "node.toml"]);
-    ends(&refused, 2, "not the only voter of its cluster, which are 1, 2, 3:");
-    ends(&refused, 2, "say --majority-is-lost");
+    ends(&refused, 2, "not the only voter of its cluster, whose voters are 1, 2, 3:");
+    ends(&refused, 2, "pass --majority-is-lost");
     ends(&offline(&home, &["none/b", "--config", "node.toml", "--majority-is-lost"]), 74, "none");
     assert!(files(&home) == before, "what was refused changed something");
     ends(&offline(&home, &lost), 0, "wrote 120 keys at revision");
-    ends(&offline(&home, &lost), 2, "b is there already");
+    ends(&offline(&home, &lost), 2, "b already exists");
     let mut after = files(&home);
     let taken = after.remove(&home.join("b")).expect("a backup");
     assert!(after == before, "the files of the survivor changed, or there are more");

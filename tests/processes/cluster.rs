@@ -561,7 +561,7 @@ fn damaged_entries_of_the_log_are_had_again_from_the_others() {
         let metrics = cluster.nodes[victim].client().get("/metrics").expect("an answer").text();
         assert!(metrics.contains("mmapd_log_repaired_entries_total 3\n"), "{metrics}");
         let tail = cluster.nodes[victim].log_tail();
-        assert!(tail.contains("damaged entries of the log are repaired"), "{tail}");
+        assert!(tail.contains("corrupt log entries were repaired"), "{tail}");
         cluster.settle();
     }
     // The repair is durable: nothing is missing at the next start.
@@ -781,7 +781,7 @@ fn leadership_moves_where_it_is_asked_to() {
         assert!(matches!(reply.status, 422 | 503), "it cannot lead: {}", reply.text());
         (reply.status == 422).then_some(reply)
     });
-    assert!(refused.text().contains("did not answer"), "{}", refused.text());
+    assert!(refused.text().contains("did not respond"), "{}", refused.text());
     put(&mut cluster.nodes[leader].client(), "after", "a refusal");
 }
 

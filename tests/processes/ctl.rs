@@ -665,12 +665,12 @@ fn an_answer_of_another_program_is_a_failure() {
     let odd = answers("HTTP/1.0 501 Unsupported method ('PUT')\r\nContent-Length: 6\r\n\r\n<html>");
     let (code, why) = Ctl { endpoints: vec![odd] }.fails(&["put", "k", "v"]);
     assert_eq!(code, FAILURE, "{why}");
-    assert!(why.contains("is no node of mmapd"), "{why}");
+    assert!(why.contains("is not an mmapd node"), "{why}");
     let busy =
         answers("HTTP/1.1 502 Bad Gateway\r\nConnection: close\r\nContent-Length: 6\r\n\r\n<html>");
     let (code, why) = Ctl { endpoints: vec![busy] }.fails(&["--timeout", "300ms", "put", "k", "v"]);
     assert_eq!(code, Some(6), "{why}");
-    assert!(why.contains("no node has answered") && why.contains("502"), "{why}");
+    assert!(why.contains("no node has responded") && why.contains("502"), "{why}");
 }
 
 /// The first lines of all requests that arrive there; each is answered with 404.

@@ -152,7 +152,7 @@ impl Play {
 
     fn dir(&self) -> String {
         let line = self.seen.iter().find_map(|line| line.strip_prefix("data in "));
-        line.expect("it is printed").trim_end_matches(", until the end").to_owned()
+        line.expect("it is printed").trim_end_matches(", removed on exit").to_owned()
     }
 
     fn ended(&mut self) -> ExitStatus {

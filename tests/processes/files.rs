@@ -41,8 +41,8 @@ fn the_files_of_another_program_are_named_and_left_unchanged() {
     let cases = [
         (Some(bbolt), Some(wal), "bbolt"),
         (Some(page(b"SQLite format 3\0")), None, "SQLite"),
-        (Some(b"my notes\n".to_vec()), None, "not a database of mmapd"),
-        (None, Some(wal), "a directory of etcd"),
+        (Some(b"my notes\n".to_vec()), None, "not an mmapd database"),
+        (None, Some(wal), "an etcd data directory"),
     ];
     for (database, in_log, named) in cases {
         let dir = tempfile::tempdir().expect("a directory");

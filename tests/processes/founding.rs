@@ -72,7 +72,7 @@ fn nodes_without_their_volumes_found_no_second_cluster() {
     swap_volume(&cluster.nodes[2], false);
     cluster.nodes.iter_mut().for_each(Node::spawn);
     for node in &cluster.nodes[1..] {
-        waits_for(node, "has a cluster already");
+        waits_for(node, "already belongs to a cluster");
         waits_for(node, "mount their volume");
     }
     assert_eq!(cluster.nodes[0].client().get("/readyz").expect("an answer").status, 503);
@@ -109,7 +109,7 @@ fn a_cluster_is_founded_without_a_late_node_which_is_taken_in_once() {
     let endpoint = format!("http://{}", cluster.nodes[0].addr);
     let found = |id| ctl(&["--endpoint", &endpoint, "found", "--without", id]);
     let refused = found("2,3");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("no majority"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("not a quorum"), "{refused:?}");
     let founded = ctl(&["--endpoint", &endpoint, "bootstrap", "--without", "3"]);
     assert!(founded.status.success(), "{founded:?}");
     for node in &mut cluster.nodes[..2] {
@@ -130,7 +130,7 @@ fn a_cluster_is_founded_without_a_late_node_which_is_taken_in_once() {
     cluster.nodes[2].kill();
     swap_volume(&cluster.nodes[2], false);
     cluster.nodes[2].spawn();
-    waits_for(&cluster.nodes[2], "is a voter already, with another data folder");
+    waits_for(&cluster.nodes[2], "is already a voter, with another data directory");
     waits_for(&cluster.nodes[2], "mount their volume");
 }
 
@@ -143,8 +143,8 @@ fn a_forgotten_peer_is_named_and_can_be_added() {
     let third = whole.find("[[cluster.peers]]\nid = 3").expect("node 3");
     fs::write(&path, format!("{}{}", &whole[..second], &whole[third..])).expect("a file");
     cluster.nodes.iter_mut().for_each(Node::spawn);
-    waits_for(&cluster.nodes[0], "has another list of members");
-    waits_for(&cluster.nodes[2], "has another list of members");
+    waits_for(&cluster.nodes[0], "has a different member list");
+    waits_for(&cluster.nodes[2], "has a different member list");
     cluster.nodes[2].kill();
     fs::write(&path, whole).expect("a file");
     cluster.start_all();

@@ -159,7 +159,7 @@ fn the_second_member_votes_with_the_third_or_when_it_is_told_to() {
     second.kill();
     wait("no leader, and it says who is missing", || {
         let reply = first.client().ask("PUT", "/v1/keys/a?timeout=200ms", &[], b"1").ok()?;
-        reply.text().contains("no answer from the members with id 2").then_some(())
+        reply.text().contains("no response from the members with id 2").then_some(())
     });
 }
 
@@ -348,7 +348,7 @@ fn what_would_harm_the_cluster_is_refused_with_the_reason() {
         assert_eq!(reply.json()["outcome"], "not_applied", "{text}");
     };
     let of_up = format!("/v1/cluster/members/{}", id(up));
-    refused("DELETE", &of_up, Json::Null, 422, "of the 2 voters there would be, 1 follow");
+    refused("DELETE", &of_up, Json::Null, 422, "of the 2 resulting voters, only 1");
     refused("PATCH", &of_up, json!({"role": "learner"}), 422, "1 follow");
     refused("DELETE", "/v1/cluster/members/9", Json::Null, 404, "not a member");
     refused("PATCH", "/v1/cluster/members/9", json!({"role": "voter"}), 404, "not a member");
@@ -365,7 +365,7 @@ fn what_would_harm_the_cluster_is_refused_with_the_reason() {
     refused("PUT", all, json!({"members": []}), 422, "needs a voter");
     let voter = json!({"members": [{"id": 9, "url": there, "role": "voter"}]});
     refused("PUT", all, voter, 422, "add it as a learner");
-    refused("DELETE", "/v1/cluster/members/x", Json::Null, 400, "whole number");
+    refused("DELETE", "/v1/cluster/members/x", Json::Null, 400, "integer");
     // A learner that is not there never becomes a voter.
     let added = ask(&mut client, "POST", all, &json!({"id": 9, "url": there}));
     assert_eq!(added.status, 201, "{}", added.text());
@@ -569,7 +569,7 @@ fn a_member_whose_disk_was_set_back_stays_and_catches_up() {
         (keys.len() == 20 && alarms(&cluster.nodes[other]).is_empty()).then_some(())
     });
     assert!(cluster.leader_after(term).1 > term, "what it had acknowledged counts no more");
-    assert!(cluster.nodes[other].log_tail().contains("set back to an older state"));
+    assert!(cluster.nodes[other].log_tail().contains("rolled back to an older state"));
     write_some(&cluster.nodes[other], "after");
     cluster.nodes[down].start();
     cluster.settle();

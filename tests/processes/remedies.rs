@@ -239,7 +239,7 @@ fn nobody_is_told_to_empty_a_folder_after_a_majority_was_set_back() {
         wait("they notice", || cluster.nodes.iter_mut().position(|node| node.exited().is_some()));
     assert_eq!(cluster.nodes[ended].exit_code(), Some(65));
     let said = told(&cluster.nodes[ended], "this node's log is not a copy", '\n');
-    assert!(said.contains("do not empty the folder of any node"), "{said}");
+    assert!(said.contains("do not empty the directory of any node"), "{said}");
     assert!(chapter(&said).contains("is not a copy of the leader's"));
 
     // As the chapter says, where the others find no leader.
@@ -391,7 +391,7 @@ fn a_service_on_a_low_port_is_told_which_ports_it_may_use() {
     node.env = vec![("MMAPD_HTTP__PROBE_LISTEN".into(), "127.0.0.1:1".into())];
     node.spawn();
     assert_eq!(node.exit_code(), Some(1));
-    told(&node, "choose a port from 1024 on", '\n');
+    told(&node, "choose a port of 1024 or above", '\n');
 }
 
 /// The secret belongs to root and to the group of the service, as the manual installs it.

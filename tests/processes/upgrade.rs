@@ -188,7 +188,7 @@ fn a_program_that_is_too_old_for_its_cluster_ends_and_says_so() {
     // The node may end before it answers.
     drop(node.client().ask("POST", "/v1/raft/append", &[], &packet));
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
-    let said = "the cluster needs a newer mmapd than this one: it goes by rules 9";
+    let said = "the cluster needs a newer mmapd than this one: it uses feature version 9";
     assert!(node.log_tail().contains(said), "{}", node.log_tail());
 }
 

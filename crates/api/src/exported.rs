@@ -120,8 +120,8 @@ pub fn read_exported<E>(
         None => return Ok(Summary::default()),
         Some(b'{' | b'[') => {}
         Some(_) => {
-            let why = "it is neither an object nor an array of JSON. `etcdctl get --prefix '' -w json` \
-                       and `consul kv export` write what can be read";
+            let why = "expected a JSON object or array, as written by `etcdctl get --prefix '' -w \
+             json` or `consul kv export`";
             return Err(ReadError::Content(why.into()));
         }
     }
@@ -142,13 +142,13 @@ pub fn read_exported<E>(
 fn other_file(start: &[u8]) -> Option<&'static str> {
     if start.starts_with(&[0x1f, 0x8b]) {
         Some(
-            "it is compressed. If it is a snapshot of Consul, export the keys with \
+            "the file is compressed. If it is a Consul snapshot, export the keys with \
              `consul kv export`",
         )
     } else if start.get(16..20) == Some(&[0xed, 0xda, 0x0c, 0xed]) {
-        Some("it is a snapshot of etcd. Export the keys with `etcdctl get --prefix '' -w json`")
+        Some("the file is an etcd snapshot. Export the keys with `etcdctl get --prefix '' -w json`")
     } else if start.starts_with(b"MMBK") {
-        Some("it is a backup of mmapd, which `mmapctl restore` reads")
+        Some("the file is an mmapd backup; use `mmapctl restore`")
     } else {
         None
     }
@@ -229,7 +229,7 @@ impl<E> Taker<'_, E> {
             Err(Refusal::Unfit(why)) => Err(why),
             Err(Refusal::Failed(error)) => {
                 self.failed = Some(error);
-                Err("the key was not taken".into())
+                Err("the key was not accepted".into())
             }
         }
     }
@@ -259,19 +259,19 @@ fn read_document<E>(input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(),
     }
     read.map_err(|error| match error {
         error if error.is_io() => ReadError::Input(error.into()),
-        error if error.is_eof() => ReadError::Content(format!("it is cut off: {error}")),
+        error if error.is_eof() => ReadError::Content(format!("the file is truncated: {error}")),
         error => ReadError::Content(error.to_string()),
     })?;
     if seen.is_etcd && seen.members > 0 {
-        let why = "it has keys as etcdctl writes them, and others beside them";
+        let why = "the file mixes etcdctl's format with another one";
         return Err(ReadError::Content(why.into()));
     }
     let keys = taker.summary.keys;
     if seen.is_etcd && seen.more {
-        let why = format!("--limit of etcdctl left out keys: {keys} of {} are here", seen.count);
+        let why = format!("etcdctl's --limit omitted keys: the file has {keys} of {}", seen.count);
         taker.summary.missing = Some(why);
     } else if seen.is_etcd && keys > 0 && !seen.has_value {
-        let why = "no key has a value, as if etcdctl had been asked for --keys-only";
+        let why = "no key has a value, as if etcdctl had been run with --keys-only";
         taker.summary.missing = Some(why.into());
     }
     Ok(())
@@ -321,7 +321,7 @@ impl<'de, E> Visitor<'de> for Document<'_, '_, E> {
 }
 
 fn decode<E: de::Error>(base64: &str) -> Result<Vec<u8>, E> {
-    STANDARD.decode(base64).map_err(|error| E::custom(format!("no base64: {error}")))
+    STANDARD.decode(base64).map_err(|error| E::custom(format!("invalid base64: {error}")))
 }
 
 /// A Consul key. Its CLI and its HTTP API spell the field names differently.
@@ -495,13 +495,13 @@ impl Line {
         let key = match (self.key.take(), self.key_b64.take()) {
             (Some(key), None) => key.into_bytes(),
             (None, Some(key)) => bytes(key)?,
-            _ => return Err("a key has one of key and key_b64".to_owned()),
+            _ => return Err("expected exactly one of key and key_b64".to_owned()),
         };
         let value = match (self.value.take(), self.encoding.as_deref()) {
             (Some(value), Some("utf-8") | None) => value.into_bytes(),
             (Some(value), Some("base64")) => bytes(value)?,
-            (Some(_), Some(_)) => return Err("encoding is utf-8 or base64".to_owned()),
-            (None, _) => return Err("there is no value".to_owned()),
+            (Some(_), Some(_)) => return Err("encoding must be utf-8 or base64".to_owned()),
+            (None, _) => return Err("the value is missing".to_owned()),
         };
         let content_type = self.content_type.take().unwrap_or_default();
         let ttl = self.ttl.map(|Ttl(ttl)| ttl);
@@ -539,28 +539,29 @@ impl DumpCheck {
         if let Some(end) = &self.end {
             let wanted = end.keys.or(end.count).unwrap_or_default();
             return if wanted != self.keys {
-                Some(format!("the dump had {wanted} keys, and {} are here", self.keys))
+                Some(format!("the dump should have {wanted} keys, but has {}", self.keys))
             } else if end.complete == Some(false) {
-                Some("the dumped files are damaged, so keys may be missing or old".into())
+                Some("the dumped files are corrupt, so keys may be missing or old".into())
             } else {
                 None
             };
         }
         let Some(state) = &self.state else {
             let is_dump = self.has_entries || self.last_entry > 0;
-            return is_dump.then(|| "a part of the dump is missing: make it again".into());
+            return is_dump.then(|| "part of the dump is missing: create it again".into());
         };
         let Some(wanted) = state.keys else {
             // Version 0.1.0 prints the keys of the last checkpoint, and no end.
             let is_older = self.last_entry > state.applied_index.unwrap_or_default();
             return is_older.then(|| {
-                "the log in this dump has changes that its keys lack, because version 0.1.0 made \
-                 it: make it again from the same files with this version"
+                "this dump was written by version 0.1.0, and its keys lack changes that are \
+                 in its log: dump the same files again with this version"
                     .into()
             });
         };
         Some(format!(
-            "the dump is cut off: it has {} of {wanted} keys and no last line; make it again",
+            "the dump is truncated: it has {} of {wanted} keys and no last line; create it \
+             again",
             self.keys
         ))
     }
@@ -599,7 +600,7 @@ fn read_lines<E>(mut input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<()
                 given.map_err(wrong)?;
             }
             Some(_) => {}
-            None => return Err(wrong("it is neither a key nor a part of a dump".into())),
+            None => return Err(wrong("the line is neither a key nor part of a dump".into())),
         }
         check.see(line);
     }

@@ -192,8 +192,7 @@ pub fn read_pem(bytes: &[u8]) -> Result<String, &'static str> {
     let text = String::from_utf8_lossy(bytes);
     if text.contains("-----BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(
-            "is encrypted, and nobody can type its passphrase here; write it without one, \
-                    as `openssl pkey` does",
+            "is encrypted, and passphrases are not supported; decrypt it with `openssl pkey`",
         );
     }
     let text = plain(&text, true);

@@ -73,7 +73,7 @@ fn what_etcd_wrote_is_read() {
         assert_eq!((keys[0].content_type.as_str(), summary.missing), ("", None));
         assert_eq!(keys[1].content_type, "text/plain; charset=utf-8");
     }
-    for (file, why) in [(KEYS_ONLY, "--keys-only"), (LIMITED, "2 of 5 are here")] {
+    for (file, why) in [(KEYS_ONLY, "--keys-only"), (LIMITED, "has 2 of 5")] {
         let missing = read(file).expect("it is read").1.missing.expect("something is missing");
         assert!(missing.contains(why), "{missing}");
     }
@@ -137,21 +137,24 @@ fn other_files_are_named() {
         [0xff, 0xfe].into_iter().chain(ETCDCTL.iter().flat_map(|it| [*it, 0])).collect();
     for (file, why) in [
         (&b"\x1f\x8b\x08\0"[..], "compressed"),
-        (&bolt, "a snapshot of etcd"),
+        (&bolt, "an etcd snapshot"),
         (b"MMBK\x01", "mmapctl restore"),
         (&utf16, "UTF-16"),
-        (b"app/name\nblue\n", "it is neither an object nor an array of JSON"),
+        (b"app/name\nblue\n", "expected a JSON object or array"),
         (b"\"ClusterID\" : 1\n", "-w json"),
         (b"{\"name\":\"x\",\n\"files\":[]}", "line 2"),
         (b"{\"a\":7}", "integer `7`"),
         (b"{\"key\":\"a\",\"flags\":0,\"value\":\"YQ==\"}", "jq -s"),
-        (b"{\n \"key\":\"a\",\n \"value\":\"1\"\n}\n{\n \"key\":\"b\"\n}", "line 5: there is no"),
+        (
+            b"{\n \"key\":\"a\",\n \"value\":\"1\"\n}\n{\n \"key\":\"b\"\n}",
+            "line 5: the value is missing",
+        ),
         (b"[7]", "line 1"),
         (b"[{\"key\":\"YQ==\",\"create_revision\":1}]", "no flags"),
-        (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"*\"}]", "no base64"),
-        (b"{\"header\":{\"cluster_id\":1},\"kvs\":[{\"key\":\"*\"}]}", "no base64"),
-        (b"{\"header\":{\"cluster_id\":1},\"a\":\"b\"}", "others beside them"),
-        (b"{\"type\":\"key\",\"key\":\"a\"}", "line 1: there is no value"),
+        (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"*\"}]", "invalid base64"),
+        (b"{\"header\":{\"cluster_id\":1},\"kvs\":[{\"key\":\"*\"}]}", "invalid base64"),
+        (b"{\"header\":{\"cluster_id\":1},\"a\":\"b\"}", "mixes etcdctl's format"),
+        (b"{\"type\":\"key\",\"key\":\"a\"}", "line 1: the value is missing"),
         (b"{\"a\":\"b\"} {\"c\":\"d\"}", "trailing"),
     ] {
         let error = read(file).expect_err("it has no keys");

@@ -172,7 +172,7 @@ impl Batch {
             match lines.next().await.and_then(|line| line.as_deref().map(read).transpose()) {
                 Ok(Some(Answered::Done(one))) => done.push(one),
                 Ok(Some(Answered::End)) => break None,
-                Ok(None) => break Some(Error::Broken("the answer has no last line".into())),
+                Ok(None) => break Some(Error::Broken("the response has no last line".into())),
                 Err(error) => break Some(error),
             }
         };
@@ -186,7 +186,7 @@ enum Answered {
 }
 
 fn read(line: &[u8]) -> Result<Answered, Error> {
-    let wrong = |error| Error::Unexpected(format!("an answer to a batch: {error}"));
+    let wrong = |error| Error::Unexpected(format!("invalid batch response: {error}"));
     Ok(match serde_json::from_slice(line).map_err(wrong)? {
         BatchAnswer::Put { revision, create_revision, version, .. } => {
             Answered::Done(Done::Put { revision, create_revision, version })

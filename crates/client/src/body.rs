@@ -29,7 +29,7 @@ impl Body {
     /// [`Error::Broken`] if the connection ends early or the idle timeout passes.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let Some(rest) = &mut self.rest else { return Ok(None) };
-        let idle = |_| Error::Broken(format!("nothing came for {:?}", self.idle_timeout));
+        let idle = |_| Error::Broken(format!("no data received for {:?}", self.idle_timeout));
         match tokio::time::timeout(self.idle_timeout, rest.chunk()).await.map_err(idle)? {
             Ok(Some(bytes)) => Ok(Some(bytes)),
             Ok(None) => {

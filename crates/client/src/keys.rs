@@ -170,7 +170,7 @@ pub struct Meta {
 
 impl Meta {
     fn of(answer: &Reply) -> Result<Self, Error> {
-        let lacks = |what| Error::Unexpected(format!("an answer without {what}"));
+        let lacks = |what| Error::Unexpected(format!("a response without {what}"));
         let tag = answer.text("etag").and_then(|tag| tag.trim_matches('"').parse().ok());
         let whole = answer.text("content-range").and_then(|range| range.rsplit('/').next());
         let size = whole.or(answer.text("content-length")).and_then(|size| size.parse().ok());

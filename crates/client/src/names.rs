@@ -77,7 +77,9 @@ impl Names {
         };
         let (found, problem) = answer.map_or((None, None), |host| (host.good, host.problem));
         found.or(old).ok_or_else(|| {
-            std::io::Error::other(problem.unwrap_or_else(|| format!("{host} was not looked up")))
+            std::io::Error::other(
+                problem.unwrap_or_else(|| format!("{host} could not be resolved")),
+            )
         })
     }
 

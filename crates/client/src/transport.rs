@@ -83,11 +83,11 @@ fn malformed(error: &pem::Error) -> &'static str {
         pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. }
     );
     if matches!(error, pem::Error::NoItemsFound) {
-        "holds no certificate in PEM; name the file with the certificate of the authority"
+        "contains no PEM certificate; specify the CA certificate's file"
     } else if is_torn {
-        "holds no whole certificate: it must keep its line breaks, from BEGIN to END"
+        "contains an incomplete certificate: it must keep its line breaks, from BEGIN to END"
     } else {
-        "holds no whole certificate: copy the file again"
+        "contains an incomplete certificate: copy the file again"
     }
 }
 
@@ -573,7 +573,7 @@ impl Client {
         let found = tokio::time::timeout(settings.deadline, Names::shared().addresses(host)).await;
         let url = url_without_user(url);
         let failed = |why: String| Error::Unreachable(format!("{url}: {why}"));
-        let found = found.map_err(|_| failed("no name server answers".into()))?;
+        let found = found.map_err(|_| failed("no DNS server responds".into()))?;
         found.map(drop).map_err(|error| failed(error.to_string()))
     }
 
@@ -593,7 +593,7 @@ impl Client {
             call.attempt.map_or(response_timeout, |most| most.min(response_timeout));
         let asked = clock::now();
         let mut end = Instant::now() + response_timeout + call.wait + time_for(call.body.len());
-        let late = |_| Error::Broken(format!("{url} did not answer in time"));
+        let late = |_| Error::Broken(format!("{url} did not respond in time"));
         let sent = tokio::time::timeout_at(end, request.body(call.body.clone()).send());
         let mut response = sent.await.map_err(late)?.map_err(|error| failure(url, &error))?;
         let (status, headers) = (response.status(), response.headers().clone());
@@ -702,7 +702,7 @@ fn refusal(url: &str, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> E
     let why = format!("{url} answers {status}");
     if matches!(status, StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED) {
         let detail = format!(
-            "{url} is no node of mmapd, or a proxy that forbids this request; correct the endpoint"
+            "{url} is not an mmapd node, or a proxy forbids this request; correct the endpoint"
         );
         return Error::Refused(Box::new(Problem {
             detail,

@@ -68,7 +68,7 @@ pub(super) fn bytes_of(
     match (text, base64) {
         (Some(text), None) => Ok(text.into()),
         (None, Some(base64)) => {
-            let wrong = |error| Error::Unexpected(format!("{what} is no base64: {error}"));
+            let wrong = |error| Error::Unexpected(format!("{what} is not valid base64: {error}"));
             STANDARD.decode(base64).map(Bytes::from).map_err(wrong)
         }
         (None, None) | (Some(_), Some(_)) => Err(Error::Unexpected(format!("no {what}"))),
@@ -84,7 +84,7 @@ pub(super) fn value_of(value: Option<String>, encoding: Option<Encoding>) -> Res
 }
 
 pub(super) fn duration_of(text: &str) -> Result<Duration, Error> {
-    parse_duration(text).ok_or_else(|| Error::Unexpected(format!("{text:?} is no duration")))
+    parse_duration(text).ok_or_else(|| Error::Unexpected(format!("{text:?} is not a duration")))
 }
 
 pub(super) fn ttl_of(text: Option<&str>) -> Result<Option<Duration>, Error> {

@@ -188,7 +188,7 @@ impl Watch {
 
     async fn connect(&mut self) -> Result<(), Error> {
         if self.failures >= FAILURES_MAX {
-            return Err(Error::Broken("no watch lasts".into()));
+            return Err(Error::Broken("the watch keeps disconnecting".into()));
         }
         if self.failures > 0 {
             tokio::time::sleep(PAUSE * self.failures).await;

@@ -47,11 +47,11 @@ fn malformed(setting: &'static str, what: &str, error: &pem::Error) -> TlsError 
         pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. }
     );
     let why = if matches!(error, pem::Error::NoItemsFound) {
-        format!("holds no {what} in PEM")
+        format!("contains no PEM {what}")
     } else if is_torn {
-        format!("holds no whole {what}: it must keep its line breaks, from BEGIN to END")
+        format!("contains an incomplete {what}: it must keep its line breaks, from BEGIN to END")
     } else {
-        format!("holds no whole {what}: copy the file again")
+        format!("contains an incomplete {what}: copy the file again")
     };
     wrong(setting, why)
 }
@@ -117,7 +117,7 @@ impl TlsIdentity {
         for certificate in trusted {
             roots
                 .add(certificate)
-                .map_err(|error| wrong(from, format!("holds no authority: {error}")))?;
+                .map_err(|error| wrong(from, format!("contains no CA certificate: {error}")))?;
         }
         let roots = Arc::new(roots);
         check_chain(files, &chain, &roots)?;
@@ -137,7 +137,7 @@ impl TlsIdentity {
             None => server.with_no_client_auth(),
         };
         let unfit = |error: rustls::Error| {
-            wrong(CERT, format!("does not fit to the key of tls.key: {error}"))
+            wrong(CERT, format!("does not match the key in tls.key: {error}"))
         };
         let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(unfit)?;
         server.alpn_protocols = vec![ALPN.to_vec()];
@@ -203,8 +203,9 @@ impl TlsIdentity {
         if self.also_plain {
             telemetry::log!(
                 WARN,
-                "tls.also_plain: the port answers http as well, so what is sent can be read and \
-                 changed on its way; remove the setting once all nodes and clients use https"
+                "tls.also_plain: the port also accepts plain HTTP, which can be read and \
+                 modified in transit; remove the setting once all nodes and clients use \
+                 https"
             );
         }
     }
@@ -262,7 +263,7 @@ fn certificates(
     let all = CertificateDer::pem_slice_iter(pem(setting, file)?.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| malformed(setting, "certificate", &error))?;
-    if all.is_empty() { Err(wrong(setting, "holds no certificate in PEM")) } else { Ok(all) }
+    if all.is_empty() { Err(wrong(setting, "contains no PEM certificate")) } else { Ok(all) }
 }
 
 /// The current certificates, shared by all their users and replaced as a whole.

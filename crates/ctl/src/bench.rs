@@ -222,7 +222,7 @@ impl Bench {
     /// Measures, prints the results and deletes the keys.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         if self.prefix.is_empty() {
-            return Err(Failure::usage("an empty --prefix is everybody's"));
+            return Err(Failure::usage("--prefix must not be empty"));
         }
         let prefix = format!("{}{:016x}/", self.prefix, random());
         let mut signals = Signals::new()?;
@@ -371,7 +371,7 @@ async fn fill(
 ) -> Result<(), Failure> {
     let at_once = u64::try_from((256 << 10) / (value.len() + 64)).unwrap_or(1).clamp(1, 256);
     let template = "{msg} {wide_bar} {percent}% {eta}";
-    let bar = show::progress(Some(keys), template, "writing what is read later".into());
+    let bar = show::progress(Some(keys), template, "writing the keys to read".into());
     let mut next = 0;
     while next < keys && !stop.load(Ordering::Relaxed) {
         let mut batch = client.batch();

@@ -94,7 +94,7 @@ async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
     let row = |it: &Program| {
         let id = it.member.id;
         let state = if upgrade.outdated.contains(&id) {
-            "too old, gets no entries"
+            "too old, receives no entries"
         } else if upgrade.waits_for.contains(&id) {
             "waited for"
         } else if upgrade.held.contains(&id) {
@@ -108,13 +108,18 @@ async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
     show::table(&["ID", "VERSION", "KNOWS RULES", "STATE"], &rows)?;
     let rules = upgrade.rules;
     show::line(&match upgrade.next {
-        None if upgrade.outdated.is_empty() => format!("rules {rules}: the upgrade is complete"),
-        None => format!("rules {rules}: members that are too old need the others' program"),
+        None if upgrade.outdated.is_empty() => {
+            format!("feature version {rules}: the upgrade is complete")
+        }
+        None => format!("feature version {rules}: upgrade the members that are too old"),
         Some(next) if !upgrade.held.is_empty() => format!(
-            "rules {rules}: the upgrade is held; `{} cluster upgrade --finalize` begins rules {next}",
+            "feature version {rules}: the upgrade is held; `{} cluster upgrade --finalize` \
+             activates version {next}",
             program()
         ),
-        Some(next) => format!("rules {rules}; rules {next} begin when all members know them"),
+        Some(next) => {
+            format!("feature version {rules}; version {next} activates when all members support it")
+        }
     })
 }
 
@@ -147,10 +152,10 @@ fn table(common: &Common, all: &Programs) -> Result<(), Failure> {
     };
     let rows: Vec<_> = all.members.iter().map(row).collect();
     show::table(&["ID", "URL", "ROLE", "STATE", "VOTER", "LAG", "LAST CONTACT", "VERSION"], &rows)?;
-    let changing = if all.changing { ", a change is under way" } else { "" };
+    let changing = if all.changing { ", a change is in progress" } else { "" };
     let (term, node) = (all.term, if all.told_by == 0 { all.node } else { all.told_by });
     show::line(&format!(
-        "cluster {}, term {term}, as node {node} knows it{changing}",
+        "cluster {}, term {term}, as seen by node {node}{changing}",
         all.cluster_id
     ))
 }
@@ -208,7 +213,7 @@ const FORCE: &str = "repeat this with \"force\": true";
 
 fn member(text: &str) -> Result<(u64, String), String> {
     let (id, url) = text.split_once('=').ok_or("ID=URL is needed")?;
-    Ok((id.trim().parse().map_err(|_| format!("{id:?} is no id"))?, url.to_owned()))
+    Ok((id.trim().parse().map_err(|_| format!("{id:?} is not an id"))?, url.to_owned()))
 }
 
 impl Member {
@@ -288,7 +293,7 @@ pub(super) async fn scrub(common: &Common) -> Result<(), Failure> {
     })?;
     match done.findings.len() {
         0 => Ok(()),
-        damaged => Err(Failure::other(format!("{damaged} places are damaged"))),
+        damaged => Err(Failure::other(format!("{damaged} locations are corrupt"))),
     }
 }
 

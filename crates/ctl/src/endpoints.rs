@@ -124,7 +124,7 @@ pub(super) async fn delete_keys(
 ) -> Result<(), Failure> {
     let client = common.client()?;
     let left =
-        |why: &str| Failure::other(format!("the keys below {prefix} are left behind: {why}"));
+        |why: &str| Failure::other(format!("the keys below {prefix} could not be removed: {why}"));
     tokio::select! {
         done = client.delete_prefix(prefix) => match done {
             Ok(_) => Ok(()),

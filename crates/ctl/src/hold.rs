@@ -67,7 +67,7 @@ impl Run {
         let how = LockOptions { ttl, wait, owner: self.owner.clone(), lease: None };
         let held = tokio::select! {
             held = client.hold(self.name.as_bytes(), &how) => held.map_err(Failure::from),
-            _ = signals.next() => Err(Failure::other("ended while it waited")),
+            _ = signals.next() => Err(Failure::other("expired while it waited")),
         };
         let ended = match held {
             Ok(guard) => self.hold(client, &guard, &mut signals).await.map(|code| (guard, code)),
@@ -195,9 +195,9 @@ impl RunningCommand {
         // There is nothing left to do if this fails.
         let _ = self.child.wait().await;
         let rest = if self.group {
-            ", with all that it had started"
+            ", along with its child processes"
         } else {
-            "; what it had started itself may still run"
+            "; its child processes may still be running"
         };
         Failure::unavailable(format!("the lock {lost} lost, and the command was killed{rest}"))
     }

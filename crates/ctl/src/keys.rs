@@ -60,7 +60,7 @@ fn fence(text: OsString) -> Result<(Vec<u8>, u64), String> {
     let text = text.into_vec();
     let colon = text.iter().rposition(|byte| *byte == b':').ok_or("LOCK:TOKEN is needed")?;
     let (lock, token) = (&text[..colon], String::from_utf8_lossy(&text[colon + 1..]));
-    let token = token.parse().map_err(|_| format!("{token:?} is no token"))?;
+    let token = token.parse().map_err(|_| format!("{token:?} is not a token"))?;
     Ok((lock.to_owned(), token))
 }
 
@@ -101,7 +101,8 @@ impl Get {
             if std::str::from_utf8(&entry.value).is_err() {
                 let size = show::size(entry.size);
                 return Err(Failure::other(format!(
-                    "{size} that are no text: ask for -o raw or -o json, or send them to a file"
+                    "{size} of binary data: use -o raw or -o json, or redirect the output to \
+                     a file"
                 )));
             }
             // End the output with exactly one line end.
@@ -179,8 +180,8 @@ impl Put {
         std::io::stdin().read_to_end(&mut value).map_err(wrong("standard input".into()))?;
         if value.is_empty() && self.value.is_none() {
             // The value may be missing because a shell variable is unset.
-            let why = "there is no value, and nothing came from standard input. Write '' behind the key \
-                       to store an empty value";
+            let why = "no value was given, and standard input is empty. Pass '' after the key to store \
+             an empty value";
             return Err(Failure::usage(why));
         }
         Ok(value.into())
@@ -256,7 +257,7 @@ impl Del {
             (Some(Some(_)), Some(_)) => {
                 return Err(Failure::usage("give a key or --prefix, not both"));
             }
-            (Some(None), None) => return Err(Failure::usage("--prefix of what?")),
+            (Some(None), None) => return Err(Failure::usage("--prefix requires a value")),
             (None, _) => None,
         };
         let done = if let Some(key) = self.key.as_ref().filter(|_| prefix.is_none()) {
@@ -271,7 +272,9 @@ impl Del {
             done
         } else if let Some(prefix) = prefix {
             if prefix.is_empty() {
-                return Err(Failure::usage("every key begins so: say --all if that is meant"));
+                return Err(Failure::usage(
+                    "the empty prefix matches every key: pass --all to confirm",
+                ));
             }
             client.delete_prefix(prefix.as_bytes()).await?
         } else if let Some([start, end]) = self.range.as_deref() {

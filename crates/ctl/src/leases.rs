@@ -71,7 +71,7 @@ impl Lease {
                     show::table(&["LEASE", "TTL"], &leases.iter().map(row).collect::<Vec<_>>())?;
                 }
                 match leases.iter().find(|lease| lease.ttl.is_none()) {
-                    Some(over) => Err(Failure::not_found(format!("lease {} is over", over.id))),
+                    Some(over) => Err(Failure::not_found(format!("lease {} has expired", over.id))),
                     None => Ok(()),
                 }
             }
@@ -172,7 +172,7 @@ impl Lock {
                         // expire.
                         let _ = tokio::time::timeout(RELEASE, client.released()).await;
                         let code = u8::try_from(128 + signal.as_raw()).unwrap_or(1);
-                        return Err(Failure::of_program(code, "ended while it waited"));
+                        return Err(Failure::of_program(code, "expired while it waited"));
                     }
                 };
                 show::either(common.output, &lock, || {
@@ -189,7 +189,7 @@ impl Lock {
             Self::Show { name } => {
                 let info = client.lock_info(name.as_bytes()).await.map_err(Failure::of_read)?;
                 let info =
-                    info.ok_or_else(|| Failure::not_found(format!("nobody holds lock {name:?}")))?;
+                    info.ok_or_else(|| Failure::not_found(format!("lock {name:?} is not held")))?;
                 show::either(common.output, &info, || {
                     let Held { token, lease, owner, .. } = &info.holder;
                     let owner = show::text(owner.as_bytes());

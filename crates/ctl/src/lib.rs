@@ -104,7 +104,7 @@ impl Common {
         };
         self.token = self.token.as_deref().map(plain).transpose()?;
         if self.token.as_ref().is_some_and(|token| token.contains(char::is_control)) {
-            let why = "a token is one line without control characters; copy it again";
+            let why = "a token must be one line without control characters; copy it again";
             return Err(Failure::usage(format!("--token or MMAPD_TOKEN: {why}")));
         }
         // A CA certificate implies https.
@@ -162,7 +162,7 @@ impl Common {
             let wrong = |why: String| Failure::usage(format!("{}: {why}", file.display()));
             let pem = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
             if pem.is_empty() {
-                return Err(wrong("the file is empty, so it holds no certificate".into()));
+                return Err(wrong("the certificate file is empty".into()));
             }
             builder = builder.authority(&pem).map_err(|error| wrong(error.to_string()))?;
         }

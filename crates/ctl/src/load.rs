@@ -138,13 +138,13 @@ impl Load {
         }
         if counts.flagged > 0 {
             show::aside(&format!(
-                "{} had flags of Consul, which mmapd lacks",
+                "{} had Consul flags, which mmapd does not store",
                 keys(counts.flagged)
             ));
         }
         show::either(common.output, &counts, || counts.said(self.dry_run))?;
         if counts.differing > 0 {
-            let why = "keys have other values in the cluster; --overwrite replaces them";
+            let why = "keys have different values in the cluster; --overwrite replaces them";
             return Err(Failure::precondition(why));
         }
         Ok(())
@@ -180,9 +180,9 @@ impl Load {
         };
         let summary = read.map_err(|error| self.failure(error).more("nothing was written"))?;
         match &summary.missing {
-            _ if summary.keys == 0 => Err(wrong("there are no keys in it")),
+            _ if summary.keys == 0 => Err(wrong("the input contains no keys")),
             Some(why) if !self.incomplete => {
-                Err(wrong(&format!("{why}. To take what there is, add --incomplete")))
+                Err(wrong(&format!("{why}. To load the remaining keys anyway, add --incomplete")))
             }
             _ => Ok(summary),
         }
@@ -342,7 +342,7 @@ impl Loader<'_> {
                 }
                 OpResult::Get { items, .. } => items.into_iter().next(),
                 OpResult::Put(_) | OpResult::Delete { .. } | OpResult::Lease(_) => {
-                    return Err(Error::Unexpected("the answer to a read".into()));
+                    return Err(Error::Unexpected("the response to a read".into()));
                 }
             });
         }

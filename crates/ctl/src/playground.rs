@@ -94,7 +94,7 @@ impl Node {
         let Some(child) = &mut self.child else { return false };
         if let Ok(Some(status)) = child.try_wait() {
             let log = self.home.join("node.log");
-            say!("node {} ended by itself: {status}; see {}", self.id, log.display());
+            say!("node {} exited unexpectedly: {status}; see {}", self.id, log.display());
             self.child = None;
         }
         self.child.is_some()
@@ -134,7 +134,7 @@ impl Drop for Cluster {
         if !self.kept
             && let Err(error) = fs::remove_dir_all(&self.dir)
         {
-            show::aside(&format!("{} stays behind: {error}", self.dir.display()));
+            show::aside(&format!("{} could not be removed: {error}", self.dir.display()));
         }
     }
 }
@@ -143,7 +143,7 @@ impl Playground {
     /// Runs the cluster until a signal arrives or the user quits.
     pub(super) async fn run(&self, _common: &Common) -> Result<(), Failure> {
         if ![1, 3, 5].contains(&self.nodes) {
-            return Err(Failure::usage("--nodes is 1, 3 or 5"));
+            return Err(Failure::usage("--nodes must be 1, 3 or 5"));
         }
         let mut signals = Signals::new()?;
         let mut cluster = self.prepare()?;
@@ -201,7 +201,7 @@ impl Playground {
             return Ok(());
         }
         Err(Failure::usage(format!(
-            "{} has a cluster of {nodes}: say --nodes {nodes}, or name another folder",
+            "{} has a cluster of {nodes}: pass --nodes {nodes}, or use another directory",
             dir.display()
         )))
     }
@@ -326,7 +326,7 @@ impl Cluster {
             say!("node {id}  {url}  pid {pid}  dashboard {url}/ui  API {url}/docs");
         }
         let urls: Vec<String> = self.nodes.iter().map(Node::url).collect();
-        say!("data in {}{}", self.dir.display(), if self.kept { "" } else { ", until the end" });
+        say!("data in {}{}", self.dir.display(), if self.kept { "" } else { ", removed on exit" });
         say!("try:  curl -X PUT {}/v1/keys/color -H 'Content-Type: text/plain' -d blue", urls[0]);
         say!("or:   export MMAPD_ENDPOINTS={}", urls.join(","));
         say!("type: kill N, start N, pause N, resume N, status, quit; N is a node, or leader");
@@ -361,7 +361,7 @@ impl Cluster {
                 }
                 Err(failure) => drop(failure.report()),
             },
-            ("kill" | "pause" | "resume", false) => say!("node {id} does not run"),
+            ("kill" | "pause" | "resume", false) => say!("node {id} is not running"),
             ("kill", true) => {
                 node.kill();
                 say!("node {id} killed");
@@ -389,8 +389,8 @@ impl Cluster {
                     it.revision,
                     it.keys
                 ),
-                None if node.child.is_some() => say!("node {}  does not answer", node.id),
-                None => say!("node {}  does not run", node.id),
+                None if node.child.is_some() => say!("node {}  does not respond", node.id),
+                None => say!("node {}  is not running", node.id),
             }
         }
     }
@@ -412,7 +412,7 @@ impl Cluster {
 
     /// The last log lines of nodes that are not running.
     fn log_tails(&self) -> String {
-        let mut text = String::from("a node did not stay up");
+        let mut text = String::from("a node exited during startup");
         for node in self.nodes.iter().filter(|node| node.child.is_none()) {
             let log = fs::read_to_string(node.home.join("node.log")).unwrap_or_default();
             let last: Vec<&str> = log.lines().rev().take(3).collect();

@@ -22,7 +22,7 @@ impl Signals {
     /// # Errors
     /// The system refuses to install a handler.
     pub fn new() -> Result<Self, Failure> {
-        let deaf = |error| Failure::other(format!("no signals: {error}"));
+        let deaf = |error| Failure::other(format!("cannot install signal handlers: {error}"));
         Ok(Self {
             interrupt: signal(SignalKind::interrupt()).map_err(deaf)?,
             terminate: signal(SignalKind::terminate()).map_err(deaf)?,
@@ -52,5 +52,5 @@ pub async fn apart<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let (send, answer) = oneshot::channel();
     std::thread::spawn(move || send.send(work()));
-    answer.await.map_err(|_| Failure::other("it ended without an answer"))
+    answer.await.map_err(|_| Failure::other("it ended without a response"))
 }

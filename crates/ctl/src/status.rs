@@ -72,8 +72,8 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
         show::table(&head, &rows)?;
         for (node, first, last) in replaced {
             show::line(&format!(
-                "Entries {first} to {last} were committed, and the cluster has replaced them. Node {node} \
-                 still has them: do not empty its folder."
+                "Entries {first} to {last} were committed, and the cluster has replaced \
+                 them. Node {node} still has them: do not empty its directory."
             ))?;
         }
     }

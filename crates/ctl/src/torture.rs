@@ -83,7 +83,7 @@ impl Torture {
 
     async fn record(&self, common: &Common, signals: &mut Signals) -> Result<History, Failure> {
         if self.prefix.is_empty() {
-            return Err(Failure::usage("an empty --prefix is everybody's"));
+            return Err(Failure::usage("--prefix must not be empty"));
         }
         let nodes = node_clients(common, REQUEST_TIMEOUT)?;
         let prefix = format!("{}{:016x}/", self.prefix, random());

@@ -50,7 +50,7 @@ impl Txn {
         for (number, line) in (1..).zip(self.lines()?) {
             let wrong = |why| Failure::usage(format!("line {number}, {}: {why}", begin(&line)));
             let words =
-                shlex::bytes::split(&line).ok_or_else(|| wrong("a quote is open".into()))?;
+                shlex::bytes::split(&line).ok_or_else(|| wrong("unterminated quote".into()))?;
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             let Some((verb, rest)) = words.split_first() else { continue };
             match verb.to_ascii_lowercase().as_slice() {
@@ -76,7 +76,9 @@ impl Txn {
         // twice.
         let only_reads = done.results.iter().all(|it| matches!(it, OpResult::Get { .. }));
         if only_reads && done.results.iter().any(is_too_large) {
-            return Err(Failure::other("not all keys fit into one answer; read fewer at once"));
+            return Err(Failure::other(
+                "the keys do not fit into one response; read fewer at once",
+            ));
         }
         Ok(())
     }
@@ -112,7 +114,7 @@ fn step(request: Request, otherwise: bool, op: Op) -> Request {
 
 fn compare(words: &[&[u8]]) -> Result<Compare, String> {
     let [what, key, rest @ ..] = words else {
-        return Err("a comparison names a key".into());
+        return Err("a comparison needs a key".into());
     };
     let what = what.to_ascii_lowercase();
     match (what.as_slice(), rest) {
@@ -121,23 +123,23 @@ fn compare(words: &[&[u8]]) -> Result<Compare, String> {
         _ => {}
     }
     let [cmp, right] = rest else {
-        return Err("`if WHAT KEY = SOMETHING` is needed".into());
+        return Err("expected `if WHAT KEY = VALUE`".into());
     };
     let cmp = match *cmp {
         b"=" | b"==" => Cmp::Eq,
         b"!=" => Cmp::Ne,
         b"<" => Cmp::Lt,
         b">" => Cmp::Gt,
-        other => return Err(format!("{:?} is none of = != < >", text(other))),
+        other => return Err(format!("{:?} is not one of = != < >", text(other))),
     };
-    let number = || text(right).parse().map_err(|_| format!("{:?} is no number", text(right)));
+    let number = || text(right).parse().map_err(|_| format!("{:?} is not a number", text(right)));
     match what.as_slice() {
         b"value" => Ok(Compare::value(key, cmp, right)),
         b"version" => Ok(Compare::version(key, cmp, number()?)),
         b"create" => Ok(Compare::create_revision(key, cmp, number()?)),
         b"mod" => Ok(Compare::mod_revision(key, cmp, number()?)),
         other => {
-            Err(format!("{:?} is none of exists missing value version create mod", text(other)))
+            Err(format!("{:?} is not one of exists missing value version create mod", text(other)))
         }
     }
 }
@@ -158,11 +160,12 @@ fn op(verb: &[u8], words: &[&[u8]]) -> Result<Op, String> {
                     Some(("ttl", time)) => Ok(op.ttl(parse_time(time)?)),
                     Some(("lease", "new")) => Ok(op.on_new_lease()),
                     Some(("lease", id)) => {
-                        Ok(op.on_lease(id.parse().map_err(|_| format!("{id:?} is no lease"))?))
+                        Ok(op
+                            .on_lease(id.parse().map_err(|_| format!("{id:?} is not a lease id"))?))
                     }
                     _ => {
-                        Err("after the value come only ttl=TIME and lease=ID; quote a value that \
-                              has blanks"
+                        Err("only ttl=TIME and lease=ID may follow the value; quote a value that \
+                         contains spaces"
                             .into())
                     }
                 }
@@ -173,7 +176,7 @@ fn op(verb: &[u8], words: &[&[u8]]) -> Result<Op, String> {
         (b"del", [key]) => Ok(Op::delete(key)),
         (b"del-prefix", [prefix]) => Ok(Op::delete_prefix(prefix)),
         (b"lease", [time]) => parse_time(&text(time)).map(Op::lease),
-        _ => Err("no step is written so; see --help".into()),
+        _ => Err("unknown operation; see --help".into()),
     }
 }
 
@@ -188,7 +191,7 @@ fn said(result: &OpResult) -> String {
         OpResult::Put(done) => format!("put: version {}", done.version),
         OpResult::Delete { deleted, .. } => format!("del: {deleted}"),
         OpResult::Get { .. } if is_too_large(result) => {
-            "get: too large, this answer has no room for it; read it on its own".into()
+            "get: too large for this response; read it separately".into()
         }
         OpResult::Get { items, .. } if items.is_empty() => "get: nothing".into(),
         OpResult::Get { items, more } => {
@@ -210,11 +213,11 @@ mod tests {
     #[test]
     fn invalid_lines_are_explained() {
         for (words, why) in [
-            (&["value", "k"][..], "`if WHAT KEY = SOMETHING` is needed"),
-            (&["value", "k", "~", "v"], "\"~\" is none of = != < >"),
-            (&["mod", "k", "=", "v"], "\"v\" is no number"),
-            (&["size", "k", "=", "1"], "\"size\" is none of"),
-            (&[], "a comparison names a key"),
+            (&["value", "k"][..], "expected `if WHAT KEY = VALUE`"),
+            (&["value", "k", "~", "v"], "\"~\" is not one of = != < >"),
+            (&["mod", "k", "=", "v"], "\"v\" is not a number"),
+            (&["size", "k", "=", "1"], "\"size\" is not one of"),
+            (&[], "a comparison needs a key"),
         ] {
             let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
             let error = compare(&words).expect_err("it makes no sense");

@@ -69,9 +69,9 @@ impl Codec {
             }
         }
         match self.take(&mut body, parts, into)? {
-            false => Err(Malformed::invalid("the body ends within the message")),
+            false => Err(Malformed::invalid("the message is truncated")),
             true if self.is_blank(&body) => Ok(()),
-            true => Err(Malformed::invalid("something follows the message")),
+            true => Err(Malformed::invalid("unexpected data after the message")),
         }
     }
 
@@ -140,7 +140,7 @@ impl Codec {
     pub fn decompress(self, body: &[u8], most: usize) -> Result<Option<Bytes>, Malformed> {
         match self.decompress_first(body, most)? {
             Some((_, taken)) if taken < body.len() => {
-                Err(Malformed::invalid("something follows the message"))
+                Err(Malformed::invalid("unexpected data after the message"))
             }
             found => Ok(found.map(|(plain, _)| plain)),
         }
@@ -191,10 +191,7 @@ mod tests {
             assert_eq!(decode(Codec::Json, text), Ok(sample()));
         }
         let wrong = decode::<TxnRequest>(Codec::Json, r#"{"compare":[{"version":1.5}]}"#);
-        assert_eq!(
-            wrong.unwrap_err().to_string(),
-            "compare: version: expected a whole number of 64 bits"
-        );
+        assert_eq!(wrong.unwrap_err().to_string(), "compare: version: expected a 64-bit integer");
     }
 
     #[test]

@@ -155,11 +155,11 @@ pub(crate) fn quoted(plain: impl std::fmt::Display) -> String {
     format!("\"{plain}\"")
 }
 
-varint!(i64, Shape::Scalar(3), "a whole number of 64 bits",
+varint!(i64, Shape::Scalar(3), "a 64-bit integer",
     to: i64::cast_unsigned, from: |it: u64| Some(it.cast_signed()), write: quoted, read: literal);
-varint!(u64, Shape::Scalar(4), "a whole number of 64 bits without a sign",
+varint!(u64, Shape::Scalar(4), "an unsigned 64-bit integer",
     to: u64::from, from: Some, write: quoted, read: literal);
-varint!(u32, Shape::Scalar(13), "a whole number of 32 bits without a sign",
+varint!(u32, Shape::Scalar(13), "an unsigned 32-bit integer",
     to: u64::from, from: |it| u32::try_from(it).ok(), write: u32::to_string, read: literal);
 varint!(bool, Shape::Scalar(8), "true or false",
     to: u64::from, from: |it| Some(it != 0), write: bool::to_string, read: literal);
@@ -188,13 +188,13 @@ impl Field for Bytes {
     }
     /// The `base64` command wraps lines, and some libraries use the URL-safe alphabet.
     fn read(&mut self, value: &Value) -> Done {
-        let text = expected(value.as_str(), "a text in base64")?;
+        let text = expected(value.as_str(), "a base64 string")?;
         let bytes = STANDARD.decode(text).or_else(|_| {
             let text = text.replace(['\r', '\n'], "");
             let text = text.trim_end_matches('=');
             STANDARD_NO_PAD.decode(text).or_else(|_| URL_SAFE_NO_PAD.decode(text))
         });
-        expected(bytes.ok(), "a text in base64").map(|bytes| *self = bytes.into())
+        expected(bytes.ok(), "a base64 string").map(|bytes| *self = bytes.into())
     }
 }
 
@@ -214,13 +214,13 @@ impl Field for String {
     }
     fn merge(&mut self, wire: WireType, input: &mut Bytes, _: &mut DecodeBudget) -> Done {
         let text = Self::from_utf8(take_delimited(wire, input)?.into());
-        expected(text.ok(), "a text in UTF-8").map(|text| *self = text)
+        expected(text.ok(), "a UTF-8 string").map(|text| *self = text)
     }
     fn write(&self, out: &mut String) {
         out.push_str(&Value::from(self.as_str()).to_string());
     }
     fn read(&mut self, value: &Value) -> Done {
-        expected(value.as_str(), "a text").map(|text| text.clone_into(self))
+        expected(value.as_str(), "a string").map(|text| text.clone_into(self))
     }
 }
 

@@ -22,7 +22,7 @@ pub enum Malformed {
     #[error("the message is too large after decompression")]
     TooLarge,
     /// The compression algorithm is not gzip.
-    #[error("of compressed messages only gzip is supported")]
+    #[error("only gzip compression is supported")]
     Compressed,
 }
 

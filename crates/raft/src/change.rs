@@ -246,19 +246,19 @@ fn check_shape(target: &Membership) -> Result<(), ChangeRefusal> {
         return impossible("a cluster needs a voter");
     }
     if !sorted(&target.voters) || !sorted(&target.learners) || !sorted(&target.promote) {
-        return impossible("a member is named twice");
+        return impossible("a member is listed twice");
     }
     if target.voters.iter().any(|id| target.learners.contains(id)) {
-        return impossible("a member is voter and learner");
+        return impossible("a member cannot be both voter and learner");
     }
     if !target.promote.iter().all(|id| target.learners.contains(id)) {
-        return impossible("only learners are promoted");
+        return impossible("only learners can be promoted");
     }
     if target.is_joint() || !target.learners_next.is_empty() {
-        return impossible("a change ends in one set of voters");
+        return impossible("a change must end in one set of voters");
     }
     if target.members().contains(&NodeId(0)) {
-        return impossible("node 0 is nobody");
+        return impossible("0 is not a valid node id");
     }
     Ok(())
 }

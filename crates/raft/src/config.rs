@@ -48,7 +48,7 @@ impl Config {
     }
 
     pub(super) fn check(&self) {
-        assert!(self.id != NodeId(0), "node 0 is nobody");
+        assert!(self.id != NodeId(0), "0 is not a valid node id");
         assert!(self.heartbeat_ticks >= 1, "a leader must be heard");
         assert!(
             self.election_ticks > self.heartbeat_ticks,

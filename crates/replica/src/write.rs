@@ -33,7 +33,7 @@ pub enum WriteError {
     NoSpace,
     /// The write was proposed but not confirmed in time. It may have taken effect, or may do so
     /// later.
-    #[error("the write was proposed and not confirmed: {0}")]
+    #[error("the write was proposed but not confirmed: {0}")]
     Unknown(&'static str),
 }
 

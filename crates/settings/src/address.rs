@@ -36,8 +36,8 @@ fn parse(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
         let port = text.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(PORT);
         format!(
-            "{text:?} is not an IP address with a port; write 127.0.0.1:{port} for this machine \
-             alone, or 0.0.0.0:{port} for others too"
+            "{text:?} is not an IP address with a port; write 127.0.0.1:{port} for loopback \
+             only, or 0.0.0.0:{port} for all interfaces"
         )
     })
 }

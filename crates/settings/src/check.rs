@@ -63,7 +63,7 @@ fn check_log(loaded: &Loaded) -> Result<(), ConfigError> {
     let log = &loaded.config.log;
     let is_possible = !log.audit_required || !log.audit.as_os_str().is_empty();
     rule(loaded, is_possible, &["log.audit_required"], || {
-        "there is no audit log that could be required; set log.audit to its path".into()
+        "no audit log is configured; set log.audit to its path".into()
     })
 }
 
@@ -88,7 +88,9 @@ pub(super) fn check_paths(loaded: &Loaded) -> Result<(), ConfigError> {
         // Multi-line text is not necessarily a secret. A later check rejects it as a path.
         let line = path.to_string_lossy().replace(['\n', '\r'], " ");
         rule(loaded, !is_secret(&line), &[key], || {
-            "this is a key or a secret itself; write it into a file, and name that file here".into()
+            "expected a file path, but this looks like a key or secret; store it in a file \
+             and give that path"
+                .into()
         })?;
     }
     Ok(())
@@ -110,14 +112,14 @@ fn check_address(loaded: &Loaded) -> Result<(), ConfigError> {
     check_guard(loaded, node.listen)?;
     let probes = loaded.config.http.probe_listen;
     rule(loaded, probes != Some(node.listen), &["http.probe_listen", "node.listen"], || {
-        format!("{} is node.listen already; choose another port for probes", node.listen)
+        format!("{} is already used by node.listen; choose another port for probes", node.listen)
     })?;
     check_probes(loaded, probes)?;
     let alone = !loaded.config.names_others();
     let keys = ["auth.tokens", "auth.peer_secret"];
     rule(loaded, !has_tokens || alone || loaded.config.knows_nodes(), &keys, || {
-        "tokens close the door of nodes as well, and nothing says who is one; set auth.peer_secret \
-         or tls.ca on all of them"
+        "authentication is enabled, but nodes have no credentials for each other; set \
+         auth.peer_secret or tls.ca on all of them"
             .into()
     })?;
     let problem = url_problem(&node.advertise);
@@ -131,9 +133,9 @@ fn check_guard(loaded: &Loaded, address: SocketAddr) -> Result<(), ConfigError> 
     let is_safe = address.ip().is_loopback() || config.is_guarded() || config.auth.open;
     rule(loaded, is_safe, &keys, || {
         format!(
-            "whoever reaches {address} could read, write and take part in the protocol; set \
-             auth.tokens and auth.peer_secret (or tls.ca), or say auth.open = true where the \
-             network is trusted"
+            "anyone who reaches {address} could read, write and act as a member; set \
+             auth.tokens and auth.peer_secret (or tls.ca), or set auth.open = true on a \
+             trusted network"
         )
     })
 }
@@ -145,8 +147,8 @@ fn check_probes(loaded: &Loaded, address: Option<SocketAddr>) -> Result<(), Conf
     let is_safe = address.ip().is_loopback() || !auth.tokens.as_os_str().is_empty() || auth.open;
     rule(loaded, is_safe, &["http.probe_listen", "auth.tokens"], || {
         format!(
-            "every client that reaches {address} could read the metrics; set auth.tokens, or say \
-             auth.open = true where the network is trusted"
+            "every client that reaches {address} could read the metrics; set auth.tokens, or \
+             set auth.open = true on a trusted network"
         )
     })
 }
@@ -158,7 +160,7 @@ fn check_hosts(loaded: &Loaded) -> Result<(), ConfigError> {
     let wrong = loaded.config.http.host_names().into_iter().find(|name| !is_name(name));
     rule(loaded, wrong.is_none(), &["http.hosts"], || {
         let name = wrong.unwrap_or_default();
-        format!("{name:?} is not the name of a host; write it alone, as in kv.example")
+        format!("{name:?} is not a host name; omit scheme and port, as in kv.example")
     })
 }
 
@@ -171,13 +173,13 @@ pub(super) fn check_change(
     let (tls, was) = (loaded.config.tls.is_on(), running.tls.is_on());
     rule(loaded, tls == was, &["tls.cert"], || {
         let now = if was { "speaks TLS" } else { "speaks no TLS" };
-        format!("this process {now}, and URLs of nodes say so; restart it to change that")
+        format!("this process {now}, which the members' URLs depend on; restart it to change that")
     })?;
     let url = &running.node.advertise;
     rule(loaded, loaded.config.tls.allows(url), &["tls.also_plain"], || {
         format!(
-            "this process tells the others that it is reached at {url}, and would not answer there \
-             any more; restart it to change that"
+            "this process advertises {url}, and would become unreachable there; restart it \
+             to change that"
         )
     })?;
     if let (Some(old), Some(new)) =
@@ -192,7 +194,7 @@ pub(super) fn check_change(
         loaded,
         !is_blank(&loaded.credentials) || is_blank(credentials),
         &["auth.tokens"],
-        || "the file is empty, so nobody could do anything any more; write it again".into(),
+        || "the file is empty, which would lock out all clients; restore its contents".into(),
     )?;
     // The new settings may have other addresses, which take effect only after a restart.
     check_guard(loaded, running.node.listen)?;
@@ -204,18 +206,16 @@ fn check_tls(loaded: &Loaded) -> Result<(), ConfigError> {
     let (cert, key, ca) = (&tls.cert, &tls.key, &tls.ca);
     let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
     rule(loaded, is_set(cert) == is_set(key), &["tls.cert", "tls.key"], || {
-        "a certificate is of no use without its key, nor a key without its certificate; set both"
-            .into()
+        "a certificate and its key are required together; set both".into()
     })?;
     rule(loaded, is_set(cert) || !is_set(ca), &["tls.ca"], || {
-        "an authority of nodes is of no use where this node has no certificate; set tls.cert".into()
+        "a CA requires a certificate for this node; set tls.cert".into()
     })?;
     rule(loaded, is_set(ca) || tls.names.is_empty(), &["tls.names"], || {
-        "without an authority nobody checks these names; set tls.ca".into()
+        "these names are only checked with a CA; set tls.ca".into()
     })?;
     rule(loaded, is_set(cert) || !tls.also_plain, &["tls.also_plain"], || {
-        "without a certificate the port speaks plain HTTP alone; set tls.cert, or remove this"
-            .into()
+        "without a certificate the port serves only plain HTTP; set tls.cert, or remove this".into()
     })?;
     let urls = cluster.peers.iter().map(|peer| peer.url.clone()).chain(cluster.join_urls());
     let wrong =
@@ -236,13 +236,13 @@ fn check_tls(loaded: &Loaded) -> Result<(), ConfigError> {
     })?;
     let alone = !loaded.config.names_others();
     rule(loaded, !tls.is_on() || is_set(ca) || alone, &["tls.ca", "tls.cert"], || {
-        "nodes that speak TLS to each other need tls.ca, the authority of their certificates".into()
+        "TLS between nodes requires tls.ca, the CA that signed their certificates".into()
     })?;
     // With tokens, nodes must authenticate, and a node that uses http cannot present a certificate.
     let (has_tokens, has_secret) = (is_set(&auth.tokens), is_set(&auth.peer_secret));
     let is_heard = !has_tokens || has_secret || alone;
     rule(loaded, !tls.also_plain || is_heard, &["tls.also_plain"], || {
-        "nodes that still speak http show no certificate, and tokens close the door to them; keep \
+        "nodes that still speak http present no certificate and would be rejected; keep \
          auth.peer_secret until tls.also_plain is removed from all nodes"
             .into()
     })
@@ -262,28 +262,26 @@ fn check_members(loaded: &Loaded) -> Result<(), ConfigError> {
     let both = !cluster.join.is_empty() && !cluster.peers.is_empty();
     rule(loaded, !both, &["cluster.join", "cluster.peers"], || {
         format!(
-            "cluster.join asks a running cluster to take this node in, and cluster.peers ({}) \
-             founds one; to join, replace cluster.peers or cluster.id with cluster.join",
+            "cluster.join joins a running cluster, but cluster.peers ({}) bootstraps a new \
+             one; to join, replace cluster.peers or cluster.id with cluster.join",
             describe(loaded.origin("cluster.peers"))
         )
     })?;
     let is_id = |id: &str| id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     rule(loaded, cluster.id.is_empty() || is_id(&cluster.id), &["cluster.id"], || {
         format!(
-            "{:?} is no id of a cluster, which has 32 hexadecimal digits; `mmapctl cluster id` \
+            "{:?} is not a cluster id, which has 32 hexadecimal digits; `mmapctl cluster id` \
              shows it",
             cluster.id
         )
     })?;
-    rule(loaded, node.id > 0, &["node.id"], || {
-        "0 means \"nobody\" in the protocol; choose an id from 1 on".into()
-    })?;
+    rule(loaded, node.id > 0, &["node.id"], || "0 is reserved; node ids start at 1".into())?;
     let keys = ["cluster.peers"];
     let mut ids = BTreeSet::new();
     let mut urls = BTreeSet::new();
     for peer in &cluster.peers {
         rule(loaded, peer.id > 0, &keys, || {
-            "a peer has id 0, which means \"nobody\" in the protocol; number peers from 1 on".into()
+            "a peer has the reserved id 0; node ids start at 1".into()
         })?;
         rule(loaded, ids.insert(peer.id), &keys, || {
             format!("two peers have the id {}; give each its own", peer.id)
@@ -304,13 +302,13 @@ fn check_members(loaded: &Loaded) -> Result<(), ConfigError> {
     }
     rule(loaded, ids.contains(&node.id), &["cluster.peers", "node.id"], || {
         format!(
-            "the list has no node {}, which this is; add it with its URL, or correct node.id",
+            "the list does not include this node ({}); add it with its URL, or correct node.id",
             node.id
         )
     })?;
     let listed = loaded.config.members().remove(&node.id).unwrap_or_default();
     rule(loaded, listed == node.advertise, &["node.advertise"], || {
-        format!("is {} and cluster.peers says {listed}; make them equal", node.advertise)
+        format!("is {} but cluster.peers says {listed}; make them equal", node.advertise)
     })
 }
 
@@ -327,7 +325,7 @@ pub fn url_problem(url: &str) -> Option<String> {
         c.is_ascii_alphanumeric() || ".-_".contains(c) || (bracketed && "[]:".contains(c))
     };
     let sound = !host.is_empty() && host.chars().all(ok) && port.parse::<u16>().is_ok();
-    (!sound).then(|| format!("{url:?} is not http://host:port; write it so, without a path"))
+    (!sound).then(|| format!("{url:?} is not http://host:port; use that form, without a path"))
 }
 
 fn is_unspecified(url: &str) -> bool {
@@ -341,18 +339,18 @@ fn check_storage(loaded: &Loaded) -> Result<(), ConfigError> {
     let (db, log) = (plain(&storage.db), plain(&storage.log));
     let paths = ["storage.db", "storage.log"];
     rule(loaded, db.file_name().is_some(), &["storage.db"], || {
-        format!("{} names no file; write for example data/db.mmapd", storage.db.display())
+        format!("{} is not a file path; write for example data/db.mmapd", storage.db.display())
     })?;
     rule(loaded, log.file_name().is_some(), &["storage.log"], || {
-        format!("{} names no directory; write for example data/log", storage.log.display())
+        format!("{} is not a directory path; write for example data/log", storage.log.display())
     })?;
     rule(loaded, db != log, &paths, || {
         format!("database and log are both {}; give each a path of its own", db.display())
     })?;
     rule(loaded, !db.starts_with(&log), &paths, || {
         format!(
-            "the database {} lies inside the log directory {}, which the log alone may use; \
-             move one of them",
+            "the database {} lies inside the log directory {}, which is reserved for the \
+             log; move one of them",
             db.display(),
             log.display()
         )
@@ -366,7 +364,7 @@ fn check_storage(loaded: &Loaded) -> Result<(), ConfigError> {
     })?;
     rule(loaded, storage.segment >= SEGMENT_MIN, &["storage.segment"], || {
         format!(
-            "a log in files of {} would be nothing but files; use at least {}",
+            "{} is too small for a log segment; use at least {}",
             show_size(storage.segment),
             show_size(SEGMENT_MIN)
         )
@@ -382,7 +380,8 @@ fn check_storage(loaded: &Loaded) -> Result<(), ConfigError> {
     })?;
     rule(loaded, storage.map_max >= storage.quota, &["storage.map_max", "storage.quota"], || {
         format!(
-            "a map of {} cannot show a database of {}; set storage.map_max to at least storage.quota",
+            "a memory map of {} cannot hold a database of {}; set storage.map_max to at \
+             least storage.quota",
             show_size(storage.map_max),
             show_size(storage.quota)
         )
@@ -392,7 +391,7 @@ fn check_storage(loaded: &Loaded) -> Result<(), ConfigError> {
         format!("{} is over a year; use at most 366d", show_duration(storage.scrub_interval))
     })?;
     rule(loaded, storage.scrub_rate >= 64 << 10, &["storage.scrub_rate"], || {
-        format!("{} a second never ends; use at least 64KiB", show_size(storage.scrub_rate))
+        format!("{} per second is too slow; use at least 64KiB", show_size(storage.scrub_rate))
     })?;
     not_zero(loaded, "storage.checkpoint_log", storage.checkpoint_log)?;
     rule(loaded, storage.idempotency_window <= year, &["storage.idempotency_window"], || {
@@ -437,7 +436,7 @@ fn check_raft(loaded: &Loaded) -> Result<(), ConfigError> {
         let whole = span.as_millis().is_multiple_of(raft.tick.as_millis());
         rule(loaded, whole, &[key, "raft.tick"], || {
             format!(
-                "{key} = {} is not a whole number of ticks of {}; round it",
+                "{key} = {} is not a multiple of the tick, {}; round it",
                 show_duration(span),
                 show_duration(raft.tick)
             )
@@ -447,14 +446,14 @@ fn check_raft(loaded: &Loaded) -> Result<(), ConfigError> {
     not_zero(loaded, "raft.max_inflight", raft.max_inflight.into())?;
     not_zero(loaded, "raft.max_inflight_bytes", raft.max_inflight_bytes)?;
     rule(loaded, raft.clock_drift_percent <= 50, &["raft.clock_drift_percent"], || {
-        format!("{} percent leave no lease; use at most 50", raft.clock_drift_percent)
+        format!("{} percent leaves no time for the lease; use at most 50", raft.clock_drift_percent)
     })?;
     let value = loaded.config.limits.value;
     let keys = ["raft.max_uncommitted", "limits.value"];
     rule(loaded, raft.max_uncommitted >= value + ENTRY_OVERHEAD, &keys, || {
         format!(
-            "a leader that holds back at {} could never accept a value of {}; \
-             raise raft.max_uncommitted or lower limits.value",
+            "with a limit of {} the leader could never accept a value of {}; raise \
+             raft.max_uncommitted or lower limits.value",
             show_size(raft.max_uncommitted),
             show_size(value)
         )
@@ -465,7 +464,7 @@ fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
     let Config { limits, http, etcd, .. } = &loaded.config;
     rule(loaded, limits.value <= VALUE_MAX, &["limits.value"], || {
         format!(
-            "{} and its key are more than the 16MiB of a log entry; use at most {}",
+            "{} plus a key exceeds the 16MiB limit of a log entry; use at most {}",
             show_size(limits.value),
             show_size(VALUE_MAX)
         )
@@ -477,7 +476,7 @@ fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
     let largest = limits.value.max(limits.txn_bytes);
     rule(loaded, limits.in_flight_bytes >= largest, &keys, || {
         format!(
-            "{} in flight do not hold the largest body ({}); raise limits.in_flight_bytes",
+            "{} cannot hold the largest body ({}); raise limits.in_flight_bytes",
             show_size(limits.in_flight_bytes),
             show_size(largest)
         )
@@ -495,7 +494,10 @@ fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
     not_zero(loaded, "limits.streams", limits.streams.into())?;
     not_zero(loaded, "etcd.streams", etcd.streams.into())?;
     rule(loaded, (1..=2 << 30).contains(&etcd.answer_bytes), &["etcd.answer_bytes"], || {
-        format!("no message of gRPC has {}; use 1B to 2GiB", show_size(etcd.answer_bytes))
+        format!(
+            "{} is out of range for a gRPC message; use 1B to 2GiB",
+            show_size(etcd.answer_bytes)
+        )
     })?;
     time(loaded, "watch.progress", loaded.config.watch.progress)?;
     time(loaded, "watch.patience", loaded.config.watch.patience)?;
@@ -504,13 +506,13 @@ fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
         loaded,
         (8 << 10..=1 << 20).contains(&limits.header_bytes),
         &["limits.header_bytes"],
-        || format!("{} is outside of 8KiB to 1MiB; choose between", show_size(limits.header_bytes)),
+        || format!("{} is out of range; use 8KiB to 1MiB", show_size(limits.header_bytes)),
     )?;
     time(loaded, "limits.request_timeout", limits.request_timeout)?;
     let keys = ["limits.max_timeout", "limits.request_timeout"];
     rule(loaded, limits.max_timeout >= limits.request_timeout, &keys, || {
         format!(
-            "the longest time a request may ask for ({}) is below the usual one ({}); raise \
+            "the maximum timeout ({}) is below the default timeout ({}); raise \
              limits.max_timeout or lower limits.request_timeout",
             show_duration(limits.max_timeout),
             show_duration(limits.request_timeout)
@@ -523,20 +525,17 @@ fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
     time(loaded, "http.idle_timeout", http.idle_timeout)?;
     time(loaded, "http.drain_timeout", http.drain_timeout)?;
     rule(loaded, http.workers <= 1024, &["http.workers"], || {
-        format!(
-            "{} threads help nobody; use at most 1024, or 0 for one per processor",
-            http.workers
-        )
+        format!("{} threads are too many; use at most 1024, or 0 for one per CPU", http.workers)
     })
 }
 
 fn not_zero(loaded: &Loaded, key: &str, number: u64) -> Result<(), ConfigError> {
-    rule(loaded, number > 0, &[key], || "0 would stop everything; use at least 1".into())
+    rule(loaded, number > 0, &[key], || "0 is not allowed; use at least 1".into())
 }
 
 fn time(loaded: &Loaded, key: &str, span: Duration) -> Result<(), ConfigError> {
     let sane = Duration::from_millis(1)..=Duration::from_hours(24);
     rule(loaded, sane.contains(&span), &[key], || {
-        format!("{} is outside of 1ms to 24h; choose between", show_duration(span))
+        format!("{} is out of range; use 1ms to 24h", show_duration(span))
     })
 }

@@ -330,7 +330,7 @@ pub struct Limits {
     pub in_flight: u32,
     /// Memory for the bodies of in-flight requests and responses.
     ///
-    /// One IP address may use three quarters of it. At the limit, requests get 429 before anything
+    /// One caller may use three quarters of it. At the limit, requests get 429 before anything
     /// is written. etcd API writes first wait for capacity.
     #[serde(with = "units::size")]
     pub in_flight_bytes: u64,

@@ -106,7 +106,7 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
     let mut config = builder
         .build()
         .and_then(config::Config::try_deserialize::<Config>)
-        .map_err(|error| ConfigError(format!("the settings do not fit together: {error}")))?;
+        .map_err(|error| ConfigError(format!("invalid configuration: {error}")))?;
     complete(&mut config);
     let mut loaded = Loaded { config, credentials: Credentials::default(), warnings, origins };
     check_paths(&loaded)?;
@@ -348,7 +348,7 @@ impl Layers {
             let remedy = if error.message().starts_with("unknown field") {
                 "remove the key or correct its spelling".to_owned()
             } else if let Some(word) = word {
-                format!("text needs quotes: write {word:?}")
+                format!("a string needs quotes: write {word:?}")
             } else {
                 let example = at.as_deref().and_then(|key| self.example(key));
                 format!("correct it{}", example.unwrap_or_default())

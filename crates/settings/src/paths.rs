@@ -50,11 +50,10 @@ pub(super) fn settle(config: &mut Config) -> Settled {
 /// Why this path is invalid. The path is not quoted, because it may be a misplaced secret.
 fn problem(path: &str) -> Option<&'static str> {
     if path.contains(char::is_control) {
-        return Some("the path has a control character, such as a line end; remove it");
+        return Some("the path has a control character, such as a line break; remove it");
     }
-    path.starts_with(['~', '$']).then_some(
-        "only shells replace ~ and $ at the start of a path; write the whole path, from / on",
-    )
+    path.starts_with(['~', '$'])
+        .then_some("~ and $ are not expanded in paths; use an absolute path")
 }
 
 /// The path up to its first malformed component.
@@ -76,7 +75,7 @@ fn strange_part(path: &Path) -> Option<PathBuf> {
 /// The warning for a store that is used under a malformed path.
 fn how_to_rename(key: &str, path: &Path, strange: &Path, meant: &str) -> String {
     let (strange, remedy) = if problem(meant).is_some() {
-        (strange, "move it, and write its whole new path into the settings".to_owned())
+        (strange, "move it, and set its new absolute path in the config file".to_owned())
     } else if path.exists() {
         (path, format!("rename it to {meant:?}"))
     } else {
@@ -85,8 +84,8 @@ fn how_to_rename(key: &str, path: &Path, strange: &Path, meant: &str) -> String 
         (strange, format!("rename it to {name:?}"))
     };
     format!(
-        "{key}: {strange:?} is really called so, because version 0.1.0 took the path as it was \
-         written; to correct that, stop this process, {remedy}, and start it again"
+        "{key}: {strange:?} is the literal name on disk, because version 0.1.0 took the path \
+         as it was written; to correct that, stop this process, {remedy}, and start it again"
     )
 }
 
@@ -94,9 +93,9 @@ fn how_to_rename(key: &str, path: &Path, strange: &Path, meant: &str) -> String 
 fn how_to_move(path: &Path, strange: &[PathBuf]) -> String {
     let names: Vec<String> = strange.iter().map(|path| format!("{path:?}")).collect();
     format!(
-        "there is no data at {path:?}, but at {}, where version 0.1.0 put it when the settings \
-         had quotes, a line end or a name for shells around the path; rename that to {path:?}, or \
-         move it elsewhere if this node shall start without it",
+        "there is no data at {path:?}, but at {}, where version 0.1.0 put it when the \
+         configured path contained quotes, a line break or a shell variable; rename that to \
+         {path:?}, or move it elsewhere if this node should start without it",
         names.join(" and ")
     )
 }

@@ -43,7 +43,7 @@ pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Re
         type Value = T;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a whole number")
+            f.write_str("an integer")
         }
 
         fn visit_u64<E: Error>(self, number: u64) -> Result<T, E> {
@@ -75,7 +75,7 @@ pub(super) fn list<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Err
         type Value = String;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("text with commas, as in \"a,b\"")
+            f.write_str("a comma-separated string, as in \"a,b\"")
         }
 
         fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {

@@ -174,7 +174,7 @@ fn mistakes_in_the_environment_name_the_variable_and_the_remedy() {
         ("MMAPD_NODE__ID", "two", "the default is 1"),
         ("MMAPD_RAFT__TICK", "25", "such as \"150ms\""),
         ("MMAPD_NODE__LISTEN", "localhost", "the default is \"127.0.0.1:3001\""),
-        ("MMAPD_HTTP__PROBE_LISTEN", "3002", "write 127.0.0.1:3002 for this machine"),
+        ("MMAPD_HTTP__PROBE_LISTEN", "3002", "write 127.0.0.1:3002 for loopback"),
         ("MMAPD_NODE_ID", "2", "rename it to MMAPD_NODE__ID"),
         ("MMAPD_CLUSTER__PEERS", "1", "use MMAPD_PEERS"),
         ("MMAPD_PEERS", "http://a:1", "is not ID=URL"),
@@ -192,7 +192,7 @@ fn mistakes_in_the_environment_name_the_variable_and_the_remedy() {
 #[test]
 fn impossible_values_name_the_variable_the_key_and_the_remedy() {
     for (env, key, want) in [
-        (&[("MMAPD_NODE__ID", "0")][..], "node.id", "from 1 on"),
+        (&[("MMAPD_NODE__ID", "0")][..], "node.id", "start at 1"),
         (&[("MMAPD_NODE__LISTEN", "0.0.0.0:3001")], "node.listen", "set node.advertise"),
         (&[("MMAPD_NODE__ADVERTISE", "http://0.0.0.0:1")], "node.advertise", "cannot reach"),
         (
@@ -204,7 +204,7 @@ fn impossible_values_name_the_variable_the_key_and_the_remedy() {
         (&[("MMAPD_NODE__ADVERTISE", ":1")], "node.advertise", "write http://host:port"),
         (&[("MMAPD_NODE__ADVERTISE", "http://a:1/x")], "node.advertise", "without a path"),
         (&[("MMAPD_NODE__ADVERTISE", "http://u@a:1")], "node.advertise", "http://host:port"),
-        (&[("MMAPD_PEERS", "2=http://a:1")], "cluster.peers", "no node 1"),
+        (&[("MMAPD_PEERS", "2=http://a:1")], "cluster.peers", "this node (1)"),
         (&[("MMAPD_PEERS", "0=http://a:1")], "cluster.peers", "id 0"),
         (&[("MMAPD_PEERS", "1=http://a:1,1=http://b:1")], "cluster.peers", "its own"),
         (&[("MMAPD_PEERS", "1=http://a:1,2=http://a:1")], "cluster.peers", "correct one"),
@@ -213,7 +213,7 @@ fn impossible_values_name_the_variable_the_key_and_the_remedy() {
         (&[("MMAPD_PEERS", "1=http://a")], "cluster.peers", "http://host:port"),
         (&[("MMAPD_RAFT__HEARTBEAT", "200ms")], "raft.heartbeat", "a third"),
         (&[("MMAPD_RAFT__ELECTION_TIMEOUT", "300ms")], "raft.election_timeout", "a third"),
-        (&[("MMAPD_RAFT__TICK", "30ms")], "raft.tick", "whole number of ticks"),
+        (&[("MMAPD_RAFT__TICK", "30ms")], "raft.tick", "multiple of the tick"),
         (&[("MMAPD_RAFT__TICK", "0ms")], "raft.tick", "1ms to 24h"),
         (&[("MMAPD_STORAGE__DB", "data/log/db")], "storage.db", "inside the log directory"),
         (&[("MMAPD_STORAGE__DB", "./data/x/../log")], "storage.db", "path of its own"),
@@ -225,7 +225,7 @@ fn impossible_values_name_the_variable_the_key_and_the_remedy() {
         (&[("MMAPD_LIMITS__REQUEST_TIMEOUT", "2m")], "limits.request_timeout", "raise"),
         (&[("MMAPD_HTTP__PROBE_LISTEN", "0.0.0.0:1")], "http.probe_listen", "set auth.tokens"),
         (&[("MMAPD_HTTP__PROBE_LISTEN", "127.0.0.1:3001")], "http.probe_listen", "another port"),
-        (&[("MMAPD_HTTP__HOSTS", "a, http://b:1")], "http.hosts", "write it alone"),
+        (&[("MMAPD_HTTP__HOSTS", "a, http://b:1")], "http.hosts", "omit scheme and port"),
         (&[("MMAPD_LIMITS__CONNECTIONS", "0")], "limits.connections", "at least 1"),
     ] {
         let message = from_env(env).unwrap_err().to_string();

@@ -34,12 +34,12 @@ enum Kind {
 }
 
 const KINDS: [(Kind, &str); 7] = [
-    (Kind::KeyEnds, "when keys expire"),
-    (Kind::LeaseEnds, "when leases end"),
-    (Kind::LeaseKeys, "which keys hang on a lease"),
-    (Kind::Locks, "which locks a lease has"),
+    (Kind::KeyEnds, "key expiries"),
+    (Kind::LeaseEnds, "lease expiries"),
+    (Kind::LeaseKeys, "keys by lease"),
+    (Kind::Locks, "locks by lease"),
     (Kind::Events, "the newest event of each key"),
-    (Kind::Outcomes, "the order of named requests"),
+    (Kind::Outcomes, "idempotency keys by age"),
     (Kind::Replaced, "long values that were replaced"),
 ];
 
@@ -104,22 +104,22 @@ impl<'a> Indexes<'a> {
     pub fn wrong(&self) -> Vec<String> {
         let state = self.snapshot.state();
         let differs = |(sum, (_, what)): (&u128, &(Kind, &str))| {
-            (*sum != 0).then(|| format!("the index of {what} disagrees with what it is made from"))
+            (*sum != 0).then(|| format!("the index of {what} disagrees with the data"))
         };
         let mut wrong: Vec<String> = self.sums.iter().zip(&KINDS).filter_map(differs).collect();
         if let Some(foreign) = &self.foreign {
-            wrong.push(format!("{foreign} is nothing that the state machine writes"));
+            wrong.push(format!("{foreign} is an unknown record"));
         }
         if !self.usage.is_empty() {
-            wrong.push("the size of an owner's named requests is not counted".into());
+            wrong.push("the size of an owner's idempotency records is not counted".into());
         }
         let deletions = Deletions::of(self.snapshot).unwrap_or_default();
         if let Some(lease) = self.leases.iter().find(|id| !deletions.has_keys_of(**id)) {
-            wrong.push(format!("keys hang on lease {lease}, and there is none"));
+            wrong.push(format!("keys are attached to lease {lease}, which does not exist"));
         }
         for (what, is, should) in [
             ("the history", self.history_bytes, state.history_bytes),
-            ("named requests", self.session_bytes, state.session_bytes),
+            ("idempotency records", self.session_bytes, state.session_bytes),
         ] {
             if is != should {
                 wrong.push(format!("{what} take {is} bytes, and should take {should}"));

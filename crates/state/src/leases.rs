@@ -97,7 +97,7 @@ pub(super) fn corrupt(what: &'static str) -> StoreError {
         file: "the database".into(),
         what,
         offset: 0,
-        why: "its bytes are not of that form".into(),
+        why: "invalid encoding".into(),
     }
 }
 

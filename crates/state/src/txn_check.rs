@@ -14,12 +14,12 @@ pub enum BadTxn {
     #[error("key \"{}\" is written or deleted twice", .0.escape_ascii())]
     Twice(Bytes),
     /// The transaction grants more than one lease, or a nested transaction grants any.
-    #[error("a transaction makes one lease at most")]
+    #[error("a transaction can create at most one lease")]
     TwoLeases,
     /// A key uses the new lease before a step that creates one.
     #[error("there is no lease step before the put that names the new lease")]
     NoLease,
-    #[error("at most {NESTING_MAX} transactions can be within each other")]
+    #[error("transactions can be nested at most {NESTING_MAX} deep")]
     TooDeep,
 }
 

@@ -80,7 +80,7 @@ pub enum StoreError {
         why: String,
     },
     /// Optional work was cancelled because the node is shutting down.
-    #[error("the work was given up, the node stops")]
+    #[error("cancelled because the node is stopping")]
     Ended,
     /// A read exceeded the budget that its caller set. Nothing is wrong with the store.
     #[error("the read exceeded its budget")]

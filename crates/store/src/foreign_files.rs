@@ -43,14 +43,14 @@ pub fn refuse_foreign_files(db: &Path, log: &Path) -> Result<(), StoreError> {
                 // Next to the node's own log, an unrecognized file is a corrupt database and will
                 // be rebuilt.
                 None if has_own_log => {}
-                None => return found(db, "not a database of mmapd"),
+                None => return found(db, "not an mmapd database"),
             }
         }
     }
     let is_of_etcd =
         |name: &&String| name.ends_with(".wal") || name.ends_with(".snap") || *name == "member";
     match names.iter().find(is_of_etcd).filter(|_| !has_own_log) {
-        Some(name) => found(log, &format!("a directory of etcd: it contains {name:?}")),
+        Some(name) => found(log, &format!("an etcd data directory: it contains {name:?}")),
         None => Ok(()),
     }
 }

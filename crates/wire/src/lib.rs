@@ -51,7 +51,7 @@ pub enum WireError {
     Malformed(&'static str),
     /// The entries in the packet need newer rules than this binary supports. It would apply them
     /// differently from the other nodes.
-    #[error("the packet needs version {0} of the rules, which this program does not know")]
+    #[error("the packet needs feature version {0}, which this binary does not support")]
     Newer(u16),
     /// A valid packet for another node or cluster. An address was reused, or the configuration is
     /// wrong.
@@ -244,7 +244,7 @@ pub fn decode(us: Address, buffer: &mut BytesMut) -> Result<Option<Packet>, Wire
     }
     let needs = head.u16()?;
     if needs < u16::from(Rules::FIRST.0) {
-        return Err(WireError::Malformed("another version of the protocol"));
+        return Err(WireError::Malformed("unsupported protocol version"));
     }
     if needs > u16::from(us.rules.0) {
         return Err(WireError::Newer(needs));
@@ -451,7 +451,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
     let auto_leave = match input.u8()? {
         0 => false,
         1 => true,
-        _ => return Err(WireError::Malformed("neither yes nor no")),
+        _ => return Err(WireError::Malformed("invalid boolean")),
     };
     let mut list = || {
         let len = input.count()?;
@@ -511,13 +511,13 @@ struct Fields<'a> {
 impl<'a> Fields<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8], WireError> {
         let (taken, left) =
-            self.left.split_at_checked(len).ok_or(WireError::Malformed("fields cut short"))?;
+            self.left.split_at_checked(len).ok_or(WireError::Malformed("truncated fields"))?;
         self.left = left;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
-        self.take(N)?.try_into().map_err(|_| WireError::Malformed("fields cut short"))
+        self.take(N)?.try_into().map_err(|_| WireError::Malformed("truncated fields"))
     }
 
     fn u8(&mut self) -> Result<u8, WireError> {
@@ -558,12 +558,13 @@ impl<'a> Fields<'a> {
         match self.u64()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(WireError::Malformed("neither yes nor no")),
+            _ => Err(WireError::Malformed("invalid boolean")),
         }
     }
 
     fn rules(&mut self) -> Result<Rules, WireError> {
-        let rules = u8::try_from(self.u64()?).map_err(|_| WireError::Malformed("no such rules"))?;
+        let rules = u8::try_from(self.u64()?)
+            .map_err(|_| WireError::Malformed("invalid feature version"))?;
         Ok(Rules(rules))
     }
 

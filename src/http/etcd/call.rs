@@ -168,7 +168,8 @@ impl Call {
 
     pub(super) fn reserve(&self, share: &mut ByteShare, bytes: usize) -> Result<()> {
         if self.never_fits(bytes) {
-            let why = "the answer is larger than etcd.answer_bytes: read it in pages, with a limit";
+            let why =
+                "the response is larger than etcd.answer_bytes: read it in pages, with a limit";
             return Err(
                 Error::from(ApiError::Unprocessable(why.into())).with_code(Code::ResourceExhausted)
             );

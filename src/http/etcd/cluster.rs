@@ -133,7 +133,7 @@ async fn change(
 fn only_url(call: &Call, urls: &[String]) -> Result<String> {
     let url = match urls {
         [url] => members::checked_url(call, url),
-        _ => Err(ApiError::BadRequest("a member has one URL".into())),
+        _ => Err(ApiError::BadRequest("a member must have exactly one URL".into())),
     };
     url.map_err(|error| Error::from(error).with_status(BAD_URLS))
 }

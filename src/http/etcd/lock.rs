@@ -81,7 +81,7 @@ pub(super) async fn acquire(
     let start = Instant::now();
     tokio::select! {
         turn = call.while_served(wait_for_turn(call, &own)) => turn?,
-        () = call.cancelled() => return Err(ApiError::Conflict("the client went away".into()).into()),
+        () = call.cancelled() => return Err(ApiError::Conflict("the client disconnected".into()).into()),
     }
     place.0 = None;
     Ok((own, start.elapsed()))

@@ -69,9 +69,10 @@ pub(super) async fn check(
 ) -> error::Result<Reply<HealthCheckResponse>> {
     call.allow(&[Permission::all(Verb::Probe)])?;
     if !request.service.is_empty() {
-        return Err(
-            ApiError::NotFound("only the whole node has a health: name no service".into()).into()
-        );
+        return Err(ApiError::NotFound(
+            "health is only reported for the whole node: leave the service name empty".into(),
+        )
+        .into());
     }
     let status = cluster::readiness(&call, false)
         .map_or(ServingStatus::NotServing, |_| ServingStatus::Serving);

@@ -71,7 +71,7 @@ impl<Q: Message + Default> Requests<Q> {
             self.is_fresh = false;
             let Some(body) = &mut self.body else {
                 let is_whole = self.codec.is_blank(&self.unread);
-                let cut = || broken("the body ends within a message".into());
+                let cut = || broken("the last message is truncated".into());
                 return Poll::Ready(is_whole.then_some(None).ok_or_else(cut));
             };
             match ready!(Pin::new(body).poll_frame(context)) {

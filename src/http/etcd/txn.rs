@@ -113,7 +113,8 @@ impl Survey {
             }
             (None, None, None, Some(inner)) => self.txn(call, inner).map(Op::Txn),
             _ => {
-                let why = "a step has one of request_range, request_put, request_delete_range and request_txn";
+                let why = "an operation needs exactly one of request_range, request_put, \
+                 request_delete_range and request_txn";
                 Err(Error::from(ApiError::BadRequest(why.into())).with_status(KEY_NOT_FOUND))
             }
         }

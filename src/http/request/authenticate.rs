@@ -55,11 +55,11 @@ pub(crate) fn validate(
     }
     let use_of_answer = headers.get(FETCH_DEST).map_or("", text);
     if CODE.iter().any(|code| use_of_answer.eq_ignore_ascii_case(code)) && !is_public(path) {
-        return Err(ApiError::FromPage("stored data may not be run as code or style of a page"));
+        return Err(ApiError::FromPage("stored data may not be loaded as a script or stylesheet"));
     }
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if !is_safe && !is_of_this_origin(headers, host) {
-        return Err(ApiError::FromPage("pages of other origins may not change anything here"));
+        return Err(ApiError::FromPage("cross-origin requests may not change data"));
     }
     check_body(request.method(), headers)
 }
@@ -71,8 +71,8 @@ fn check_body(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
     }
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(ApiError::BadRequest(
-            "Content-Range says that the body is a part, and only whole bodies are taken; send all \
-             of it, with curl without -C"
+            "partial uploads with Content-Range are not supported; send the entire body \
+             (with curl, omit -C)"
                 .into(),
         ));
     }

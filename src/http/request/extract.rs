@@ -96,7 +96,7 @@ fn is_dots(part: &str) -> bool {
 
 pub(crate) fn check_key(key: &[u8]) -> Result<(), ApiError> {
     if key.is_empty() {
-        return Err(ApiError::BadRequest("a key has at least one byte".into()));
+        return Err(ApiError::BadRequest("the key must not be empty".into()));
     }
     if key.len() > KEY_MAX {
         return Err(ApiError::KeyTooLarge { limit: KEY_MAX as u64, actual: key.len() as u64 });
@@ -129,7 +129,7 @@ pub(crate) fn refuse_conditions(headers: &HeaderMap) -> Result<(), ApiError> {
     for condition in [header::IF_MATCH, header::IF_NONE_MATCH] {
         if headers.contains_key(&condition) {
             return Err(ApiError::Unprocessable(format!(
-                "{condition} is for one key, and this request is not about one"
+                "{condition} applies only to requests for a single key"
             )));
         }
     }
@@ -230,8 +230,8 @@ impl BodyReader {
         let earned = Duration::from_secs(before / BODY_RATE);
         let frame = timeout_at(self.deadline + earned + waited, body.frame()).await;
         let Some(frame) = frame.map_err(|_| ApiError::TooSlow)? else { return Ok(None) };
-        let frame =
-            frame.map_err(|error| ApiError::BadRequest(format!("the body broke off: {error}")))?;
+        let frame = frame
+            .map_err(|error| ApiError::BadRequest(format!("the body is incomplete: {error}")))?;
         let Ok(data) = frame.into_data() else { return Ok(Some(before)) };
         let after = before + data.len() as u64;
         if after > limit {

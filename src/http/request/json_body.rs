@@ -23,7 +23,7 @@ pub(crate) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     let body = text(body)?;
     // serde would accept a list of the fields in place of an object.
     if body.trim_ascii_start().starts_with('[') {
-        return Err(ApiError::BadRequest("the body has to be a JSON object".into()));
+        return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
     serde_json::from_str(&body)
         .map_err(|error| ApiError::BadRequest(format!("the body is invalid: {error}")))
@@ -55,13 +55,13 @@ pub(crate) fn bytes(
 /// A key that is given as `key` or `key_b64`.
 pub(crate) fn key(text: Option<String>, encoded: Option<String>) -> Result<Bytes, ApiError> {
     let key = bytes("key", text, encoded)?;
-    fitting(key.ok_or_else(|| ApiError::BadRequest("which key? give key, or key_b64".into()))?)
+    fitting(key.ok_or_else(|| ApiError::BadRequest("key or key_b64 is required".into()))?)
 }
 
 /// Checks the length of a key.
 pub(crate) fn fitting(key: Bytes) -> Result<Bytes, ApiError> {
     if key.is_empty() {
-        return Err(ApiError::BadRequest("a key has at least one byte".into()));
+        return Err(ApiError::BadRequest("the key must not be empty".into()));
     }
     if key.len() > KEY_MAX {
         return Err(ApiError::KeyTooLarge { limit: KEY_MAX as u64, actual: key.len() as u64 });

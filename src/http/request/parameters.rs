@@ -125,7 +125,7 @@ impl<'a> Query<'a> {
                 let known = P::names();
                 let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
                 return Err(ApiError::BadRequest(format!(
-                    "unknown query parameter {name:?}; this route knows: {known}"
+                    "unknown query parameter {name:?}; this route accepts: {known}"
                 )));
             };
             if !may_repeat && pairs.iter().any(|(other, _)| *other == name) {
@@ -155,7 +155,7 @@ impl<'a> Query<'a> {
     ) -> Result<Option<T>, ApiError> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         parse(text).map(Some).ok_or_else(|| {
-            ApiError::BadRequest(format!("query parameter {name:?} is {what}, not {text:?}"))
+            ApiError::BadRequest(format!("query parameter {name:?} must be {what}, not {text:?}"))
         })
     }
 }
@@ -198,7 +198,7 @@ impl FromQuery for Option<bool> {
 /// A whole number, up to [`NUMBER_MAX`].
 impl FromQuery for Option<u64> {
     fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
-        let what = format_args!("a whole number up to {NUMBER_MAX}");
+        let what = format_args!("an integer up to {NUMBER_MAX}");
         query.parsed(name, what, |text| text.parse().ok().filter(|number| *number <= NUMBER_MAX))
     }
 }

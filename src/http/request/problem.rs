@@ -190,7 +190,7 @@ pub(crate) fn write_problem(problem: &Problem, response: &mut Response) {
 pub(super) fn name_unreachable(error: &ApiError, problem: &mut Problem, silent: &[u64]) {
     if matches!(error, ApiError::NoLeader(_) | ApiError::NoCluster(_)) && !silent.is_empty() {
         let ids: Vec<String> = silent.iter().map(u64::to_string).collect();
-        problem.detail += &format!("; no answer from the members with id {}", ids.join(", "));
+        problem.detail += &format!("; no response from the members with id {}", ids.join(", "));
     }
 }
 

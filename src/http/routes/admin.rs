@@ -22,7 +22,7 @@ pub(crate) fn routes() -> Vec<Declared> {
     post, path = "/v1/admin/compact", operation_id = "compactDatabase", tag = "operations",
     responses(
         (status = 200, body = Compaction, description = "the database was compacted"),
-        (status = 409, description = "`conflict`: a compaction is running already, or a snapshot was installed during this one"),
+        (status = 409, description = "`conflict`: a compaction is already running, or a snapshot was installed during this one"),
         (status = 500, description = "`damaged`: the new file differed from the old one and was discarded"),
         (status = 503, description = "`draining`: the node is shutting down"),
         (status = 507, description = "`no-space`: the disk has no space for a second file"),
@@ -54,7 +54,7 @@ pub(crate) async fn compact(
     post, path = "/v1/admin/scrub", operation_id = "scrubDisk", tag = "operations",
     responses(
         (status = 200, body = ScrubBody, description = "all files were read"),
-        (status = 409, description = "`conflict`: a scrub is running already"),
+        (status = 409, description = "`conflict`: a scrub is already running"),
         (status = 500, description = "`damaged`: the disk could not be read"),
         (status = 503, description = "`draining`: the node is shutting down"),
     ),

@@ -29,8 +29,9 @@ pub(crate) const WITHOUT_MAX: u64 = 4 << 10;
     post, path = "/v1/cluster/found", operation_id = "foundCluster", tag = "cluster",
     request_body = LeftOut,
     responses(
-        (status = 200, body = LeftOut, description = "the founders that are no longer waited for"),
-        (status = 409, description = "`conflict`: the node belongs to a cluster already, or the other founders are no majority"),
+        (status = 200, body = LeftOut, description = "the initial members that bootstrap no longer waits for"),
+        (status = 409, description = "`conflict`: the node already belongs to a cluster, or the remaining initial members \
+         are not a quorum"),
     ),
 )]
 pub(crate) async fn found(
@@ -43,7 +44,7 @@ pub(crate) async fn found(
     let body = extract::body(&head.headers, body, WITHOUT_MAX, &context.config.http).await?;
     read(&body)?;
     let id = context.handle.cluster_id();
-    Err(ApiError::Conflict(format!("this node belongs to cluster {id} already")))
+    Err(ApiError::Conflict(format!("this node already belongs to cluster {id}")))
 }
 
 pub(crate) fn read(body: &[u8]) -> Result<LeftOut, ApiError> {
@@ -57,8 +58,8 @@ pub(crate) fn read(body: &[u8]) -> Result<LeftOut, ApiError> {
 #[utoipa::path(
     get, path = "/v1/raft/founder", operation_id = "raftFounder", tag = "raft (internal)",
     responses(
-        (status = 200, body = Object, content_type = "application/json", description = "the founders that it knows of, and what they agreed on"),
-        (status = 404, description = "`not-found`: this node did not found its cluster with others"),
+        (status = 200, body = Object, content_type = "application/json", description = "the known initial members and their agreement"),
+        (status = 404, description = "`not-found`: this node did not bootstrap a multi-node cluster"),
     ),
 )]
 pub(crate) async fn initial_member(
@@ -68,6 +69,6 @@ pub(crate) async fn initial_member(
     context.allow(&[Permission::all(Verb::Peer)])?;
     query::<()>(request.uri())?;
     let initial_member = context.handle.initial_member();
-    let none = || ApiError::NotFound("this node did not found its cluster with others".into());
+    let none = || ApiError::NotFound("this node did not bootstrap a multi-node cluster".into());
     initial_member.map(Json).ok_or_else(none)
 }

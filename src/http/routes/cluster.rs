@@ -44,7 +44,7 @@ pub(crate) async fn status(
 #[utoipa::path(
     get, path = "/v1/cluster/status", operation_id = "getClusterStatus", tag = "cluster",
     responses(
-        (status = 200, body = ClusterStatus, description = "what the members say of themselves"),
+        (status = 200, body = ClusterStatus, description = "the status that each member reports"),
     ),
 )]
 pub(crate) async fn statuses(
@@ -63,7 +63,7 @@ pub(crate) async fn statuses(
 #[utoipa::path(
     get, path = "/v1/cluster", operation_id = "getCluster", tag = "cluster",
     responses(
-        (status = 200, body = ClusterBody, description = "the cluster as this node knows it"),
+        (status = 200, body = ClusterBody, description = "this node's view of the cluster"),
     ),
 )]
 pub(crate) async fn cluster(
@@ -84,7 +84,7 @@ pub(crate) async fn cluster(
 #[utoipa::path(
     get, path = "/v1/cluster/leader", operation_id = "getLeader", tag = "cluster",
     responses(
-        (status = 200, body = Leader, description = "the leader that this node knows"),
+        (status = 200, body = Leader, description = "the current leader, as seen by this node"),
         (status = 503, description = "`no-leader`"),
     ),
 )]

@@ -25,7 +25,7 @@ use api::requests::HandoverRequest;
     responses(
         (status = 200, body = Leader, description = "the new leader"),
         (status = 404, description = "`not-found`: no member has this id"),
-        (status = 422, description = "`unprocessable`: the member is a learner, did not answer lately, or is too far behind"),
+        (status = 422, description = "`unprocessable`: the member is a learner, is unreachable, or is too far behind"),
         (status = 503, description = "`no-leader`; `not-transferred`: the member did not become leader in time; `draining`"),
     ),
 )]

@@ -81,7 +81,7 @@ impl HistoryParameters {
     /// The size of the page, and `before`.
     fn checked(self, context: &RequestContext) -> Result<(usize, Option<u64>), ApiError> {
         if self.limit == Some(0) || self.before == Some(0) {
-            return Err(ApiError::BadRequest("limit and before are at least 1".into()));
+            return Err(ApiError::BadRequest("limit and before must be at least 1".into()));
         }
         Ok((page_limit(context, self.limit.or(Some(LIMIT)))?, self.before))
     }
@@ -101,7 +101,7 @@ impl HistoryParameters {
     ),
     responses(
         (status = 200, body = Past, description = "a page; empty if the last change is older than the history"),
-        (status = 404, description = "`not-found`: there is no such key, and the history has no change of one"),
+        (status = 404, description = "`not-found`: the key does not exist and has no history"),
         (status = 410, description = "`compacted`: the history before `before` is gone; it begins after `oldest_revision`"),
         (status = 422, description = "`unprocessable`"),
     ),
@@ -134,7 +134,7 @@ fn page(view: &View, key: &[u8], before: Option<u64>, most: usize) -> Result<Pas
     };
     let (found, more) = changes(before, most)?;
     if found.is_empty() && view.get(key)?.is_none() && changes(None, 1)?.0.is_empty() {
-        return Err(ApiError::NotFound("there is no such key, and nothing is known of one".into()));
+        return Err(ApiError::NotFound("the key does not exist and has no history".into()));
     }
     let next_before = found.last().filter(|_| more).map(|change| change.revision);
     let (text, key_b64) = encode_key(key);
@@ -214,8 +214,8 @@ parameters! {
     delete, path = "/v1/history", operation_id = "dropRevisions", tag = "operations",
     params(ForgetParameters, Forwarding, WriteHeaders),
     responses(
-        (status = 200, body = HistoryKept, description = "the older revisions are gone"),
-        (status = 422, description = "`unprocessable`: the revision is still to come"),
+        (status = 200, body = HistoryKept, description = "the older revisions were compacted"),
+        (status = 422, description = "`unprocessable`: the revision is in the future"),
     ),
 )]
 pub(crate) async fn forget(
@@ -225,7 +225,7 @@ pub(crate) async fn forget(
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (ForgetParameters { before }, Forwarding { timeout, redirect }) = query(&head.uri)?;
-    let missing = || ApiError::BadRequest("before which revision? give before=REVISION".into());
+    let missing = || ApiError::BadRequest("query parameter \"before\" is required".into());
     let revision = before.ok_or_else(missing)?;
     context.precheck(&[Permission::all(Verb::Operate)])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
@@ -237,7 +237,7 @@ pub(crate) async fn forget(
     drop(view);
     if revision > newest {
         return Err(ApiError::Unprocessable(format!(
-            "revision {revision} is still to come; {newest} is the newest"
+            "revision {revision} is in the future; {newest} is the newest"
         )));
     }
     let options = write_options(&head.headers, timeout)?;

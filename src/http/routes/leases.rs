@@ -88,9 +88,7 @@ pub(crate) async fn make(context: RequestContext, request: Request) -> Result<Re
     let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
     let LeaseRequest { ttl, id } = json_body::json(&body)?;
     if id.is_some_and(|id| !(1..=EXACT_MAX).contains(&id)) {
-        return Err(ApiError::BadRequest(format!(
-            "the id of a lease lies between 1 and {EXACT_MAX}"
-        )));
+        return Err(ApiError::BadRequest(format!("a lease id must be between 1 and {EXACT_MAX}")));
     }
     let ttl_ms = lease_ttl_ms(&ttl)?;
     let options = write_options(&head.headers, timeout)?;
@@ -274,7 +272,9 @@ pub(crate) async fn keep_many(
         return Err(ApiError::Beyond { what, limit: KEEPALIVE_MAX, actual });
     }
     if let Some(id) = ids.iter().find(|id| **id > NUMBER_MAX) {
-        return Err(ApiError::BadRequest(format!("ids of leases go up to {NUMBER_MAX}, not {id}")));
+        return Err(ApiError::BadRequest(format!(
+            "lease ids must be at most {NUMBER_MAX}, not {id}"
+        )));
     }
     let options = write_options(&head.headers, timeout)?;
     let Committed { result, share, .. } = leases::renew(&context, options, ids.clone()).await?;
@@ -297,7 +297,7 @@ pub(crate) async fn keep_many(
         WriteHeaders,
     ),
     responses(
-        (status = 200, body = LeaseEnded, description = "the lease ended"),
+        (status = 200, body = LeaseEnded, description = "the lease was revoked"),
         (status = 404, description = "`not-found`: there is no such lease"),
         (status = 503, description = "`no-leader`, `draining`, `out-of-time`"),
     ),
@@ -323,6 +323,6 @@ pub(crate) async fn end(
 
 fn path_id(text: &str) -> Result<u64, ApiError> {
     text.parse().map_err(|_| {
-        ApiError::BadRequest(format!("{text:?} is not the id of a lease, a whole number"))
+        ApiError::BadRequest(format!("{text:?} is not a lease id; expected an integer"))
     })
 }

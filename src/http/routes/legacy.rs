@@ -60,7 +60,7 @@ fn text(bytes: Bytes) -> Response {
     responses(
         (status = 200, body = String, content_type = "text/plain", description = "the value"),
         (status = 412, description = "`precondition-failed`: the lock in `Mmapd-Fence` is not held with that token"),
-        (status = 415, description = "`unsupported-media-type`: another type of form", headers(("Accept-Post" = String, description = "what is supported"))),
+        (status = 415, description = "`unsupported-media-type`: the form has an unsupported encoding", headers(("Accept-Post" = String, description = "the supported media type"))),
         (status = 422, description = "`unprocessable`: the `Idempotency-Key` was used for another request"),
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),

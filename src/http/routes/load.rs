@@ -41,7 +41,7 @@ parameters! {
     get, path = "/v1/cluster/load", operation_id = "getLoad", tag = "cluster",
     params(LoadParameters),
     responses(
-        (status = 200, body = LoadBody, description = "the figures of the members that answered"),
+        (status = 200, body = LoadBody, description = "the statistics of the members that responded"),
         (status = 404, description = "`not-found`: there is no such member"),
     ),
 )]
@@ -53,7 +53,9 @@ pub(crate) async fn load(
     let LoadParameters { last, node, buckets } = query(request.uri())?;
     let last = last.map_or(KEPT_SECONDS, |last| last.as_secs());
     if !(1..=KEPT_SECONDS).contains(&last) {
-        return Err(ApiError::BadRequest("query parameter \"last\" lies between 1s and 1h".into()));
+        return Err(ApiError::BadRequest(
+            "query parameter \"last\" must be between 1s and 1h".into(),
+        ));
     }
     let (own, step) = (context.handle.id(), last.div_ceil(SAMPLES_MAX));
     let node = if request.headers().contains_key(RELAYED) { Some(own) } else { node };

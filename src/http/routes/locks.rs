@@ -89,7 +89,7 @@ pub(crate) enum NameInPath {}
 
 impl utoipa::IntoParams for NameInPath {
     fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        let about = "1 to 512 bytes, percent-encoded; `/` may stay as it is";
+        let about = "1 to 512 bytes, percent-encoded; `/` needs no encoding";
         vec![name_in_path("name", about, "jobs")]
     }
 }
@@ -101,7 +101,7 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
         (Some(id), None) => (id, 0),
         (None, Some(ttl)) => (0, lease_ttl_ms(&ttl)?),
         (None, None) | (Some(_), Some(_)) => {
-            return refused("give ttl, or lease: a lock is held as long as one lease".into());
+            return refused("specify either ttl or lease".into());
         }
     };
     let owner = request.owner.unwrap_or_default();
@@ -119,8 +119,8 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
         Some(wait) if wait <= most || stay_queued => {
             Ok(LockOptions { wait: Some(wait.min(most)), ..options })
         }
-        Some(_) => refused(format!("wait is at most {}", show_duration(most))),
-        None => refused(format!("wait is a duration such as 500ms or 10s, not {:?}", &*text)),
+        Some(_) => refused(format!("wait must be at most {}", show_duration(most))),
+        None => refused(format!("wait must be a duration such as 500ms or 10s, not {:?}", &*text)),
     }
 }
 
@@ -153,7 +153,7 @@ parameters! {
     params(
         NameInPath,
         TakeParameters,
-        ("Idempotency-Key" = Option<String>, Header, description = "1 to 255 bytes that identify the request: a repetition is not executed, but gets the first response, with `Idempotency-Replayed: true`"),
+        ("Idempotency-Key" = Option<String>, Header, description = "1 to 255 bytes that identify the request: a retry is not executed, but gets the first response, with `Idempotency-Replayed: true`"),
         ("Mmapd-Fence" = Option<String>, Header, description = "`NAME;TOKEN`: execute the request only if this other lock is held with this token"),
     ),
     request_body = LockRequest,
@@ -226,7 +226,7 @@ pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Re
     }
     let view = reads::view(&context, reading.options(&context)?).await?;
     let Some(lock) = view.lock(&name, WAITERS_MAX)? else {
-        return Err(ApiError::NotFound("nobody holds this lock".into()));
+        return Err(ApiError::NotFound("the lock is not held".into()));
     };
     let waiting: Vec<Waiter> = lock.waiting.into_iter().map(|it| waiter(&view, it)).collect();
     let holder = holder(&view, &name, lock.holder);
@@ -332,7 +332,7 @@ pub(crate) async fn release(
     let ticket = match (own.token, own.ticket) {
         (Some(number), None) | (None, Some(number)) => number,
         (None, None) | (Some(_), Some(_)) => {
-            return Err(ApiError::BadRequest("give token, or ticket: which one is yours?".into()));
+            return Err(ApiError::BadRequest("specify either token or ticket".into()));
         }
     };
     context.precheck(&[Permission::new(Verb::Lock, KeyRange::key(&name))])?;
@@ -348,7 +348,7 @@ pub(crate) async fn release(
 fn lock_name(uri: &Uri) -> Result<Bytes, ApiError> {
     let name = extract::name(uri, PREFIX)?;
     if name.is_empty() {
-        return Err(ApiError::BadRequest("the name of a lock has at least one byte".into()));
+        return Err(ApiError::BadRequest("the lock name must not be empty".into()));
     }
     if name.len() > LOCK_NAME_MAX {
         let (limit, actual) = (LOCK_NAME_MAX as u64, name.len() as u64);

@@ -31,8 +31,8 @@ pub(crate) fn routes() -> Vec<Declared> {
     request_body = NewMember,
     responses(
         (status = 201, body = ClusterBody, description = "the member was added"),
-        (status = 409, description = "`conflict`: the id or the URL belongs to a member already, or another change is in progress"),
-        (status = 422, description = "`unprocessable`: the cluster would have no majority afterwards"),
+        (status = 409, description = "`conflict`: the id or the URL already belongs to a member, or another change is in progress"),
+        (status = 422, description = "`unprocessable`: the cluster would have no quorum afterwards"),
         (status = 503, description = "`no-leader`"),
         (status = 504, description = "`outcome-unknown`"),
     ),
@@ -67,7 +67,7 @@ pub(crate) async fn add(context: RequestContext, request: Request) -> Result<Res
         (status = 200, body = ClusterBody, description = "done"),
         (status = 404, description = "`not-found`: there is no such member"),
         (status = 409, description = "`conflict`: another change is in progress"),
-        (status = 422, description = "`unprocessable`: the member is not caught up or does not answer at its new address, or the cluster would have no majority afterwards"),
+        (status = 422, description = "`unprocessable`: the member is not caught up or does not respond at its new address, or the cluster would have no quorum afterwards"),
         (status = 503, description = "`no-leader`"),
         (status = 504, description = "`outcome-unknown`"),
     ),
@@ -102,7 +102,7 @@ pub(crate) async fn set(
         (status = 200, body = ClusterBody, description = "the member was removed"),
         (status = 404, description = "`not-found`: there is no such member"),
         (status = 409, description = "`conflict`: another change is in progress"),
-        (status = 422, description = "`unprocessable`: the cluster would have no majority afterwards"),
+        (status = 422, description = "`unprocessable`: the cluster would have no quorum afterwards"),
         (status = 503, description = "`no-leader`"),
         (status = 504, description = "`outcome-unknown`"),
     ),
@@ -129,7 +129,7 @@ pub(crate) async fn remove(
     responses(
         (status = 200, body = ClusterBody, description = "the members were replaced"),
         (status = 409, description = "`conflict`: another change is in progress"),
-        (status = 422, description = "`unprocessable`: a voter is not caught up or does not answer at its new address, or the cluster would have no majority afterwards"),
+        (status = 422, description = "`unprocessable`: a voter is not caught up or does not respond at its new address, or the cluster would have no quorum afterwards"),
         (status = 503, description = "`no-leader`"),
         (status = 504, description = "`outcome-unknown`"),
     ),
@@ -144,7 +144,7 @@ pub(crate) async fn replace(
     for member in members {
         let id = node_id(member.id)?;
         if wanted.iter().any(|(other, ..)| *other == id) {
-            return Err(ApiError::BadRequest(format!("member {} is named twice", id.0)));
+            return Err(ApiError::BadRequest(format!("member {} is listed twice", id.0)));
         }
         wanted.push((
             id,
@@ -158,19 +158,19 @@ pub(crate) async fn replace(
 
 fn path_id(text: &str) -> Result<NodeId, ApiError> {
     let id = text.parse().map_err(|_| {
-        ApiError::BadRequest(format!("{text:?} is not the id of a node, a whole number"))
+        ApiError::BadRequest(format!("{text:?} is not a node id; expected an integer"))
     })?;
     node_id(id)
 }
 
 fn node_id(id: u64) -> Result<NodeId, ApiError> {
     if id == 0 {
-        return Err(ApiError::BadRequest("node 0 is nobody; ids begin at 1".into()));
+        return Err(ApiError::BadRequest("0 is reserved; node ids start at 1".into()));
     }
     Ok(NodeId(id))
 }
 
 fn parse_incarnation(text: &str) -> Result<u64, ApiError> {
     u64::from_str_radix(text, 16)
-        .map_err(|_| ApiError::BadRequest("an incarnation is sixteen hexadecimal digits".into()))
+        .map_err(|_| ApiError::BadRequest("an incarnation must be 16 hexadecimal digits".into()))
 }

@@ -89,7 +89,7 @@ pub(crate) async fn readyz(
         Some("leader") => true,
         Some(other) => {
             return Err(ApiError::BadRequest(format!(
-                "query parameter \"role\" is leader, not {other:?}"
+                "query parameter \"role\" must be leader, not {other:?}"
             )));
         }
     };

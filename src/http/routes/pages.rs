@@ -20,7 +20,7 @@ pub(crate) fn page_limit(context: &RequestContext, given: Option<u64>) -> Result
     let most = u64::from(context.config.limits.list_items);
     let limit = given.unwrap_or(most);
     if limit == 0 {
-        return Err(ApiError::BadRequest("query parameter \"limit\" is at least 1".into()));
+        return Err(ApiError::BadRequest("query parameter \"limit\" must be at least 1".into()));
     }
     Ok(usize::try_from(limit.min(most)).unwrap_or(usize::MAX - 1))
 }

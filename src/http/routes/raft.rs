@@ -145,7 +145,7 @@ pub(crate) async fn handover(
     post, path = "/v1/raft/keys", operation_id = "raftKeys", tag = "raft (internal)",
     request_body(content = RawValue, content_type = "application/octet-stream"),
     responses(
-        (status = 200, body = RawValue, content_type = "application/octet-stream", description = "what the database that this node gave up still has of the range"),
+        (status = 200, body = RawValue, content_type = "application/octet-stream", description = "the readable part of the range in this node's quarantined database"),
     ),
 )]
 pub(crate) async fn keys(context: RequestContext, request: Request) -> Result<Response, ApiError> {
@@ -177,7 +177,7 @@ parameters! {
     responses(
         (status = 200, body = RawValue, content_type = "application/octet-stream", description = "installed; term and index of its last entry"),
         (status = 413, description = "`too-large`: the header"),
-        (status = 422, description = "`unprocessable`: the snapshot is damaged"),
+        (status = 422, description = "`unprocessable`: the snapshot is corrupt"),
         (status = 503, description = "`draining`"),
         (status = 507, description = "`no-space`"),
     ),

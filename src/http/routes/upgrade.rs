@@ -20,7 +20,7 @@ use api::answers::ClusterBody;
     responses(
         (status = 200, body = ClusterBody, description = "the upgrade is final"),
         (status = 422, description = "`unprocessable`: a member is unreachable or not upgraded; nothing was changed"),
-        (status = 504, description = "`outcome-unknown`: the new rules did not begin in time"),
+        (status = 504, description = "`outcome-unknown`: the new feature version was not activated in time"),
     ),
 )]
 pub(crate) async fn finalize(

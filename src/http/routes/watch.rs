@@ -262,7 +262,7 @@ fn selectors(given: &WatchParameters) -> Result<Vec<Selector>, ApiError> {
         keys.chain(prefixes.iter().cloned().map(Selector::Prefix)).collect();
     if selectors.len() > SELECTORS_MAX {
         return Err(ApiError::BadRequest(format!(
-            "a watch selects at most {SELECTORS_MAX} keys and prefixes, these are {}",
+            "a watch can select at most {SELECTORS_MAX} keys and prefixes, got {}",
             selectors.len()
         )));
     }

@@ -34,7 +34,7 @@ impl utoipa::IntoParams for WriteHeaders {
     fn into_params(of: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
         let idempotency = header(
             "Idempotency-Key",
-            "1 to 255 bytes that identify the request: a repetition is not executed, but gets the \
+            "1 to 255 bytes that identify the request: a retry is not executed, but gets the \
              first response, with `Idempotency-Replayed: true`",
         );
         [vec![idempotency], <FenceHeader as utoipa::IntoParams>::into_params(of)].concat()
@@ -98,7 +98,7 @@ pub(crate) fn ttl_ms(text: &str) -> Result<u64, ApiError> {
     let given = parse_duration(text).map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     given.filter(|ms| (1..=TTL_MAX_MS).contains(ms)).ok_or_else(|| {
         ApiError::BadRequest(format!(
-            "a time to live is a duration such as 500ms, 30s or 12h, not {text:?}"
+            "ttl must be a duration such as 500ms, 30s or 12h, not {text:?}"
         ))
     })
 }
@@ -107,7 +107,7 @@ pub(crate) fn ttl_ms(text: &str) -> Result<u64, ApiError> {
 pub(crate) fn lease_ttl_ms(text: &str) -> Result<u64, ApiError> {
     let ttl_ms = ttl_ms(text)?;
     if ttl_ms < 1000 {
-        return Err(ApiError::BadRequest(format!("a lease lasts at least 1s, not {text}")));
+        return Err(ApiError::BadRequest(format!("a lease's ttl must be at least 1s, not {text}")));
     }
     Ok(ttl_ms)
 }
@@ -119,8 +119,6 @@ pub(crate) fn lifetime(ttl: Option<&str>, lease: Option<u64>) -> Result<Lifetime
         (Some(ttl), None) => ttl_ms(ttl).map(Lifetime::Ttl),
         (None, Some(0)) => Err(ApiError::NoLease(0)),
         (None, Some(id)) => Ok(Lifetime::Lease(id)),
-        (Some(_), Some(_)) => {
-            Err(ApiError::BadRequest("ttl does not go with lease: a key has one end".into()))
-        }
+        (Some(_), Some(_)) => Err(ApiError::BadRequest("ttl cannot be combined with lease".into())),
     }
 }

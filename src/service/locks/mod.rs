@@ -138,7 +138,7 @@ async fn wait_in_queue(
         Err(WaitError::Removed) => {
             queued.claim();
             return Err(ApiError::Conflict(
-                "the place in the queue is gone: its lease ended, or it was given back".into(),
+                "the request is no longer queued: its lease expired, or it was released".into(),
             ));
         }
         Err(wait_error) => wait_error,
@@ -156,7 +156,7 @@ async fn wait_in_queue(
         return Err(why);
     }
     queued.leave().await.map_err(|_| {
-        ApiError::OutcomeUnknown("the place in the queue stays there until its lease ends")
+        ApiError::OutcomeUnknown("the request stays queued until its lease expires")
     })?;
     Err(why)
 }
@@ -173,7 +173,7 @@ fn conflict(context: &RequestContext, name: &[u8], token: Option<u64>) -> ApiErr
         (Some(token), Some(owner)) => {
             format!("{owner:?} holds this lock, with token {token}")
         }
-        (Some(token), None) => format!("somebody holds this lock, with token {token}"),
-        (None, _) => "somebody else had this lock".into(),
+        (Some(token), None) => format!("another client holds this lock, with token {token}"),
+        (None, _) => "another client held this lock".into(),
     })
 }

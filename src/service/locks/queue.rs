@@ -183,7 +183,7 @@ impl Drop for QueuedLock {
                 if let Err(error) = release.await {
                     log_late!(
                         warn, trace, %error,
-                        "a place in the queue of a lock was not released and ends with its lease"
+                        "a queued lock request could not be released; it expires with its lease"
                     );
                 }
             });

@@ -54,7 +54,7 @@ fn the_words_of_other_tools_work() {
     let file = dir.path().join("saved");
     let file = file.to_str().expect("text");
     assert!(says(PROGRAMS[1], &url, &["save", file]).contains("revision"));
-    assert!(says(PROGRAMS[0], &url, &["verify", file]).starts_with("whole"));
+    assert!(says(PROGRAMS[0], &url, &["verify", file]).starts_with("intact"));
 }
 
 /// `put color $UNSET` must not empty the key.
@@ -64,7 +64,7 @@ fn an_empty_value_is_written_only_if_it_was_meant() {
     let ctl = Ctl::of(&cluster);
     ctl.says(&["put", "color", "blue"]);
     let (code, why) = ctl.fails(&["put", "color"]);
-    assert!(code == USAGE && why.contains("there is no value"), "{why}");
+    assert!(code == USAGE && why.contains("no value was given"), "{why}");
     assert_eq!(ctl.says(&["get", "color"]), "blue");
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("nothing");

@@ -79,8 +79,8 @@ pub struct TxnCompare {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(
     untagged,
-    expecting = "value: expected a text, or an object with one of eq, ne, lt, gt \
-    and perhaps an encoding"
+    expecting = "value: expected a string, or an object with one of eq, ne, lt, gt and an optional \
+     encoding"
 )]
 pub enum ValueTest {
     /// The value must equal this text.

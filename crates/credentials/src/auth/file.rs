@@ -162,14 +162,17 @@ impl AuthStore {
             let rights = role.rights.into_iter().map(|right| right.read(&role.name));
             let rights = rights.collect::<Result<_, _>>()?;
             if roles.insert(role.name.clone(), rights).is_some() {
-                return Err(AuthError(format!("two roles are called {}", redacted(&role.name))));
+                return Err(AuthError(format!("duplicate role {}", redacted(&role.name))));
             }
         }
         let of = |who: &str, names: &[String]| -> Result<Vec<Right>, AuthError> {
             let mut all = Vec::new();
             for name in names {
                 let unknown = || {
-                    AuthError(format!("{who} has the role {}, which there is not", redacted(name)))
+                    AuthError(format!(
+                        "{who} has the role {}, which does not exist",
+                        redacted(name)
+                    ))
                 };
                 let meant = || roles.iter().find(|(role, _)| role.trim() == name.trim());
                 let role = roles.get(name).or_else(|| meant().map(|(_, role)| role));
@@ -181,18 +184,19 @@ impl AuthStore {
         for token in raw.tokens {
             let name = token.name.trim().to_owned();
             let wrong = |why: &str| AuthError(format!("token {}: {why}", redacted(&name)));
-            let hash = Hash::parse(token.sha256.trim())
-                .ok_or_else(|| wrong("sha256 is not 64 hex digits; `mmapd token` makes them"))?;
+            let hash = Hash::parse(token.sha256.trim()).ok_or_else(|| {
+                wrong("sha256 must be 64 hex digits, as printed by `mmapd token`")
+            })?;
             if tokens.iter().any(|other| *other.name == *name) {
-                return Err(wrong("there are two of this name"));
+                return Err(wrong("duplicate name"));
             }
             if tokens.iter().any(|other| other.hash == hash) {
-                return Err(wrong("another name has the same one"));
+                return Err(wrong("another token has the same hash"));
             }
             read_name(&name).map_err(wrong)?;
             let expires_ms = token.expires.map(|end| {
                 let end = read_date(&end).and_then(|end| millis(&end));
-                end.ok_or_else(|| wrong("expires is not like 2027-01-31T00:00:00Z"))
+                end.ok_or_else(|| wrong("expires must be a timestamp such as 2027-01-31T00:00:00Z"))
             });
             let rights = of(&format!("token {}", redacted(&name)), &token.roles)?.into();
             let expires_ms = expires_ms.transpose()?;
@@ -205,7 +209,7 @@ impl AuthStore {
             let who = format!("certificate {}", redacted(&name));
             if name.is_empty() || clients.iter().any(|other| other.name.eq_ignore_ascii_case(&name))
             {
-                return Err(AuthError(format!("{who}: each has a name of its own")));
+                return Err(AuthError(format!("{who}: the name must be unique and not empty")));
             }
             let rights = of(&who, &roles)?.into();
             let owner = read_owner(&owner).map_err(|why| AuthError(format!("{who}: {why}")))?;
@@ -285,11 +289,11 @@ fn read_date(value: &toml::Value) -> Option<Datetime> {
 pub fn read_name(name: &str) -> Result<Arc<str>, &'static str> {
     let name = name.trim();
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err("a name is made of visible ASCII characters, without spaces");
+        return Err("a name must consist of visible ASCII characters, without spaces");
     }
     // The name appears in the audit log.
     if is_secret(name) {
-        return Err("the name is a token itself; choose another");
+        return Err("the name looks like a token; choose another");
     }
     Ok(name.into())
 }
@@ -298,7 +302,7 @@ pub fn read_name(name: &str) -> Result<Arc<str>, &'static str> {
 pub fn read_owner(owner: &str) -> Result<Arc<str>, &'static str> {
     let owner = owner.trim();
     if owner.len() > NAME_MAX || !owner.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err("an owner is made of up to 64 visible ASCII characters, without spaces");
+        return Err("an owner must consist of up to 64 visible ASCII characters, without spaces");
     }
     Ok(owner.into())
 }
@@ -321,10 +325,10 @@ impl RawRight {
     fn read(self, role: &str) -> Result<Right, AuthError> {
         let wrong = |why: &str| AuthError(format!("role {}: {why}", redacted(role)));
         if self.verbs.is_empty() {
-            return Err(wrong("a right without verbs allows nothing; remove it"));
+            return Err(wrong("a permission without verbs allows nothing; remove it"));
         }
         let bytes =
-            |base64: &str| STANDARD.decode(base64.trim()).map_err(|_| wrong("that is no base64"));
+            |base64: &str| STANDARD.decode(base64.trim()).map_err(|_| wrong("invalid base64"));
         let given = (self.key, self.key_b64, self.prefix, self.prefix_b64);
         let range = match &given {
             (None, None, None, None) => KeyRange::prefix(b""),
@@ -332,7 +336,7 @@ impl RawRight {
             (None, Some(base64), None, None) => KeyRange::key(&bytes(base64)?),
             (None, None, Some(prefix), None) => KeyRange::prefix(prefix.as_bytes()),
             (None, None, None, Some(base64)) => KeyRange::prefix(&bytes(base64)?),
-            _ => return Err(wrong("a right names a key or a prefix, not both")),
+            _ => return Err(wrong("a permission names a key or a prefix, not both")),
         };
         Ok(Right { verbs: self.verbs, range })
     }
@@ -348,12 +352,13 @@ pub fn read_secrets(text: &str) -> Result<Vec<String>, AuthError> {
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let secrets: Vec<String> = lines.map(str::to_owned).collect();
     if secrets.is_empty() {
-        return Err(AuthError("has no secret; `mmapd token` makes one".into()));
+        return Err(AuthError("has no secret; `mmapd token` generates one".into()));
     }
     for secret in &secrets {
         if secret.len() < SECRET_MIN || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(AuthError(format!(
-                "a secret has at least {SECRET_MIN} visible ASCII characters; `mmapd token` makes one"
+                "a secret needs at least {SECRET_MIN} visible ASCII characters; `mmapd \
+                 token` generates one"
             )));
         }
     }
@@ -451,7 +456,7 @@ expires = 2027-01-31T01:00:00.5+01:00
                 "not both",
             ),
             ("[[tokens]]\nname = \"a\"\nsha256 = \"12\"\nroles = []", "64 hex digits"),
-            ("anonymous = [\"x\"]", "which there is not"),
+            ("anonymous = [\"x\"]", "which does not exist"),
         ] {
             let error = AuthStore::parse(text).expect_err(why).to_string();
             assert!(error.contains(why), "{error}");
@@ -468,9 +473,7 @@ expires = 2027-01-31T01:00:00.5+01:00
         }
         let twice = format!("{FILE}\n{}", FILE.split_once("[[tokens]]").expect("one").1);
         let twice = twice.replace("+01:00\n\n", "+01:00\n\n[[tokens]]\n");
-        assert!(
-            AuthStore::parse(&twice).expect_err("two").to_string().contains("two of this name")
-        );
+        assert!(AuthStore::parse(&twice).expect_err("two").to_string().contains("duplicate name"));
     }
 
     #[test]

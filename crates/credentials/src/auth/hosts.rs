@@ -53,8 +53,8 @@ impl AuthStore {
         if self.nodes.as_ref().is_some_and(|nodes| nodes.0.is_empty()) {
             telemetry::log!(
                 WARN,
-                "tls.ca: everyone with a certificate of this authority is taken for a node, which \
-                 may do everything; set tls.names to the names in the certificates of nodes"
+                "tls.ca: anyone with a certificate from this CA is trusted as a node and has \
+                 full access; set tls.names to the names in the nodes' certificates"
             );
         }
         let has =
@@ -67,15 +67,15 @@ impl AuthStore {
             telemetry::log!(
                 WARN,
                 token = %token.name,
-                "auth.tokens: the leases of this token belong to everyone; give it an owner"
+                "auth.tokens: other tokens can change this token's leases; give it an owner"
             );
         }
         if !self.has_tokens && self.accepts_any_host() {
             telemetry::log!(
                 WARN,
-                "auth.open: a page in the browser of anyone who reaches this node can read and \
-                 change everything here, if its owner lets a name point to this node; set \
-                 http.hosts to the names that clients use"
+                "auth.open: through DNS rebinding, a web page can read and change all data \
+                 from any browser that reaches this node; set http.hosts to the names that \
+                 clients use"
             );
         }
     }

@@ -165,16 +165,16 @@ fn read(line: &str) -> Result<(Bytes, Operation), String> {
         (End::Failed, _) => Outcome::Failed,
         (End::Unknown, _) => Outcome::Unknown,
         (End::Read, false) | (End::Done | End::Mismatch, true) => {
-            return Err("an answer that does not fit its question".into());
+            return Err("a response that does not match its request".into());
         }
     };
     let returned = match (line.returned, &outcome) {
         (Some(returned), _) if returned < line.called => {
-            return Err("an answer before its request".into());
+            return Err("a response before its request".into());
         }
         (Some(returned), _) => returned,
         (None, Outcome::Unknown) => u64::MAX,
-        (None, _) => return Err("an answer without its time".into()),
+        (None, _) => return Err("a response without its time".into()),
     };
     Ok((key, Operation { client: line.client, action, outcome, called: line.called, returned }))
 }

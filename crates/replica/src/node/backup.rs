@@ -253,14 +253,14 @@ impl<R: Read> BackupReader<R> {
             (magic, u16::from_le_bytes(version), u32::from_le_bytes(len) as usize)
         };
         if magic != MAGIC {
-            return Err(damaged(start, "this is not a backup of mmapd"));
+            return Err(damaged(start, "this is not an mmapd backup"));
         }
         if version != VERSION {
             let why = format!("it has version {version}, and this mmapd reads version {VERSION}");
             return Err(damaged(start + 4, &why));
         }
         if !(FIXED..=DESCRIPTION_MAX).contains(&len) {
-            return Err(damaged(start + 6, "the description has an impossible length"));
+            return Err(damaged(start + 6, "the header has an invalid length"));
         }
         head.resize(HEAD + len, 0);
         fill(&mut input, &mut at, &mut head[HEAD..])?;
@@ -268,7 +268,7 @@ impl<R: Read> BackupReader<R> {
         fill(&mut input, &mut at, &mut crc)?;
         let description = Description::decode(&head[HEAD..])
             .filter(|_| u32::from_le_bytes(crc) == crc32c::crc32c(&head))
-            .ok_or_else(|| damaged(start, "the description contradicts its checksum"))?;
+            .ok_or_else(|| damaged(start, "the header does not match its checksum"))?;
         head.extend_from_slice(&crc);
         let hash = hash.map(|hash| hash.chain_update(&head));
         Ok(Self { input, description, crc: crc32c::crc32c(&head), at, chunks: 0, hash })
@@ -291,7 +291,7 @@ impl<R: Read> BackupReader<R> {
         self.take(&mut len)?;
         let len = u32::from_le_bytes(len) as usize;
         if len > CHUNK_MAX {
-            return Err(damaged(start, "a chunk has an impossible length"));
+            return Err(damaged(start, "a chunk has an invalid length"));
         }
         if len == 0 {
             return self.end(start).map(|()| false);
@@ -308,7 +308,7 @@ impl<R: Read> BackupReader<R> {
         let of_all = self.crc;
         self.take(&mut crc)?;
         if u64::from_le_bytes(chunks) != self.chunks || u32::from_le_bytes(crc) != of_all {
-            return Err(damaged(start, "the end does not fit to what came before"));
+            return Err(damaged(start, "the trailer does not match the contents"));
         }
         let past = self.at;
         let mut rest = Vec::new();
@@ -317,10 +317,10 @@ impl<R: Read> BackupReader<R> {
         let given = rest.strip_prefix(&zeros[..]).filter(|hash| hash.len() == 32);
         match self.hash.take().map(|hash| hash.chain_update(&zeros).finalize()) {
             Some(hash) if given != Some(&hash) => {
-                Err(damaged(past, "the file contradicts its SHA-256"))
+                Err(damaged(past, "the file does not match its SHA-256"))
             }
             None if given.is_none() && !rest.is_empty() => {
-                Err(damaged(past, "something follows the end"))
+                Err(damaged(past, "unexpected data after the trailer"))
             }
             Some(_) | None => Ok(()),
         }
@@ -341,7 +341,7 @@ fn skip_database(input: &mut impl Read, at: &mut u64) -> Result<Sha256, BackupEr
     let mut start = [0; bolt::META_END];
     start[..HEAD].copy_from_slice(&bolt::START);
     fill(input, at, &mut start[HEAD..])?;
-    let why = "mmapd did not write this database of etcd: restore it with etcd's tools, and mirror that etcd";
+    let why = "mmapd did not write this etcd database: restore it with etcd's tools, and mirror that etcd";
     let len = bolt::len(&start).ok_or_else(|| damaged(0, why))?;
     let (mut hash, mut page, mut read) =
         (Sha256::new_with_prefix(start), [0; bolt::PAGE], start.len());
@@ -364,7 +364,7 @@ fn fill(input: &mut impl Read, at: &mut u64, into: &mut [u8]) -> Result<(), Back
             Ok(())
         }
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(damaged(*at, "it ends too early"))
+            Err(damaged(*at, "the file is truncated"))
         }
         Err(error) => Err(BackupError::Read(error)),
     }
@@ -433,6 +433,6 @@ mod tests {
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(damaged(&bytes), "bit {bit}");
         }
-        assert!(damaged(&[&whole[..], b"x"].concat()), "something follows");
+        assert!(damaged(&[&whole[..], b"x"].concat()), "unexpected data");
     }
 }

@@ -58,9 +58,9 @@ pub enum MembershipError {
     )]
     TooMany,
     /// The change may have happened, or may still happen.
-    #[error("the change was proposed and not confirmed: {0}")]
+    #[error("the change was proposed but not confirmed: {0}")]
     Unknown(&'static str),
-    #[error("it is that way already")]
+    #[error("the membership already matches the request")]
     Unchanged,
 }
 
@@ -68,19 +68,19 @@ impl From<ChangeRefusal> for MembershipError {
     fn from(refusal: ChangeRefusal) -> Self {
         match refusal {
             ChangeRefusal::NotLeader(leader) => Self::NotLeader(leader),
-            ChangeRefusal::Transferring => Self::Busy("leadership is being handed over"),
-            ChangeRefusal::Pending => Self::Busy("another change is under way"),
+            ChangeRefusal::Transferring => Self::Busy("a leadership transfer is in progress"),
+            ChangeRefusal::Pending => Self::Busy("another change is in progress"),
             ChangeRefusal::NotReady => Self::Busy("the leader has only just been elected"),
             ChangeRefusal::Unchanged => Self::Unchanged,
             ChangeRefusal::Impossible(why) => Self::Refused(why.to_owned()),
             ChangeRefusal::Behind(id) => Self::Refused(format!(
-                "node {} is not up to date and answering: add it as a learner and wait until its \
+                "node {} is lagging or unreachable: add it as a learner and wait until its \
                  lag is small",
                 id.0
             )),
             ChangeRefusal::NoQuorum { answering, voters } => Self::Refused(format!(
-                "of the {voters} voters there would be, {answering} follow the leader and answer: \
-                 no majority, so nothing could be written afterwards"
+                "of the {voters} resulting voters, only {answering} are reachable and follow \
+                 the leader: without a quorum no write could succeed"
             )),
         }
     }
@@ -167,9 +167,9 @@ fn add(
             return Ok(());
         }
         return Err(MembershipError::Conflict(format!(
-            "node {} is a voter already, with another data folder or address. If this is a new \
-             node, give it another node.id. If it replaces that voter, remove it first \
-             (DELETE /v1/cluster/members/{}), so that it cannot vote as its old self",
+            "node {} is already a voter, with another data directory or address. If this is \
+             a new node, give it another node.id. If it replaces that voter, remove it first \
+             (DELETE /v1/cluster/members/{}), so that it cannot vote twice",
             id.0, id.0
         )));
     }

@@ -133,7 +133,7 @@ impl Node {
         };
         let peers = Peers::new(us, config, credentials, Arc::new(observer), runtime.clone())
             .map_err(|error| {
-                StoreError::io("make the HTTP client of", "peers")(std::io::Error::other(error))
+                StoreError::io("create the HTTP client of", "peers")(std::io::Error::other(error))
             })?;
         let mut core = Core::new(parts, core_options(config));
         core.locate(us.node, us.incarnation, config.node.advertise.clone());
@@ -306,23 +306,23 @@ fn check_cluster_id(parts: &Parts, config: &Config) -> Result<(), StoreError> {
 /// Logs what was found in the files.
 fn log_recovery(parts: &Parts, recovered: &Recovered, metrics: &Metrics) {
     if let Some(cut) = &recovered.cut {
-        telemetry::log!(WARN, %cut, "a torn tail of the log was cut off; nothing of it was acknowledged");
+        telemetry::log!(WARN, %cut, "truncated a torn tail of the log; none of it was acknowledged");
     }
     if !recovered.damaged.is_empty() {
         let entries = &recovered.damaged;
         telemetry::log!(
             ERROR,
             ?entries,
-            "entries of the log are damaged; other nodes are asked for them"
+            "log entries are corrupt; requesting them from other nodes"
         );
     }
     if let Some(lost) = &recovered.lost {
         let kept = &recovered.quarantined;
-        telemetry::log!(ERROR, %lost, ?kept, "entries of the log are lost; the leader has them");
+        telemetry::log!(ERROR, %lost, ?kept, "log entries are lost; fetching them from the leader");
     }
     if let Some(lost) = &parts.lost {
         metrics.lost_databases.increment(1);
-        telemetry::log!(ERROR, %lost, "the database is damaged and is being rebuilt");
+        telemetry::log!(ERROR, %lost, "the database is corrupt and is being rebuilt");
     }
     telemetry::log!(
         INFO,

@@ -157,7 +157,7 @@ pub(super) fn refuse_newer(
     if asked <= known {
         return Ok(());
     }
-    let why = format!("it goes by rules {asked}, and this one knows {known}");
+    let why = format!("it uses feature version {asked}, but this binary supports {known}");
     Err(StoreError::Outdated { what: what.to_string(), why })
 }
 
@@ -236,7 +236,7 @@ fn agree(
             dir,
             &format!(
                 "begins after entry {} although the database ends at {applied}: the database \
-                 lost what was durable",
+                 lost durable data",
                 recovered.base
             ),
         ));

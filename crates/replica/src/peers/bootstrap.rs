@@ -45,23 +45,25 @@ impl BootstrapClient {
         let response = match request.timeout(TIMEOUT).send().await {
             Ok(response) => response,
             Err(error) if error.is_connect() || error.is_timeout() => {
-                return Asked::Nothing("does not answer".into());
+                return Asked::Nothing("does not respond".into());
             }
-            Err(error) => return Asked::Nothing(format!("does not answer: {error}")),
+            Err(error) => return Asked::Nothing(format!("does not respond: {error}")),
         };
         match response.status() {
             StatusCode::OK => response.json().await.map_or_else(
-                |error| Asked::Nothing(format!("does not answer as a founder: {error}")),
+                |error| Asked::Nothing(format!("sent an invalid bootstrap response: {error}")),
                 Asked::Told,
             ),
             StatusCode::NOT_FOUND if response.headers().contains_key(NODE) => Asked::Serves,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Asked::Nothing(
-                "does not take this one for a node: compare auth.peer_secret and tls.ca".into(),
+                "rejects this node's credentials: compare auth.peer_secret and tls.ca".into(),
             ),
-            StatusCode::SERVICE_UNAVAILABLE => Asked::Nothing(
-                "does not found a cluster now: its /readyz says what it waits for".into(),
-            ),
-            status => Asked::Nothing(format!("answers {status}: is it a node of mmapd?")),
+            StatusCode::SERVICE_UNAVAILABLE => {
+                Asked::Nothing("is not bootstrapping a cluster: see its /readyz".into())
+            }
+            status => {
+                Asked::Nothing(format!("responds with {status}: check that it is an mmapd node"))
+            }
         }
     }
 }

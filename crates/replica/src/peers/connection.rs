@@ -83,7 +83,7 @@ impl Connection {
     ) -> Result<SendRequest<reqwest::Body>, BoxError> {
         self.close();
         let mut tcp = HttpConnector::new_with_resolver(service_fn(async |name: Name| {
-            let name = name.as_str().parse().map_err(|_| "not the name of a host")?;
+            let name = name.as_str().parse().map_err(|_| "invalid host name")?;
             Names::shared().resolve(name).await
         }));
         tcp.enforce_http(false);

@@ -48,7 +48,7 @@ impl From<RelayError> for WriteError {
     fn from(error: RelayError) -> Self {
         match error {
             RelayError::NotSent => Self::NotLeader(None),
-            RelayError::Lost => Self::Unknown("the leader did not answer"),
+            RelayError::Lost => Self::Unknown("the leader did not respond"),
         }
     }
 }

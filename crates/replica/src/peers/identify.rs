@@ -30,7 +30,7 @@ pub(super) async fn check(
     id: NodeId,
 ) -> Result<(), String> {
     let request = client.request(Method::GET, format!("{url}/v1/status")).timeout(TIMEOUT);
-    let silent = |_| format!("nothing answers at {url}");
+    let silent = |_| format!("nothing responds at {url}");
     let mut response = request.send().await.map_err(silent)?;
     let mut body = BytesMut::new();
     while let Some(bytes) = response.chunk().await.map_err(silent)? {
@@ -44,10 +44,10 @@ pub(super) async fn check(
     }
     match serde_json::from_slice::<Status>(&body) {
         Ok(found) if found.cluster_id != format!("{cluster:032x}") => {
-            Err(format!("a node of another cluster answers at {url}"))
+            Err(format!("a node of another cluster responds at {url}"))
         }
-        Ok(found) if found.id != id.0 => Err(format!("node {} answers at {url}", found.id)),
+        Ok(found) if found.id != id.0 => Err(format!("node {} responds at {url}", found.id)),
         Ok(_) => Ok(()),
-        Err(_) => Err(format!("{url} is not a node of mmapd")),
+        Err(_) => Err(format!("{url} is not an mmapd node")),
     }
 }

@@ -65,7 +65,7 @@ pub async fn join(
             let url = url.trim_end_matches('/');
             match ask(&client, url, request).await? {
                 Ok(answer) => return Ok(answer),
-                Err(why) => telemetry::log!(WARN, %url, %why, "not joined yet; trying again"),
+                Err(why) => telemetry::log!(WARN, %url, %why, "not joined yet; retrying"),
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -96,7 +96,7 @@ async fn ask(
             Err(error) => return Ok(Err(error.to_string())),
         };
         let answer = cluster.into_membership(request.id);
-        return answer.map(Ok).ok_or_else(|| JoinError(format!("{url} is not a node of mmapd")));
+        return answer.map(Ok).ok_or_else(|| JoinError(format!("{url} is not an mmapd node")));
     }
     let refusal = response.json().await.unwrap_or_else(|_| Refusal {
         code: status.to_string(),

@@ -169,10 +169,10 @@ pub enum IncomingError {
     #[error(transparent)]
     Wire(#[from] wire::WireError),
     /// The stream has the wrong format or ended early.
-    #[error("not a whole snapshot: {0}")]
+    #[error("incomplete snapshot: {0}")]
     Malformed(String),
     /// The format is right, but a checksum is not: the sender's file is corrupt.
-    #[error("the snapshot is damaged: {0}")]
+    #[error("the snapshot is corrupt: {0}")]
     Damaged(String),
     /// The disk of this node failed, which is fatal.
     #[error(transparent)]
@@ -235,7 +235,7 @@ impl Incoming {
         let mut buffer = BytesMut::from(head);
         let requested = split_head(us, &mut buffer)?.filter(|_| buffer.is_empty());
         let requested =
-            requested.ok_or_else(|| IncomingError::Malformed("not a header alone".into()))?;
+            requested.ok_or_else(|| IncomingError::Malformed("expected only a header".into()))?;
         let ours = kept.filter(|kept| kept.head.as_ref() == Some(&requested));
         Ok(ours.and_then(|kept| kept.receiver.as_ref()).map_or(0, Receiver::next))
     }
@@ -249,7 +249,7 @@ impl Incoming {
         while let Some(len) = self.buffer.first_chunk::<4>() {
             let len = usize::try_from(u32::from_le_bytes(*len)).unwrap_or(usize::MAX);
             if len > CHUNK_MAX {
-                return Err(IncomingError::Malformed("a chunk beyond the limit".into()));
+                return Err(IncomingError::Malformed("a chunk exceeds the size limit".into()));
             }
             if self.buffer.len() < 4 + len {
                 break;
@@ -264,7 +264,9 @@ impl Incoming {
     fn take_head(&mut self) -> Result<bool, IncomingError> {
         let Some(head) = split_head(self.us, &mut self.buffer)? else { return Ok(false) };
         if self.head.as_ref().is_some_and(|before| *before != head) {
-            return Err(IncomingError::Malformed("it goes on with another snapshot".into()));
+            return Err(IncomingError::Malformed(
+                "the stream continues with another snapshot".into(),
+            ));
         }
         self.head = Some(head);
         self.resumed = false;
@@ -296,7 +298,7 @@ impl Incoming {
         }
         let state = receiver.finish().map_err(damaged)?;
         if state.applied != meta.last {
-            return Err(IncomingError::Damaged("it holds another state than it says".into()));
+            return Err(IncomingError::Damaged("its state does not match its header".into()));
         }
         Ok((from, term, meta, state, self.path))
     }
@@ -318,14 +320,14 @@ pub fn split_head(
     let Some(len) = ahead.first_chunk::<4>() else { return Ok(None) };
     let len = usize::try_from(u32::from_le_bytes(*len)).unwrap_or(usize::MAX);
     if len > META_MAX {
-        return Err(IncomingError::Malformed("a description beyond the limit".into()));
+        return Err(IncomingError::Malformed("the header exceeds the size limit".into()));
     }
     ahead.advance(4);
     let Some(meta) = ahead.get(..len) else { return Ok(None) };
     let meta = wire::decode_snapshot_meta(meta)?;
     ahead.advance(len);
     let wire::Content::Protocol(envelope) = packet.content else {
-        return Err(IncomingError::Malformed("it begins with another message".into()));
+        return Err(IncomingError::Malformed("unexpected first message".into()));
     };
     *buffer = ahead;
     Ok(Some((envelope.from, envelope.term, meta)))

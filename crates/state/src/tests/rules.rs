@@ -252,15 +252,15 @@ fn each_missing_or_additional_index_entry_is_detected() {
     }
     let returned = |tree, key: &[u8]| wrong(none, Some((tree, key, b""))).join(", ");
     let end = [&9_u64.to_be_bytes()[..], b"\0k"].concat();
-    let disagrees = |what| format!("the index of {what} disagrees with what it is made from");
-    assert_eq!(returned(Tree::Ttl, &end), disagrees("when keys expire"));
-    let foreign = "is nothing that the state machine writes";
+    let disagrees = |what| format!("the index of {what} disagrees with the data");
+    assert_eq!(returned(Tree::Ttl, &end), disagrees("key expiries"));
+    let foreign = "is an unknown record";
     for tree in Tree::ALL {
         assert_eq!(returned(tree, b"\x09"), format!("{tree:?} \"\\t\" {foreign}"));
     }
     let attached = [b"K", &3_u64.to_be_bytes()[..], b"k"].concat();
     let wanted =
-        [&disagrees("which keys hang on a lease"), "keys hang on lease 3, and there is none"];
+        [&disagrees("keys by lease"), "keys are attached to lease 3, which does not exist"];
     assert_eq!(returned(Tree::Meta, &attached), wanted.join(", "));
 }
 

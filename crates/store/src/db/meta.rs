@@ -170,7 +170,7 @@ impl Meta {
         let (file, version) = (file.to_owned(), Self::version(bytes)?);
         let known = format!("formats {} to {}", FORMATS.start(), FORMATS.end());
         Some(if version > *FORMATS.end() {
-            let why = format!("it has format {version}, and this one knows {known}");
+            let why = format!("it has format {version}, but this binary supports {known}");
             StoreError::Outdated { what: file, why }
         } else {
             StoreError::Foreign { file, found, wanted: format!("this one, which knows {known}") }

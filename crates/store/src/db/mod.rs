@@ -397,7 +397,7 @@ fn open_file(
         let bytes = read(run.page * PAGE as u64, len)?;
         let bitmap = Bitmap::from_bytes(&bytes);
         if crc32c(&bytes) != run.crc || bitmap.iter().any(|page| page >= meta.pages) {
-            return Err(corrupt(region.name(), run.page, "the bitmap is damaged"));
+            return Err(corrupt(region.name(), run.page, "the bitmap is corrupt"));
         }
         Ok(DurableCheckpoint { meta, bitmap: Arc::new(bitmap) })
     };

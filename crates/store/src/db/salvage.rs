@@ -135,7 +135,7 @@ impl Salvage {
             why,
         };
         let meta = damaged.meta(WhichCheckpoint::Newest);
-        let meta = meta.ok_or_else(|| lost("it has no whole meta page".into()))?;
+        let meta = meta.ok_or_else(|| lost("it has no intact meta page".into()))?;
         let mut file = NewFile::create(&*self.disk, &self.options, throttle, meta.seq + 1)?;
         let (mut roots, mut digest) = ([Root::default(); ROOTS], 0_u128);
         for ((tree, new), old) in Tree::ALL.into_iter().zip(&mut roots).zip(&meta.roots) {
@@ -148,16 +148,16 @@ impl Salvage {
                 writing.add(&mut file, key, value)
             })?;
             if !is_found {
-                return Err(lost(format!("some keys of tree {tree:?} are damaged everywhere")));
+                return Err(lost(format!("some keys of tree {tree:?} are corrupt on all nodes")));
             }
             *new = writing.finish(&mut file)?;
             if new.entries != old.entries {
                 let (found, wanted) = (new.entries, old.entries);
-                return Err(lost(format!("{found} keys were found, and {wanted} should be there")));
+                return Err(lost(format!("found {found} keys, expected {wanted}")));
             }
         }
         if digest != meta.state.digest {
-            return Err(lost("what the other nodes have of it is of another entry".into()));
+            return Err(lost("the other nodes' copies are at a different entry".into()));
         }
         file.finish(self.identity, roots, &meta.state)?;
         Ok(meta.state.clone())

@@ -243,18 +243,18 @@ impl Receiver {
     /// `Corrupt` if the chunk is corrupt or not the next one; then none of it was written. `Full`
     /// if the database does not fit the address space. `Io`.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
-        let chunk = decode(chunk).ok_or_else(|| self.wrong("it is damaged"))?;
+        let chunk = decode(chunk).ok_or_else(|| self.wrong("it is corrupt"))?;
         if chunk.n != self.next {
-            return Err(self.wrong("it is not the next one"));
+            return Err(self.wrong("it is out of order"));
         }
         let Some(meta) = &self.meta else { return self.start(&chunk) };
         if chunk.seq != meta.seq || chunk.chunks != self.chunks {
-            return Err(self.wrong("it is of another checkpoint"));
+            return Err(self.wrong("it belongs to another checkpoint"));
         }
         let reserved = |page: u64| page == SLOTS[0] || page == SLOTS[1];
         for &(first, pages) in &chunk.ranges {
             if first + pages > meta.pages || (first..first + pages).any(reserved) {
-                return Err(self.wrong("it names a page that cannot be"));
+                return Err(self.wrong("it has an invalid page number"));
             }
         }
         let mut rest = chunk.payload;
@@ -271,7 +271,7 @@ impl Receiver {
     fn start(&mut self, chunk: &Chunk<'_>) -> Result<(), StoreError> {
         let meta = Meta::decode(chunk.payload).filter(|meta| meta.seq == chunk.seq);
         let meta = meta.ok_or_else(|| match Meta::unknown(chunk.payload) {
-            Some(found) => self.wrong(&format!("it is of {found}")),
+            Some(found) => self.wrong(&format!("it belongs to {found}")),
             None => self.wrong("it holds no meta page"),
         })?;
         if meta.identity.cluster != self.cluster {
@@ -287,7 +287,7 @@ impl Receiver {
             return Err(StoreError::Full { limit: capacity * PAGE as u64 });
         }
         if meta.pages <= SLOTS[1] || chunk.chunks == 0 || chunk.chunks > meta.pages {
-            return Err(self.wrong("it holds an impossible meta page"));
+            return Err(self.wrong("it holds an invalid meta page"));
         }
         (self.chunks, self.next) = (chunk.chunks, 1);
         self.meta = Some(Meta { identity: self.identity, ..meta });
@@ -334,7 +334,7 @@ fn verify(disk: &dyn Disk, path: &Path, meta: &Meta) -> Result<(), StoreError> {
     let bitmap = Bitmap::from_bytes(&bytes);
     let outside = bitmap.iter().any(|page| page >= meta.pages);
     if crc32c(&bytes) != run.crc || outside {
-        return Err(wrong(run.page, "the bitmap is damaged"));
+        return Err(wrong(run.page, "the bitmap is corrupt"));
     }
     let pages = bitmap.iter();
     let pages = pages.filter(|page| !SLOTS.contains(page) && !(run.page..end).contains(page));

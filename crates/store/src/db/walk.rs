@@ -125,7 +125,7 @@ impl<'a, 's> DbWalk<'a, 's> {
         let (first, count) =
             leaks.fold((None, 0), |(first, count), page| (first.or(Some(page)), count + 1));
         if let Some(first) = first {
-            let why = format!("{count} pages are in use, and nothing refers to them");
+            let why = format!("{count} pages are in use but unreferenced");
             self.harm = Severity::Contradiction;
             self.wrong("bitmap", first, &why);
         }
@@ -141,13 +141,13 @@ impl<'a, 's> DbWalk<'a, 's> {
         };
         for page in page..end {
             if self.used.is_some_and(|used| !used.get(page)) {
-                self.wrong(what, page, "is referred to, and marked as free");
+                self.wrong(what, page, "is referenced but marked as free");
             }
             if !self.go_on {
                 return false;
             }
             if !self.reached.set(page) {
-                self.wrong(what, page, "is referred to twice");
+                self.wrong(what, page, "is referenced twice");
                 return false;
             }
         }
@@ -165,13 +165,13 @@ impl<'a, 's> DbWalk<'a, 's> {
         let before = self.about.whole;
         self.about.whole = true;
         if root.height > HEIGHT_MAX || (root.page == 0) != (root.height == 0) {
-            self.wrong("root", root.page, "has an impossible height");
+            self.wrong("root", root.page, "has an invalid height");
             self.lost((None, None));
         } else if root.page != 0 {
             self.page(root.page, root.crc, root.height, (None, None));
         }
         if self.go_on && self.about.whole && self.entries != root.entries {
-            let why = format!("{} keys are there, and {} should be", self.entries, root.entries);
+            let why = format!("found {} keys, expected {}", self.entries, root.entries);
             self.wrong("root", root.page, &why);
         }
         self.about.whole &= before;
@@ -213,7 +213,7 @@ impl<'a, 's> DbWalk<'a, 's> {
         };
         let Some(view) = intact.filter(is_possible) else {
             let why = match intact {
-                Some(_) => "has an impossible header",
+                Some(_) => "has an invalid header",
                 None => "the checksum does not match",
             };
             let why = format!("{why}; lost with it: {}", range(bounds));
@@ -242,7 +242,7 @@ impl<'a, 's> DbWalk<'a, 's> {
             && self.go_on
             && self.about.whole
         {
-            let why = format!("counts {counted} of {}, and {found} are there", range(bounds));
+            let why = format!("counts {counted} of {}, but has {found}", range(bounds));
             let harm = std::mem::replace(&mut self.harm, Severity::Contradiction);
             self.wrong("page", parent, &why);
             self.harm = harm;

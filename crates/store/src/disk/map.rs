@@ -138,7 +138,7 @@ mod faults {
         line.push(name.take_while(|byte| *byte != 0));
         line.push(*b" at byte ");
         line.number(address - slot.start.load(Ordering::Relaxed));
-        line.push(*b" failed (SIGBUS): the disk does not give the page, or the file was cut; ");
+        line.push(*b" failed (SIGBUS): the page is unreadable, or the file was truncated; ");
         line.push(*b"start again to recover\n");
         Some(line)
     }

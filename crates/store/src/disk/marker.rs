@@ -47,7 +47,7 @@ pub fn read_marker(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Stor
         why: why.to_owned(),
     };
     if region.len() > MAX || region.len() < HEADER as u64 {
-        return Err(corrupt("of an impossible length"));
+        return Err(corrupt("of an invalid length"));
     }
     let mut whole = vec![0; usize::try_from(region.len()).map_err(|_| corrupt("too long"))?];
     region.read_at(0, &mut whole)?;
@@ -60,6 +60,6 @@ pub fn read_marker(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Stor
         Some(bytes) if head.starts_with(MAGIC) && crc32c(bytes) == number(8) => {
             Ok(Some(bytes.to_vec()))
         }
-        Some(_) | None => Err(corrupt("not what was written")),
+        Some(_) | None => Err(corrupt("checksum mismatch")),
     }
 }

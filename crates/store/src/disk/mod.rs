@@ -353,7 +353,7 @@ impl Disk for LinuxDisk {
         if dir.exists() {
             return Err(StoreError::Invalid {
                 file: dir.display().to_string(),
-                why: "is a file, and a directory is wanted here; move it away or name another path"
+                why: "is a file, but a directory is required; move it away or use another path"
                     .into(),
             });
         }

@@ -92,17 +92,17 @@ impl DbInspector {
         };
         for (about, slot) in slots.iter().zip(SLOTS).filter(|_| unknown.is_none()) {
             let (harm, why) = match newest {
-                Some(_) => (Severity::Spare, "is damaged; the other checkpoint is used instead"),
-                None => (Severity::Keys, "is damaged"),
+                Some(_) => (Severity::Spare, "is corrupt; the other checkpoint is used instead"),
+                None => (Severity::Keys, "is corrupt"),
             };
             if matches!(about, MetaSlot::Damaged) {
                 wrong(slot * PAGE as u64, why, harm);
             }
         }
         if let Some(found) = unknown {
-            wrong(0, &format!("the database is of {found}"), Severity::Keys);
+            wrong(0, &format!("the database belongs to {found}"), Severity::Keys);
         } else if newest.is_none() {
-            wrong(0, "neither of the two is whole: the way to the keys is lost", Severity::Keys);
+            wrong(0, "neither of the two is intact: the tree roots are lost", Severity::Keys);
         }
         // All pages become readable, whatever the bitmap says, because the bitmap is verified too.
         let map = PageMap::open(region, 0..len / PAGE as u64);
@@ -164,7 +164,7 @@ impl DbInspector {
             walk.wrong("database", file_pages, &why);
         }
         if used.is_none() {
-            walk.wrong("bitmap", meta.bitmap.page, "is damaged, or out of bounds");
+            walk.wrong("bitmap", meta.bitmap.page, "is corrupt, or out of bounds");
         }
         walk.all(meta.bitmap);
         let keys = meta.roots.first();

@@ -92,7 +92,7 @@ fn read_slots(
     for (number, slot) in (0_u64..).zip(&slots) {
         if slot.is_none() {
             let harm = if newest.is_some() { Severity::Spare } else { Severity::Vote };
-            found(number * hard_state::SLOT, format!("slot {number} of 4 is damaged"), harm);
+            found(number * hard_state::SLOT, format!("slot {number} of 4 is corrupt"), harm);
         }
     }
     let to_report = |slot: &Option<(u64, SavedState)>| {
@@ -178,7 +178,7 @@ impl LogWalk<'_> {
             header.sequence.max(header.base).max(header.prev.index.0) <= REACHABLE
         };
         let Some(header) = header.filter(near) else {
-            let why = "the header is damaged, and without its salt no batch can be believed";
+            let why = "the header is corrupt, and without its salt no batch can be verified";
             self.found(&name, 0, "segment header", why, Severity::Entries);
             self.report.segments.push(about);
             (self.expected.position, self.expected.chain) = (None, None);
@@ -190,7 +190,7 @@ impl LogWalk<'_> {
                 &name,
                 at,
                 "segment header",
-                "one of two copies is damaged",
+                "one of two copies is corrupt",
                 Severity::Spare,
             );
         }
@@ -319,12 +319,12 @@ impl LogWalk<'_> {
         while let Some(rest) = frames.get(at..).filter(|rest| !rest.is_empty()) {
             let location = from + at as u64;
             let Some(head) = frame::head(rest).ok().filter(|head| head.id.index == wanted) else {
-                let wrong = Some("the header of a frame is damaged");
+                let wrong = Some("the header of a frame is corrupt");
                 checked.push(CheckedFrame { at: location, head: None, wrong });
                 break;
             };
             let wrong = match prev {
-                _ if frame::decode(rest).is_err() => Some("the payload is damaged"),
+                _ if frame::decode(rest).is_err() => Some("the payload is corrupt"),
                 Some((id, chain)) if head.id.term < id.term || !head.continues(chain) => {
                     Some("it does not continue the entry before")
                 }
@@ -416,14 +416,14 @@ impl LogWalk<'_> {
         let name = open.map.name();
         if open.newest {
             if open.at + SEAL_SPACE > open.map.len() {
-                let why = "the file was cut: a seal has no room";
+                let why = "the file is truncated: the seal is missing";
                 self.found(name, open.map.len(), "segment", why, Severity::Entries);
                 return false;
             }
             let Some(why) = self.tail(open) else { return false };
             self.found(name, start, "batch", &why, Severity::Entries);
         } else {
-            let why = "a batch is damaged, or the seal at the end is";
+            let why = "a batch is corrupt, or the seal at the end is";
             self.found(name, start, "batch", why, Severity::Entries);
         }
         let next = Batches::new(open.map, &open.header).behind(start, open.map.len()).next();
@@ -483,7 +483,7 @@ impl LogWalk<'_> {
                 && (first.0..=last.0).all(|index| repaired.contains(&Index(index)));
             if repaired {
                 let Finding { file, offset, .. } = finding;
-                notes.push(format!("entries {first} to {last}, damaged at byte {offset} of {file}, were written again later"));
+                notes.push(format!("entries {first} to {last}, corrupt at byte {offset} of {file}, were written again later"));
             }
             !repaired
         });

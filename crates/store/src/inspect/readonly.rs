@@ -33,7 +33,7 @@ struct ReadOnlyRegion {
 }
 
 fn refused(action: &'static str, file: &str) -> StoreError {
-    let why = "the files were opened to be looked at, not to be changed";
+    let why = "the files were opened read-only";
     StoreError::io(action, file)(io::Error::new(io::ErrorKind::PermissionDenied, why))
 }
 
@@ -73,7 +73,7 @@ impl Disk for ReadOnlyDisk {
         };
         let about = file.metadata().map_err(StoreError::io("stat", &name))?;
         if !about.is_file() {
-            let why = "is not a plain file".to_owned();
+            let why = "is not a regular file".to_owned();
             return Err(StoreError::Invalid { file: name, why });
         }
         let len = about.len();

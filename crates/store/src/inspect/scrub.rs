@@ -97,7 +97,7 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is damaged on disk at byte {}: ", self.file(), self.offset())?;
+        write!(f, "{} is corrupt on disk at byte {}: ", self.file(), self.offset())?;
         match self {
             Self::Log { first, last, .. } if first > last => write!(f, "no entry is affected"),
             Self::Log { first, last, .. } => write!(f, "entries {} to {}", first.0, last.0),

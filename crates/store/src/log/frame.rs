@@ -53,10 +53,10 @@ pub enum FrameError {
     #[error("cut short")]
     Short,
     /// The header is damaged, so none of its fields can be trusted.
-    #[error("the header is damaged")]
+    #[error("the header is corrupt")]
     Header,
     /// The payload of this entry is damaged.
-    #[error("the payload of entry {0} is damaged")]
+    #[error("the payload of entry {0} is corrupt")]
     Payload(LogId),
     /// The chain of this entry does not continue that of the entry before.
     #[error("entry {0} does not continue the chain")]

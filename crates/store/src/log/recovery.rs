@@ -200,7 +200,7 @@ fn check_header(
 ) -> Result<SegmentHeader, StoreError> {
     let bytes = map.bytes(0, 4096).unwrap_or_default();
     let header = SegmentHeader::decode(bytes)
-        .ok_or_else(|| corrupt(map.name(), 0, "the header of the segment is damaged"))?;
+        .ok_or_else(|| corrupt(map.name(), 0, "the header of the segment is corrupt"))?;
     if header.identity != saved.identity {
         return Err(StoreError::Foreign {
             file: map.name().to_owned(),
@@ -212,7 +212,7 @@ fn check_header(
         return Err(corrupt(map.name(), 48, "the file has another segment's number"));
     }
     if header.sequence.max(header.base).max(header.prev.index.0) > REACHABLE {
-        return Err(corrupt(map.name(), 48, "no log ever reaches such numbers"));
+        return Err(corrupt(map.name(), 48, "the log position is out of range"));
     }
     Ok(header)
 }
@@ -319,7 +319,7 @@ impl RecoveredLog {
         let truncating = header.prev.index < self.table.base.index;
         if first || truncating || header.anew || saved.install.is_some() {
             let chain = header.prev_chain.ok_or_else(|| {
-                corrupt(map.name(), 80, "the chain of the entry before the first is lost")
+                corrupt(map.name(), 80, "the chain hash before the first entry is lost")
             })?;
             self.table.base = header.prev;
             self.table.base_chain = chain;
@@ -367,7 +367,11 @@ impl RecoveredLog {
     ) -> Result<(), StoreError> {
         let proven = end.proven.max(saved.durable);
         if end.at + SEAL_SPACE > map.len() {
-            return Err(corrupt(map.name(), map.len(), "the file was cut: a seal has no room"));
+            return Err(corrupt(
+                map.name(),
+                map.len(),
+                "the file is truncated: the seal is missing",
+            ));
         }
         let dirty = dirty_end(&map, end.at);
         if let Some(dirty) = dirty {

@@ -84,7 +84,7 @@ pub(crate) fn read_batch(
     };
     let lost = upto.0 + 1 - next.0;
     if from < end || lost > (from - end) as u64 / FRAME as u64 {
-        return Err("there is no room for the entries that are missing");
+        return Err("there is no space for the entries that are missing");
     }
     if lost > 1 && from - end > HEADLESS_MAX {
         return Err("too many headers in a row are lost");

@@ -219,8 +219,7 @@ impl RecoveredLog {
                 if confirmed {
                     self.unconfirmed = None;
                 } else if !(headless && matches!(unconfirmed.need, Confirmation::Term)) {
-                    let why =
-                        format!("the names of entries from {} on are lost", unconfirmed.first);
+                    let why = format!("the ids of entries from {} on are lost", unconfirmed.first);
                     return Err(corrupt(scan.map.name(), start, &why));
                 }
             }
@@ -298,7 +297,7 @@ impl RecoveredLog {
                 let proven = scan.end.proven.max(saved.durable);
                 match classify(map, header, scan.end.at, dirty, proven, saved.clean) {
                     None => return Ok(false),
-                    Some(why) => format!("a damaged batch that is no torn tail: {why}"),
+                    Some(why) => format!("a corrupt batch that is not a torn tail: {why}"),
                 }
             }
             (None, None) if self.repairable => {

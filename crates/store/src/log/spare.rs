@@ -153,7 +153,7 @@ fn adopt(
     disk.rename(&spare.path, &draft)?;
     let vanished = || StoreError::Invalid {
         file: draft.display().to_string(),
-        why: "a spare segment vanished; nobody else may change this directory".into(),
+        why: "a spare segment vanished; no other process may change this directory".into(),
     };
     // This process has synced the zeros. Appends are quicker if their pages are in the cache.
     let region = disk.open_proven(&draft, FileKind::Log, spare.len)?.ok_or_else(vanished)?;

@@ -149,9 +149,9 @@ impl Audit {
             return Some(error.clone());
         }
         if log.queue.dropped() > 0 {
-            return Some("too many lines wait".into());
+            return Some("the queue is full".into());
         }
-        (log.queue.delay() >= STALL_TIMEOUT).then(|| "nothing takes the lines".into())
+        (log.queue.delay() >= STALL_TIMEOUT).then(|| "the writer has stopped".into())
     }
 
     /// Wakes the writer thread so that it notices a rotated file.

@@ -48,7 +48,7 @@ impl Filter {
         for part in text.split(',').map(str::trim) {
             let Some((target, level)) = part.split_once('=') else {
                 if rest.replace(level(part)?).is_some() {
-                    return Err(FilterError(format!("{part:?} is a second level for all")));
+                    return Err(FilterError(format!("{part:?} is a second default level")));
                 }
                 continue;
             };
@@ -131,7 +131,7 @@ mod tests {
             ("debgu", "\"debgu\" is not a level"),
             ("VERBOSE", "not a level"),
             ("info,", "\"\" is not a level"),
-            ("info,debug", "second level"),
+            ("info,debug", "second default level"),
             ("mmapd", "not a level"),
             ("mmapd=loud", "\"loud\" is not a level"),
             ("mmapd=debug=info", "not a level"),

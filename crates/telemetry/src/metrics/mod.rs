@@ -223,14 +223,10 @@ impl Registry {
         PeerMetrics {
             lag_entries: r.gauge(
                 "mmapd_raft_peer_lag_entries",
-                "Log entries that the peer is behind this leader; 0 if this node does not lead",
+                "Log entries by which the peer lags this leader; 0 on followers",
                 &labels,
             ),
-            round_trip: r.histogram(
-                ROUND_TRIP,
-                "Time from a message to the peer until its response",
-                &labels,
-            ),
+            round_trip: r.histogram(ROUND_TRIP, "Round-trip time to the peer", &labels),
             messages_sent: r.counter(
                 "mmapd_raft_peer_messages_sent_total",
                 "Messages handed to the peer's connection",
@@ -265,7 +261,7 @@ impl Metrics {
             elections_won: counter("mmapd_raft_elections_won_total", "Elections this node won"),
             leader_changes: counter(
                 "mmapd_raft_leader_changes_total",
-                "Times that this node learned of a new leader",
+                "Leader changes seen by this node",
             ),
             role: gauge("mmapd_raft_role", "0 follower, 1 candidate, 2 leader, 3 learner"),
             term: gauge("mmapd_raft_term", "Current term"),
@@ -283,23 +279,23 @@ impl Metrics {
             // stuck applying one entry and updates no metrics.
             caught_up_time: gauge(
                 "mmapd_raft_caught_up_time_seconds",
-                "Everything committed until then is applied here, in seconds since 1970; time() minus this \
-                 says how far applying is behind",
+                "Unix time up to which all committed entries are applied; time() minus this \
+                 is the apply lag",
             ),
             applied_batches: counter(
                 "mmapd_raft_applied_batches_total",
                 "Batches of committed entries applied",
             ),
             applied_entries: counter("mmapd_raft_applied_entries_total", "Entries applied"),
-            rules: gauge("mmapd_rules_version", "Version of the rules for applying entries"),
+            rules: gauge("mmapd_rules_version", "Active feature version"),
             snapshots: SnapshotMetrics::register(r),
             repaired_entries: counter(
                 "mmapd_log_repaired_entries_total",
-                "Damaged log entries that were replaced with copies from a peer",
+                "Corrupt log entries that were replaced with copies from a peer",
             ),
             lost_databases: counter(
                 "mmapd_db_lost_total",
-                "Damaged or diverged databases that were discarded and rebuilt",
+                "Corrupt or diverged databases that were discarded and rebuilt",
             ),
             digest_mismatches: counter(
                 "mmapd_db_digest_mismatches_total",
@@ -316,11 +312,11 @@ impl Metrics {
             ),
             db_quota_used_bytes: gauge(
                 "mmapd_db_quota_used_bytes",
-                "Live bytes that count for storage.quota: those without the history",
+                "Live bytes that count against storage.quota, excluding the history",
             ),
             db_checkpoint_duration: histogram(
                 CHECKPOINT_DURATION,
-                "Time to make the database durable up to one entry",
+                "Duration of a database checkpoint",
             ),
             db_defrags: DefragMetrics::register(r),
             scrub: ScrubMetrics::register(r),
@@ -339,15 +335,15 @@ impl Metrics {
             config_reloads: ReloadMetrics::register(r),
             certificate_end: gauge(
                 "mmapd_certificate_end_time_seconds",
-                "When the node's certificate ends, in seconds since 1970; 0 without TLS",
+                "Expiry of the node's certificate as Unix time; 0 without TLS",
             ),
             refused_connections: counter(
                 "mmapd_http_refused_connections_total",
-                "Connections closed at once, beyond limits.connections or limits.connections_per_address",
+                "Connections rejected at limits.connections or limits.connections_per_address",
             ),
             dropped_log_lines: counter(
                 "mmapd_stderr_dropped_lines_total",
-                "Log lines dropped because standard error took no more",
+                "Log lines dropped because standard error was full",
             ),
             dropped_audit_lines: counter(
                 "mmapd_audit_dropped_lines_total",
@@ -371,9 +367,8 @@ impl Metrics {
 /// Registers the version and the start time of the process. The caller sets the time.
 fn process(r: &Declare<'_>) -> Gauge {
     let build = [("version", VERSION), ("commit", COMMIT)];
-    r.gauge("mmapd_build_info", "Always 1; the labels have the version of the program", &build)
-        .set(1.0);
-    let help = "When this process started its node, in seconds since 1970";
+    r.gauge("mmapd_build_info", "Always 1; the labels have the binary's version", &build).set(1.0);
+    let help = "Start of the node as Unix time";
     r.gauge("mmapd_process_start_time_seconds", help, &[])
 }
 
@@ -393,7 +388,7 @@ impl SettingsMetrics {
             watches: gauge("mmapd_watch_streams_limit", "limits.watches"),
             scrub_interval: gauge(
                 "mmapd_scrub_interval_seconds",
-                "storage.scrub_interval; 0 if damage is not looked for",
+                "storage.scrub_interval; 0 if scrubbing is disabled",
             ),
         }
     }
@@ -431,7 +426,7 @@ impl SnapshotMetrics {
             sent: counter("mmapd_raft_snapshots_sent_total", "Snapshots sent completely"),
             resumes: counter(
                 "mmapd_raft_snapshot_resumes_total",
-                "Snapshots continued after a broken connection",
+                "Snapshots resumed after a broken connection",
             ),
             received: counter(
                 "mmapd_raft_snapshots_received_total",
@@ -492,7 +487,7 @@ pub struct ReloadMetrics {
 impl ReloadMetrics {
     fn register(r: &Declare<'_>) -> Self {
         let outcome = |outcome| {
-            let help = "Times that the settings were loaded again, on SIGHUP or because credentials were renewed";
+            let help = "Configuration reloads, on SIGHUP or after credentials changed";
             r.counter("mmapd_config_reloads_total", help, &[("outcome", outcome)])
         };
         Self { done: outcome("done"), failed: outcome("failed") }
@@ -512,14 +507,14 @@ pub struct ScrubMetrics {
 impl ScrubMetrics {
     fn register(r: &Declare<'_>) -> Self {
         let bytes = |file| {
-            let help = "Bytes read from the disk to look for damage";
+            let help = "Bytes read by scrubs";
             r.counter("mmapd_scrub_bytes_total", help, &[("file", file)])
         };
         let findings = |file| {
-            let help = "Places on the disk that did not match their checksums";
+            let help = "Checksum mismatches found by scrubs";
             r.counter("mmapd_scrub_findings_total", help, &[("file", file)])
         };
-        let help = "Times that all data on the disk was read to find damage";
+        let help = "Completed scrubs";
         Self {
             bytes_log: bytes("log"),
             bytes_db: bytes("db"),
@@ -545,11 +540,7 @@ impl FileMetrics {
                 "Syncs that failed; the first one ends the process",
                 &labels,
             ),
-            msync_duration: r.histogram(
-                MSYNC_DURATION,
-                "Duration of a sync: the speed of the disk",
-                &labels,
-            ),
+            msync_duration: r.histogram(MSYNC_DURATION, "Duration of a disk sync", &labels),
             msync_bytes: r.counter(
                 "mmapd_mmap_msync_bytes_total",
                 "Bytes in the ranges that were synced",
@@ -557,12 +548,12 @@ impl FileMetrics {
             ),
             mapped_bytes: r.gauge(
                 "mmapd_mmap_mapped_bytes",
-                "Address space reserved by maps, most of it without memory behind it",
+                "Virtual address space reserved by memory maps",
                 &labels,
             ),
             resident_bytes: r.gauge(
                 "mmapd_mmap_resident_bytes",
-                "Bytes of the maps that are in memory",
+                "Resident bytes of memory maps",
                 &labels,
             ),
         }

@@ -65,7 +65,7 @@ impl HttpSeries {
         self.by_status[at.unwrap_or(STATUSES.len())].get_or_init(|| {
             let labels =
                 [("route", self.route.as_str()), ("method", self.method), ("status", label)];
-            Declare(&self.registry.recorder).counter(REQUESTS, "Requests answered; the route is a pattern, or unmatched if there is no such route or method", &labels)
+            Declare(&self.registry.recorder).counter(REQUESTS, "Requests completed; the route is a pattern, or unmatched if there is no such route or method", &labels)
         })
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn line_refused(line: u64, error: &ApiError, request_id: &str) -> Bat
 /// The error for a malformed line. With curl, several writes on one line are a common mistake.
 fn not_a_line(error: &serde_json::Error) -> ApiError {
     let hint = if error.to_string().starts_with("trailing characters") {
-        "; each write has a line of its own, and `curl -d @FILE` removes the line ends: use \
+        "; each write needs its own line, but `curl -d @FILE` removes the line breaks: use \
          --data-binary @FILE"
     } else {
         ""
@@ -108,7 +108,7 @@ fn conditions(
         None => Ok(None),
         Some(GivenTags::Any(text)) if text == "*" => Ok(Some(Tags::Any)),
         Some(GivenTags::Any(text)) => Err(ApiError::BadRequest(format!(
-            "a condition is \"*\" or a list of revisions, not {text:?}"
+            "a condition must be \"*\" or a list of revisions, not {text:?}"
         ))),
         Some(GivenTags::Revisions(list)) if list.len() as u64 > TAGS_MAX => Err(ApiError::Beyond {
             what: "revisions in a condition",

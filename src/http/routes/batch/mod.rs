@@ -192,8 +192,8 @@ impl Input {
             self.over = true;
             return Ok(None);
         };
-        let frame =
-            frame.map_err(|error| ApiError::BadRequest(format!("the body broke off: {error}")))?;
+        let frame = frame
+            .map_err(|error| ApiError::BadRequest(format!("the body is incomplete: {error}")))?;
         Ok(frame.into_data().ok())
     }
 

@@ -78,16 +78,18 @@ fn selected(given: DeleteRangeParameters) -> Result<KeyRange, ApiError> {
     let refused = |why: &str| Err(ApiError::BadRequest(why.into()));
     match (prefix, start, end) {
         (Some(_), Some(_), _) | (Some(_), _, Some(_)) => {
-            refused("prefix does not go with start or end")
+            refused("prefix cannot be combined with start or end")
         }
         (Some(_), None, None) | (None, Some(_), Some(_)) if all => {
-            refused("all=true does not go with a range that has an end")
+            refused("all=true cannot be combined with a range that has an end")
         }
         (Some(prefix), None, None) => Ok(KeyRange::prefix(&prefix)),
         (None, Some(start), Some(end)) => Ok(KeyRange { start, end: Some(end) }),
         (None, start, end) if all => Ok(KeyRange { start: start.unwrap_or_default(), end }),
-        (None, None, None) => refused("which keys? give prefix, or start and end, or all=true"),
-        (None, _, _) => refused("start and end go together; all=true is for a range without end"),
+        (None, None, None) => refused("specify prefix, start and end, or all=true"),
+        (None, _, _) => {
+            refused("start and end are required together; all=true is for a range without end")
+        }
     }
 }
 

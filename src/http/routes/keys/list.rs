@@ -40,7 +40,7 @@ pub(crate) const PAGE_BYTES: usize = 1 << 20;
         ("Accept" = Option<String>, Header, description = "`application/x-ndjson`: one item on each line instead of a page"),
     ),
     responses(
-        (status = 200, content((Page = "application/json"), (ListLine = "application/x-ndjson")), description = "a page, or lines", headers(("Link" = String, description = "the next page, `rel=\"next\"`"))),
+        (status = 200, content((Page = "application/json"), (ListLine = "application/x-ndjson")), description = "a page, or an NDJSON stream", headers(("Link" = String, description = "the next page, `rel=\"next\"`"))),
         (status = 410, description = "`compacted`: `revision` is too old; `oldest_revision` is the oldest that can be read"),
         (status = 422, description = "`unprocessable`, also if `revision` is newer than the store"),
         (status = 500, description = "`damaged`"),
@@ -52,7 +52,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     let (own, reading) = query::<(ListParameters, Reading)>(&head.uri)?;
     let wanted = Listing::read(own)?;
     if wanted.counts_groups && lines::wanted(&head.headers) {
-        return Err(ApiError::Unprocessable("counts goes with pages, not with lines".into()));
+        return Err(ApiError::Unprocessable("counts is not supported for NDJSON streams".into()));
     }
     context.allow(&[Permission::new(Verb::Read, wanted.range.clone())])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {

@@ -106,13 +106,15 @@ impl Listing {
         let ListParameters { prefix, delimiter, limit, revision, .. } = given;
         let (prefix, delimiter) = (prefix.unwrap_or_default().into(), delimiter.map(Vec::from));
         if delimiter.as_ref().is_some_and(Vec::is_empty) {
-            return Err(ApiError::BadRequest("a delimiter has at least one byte".into()));
+            return Err(ApiError::BadRequest("delimiter must not be empty".into()));
         }
         if delimiter.is_some() && range.reverse {
-            return Err(ApiError::Unprocessable("delimiter goes with ascending order only".into()));
+            return Err(ApiError::Unprocessable("delimiter requires ascending order".into()));
         }
         if limit == Some(0) {
-            return Err(ApiError::BadRequest("query parameter \"limit\" is at least 1".into()));
+            return Err(ApiError::BadRequest(
+                "query parameter \"limit\" must be at least 1".into(),
+            ));
         }
         let mut pinned = None;
         if let Some(cursor) = given.cursor {
@@ -132,7 +134,7 @@ impl Listing {
         let text = given.contains.filter(|text| !text.is_empty());
         let search = text.map(|text| Search::new(&text, given.in_values == Some(true)));
         if counts_groups && search.is_some() {
-            return Err(ApiError::Unprocessable("counts does not go with contains".into()));
+            return Err(ApiError::Unprocessable("counts cannot be combined with contains".into()));
         }
         Ok(Self {
             range: whole,
@@ -249,7 +251,7 @@ fn range(given: &ListParameters) -> Result<Range, ApiError> {
     let (prefix, start, end) =
         (given.prefix.as_deref().unwrap_or_default(), &given.start, &given.end);
     if !prefix.is_empty() && (start.is_some() || end.is_some()) {
-        return Err(ApiError::BadRequest("prefix does not go with start or end".into()));
+        return Err(ApiError::BadRequest("prefix cannot be combined with start or end".into()));
     }
     let mut range = Range::prefix(prefix);
     if let Some(start) = start {
@@ -263,7 +265,7 @@ fn range(given: &ListParameters) -> Result<Range, ApiError> {
         Some("desc") => true,
         Some(other) => {
             return Err(ApiError::BadRequest(format!(
-                "query parameter \"order\" is asc or desc, not {other:?}"
+                "query parameter \"order\" must be asc or desc, not {other:?}"
             )));
         }
     };

@@ -49,7 +49,7 @@ pub(crate) enum KeyInPath {}
 
 impl utoipa::IntoParams for KeyInPath {
     fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        let about = "1 to 4096 bytes, percent-encoded; `/` may stay as it is";
+        let about = "1 to 4096 bytes, percent-encoded; `/` needs no encoding";
         vec![name_in_path("key", about, "color")]
     }
 }
@@ -205,7 +205,7 @@ pub(crate) async fn delete(
         (status = 408, description = "`request-timeout`: the body did not arrive in time"),
         (status = 412, description = "`precondition-failed`: a condition failed, and the current `ETag` is given; or the lock in `Mmapd-Fence` is not held with that token"),
         (status = 413, description = "`too-large`: the body"),
-        (status = 415, description = "`unsupported-media-type`", headers(("Accept-Patch" = String, description = "what is supported"))),
+        (status = 415, description = "`unsupported-media-type`", headers(("Accept-Patch" = String, description = "the supported media type"))),
         (status = 422, description = "`unprocessable`: the patch has no `ttl`, or the `Idempotency-Key` was used for another request"),
     ),
 )]
@@ -247,7 +247,7 @@ fn read_patch(body: &[u8]) -> Result<Option<u64>, ApiError> {
     let body = json_body::text(body)?;
     // serde would accept a list of the fields in place of an object.
     if !body.trim_ascii_start().starts_with('{') {
-        return Err(ApiError::BadRequest("a patch is a JSON object".into()));
+        return Err(ApiError::BadRequest("a patch must be a JSON object".into()));
     }
     let patch = Json::<Patch>::from_bytes(body.as_bytes());
     let Json(patch) = patch.map_err(|error| ApiError::BadRequest(error.body_text()))?;

@@ -50,7 +50,7 @@ parameters! {
         Reading,
         ("If-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s"),
         ("If-None-Match" = Option<String>, Header, description = "`*` or a list of `ETag`s: 304 if one matches"),
-        ("Prefer" = Option<String>, Header, description = "`wait=30` with `If-None-Match`: answer as soon as the key was changed or deleted, or 304 after this many seconds (RFC 7240)"),
+        ("Prefer" = Option<String>, Header, description = "`wait=30` with `If-None-Match`: respond as soon as the key was changed or deleted, or 304 after this many seconds (RFC 7240)"),
         ("Range" = Option<String>, Header, description = "`bytes=0-99`: a part of the raw value; several ranges are ignored"),
         ("If-Range" = Option<String>, Header, description = "an `ETag`: return the range only if the value still has it, else the whole value"),
     ),

@@ -43,7 +43,7 @@ fn relation<T>(given: [Option<T>; 4]) -> Result<(Relation, T), ApiError> {
     let mut given = names.into_iter().zip(given).filter_map(|(name, it)| Some((name, it?)));
     match (given.next(), given.next()) {
         (Some(only), None) => Ok(only),
-        _ => refused("a comparison has one of eq, ne, lt and gt"),
+        _ => refused("a comparison needs exactly one of eq, ne, lt and gt"),
     }
 }
 
@@ -87,7 +87,7 @@ fn read_compare(compare: TxnCompare, into: &mut Vec<Compare>) -> Result<(), ApiE
     into.extend(compares.map(|what| Compare { range: range.clone(), what }));
     if into.len() == before {
         return refused(
-            "a comparison has exists, value, version, create_revision, mod_revision or lease",
+            "a comparison needs exists, value, version, create_revision, mod_revision or lease",
         );
     }
     Ok(())
@@ -106,10 +106,10 @@ fn read_put(put: PutStep, limit: u64) -> Result<Op, ApiError> {
     let key = json_body::key(put.key, put.key_b64)?;
     let keep = Keep { value: put.keep_value, lifetime: put.keep_lifetime };
     if keep.value == put.value.is_some() || keep.value && put.content_type.is_some() {
-        return refused("put: give value and perhaps content_type, or keep_value");
+        return refused("put: give value and optionally content_type, or keep_value");
     }
     if keep.lifetime && (put.ttl.is_some() || put.lease.is_some()) {
-        return refused("put: keep_lifetime does not go with ttl or lease");
+        return refused("put: keep_lifetime cannot be combined with ttl or lease");
     }
     let value = json_body::value(put.value.unwrap_or_default(), put.encoding)?;
     extract::check_size(value.len(), limit)?;
@@ -131,7 +131,7 @@ fn read_put(put: PutStep, limit: u64) -> Result<Op, ApiError> {
         (None, Some(LeaseName::Made(_))) => {
             return refused("lease: expected the id of a lease, or \"new\"");
         }
-        (Some(_), Some(_)) => return refused("ttl does not go with lease: a key has one end"),
+        (Some(_), Some(_)) => return refused("ttl cannot be combined with lease"),
     };
     let content = Content { value, content_type, lifetime };
     Ok(Op::Put { key, content, keep, prev: put.prev })
@@ -145,11 +145,11 @@ fn read_delete(delete: DeleteStep) -> Result<Op, ApiError> {
         end: json_body::bytes("end", delete.end, delete.end_b64)?,
     };
     if selected.start.is_some() != selected.end.is_some() {
-        return refused("delete: start and end go together");
+        return refused("delete: start and end are required together");
     }
     let range = selected.range()?;
     if range.start.is_empty() && range.end.is_none() {
-        return refused("delete: an empty prefix would be all keys; use DELETE /v1/keys");
+        return refused("delete: an empty prefix would match all keys; use DELETE /v1/keys");
     }
     Ok(Op::Delete { range, prev: delete.prev })
 }
@@ -162,7 +162,7 @@ fn read_get(get: GetStep, most: u64) -> Result<Op, ApiError> {
         end: json_body::bytes("end", get.end, get.end_b64)?,
     };
     if get.limit == Some(0) {
-        return refused("get: limit is at least 1");
+        return refused("get: limit must be at least 1");
     }
     Ok(Op::Get { range: selected.range()?, limit: get.limit.unwrap_or(most).min(most) })
 }
@@ -180,12 +180,12 @@ impl Selected {
         match (self.key, self.prefix, self.start, self.end) {
             (Some(key), None, None, None) => Ok(KeyRange::key(&json_body::fitting(key)?)),
             (None, Some(prefix), None, None) => Ok(KeyRange::prefix(&bound(prefix)?)),
-            (None, None, None, None) => refused("which keys? give key, prefix, or start and end"),
+            (None, None, None, None) => refused("specify key, prefix, or start and end"),
             (None, None, start, end) => {
                 let start = bound(start.unwrap_or_default())?;
                 Ok(KeyRange { start, end: end.map(bound).transpose()? })
             }
-            _ => refused("key, prefix, and start with end exclude each other"),
+            _ => refused("key, prefix, and start with end are mutually exclusive"),
         }
     }
 }

@@ -62,7 +62,8 @@ parameters! {
     request_body = TxnRequest,
     responses(
         (status = 200, body = TxnAnswer, description = "the transaction was executed, with `then` or `else`"),
-        (status = 404, description = "`not-found`: there is no such lease, or no key of which to keep a part"),
+        (status = 404, description = "`not-found`: there is no such lease, or `keep_value` or `keep_lifetime` names a \
+         missing key"),
         (status = 408, description = "`request-timeout`: the body did not arrive in time"),
         (status = 409, description = "`conflict`: the id for the new lease is in use"),
         (status = 413, description = "`too-large`: the body, or a value"),
@@ -95,9 +96,7 @@ pub(crate) async fn transact(
     }
     let given = [("consistency", consistency.is_some()), ("min_revision", min_revision.is_some())];
     if let Some((read, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
-        return Err(ApiError::BadRequest(format!(
-            "{read} is for transactions that only read, and this one writes"
-        )));
+        return Err(ApiError::BadRequest(format!("{read} applies only to read-only transactions")));
     }
     let options = write_options(&head.headers, wait)?.with_share(share);
     let Committed { result, position, share } =

@@ -54,16 +54,22 @@ impl InitialMember {
     /// Excludes these members from the bootstrap, provided that a quorum remains.
     pub fn leave_out(&mut self, ids: &BTreeSet<u64>) -> Result<(), String> {
         if let Some(id) = ids.iter().find(|id| !self.members.contains_key(id)) {
-            return Err(format!("the list has no node {id}: it is {}", listed(&self.members)));
+            return Err(format!(
+                "node {id} is not among the initial members, which are {}",
+                listed(&self.members)
+            ));
         }
         if ids.contains(&self.id) {
-            return Err(format!("this is node {} itself: ask another one", self.id));
+            return Err(format!(
+                "this is node {} itself: send the request to another node",
+                self.id
+            ));
         }
         let without: BTreeSet<u64> = self.without.union(ids).copied().collect();
         let (left, all) = (self.members.len() - without.len(), self.members.len());
         if left <= all / 2 {
             return Err(format!(
-                "{left} of {all} founders are no majority: nothing could be written"
+                "{left} of {all} initial members are not a quorum, so no write could succeed"
             ));
         }
         self.without = without;
@@ -139,31 +145,31 @@ impl InitialMember {
             Some(BootstrapReply::InitialMember(other)) => other,
             Some(BootstrapReply::Nothing(why)) => return Some(format!("{} {why}", self.named(id))),
             Some(BootstrapReply::Data) | None => {
-                return Some(format!("{} was not asked yet", self.named(id)));
+                return Some(format!("{} has not been contacted yet", self.named(id)));
             }
         };
         let backup = |it: &Self| it.restored.as_ref().map(|source| source.backup.clone());
         let why = if other.id != id {
-            format!("says that it is node {}", other.id)
+            format!("identifies as node {}", other.id)
         } else if other.name != self.name {
-            format!("names the cluster {:?}, and this one {:?}", other.name, self.name)
+            format!("has the cluster name {:?}, but this node has {:?}", other.name, self.name)
         } else if other.members != self.members {
             let (theirs, ours) = (listed(&other.members), listed(&self.members));
-            format!("has another list of members: {theirs}; and this one: {ours}")
+            format!("has a different member list: {theirs}; this node has: {ours}")
         } else if other.without.contains(&self.id) {
-            "founds the cluster without this node, which can join afterwards".to_owned()
+            "bootstraps the cluster without this node, which can join afterwards".to_owned()
         } else if backup(other) != backup(self) {
             let what = |it: &Self| match &it.restored {
                 Some(source) => format!("a backup of revision {}", source.revision),
                 None => "nothing".to_owned(),
             };
-            format!("has restored {}, and this one {}", what(other), what(self))
+            format!("has restored {}, but this node {}", what(other), what(self))
         } else if other.incarnations != self.incarnations
             || other.without != self.without
             || other.restored.as_ref().map(|it| it.first)
                 != self.restored.as_ref().map(|it| it.first)
         {
-            "does not know all other founders yet".to_owned()
+            "does not know all other initial members yet".to_owned()
         } else {
             return None;
         };
@@ -220,7 +226,7 @@ mod tests {
                     continue;
                 }
                 let replies = all[&id].others().map(|(other, _)| {
-                    let silent = || BootstrapReply::Nothing("does not answer".into());
+                    let silent = || BootstrapReply::Nothing("does not respond".into());
                     (other, all.get(&other).map_or_else(silent, reply_of))
                 });
                 let replies = replies.collect();
@@ -251,7 +257,7 @@ mod tests {
     #[test]
     fn a_founder_waits_for_all_and_names_the_missing_ones() {
         let mut all = BTreeMap::from([(1, member(1, 1, 3)), (2, member(2, 2, 3))]);
-        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not answer");
+        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not respond");
         all.insert(3, member(3, 3, 2));
         waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 has another list of members: 1=http");
         all.insert(3, InitialMember { name: "b".into(), ..member(3, 3, 3) });
@@ -276,7 +282,7 @@ mod tests {
         assert_eq!((&decisions[&1], &decisions[&2]), (&there, &there));
         // The third one is off, so no node knows of the cluster.
         all.remove(&3);
-        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not answer");
+        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not respond");
         // A node of version 0.1.0 has no bootstrap state, but it has data.
         let replies = BTreeMap::from([(2, BootstrapReply::Data), (3, reply_of(&member(3, 3, 3)))]);
         let elsewhere = Decision::Elsewhere("node 2 at http://n2:1".into());

@@ -65,7 +65,7 @@ impl InitialMember {
             file: path.display().to_string(),
             what: "note",
             offset: 0,
-            why: format!("it does not say what was founded: {error}"),
+            why: format!("invalid bootstrap marker: {error}"),
         })
     }
 

@@ -30,7 +30,7 @@ impl Joined {
             file: path.display().to_string(),
             what: "note",
             offset: 0,
-            why: "it does not say which cluster was joined".to_owned(),
+            why: "invalid join marker".to_owned(),
         })
     }
 

@@ -113,13 +113,13 @@ impl Waiting {
                 waiting.publish(member, config)?;
                 let others: Vec<_> = member.others().map(|(id, _)| member.named(id)).collect();
                 waiting.say(if others.is_empty() {
-                    "it founds a cluster of one node".into()
+                    "bootstrapping a single-node cluster".into()
                 } else {
-                    format!("it asks the other founders: {}", others.join("; "))
+                    format!("contacting the other initial members: {}", others.join("; "))
                 });
             }
             StartupAction::Alone { listens: true } => waiting.say(
-                "it waits to see whether other nodes take it for a member of their cluster".into(),
+                "waiting to see whether other nodes expect it as a member of their cluster".into(),
             ),
             StartupAction::Data(why) => waiting.say(why.clone()),
         }
@@ -139,7 +139,7 @@ impl Waiting {
     fn say(&self, why: String) {
         let mut state = self.state();
         if state.why != why {
-            telemetry::log!(INFO, "this node serves no clients yet: {why}");
+            telemetry::log!(INFO, "this node is not serving clients yet: {why}");
             state.why = why;
         }
     }
@@ -186,10 +186,10 @@ impl Waiting {
     pub fn leave_out(&self, ids: &BTreeSet<u64>) -> Result<Vec<u64>, String> {
         let mut state = self.state();
         let Some(mut member) = state.member.clone() else {
-            return Err("this node does not found a cluster with others".into());
+            return Err("this node is not bootstrapping a multi-node cluster".into());
         };
         if state.decided {
-            return Err("the cluster is founded".into());
+            return Err("cluster bootstrapped".into());
         }
         member.leave_out(&state.left_out.union(ids).copied().collect())?;
         state.left_out.clone_from(&member.without);
@@ -252,10 +252,10 @@ fn lost(config: &Config) -> String {
         format!(". If this was the only node, {restore}")
     };
     format!(
-        "{} and {} hold no data, and this node belongs to a cluster: mount their volume. If the \
-         data is lost and a majority of the nodes still runs, run `mmapctl member remove {}` \
-         there, {join} in the settings of this node, and start it again. If the majority is lost \
-         too, see \"Quorum lost for good\" in docs/recovery.md{alone}",
+        "{} and {} hold no data, but this node belongs to a cluster: mount their volume. If \
+         the data is lost and a majority of the nodes still runs, run `mmapctl member remove \
+         {}` there, {join} in this node's config file, and start it again. If the majority \
+         is lost too, see \"Quorum lost for good\" in docs/recovery.md{alone}",
         storage.db.display(),
         storage.log.display(),
         node.id
@@ -318,7 +318,7 @@ async fn until_data(config: &Config) -> Result<(), StartupError> {
 }
 
 fn asks_to_join(urls: &[String]) -> String {
-    format!("it asks {} to let it join", urls.join(", "))
+    format!("requesting to join through {}", urls.join(", "))
 }
 
 /// Joins through the members at `urls` and persists the result.
@@ -355,7 +355,7 @@ async fn wait_for_claims(config: &Config, waiting: &Waiting) -> Result<(), Start
         if let Some(cluster) = claimed {
             let why = lost(config);
             waiting
-                .say(format!("other nodes take it for a member of cluster {cluster:032x}. {why}"));
+                .say(format!("other nodes expect it as a member of cluster {cluster:032x}. {why}"));
             return until_data(config).await;
         }
         sleep(PAUSE).await;
@@ -395,9 +395,9 @@ async fn bootstrap(
                 return Ok(());
             }
             Decision::Join if had_data => {
-                let why = "a cluster was founded from the backup without this node: to join it, \
-                           empty the folder, replace cluster.peers with cluster.join in the \
-                           settings, and start this node again";
+                let why = "a cluster was bootstrapped from the backup without this node: to join it, \
+                 empty the directory, replace cluster.peers with cluster.join in the config \
+                 file, and start this node again";
                 waiting.say(why.to_owned());
                 LONG_PAUSE
             }
@@ -413,19 +413,19 @@ async fn bootstrap(
                 LONG_PAUSE
             }
             Decision::Wait(reasons) => {
-                waiting.say(format!("it waits to found a cluster: {}", reasons.join("; ")));
+                waiting.say(format!("waiting to bootstrap a cluster: {}", reasons.join("; ")));
                 PAUSE
             }
             Decision::Elsewhere(who) => {
                 let remedy = if had_data {
-                    "this folder was restored for another one: restore all nodes from one backup, \
-                     or empty this folder, replace cluster.peers with cluster.join in the settings, \
-                     and start this node again"
+                    "this directory was restored for another cluster: restore all nodes from \
+                     one backup, or empty this directory, replace cluster.peers with \
+                     cluster.join in the config file, and restart this node"
                         .to_owned()
                 } else {
                     lost(config)
                 };
-                waiting.say(format!("{who} has a cluster already. {remedy}"));
+                waiting.say(format!("{who} already belongs to a cluster. {remedy}"));
                 LONG_PAUSE
             }
         };

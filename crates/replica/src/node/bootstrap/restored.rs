@@ -35,8 +35,8 @@ pub(super) fn startup_action(
     }
     if !cluster.id.is_empty() {
         return settings(
-            "the data was restored from a backup, and cluster.id names the cluster that it was \
-             taken from: remove cluster.id; the new one is logged when it is founded",
+            "the data was restored from a backup, and cluster.id names the cluster that it \
+             was taken from: remove cluster.id; the new one is logged after bootstrap",
         );
     }
     let given = std::mem::take(&mut member.members);
@@ -45,8 +45,8 @@ pub(super) fn startup_action(
         if !cluster.peers.is_empty() && given != member.members {
             let (given, listed) = (super::agree::listed(&given), member.list());
             return settings(&format!(
-                "the backup was restored for the members {given}, and the settings name {listed}: \
-                 make them equal, or restore it again"
+                "the backup was restored for the members {given}, but the configuration \
+                 lists {listed}: make them equal, or restore it again"
             ));
         }
         member.members = given;

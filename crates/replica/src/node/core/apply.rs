@@ -15,7 +15,7 @@ pub(super) fn unreadable(index: Index) -> StoreError {
         file: "the log".into(),
         what: "entry",
         offset: 0,
-        why: format!("entry {index} is committed and cannot be read"),
+        why: format!("entry {index} is committed but cannot be read"),
     }
 }
 

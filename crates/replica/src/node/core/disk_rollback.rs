@@ -14,8 +14,8 @@ impl<W> Core<W> {
     /// and it is cleared when the log has caught up.
     pub(super) fn note_disk_rollback(&mut self, lost: LogId) {
         let last = self.raft.last();
-        telemetry::log!(ERROR, %lost, %last, "entries that this node had acknowledged are not in its log: its \
-            disk was set back to an older state. It gets them from the other nodes");
+        telemetry::log!(ERROR, %lost, %last, "acknowledged entries are missing from the log: the disk was rolled back to an older \
+         state. Fetching them from the other nodes");
         self.log.stage_amnesia(lost);
         self.amnesia_noted = true;
     }

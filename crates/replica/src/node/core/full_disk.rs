@@ -64,7 +64,7 @@ impl<W> Core<W> {
             && let Some(to) = self.raft.most_caught_up()
         {
             self.disk_space.offered_at = Some(self.ticks);
-            telemetry::log!(WARN, %to, "the disk is full: another node is asked to lead");
+            telemetry::log!(WARN, %to, "the disk is full: transferring leadership");
             self.step_raft(Input::Transfer { to }, actions)?;
         }
         Ok(())

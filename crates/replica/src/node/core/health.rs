@@ -235,7 +235,7 @@ impl<W> Core<W> {
         }
         // A single node cannot get its database from a peer, so it continues with what it has.
         if self.db.is_suspect() && !self.others().is_empty() {
-            let why = bad_database("page", "a reader found it damaged".into());
+            let why = bad_database("page", "a read detected corruption".into());
             self.rebuild_database(why, actions)?;
         }
         if self.health.rewrite_db && self.defrag.is_none() {
@@ -445,7 +445,7 @@ impl<W> Core<W> {
             DigestComparison::Diverged => {
                 actions.measured.digest_mismatches += 1;
                 let why =
-                    format!("a majority has another state than this node after entry {index}");
+                    format!("this node's state differs from the majority's after entry {index}");
                 self.rebuild_database(bad_database("state", why), actions)
             }
         }

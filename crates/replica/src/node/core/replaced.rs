@@ -39,7 +39,7 @@ impl Reports {
     /// Loads the reports from the marker file.
     pub(super) fn load(disk: &dyn Disk, db: &Db) -> Self {
         let noted = read_marker(disk, &db.beside(MARKER)).unwrap_or_else(|error| {
-            telemetry::log!(ERROR, %error, "which committed entries of other nodes were replaced is not known");
+            telemetry::log!(ERROR, %error, "cannot read the record of replaced committed entries");
             None
         });
         Self(noted.as_deref().map(decode).unwrap_or_default())
@@ -100,8 +100,8 @@ impl<W> Core<W> {
     pub(super) fn begin_ending(&mut self, first: Index, last: Index, actions: &mut Actions<W>) {
         let ends_at = self.ticks + ENDING_TICKS;
         self.ending = Some(Ending { first, last, ends_at });
-        telemetry::log!(ERROR, %first, %last, "these entries were committed, and the other nodes have \
-            replaced them: this node notifies them and ends");
+        telemetry::log!(ERROR, %first, %last, "these entries were committed, and the other nodes have replaced them: this node \
+         notifies them and exits");
         self.report_replaced(actions);
     }
 
@@ -158,8 +158,8 @@ impl<W> Core<W> {
         if self.reports.0.insert(node, report) == Some(report) {
             return Ok(());
         }
-        telemetry::log!(ERROR, %node, %first, %last, "a node has ended because committed entries that it \
-            holds were replaced: a majority had lost them. Do not empty its folder before they are saved");
+        telemetry::log!(ERROR, %node, %first, %last, "a node has exited because committed entries that it holds were replaced: a majority \
+         had lost them. Do not empty its directory before they are saved");
         write_marker(&*self.disk, &self.db.beside(MARKER), &self.reports.encode())
     }
 }

@@ -49,8 +49,8 @@ impl Handle {
             let moves = members.iter().any(|it| it.id == id.0 && it.voter && it.url != url);
             if moves && let Err(why) = self.shared.peers.check_address(id, url).await {
                 return Err(MembershipError::Refused(format!(
-                    "{why}, so node {} would be lost; if that is its address and the node is off, \
-                     repeat this with \"force\": true",
+                    "{why}, so node {} would be lost; if that is its address and the node is \
+                     stopped, repeat this with \"force\": true",
                     id.0
                 )));
             }
@@ -84,7 +84,7 @@ impl Handle {
         let done = status.wait_for(|status| status.applied_index >= index.0 && !status.joint);
         match timeout_at(deadline, done).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("its last step is under way")),
+            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("its last step is in progress")),
         }
     }
 
@@ -102,7 +102,7 @@ impl Handle {
         match timeout_at(deadline, answer).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(stopped),
-            Err(_) => Err(MembershipError::Unknown("it took too long")),
+            Err(_) => Err(MembershipError::Unknown("timed out")),
         }
     }
 }

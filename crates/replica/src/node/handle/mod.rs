@@ -231,7 +231,7 @@ pub enum PeerError {
     #[error("{0}")]
     Damaged(String),
     /// The disk of this node has no space for a snapshot: 507.
-    #[error("the disk of this node has no room for the snapshot")]
+    #[error("the disk of this node has no space for the snapshot")]
     NoSpace,
     /// The node cannot do it now, for the given reason: 503.
     #[error("{0}")]

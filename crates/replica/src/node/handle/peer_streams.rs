@@ -57,7 +57,7 @@ impl Handle {
             let chunk = match chunk {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) if !buffer.is_empty() => {
-                    return Err(PeerError::Malformed("it ended within a packet".into()));
+                    return Err(PeerError::Malformed("the stream ended within a packet".into()));
                 }
                 Ok(None) => {
                     // The stream ended cleanly, so the peer has not crashed.
@@ -86,9 +86,9 @@ impl Handle {
         let packet = self
             .decode(&mut buffer)?
             .filter(|_| buffer.is_empty())
-            .ok_or_else(|| PeerError::Malformed("not one whole packet".into()))?;
+            .ok_or_else(|| PeerError::Malformed("expected exactly one packet".into()))?;
         let wire::Content::Protocol(envelope) = &packet.content else {
-            return Err(PeerError::Malformed("not a message of an election".into()));
+            return Err(PeerError::Malformed("not an election message".into()));
         };
         let is_unknown_sender = self.is_unknown_sender(packet.from, packet.incarnation);
         self.note_sender(&packet, sender).await?;
@@ -106,7 +106,7 @@ impl Handle {
             | Message::HeartbeatReply { .. }
             | Message::ReadIndex { .. }
             | Message::ReadIndexReply { .. } => {
-                return Err(PeerError::Malformed("not a message of an election".into()));
+                return Err(PeerError::Malformed("not an election message".into()));
             }
         }
         Ok(is_unknown_sender)

@@ -39,7 +39,7 @@ pub enum ReadError {
     Overloaded,
     #[error("the read was not confirmed in time")]
     TimedOut,
-    #[error("this node's database was damaged and is being made anew")]
+    #[error("this node's database was corrupt and is being rebuilt")]
     Rebuilding,
 }
 

@@ -48,7 +48,7 @@ impl Handle {
     /// database.
     pub fn peer_keys(&self, body: Bytes) -> Result<KeyPieces, PeerError> {
         let (wanted, _) = decode_forwarded(self.shared.us, body).ok_or_else(|| {
-            PeerError::Misdirected("not a question to this node of this cluster".into())
+            PeerError::Misdirected("not a request for this node of this cluster".into())
         })?;
         let wanted = Wanted::decode(wanted)
             .ok_or_else(|| PeerError::Malformed("not a range of keys".into()))?;
@@ -102,7 +102,7 @@ impl Handle {
             since = 0;
             if let Err(why) = self.salvage(options.clone(), &status).await {
                 pause = (2 * pause).min(PAUSE_MAX);
-                telemetry::log!(WARN, %why, "no database could be made from the damaged ones");
+                telemetry::log!(WARN, %why, "no database could be rebuilt from the corrupt copies");
             }
         }
     }
@@ -132,7 +132,7 @@ impl Handle {
         let meta = SnapshotMeta { last: state.applied, membership };
         let installed = self.install((us.node, Term(status.term), meta, state, path)).await;
         installed.map(drop).map_err(|error| error.to_string())?;
-        telemetry::log!(WARN, "the database is whole again");
+        telemetry::log!(WARN, "the database is repaired");
         Ok(())
     }
 }
@@ -155,7 +155,7 @@ fn make(
     telemetry::log!(
         WARN,
         file = damaged.name(),
-        "no node sends a database, so one is made from damaged ones"
+        "no node has an intact database; rebuilding one from the corrupt copies"
     );
     let mut others: Vec<&mut dyn KeySource> =
         others.iter_mut().map(|other| other as &mut dyn KeySource).collect();

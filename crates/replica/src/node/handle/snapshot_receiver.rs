@@ -80,10 +80,7 @@ impl SnapshotReceiver {
             Some(_) | None => return Err(busy()),
         };
         if ends {
-            telemetry::log!(
-                INFO,
-                "the transfer of a snapshot ends, because its sender has begun another"
-            );
+            telemetry::log!(INFO, "snapshot transfer aborted: the sender has started another");
         }
         timeout(YIELD_MAX, Arc::clone(&self.file).lock_owned()).await.map_err(|_| busy())
     }
@@ -196,7 +193,7 @@ fn stopped() -> PeerError {
 async fn chunk(body: &mut impl ByteStream) -> Result<Option<Bytes>, &'static str> {
     match timeout(SILENCE_MAX, body.try_next()).await {
         Ok(read) => read.map_err(|_| "the connection broke"),
-        Err(_) => Err("nothing has arrived for 10 seconds"),
+        Err(_) => Err("no data received for 10 seconds"),
     }
 }
 
@@ -208,7 +205,7 @@ async fn read_head(
     let mut begun = BytesMut::new();
     loop {
         let read = chunk(body).await.map_err(|why| PeerError::Malformed(why.into()))?;
-        let read = read.ok_or_else(|| PeerError::Malformed("it ended in its header".into()))?;
+        let read = read.ok_or_else(|| PeerError::Malformed("the header is truncated".into()))?;
         begun.extend_from_slice(&read);
         if let Some(head) = split_head(us, &mut begun.clone())? {
             return Ok((head, begun.freeze()));
@@ -235,7 +232,7 @@ async fn pump(
     };
     tokio::select! {
         passed = passing => passed,
-        Ok(_) = ended.wait_for(|ended| *ended) => Err("another transfer has taken its place"),
+        Ok(_) = ended.wait_for(|ended| *ended) => Err("superseded by another transfer"),
     }
 }
 

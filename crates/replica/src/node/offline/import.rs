@@ -74,7 +74,7 @@ pub enum ImportError {
     #[error("{0}")]
     Limit(String),
     /// There is a store already.
-    #[error("{0}: there is data already; choose an empty place")]
+    #[error("{0}: data already exists; choose an empty location")]
     NotEmpty(String),
     /// The files cannot be read or written.
     #[error(transparent)]

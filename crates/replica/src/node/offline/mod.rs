@@ -134,7 +134,10 @@ impl Files {
         let names = disk.list(log)?;
         let has_log = names.iter().any(|name| is_data(name));
         if !has_db && !has_log {
-            return Err(absent(db, &format!("neither it nor the log {} is there", log.display())));
+            return Err(absent(
+                db,
+                &format!("neither the database nor the log {} exists", log.display()),
+            ));
         }
         let mut locks = Vec::new();
         if has_db {
@@ -163,7 +166,7 @@ impl Files {
         let db = file.map(|file| check_db(&file, &mut findings, progress));
         if let Some(torn) = &log.torn {
             notes.push(format!(
-                "a torn tail, never acknowledged: {torn}; the next start cuts it off"
+                "a torn tail, never acknowledged: {torn}; the next start truncates it"
             ));
         }
         let newest = db.as_ref().and_then(|db| db.newest.as_ref());
@@ -228,7 +231,7 @@ impl Files {
             why: why.to_owned(),
         };
         let file = file.ok_or_else(|| no("there is none"))?;
-        let identity = file.identity().ok_or_else(|| no("neither meta page is whole"))?;
+        let identity = file.identity().ok_or_else(|| no("neither meta page is intact"))?;
         let size = file.size_bytes();
         drop(file);
         let options = DbOptions {
@@ -340,8 +343,8 @@ fn apply(db: &mut Db, log: &LogReport, certain: Index) -> Result<Option<StoreErr
                     what: "entry",
                     offset: 0,
                     why: format!(
-                        "entry {place} is needed and cannot be read; `mmapd check` says more, and \
-                         `mmapd dump` shows what can be read"
+                        "entry {place} is needed but cannot be read; `mmapd check` has \
+                         details, and `mmapd dump` shows what can be read"
                     ),
                 }));
             };
@@ -409,7 +412,7 @@ fn check_db(
         }
         if about.whole && digest != about.state.digest {
             let wanted = about.state.digest;
-            let why = format!("the keys have digest {digest:032x}, and should have {wanted:032x}");
+            let why = format!("the keys have digest {digest:032x}, but should have {wanted:032x}");
             wrong("digest", why);
         }
         Some((about.clone(), about.whole.then_some(digest)))
@@ -457,7 +460,7 @@ fn agree(
 ) {
     let mut wrong = |why| findings.push(contradiction(Path::new(&db.file), why));
     if !log.found {
-        wrong("there is a database, and no log beside it".to_owned());
+        wrong("the database exists, but the log does not".to_owned());
         return;
     }
     let identity = log.saved().map(|slot| slot.identity);
@@ -473,7 +476,7 @@ fn agree(
         return;
     }
     if pending.is_some() {
-        notes.push("a snapshot was about to be installed; the next start forgets it".to_owned());
+        notes.push("a snapshot was about to be installed; the next start discards it".to_owned());
     }
     if applied.index > log.last().index {
         let last = log.last();
@@ -482,8 +485,8 @@ fn agree(
         ));
     } else if applied.index < log.base.index {
         wrong(format!(
-            "the database ends at entry {applied}, and the log begins after {}: what lies between \
-             is lost",
+            "the database ends at entry {applied}, and the log begins after {}: the entries \
+             in between are lost",
             log.base
         ));
     } else if let Some((id, chain)) = log.identity(applied.index)
@@ -502,9 +505,9 @@ pub fn meaning(finding: &Finding, checked: &Checked) -> (Repair, String) {
     let text = |repair, text: &str| (repair, text.to_owned());
     let replace = "repairable from peers, which have a copy: replace this node as \"Replace a \
                    machine\" in docs/members.md says";
-    let save = "not repairable: this node is alone; restore a backup, or save what was written \
-                before the damage: `mmapd dump >keys`, move the files away, then `mmapd import \
-                --lines --incomplete keys`";
+    let save = "not repairable: this is the only node; restore a backup, or save what was written \
+     before the corruption: `mmapd dump >keys`, move the files away, then `mmapd import \
+     --lines --incomplete keys`";
     let newest = checked.db.as_ref().and_then(|db| db.newest.as_ref());
     let applied = newest.map_or(Index(0), |newest| newest.state.applied.index);
     let has_all_keys = checked.db.as_ref().is_some_and(|db| db.digest.is_some());
@@ -519,13 +522,13 @@ pub fn meaning(finding: &Finding, checked: &Checked) -> (Repair, String) {
         ),
         Severity::Contradiction if !checked.log.found && checked.alone && has_all_keys => text(
             Repair::Rebuild,
-            "if the log is on a volume of its own, mount that. If it is lost, the database still \
-             has the keys of its last checkpoint, and nobody else has them: save them with \
-             `mmapd dump --db-only >keys`, move the database away, and make a new store with \
+            "if the log is on a separate volume, mount it. If the log is lost, the database \
+             has the only copy of the keys, as of its last checkpoint: save them with `mmapd \
+             dump --db-only >keys`, move the database away, and create a new store with \
              `mmapd import --lines keys`",
         ),
         Severity::Spare => {
-            text(Repair::Here, "nothing is lost: a second copy is whole, and is used instead")
+            text(Repair::Here, "nothing is lost: a second copy is intact and is used instead")
         }
         Severity::Entries | Severity::Vote | Severity::Keys | Severity::Contradiction
             if !checked.alone =>
@@ -535,19 +538,21 @@ pub fn meaning(finding: &Finding, checked: &Checked) -> (Repair, String) {
         Severity::Entries => match finding.entries {
             Some((_, last)) if last <= applied => text(
                 Repair::Rebuild,
-                "not repairable from peers, this node is alone; the database has what these \
-                 entries did: `mmapd export`, then `mmapd import` into an empty place",
+                "not repairable from peers, this is the only node; the database has already \
+                 applied these entries: `mmapd export`, then `mmapd import` into an empty \
+                 directory",
             ),
             Some(_) | None => text(Repair::No, save),
         },
         Severity::Vote => text(
             Repair::Rebuild,
-            "this node is alone: `mmapd export`, then `mmapd import` into an empty place",
+            "this is the only node: `mmapd export`, then `mmapd import` into an empty \
+             directory",
         ),
         Severity::Keys if checked.log.base.index == Index(0) && checked.log.lost == 0 => text(
             Repair::Rebuild,
-            "the log is whole and has everything since the beginning: move the database file \
-             away, and the next start makes it anew",
+            "the log is intact and complete: move the database file away, and the next start \
+             rebuilds it",
         ),
         Severity::Keys | Severity::Contradiction => text(Repair::No, save),
     }

@@ -100,8 +100,8 @@ pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored,
         return Err(RestoreError::Unfit(why.into()));
     }
     if !config.cluster.id.is_empty() {
-        let why = "every restore makes a new cluster, and cluster.id names another one: remove it \
-                   from the settings; the new id is logged when the cluster is founded";
+        let why = "a restore creates a new cluster, but cluster.id names an existing one: remove it \
+         from the config file; the new id is logged after bootstrap";
         return Err(RestoreError::Unfit(why.into()));
     }
     let files = DraftFiles::of(config, DRAFT);
@@ -175,7 +175,9 @@ impl Beginning {
         let index = newest.checked_add(bump).map(|index| index.max(micros));
         let term = old.applied.term.0.checked_add(1);
         let (Some(term), Some(index)) = (term, index) else {
-            return Err(RestoreError::Unfit("no revisions are left after that of it".into()));
+            return Err(RestoreError::Unfit(
+                "the backup's revision is too high to continue from".into(),
+            ));
         };
         let base = LogId { term: Term(term), index: Index(index) };
         let encoded = wire::encode_membership(membership);
@@ -219,7 +221,7 @@ fn receive(
     }
     let state = receiver.finish().map_err(|error| its_fault(reader.at(), error))?;
     if !reader.description().fits(&state) {
-        let why = "the database in it is another one than it describes".to_owned();
+        let why = "the backup's database does not match its header".to_owned();
         return Err(BackupError::Damaged { at: 0, why }.into());
     }
     Ok(())
@@ -232,7 +234,7 @@ fn its_fault(at: u64, error: StoreError) -> RestoreError {
             BackupError::Damaged { at, why: format!("{what}: {why}") }.into()
         }
         StoreError::Foreign { found, wanted, .. } => {
-            let why = format!("it says that it is of {wanted}, and the database is of {found}");
+            let why = format!("the header names {wanted}, but the database belongs to {found}");
             BackupError::Damaged { at, why }.into()
         }
         error @ (StoreError::Full { .. }

@@ -65,12 +65,12 @@ fn a_check_finds_an_index_that_disagrees_with_the_keys() {
         (Tree::Meta, &hung, b""),
         (Tree::Deleted, b"gone", &[1, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0]),
     ]);
-    let disagrees = |what| format!("the index of {what} disagrees with what it is made from");
+    let disagrees = |what| format!("the index of {what} disagrees with the data");
     let wanted = [
-        ("index", disagrees("when keys expire")),
-        ("index", disagrees("which keys hang on a lease")),
+        ("index", disagrees("key expiries")),
+        ("index", disagrees("keys by lease")),
         ("index", disagrees("the newest event of each key")),
-        ("index", "keys hang on lease 3, and there is none".to_owned()),
+        ("index", "keys are attached to lease 3, which does not exist".to_owned()),
     ];
     assert_eq!(wrong, wanted);
 }

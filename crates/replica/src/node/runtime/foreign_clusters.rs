@@ -53,7 +53,7 @@ impl ForeignClusters {
             telemetry::log!(
                 WARN,
                 cluster = format!("{cluster:032x}"),
-                "a node of another cluster is where one of this cluster should be"
+                "a peer's address is used by a node of another cluster"
             );
         }
         *last = Some(Instant::now());
@@ -70,15 +70,16 @@ impl ForeignClusters {
         let id = format!("{cluster:032x}");
         telemetry::log!(
             ERROR,
-            "this node founded a cluster alone, and others take it for a member of cluster {id}, so \
-             it serves no clients: if its volume is not mounted, stop it and mount that"
+            "this node bootstrapped a single-node cluster, but other nodes expect it as a \
+             member of cluster {id}, so it rejects all requests: if its volume is not \
+             mounted, stop the node and mount it"
         );
         if let Err(error) = write_marker(
             &LinuxDisk::new(None),
             &marker_path(&self.config, "claimed"),
             id.as_bytes(),
         ) {
-            telemetry::log!(ERROR, %error, "this could not be saved, so a restart forgets it");
+            telemetry::log!(ERROR, %error, "cannot persist this state; it will be lost at a restart");
         }
     }
 

@@ -170,8 +170,8 @@ impl Scrubber {
         if scrubbed.cached {
             telemetry::log!(
                 WARN,
-                "the file system reads from the cache only, so damage on the disk may show \
-                later"
+                "the file system cannot bypass the page cache, so disk corruption may be \
+                 detected late"
             );
         }
         telemetry::log!(
@@ -179,7 +179,7 @@ impl Scrubber {
             log_bytes = scrubbed.log_bytes,
             db_bytes = scrubbed.db_bytes,
             findings = scrubbed.findings.len(),
-            "the disk was read and compared with its checksums"
+            "scrub finished"
         );
         Ok(scrubbed)
     }
@@ -191,6 +191,6 @@ impl Scrubber {
                 self.metrics.scrub.findings_db.increment(1);
             }
         }
-        telemetry::log!(ERROR, file = finding.file(), offset = finding.offset(), %finding, "damage on the disk");
+        telemetry::log!(ERROR, file = finding.file(), offset = finding.offset(), %finding, "disk corruption detected");
     }
 }

@@ -247,9 +247,9 @@ impl MetricsRecorder {
         }
         for (peer, is_silent) in &measured.silence {
             if *is_silent {
-                telemetry::log!(WARN, %peer, "a member is silent; the alarm peer-silent lasts until it answers");
+                telemetry::log!(WARN, %peer, "a member is unreachable; raising the peer-silent alarm");
             } else {
-                telemetry::log!(INFO, %peer, "a member is not missed any more");
+                telemetry::log!(INFO, %peer, "a member is no longer reported as unreachable");
             }
         }
         if measured.applied > 0 {
@@ -267,14 +267,10 @@ impl MetricsRecorder {
         metrics.digest_mismatches.increment(measured.digest_mismatches);
         for why in &measured.lost_databases {
             metrics.lost_databases.increment(1);
-            telemetry::log!(ERROR, %why, "the database was moved away and is being rebuilt");
+            telemetry::log!(ERROR, %why, "the database was quarantined and is being rebuilt");
         }
         if measured.repaired > 0 {
-            telemetry::log!(
-                WARN,
-                entries = measured.repaired,
-                "damaged entries of the log are repaired"
-            );
+            telemetry::log!(WARN, entries = measured.repaired, "corrupt log entries were repaired");
         }
         if gauges {
             self.gauges(core);
@@ -338,15 +334,15 @@ impl MetricsRecorder {
                 telemetry::log!(
                     ERROR,
                     ?why,
-                    "the database was not compacted; its file is as it was"
+                    "the database was not compacted; its file is unchanged"
                 );
             }
             Answer::Changed(Ok(index)) => {
                 telemetry::log!(INFO, %index, "the membership was changed")
             }
             Answer::HandingOver(outcome) => match outcome {
-                Ok(to) => telemetry::log!(INFO, %to, "leadership is handed over on request"),
-                Err(why) => telemetry::log!(INFO, ?why, "leadership is not handed over"),
+                Ok(to) => telemetry::log!(INFO, %to, "transferring leadership on request"),
+                Err(why) => telemetry::log!(INFO, ?why, "leadership transfer failed"),
             },
             Answer::Changed(Err(_))
             | Answer::Readable

@@ -80,7 +80,12 @@ impl Waiter {
             (Self::Handover(to), Answer::HandingOver(outcome)) => drop(to.send(outcome)),
             // Dropping the sender wakes the caller with an error.
             (waiter, answer) => {
-                telemetry::log!(ERROR, ?waiter, ?answer, "the node answered another question");
+                telemetry::log!(
+                    ERROR,
+                    ?waiter,
+                    ?answer,
+                    "the node returned an unexpected response"
+                );
                 debug_assert!(false, "each answer is to its question");
             }
         }

@@ -101,8 +101,8 @@ impl DiskThrottle {
         note(
             &self.no_snapshot,
             has_space,
-            "the snapshot of the leader needs no more room",
-            "the disk is full: the snapshot of the leader has no room",
+            "no longer waiting for disk space for the leader's snapshot",
+            "the disk is full: no space for the leader's snapshot",
         );
     }
 
@@ -135,8 +135,8 @@ impl DiskThrottle {
         note(
             &self.no_segment,
             is_made,
-            "the log goes on: the disk has room again",
-            "the disk is full: the log waits for room",
+            "disk space is available again: resuming log writes",
+            "the disk is full: the log waits for space",
         );
         if !is_made {
             self.use_reserve();
@@ -165,11 +165,11 @@ impl DiskThrottle {
         // A blocked checkpoint or log write takes priority.
         let is_held = !self.is_exhausted()
             && reserve.hold().unwrap_or_else(|error| {
-                telemetry::log!(WARN, %error, "no room can be reserved for a full disk");
+                telemetry::log!(WARN, %error, "cannot reserve emergency disk space");
                 true
             });
         self.has_reserve.store(is_held, Ordering::Relaxed);
-        note(&self.no_reserve, is_held, "the disk has room again", "the disk is nearly full");
+        note(&self.no_reserve, is_held, "disk space is available again", "the disk is nearly full");
     }
 
     /// Records whether there was space for the next segment of the log. Without it, the log
@@ -178,8 +178,8 @@ impl DiskThrottle {
         note(
             &self.no_spare,
             is_made,
-            "the disk has room again for the log",
-            "the disk is full: the next segment of the log has no room",
+            "disk space for the log is available again",
+            "the disk is full: no space for the next log segment",
         );
     }
 
@@ -235,29 +235,26 @@ impl Throttle for DiskThrottle {
         // Try even if this process has not allocated the reserve: an earlier one may have left it.
         let given_up = self.reserve.as_ref().map_or(Ok(false), Reserve::give_up);
         let given_up = given_up.unwrap_or_else(|error| {
-            telemetry::log!(ERROR, %error, "the reserved room cannot be used");
+            telemetry::log!(ERROR, %error, "the reserved space cannot be used");
             false
         });
         if given_up {
             self.no_reserve.store(true, Ordering::Relaxed);
-            telemetry::log!(
-                ERROR,
-                "the disk is full: the node uses the room that it kept for this"
-            );
+            telemetry::log!(ERROR, "the disk is full: using the reserved space");
         }
         given_up
     }
 
     fn wait_for_space(&self) -> bool {
         if !self.no_space.swap(true, Ordering::Relaxed) {
-            telemetry::log!(ERROR, "the disk is full: the checkpoint waits for room");
+            telemetry::log!(ERROR, "the disk is full: the checkpoint waits for space");
         }
         self.sleep(RETRY)
     }
 
     fn has_space(&self) {
         if self.no_space.swap(false, Ordering::Relaxed) {
-            telemetry::log!(INFO, "the disk has room again: the checkpoint goes on");
+            telemetry::log!(INFO, "disk space is available again: resuming the checkpoint");
         }
     }
 

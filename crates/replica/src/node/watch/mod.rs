@@ -263,7 +263,7 @@ impl Changes {
                 Ok(Ok(next)) => next,
                 Ok(Err(error)) => {
                     if reported != Some(error.to_string()) {
-                        telemetry::log!(ERROR, %error, "changes cannot be read for those who watch");
+                        telemetry::log!(ERROR, %error, "cannot read changes for watches");
                         reported = Some(error.to_string());
                     }
                     NextStep::Retry

@@ -337,7 +337,7 @@ fn what_cannot_be_read_is_damaged_and_comes_back() {
     disk.spoil(&file, 4096, 5);
     let options = LogOptions { dir: dir(), segment_bytes: SEGMENT, repairable: false };
     let opened = Log::open(Arc::new(disk.clone()), options, NodeId(1), || IDENTITY);
-    let Err(StoreError::Corrupt { why, .. }) = opened else { panic!("it is damaged") };
+    let Err(StoreError::Corrupt { why, .. }) = opened else { panic!("it is corrupt") };
     assert!(why.contains("cannot read"), "{why}");
 }
 
