@@ -17,6 +17,7 @@ mod files;
 mod founding;
 mod full_disk;
 mod greedy;
+mod hostile;
 mod hung_connection;
 mod hung_node;
 mod load;

@@ -31,12 +31,22 @@ impl Http2 {
     }
 
     pub(crate) fn try_to(address: SocketAddr) -> Option<Self> {
+        Self::with_window(address, u16::MAX.into())
+    }
+
+    /// A connection that accepts the headers of responses, but no bodies.
+    pub(crate) fn unread(address: SocketAddr) -> Self {
+        Self::with_window(address, 0).expect("it listens")
+    }
+
+    fn with_window(address: SocketAddr, window: u32) -> Option<Self> {
         let stream = std::net::TcpStream::connect_timeout(&address, PATIENCE / 10).ok()?;
         stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true)).ok()?;
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().ok()?;
         let (sender, connection) = runtime.block_on(async {
             let mut builder = h2::client::Builder::new();
             builder
+                .initial_window_size(window)
                 .initial_connection_window_size(1 << 30)
                 .handshake(TcpStream::from_std(stream).ok()?)
                 .await
