@@ -1,6 +1,5 @@
 //! The context of a request: the node, the settings, and the caller.
 
-use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -117,7 +116,6 @@ pub(crate) struct Origin {
     pub(crate) disconnect: Option<Arc<dyn Disconnect>>,
     /// `None` for work that no request caused.
     pub(crate) trace: Option<Arc<Trace>>,
-    pub(crate) remote: Option<SocketAddr>,
     /// `None`: nothing about the request goes to an audit log.
     pub(crate) audit_record: Option<Box<AuditRecord>>,
     pub(crate) viewed: Viewed,

@@ -217,7 +217,6 @@ impl Exchange {
                     disconnect: arrival.map(|it| it.disconnect.for_service()),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),
-                    remote,
                     ..Origin::default()
                 });
                 self.origin = Some(origin);

@@ -259,12 +259,15 @@ mod tests {
         let mut all = BTreeMap::from([(1, member(1, 1, 3)), (2, member(2, 2, 3))]);
         waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 does not respond");
         all.insert(3, member(3, 3, 2));
-        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 has another list of members: 1=http");
+        waits_for(&talk(&mut all)[&1], "node 3 at http://n3:1 has a different member list: 1=http");
         all.insert(3, InitialMember { name: "b".into(), ..member(3, 3, 3) });
-        waits_for(&talk(&mut all)[&2], "names the cluster \"b\", and this one \"\"");
+        waits_for(&talk(&mut all)[&2], "has the cluster name \"b\", but this node has \"\"");
         let restored = Source { backup: "x".into(), revision: 7, first: 9, settled: false };
         all.insert(3, InitialMember { restored: Some(restored), ..member(3, 3, 3) });
-        waits_for(&talk(&mut all)[&2], "has restored a backup of revision 7, and this one nothing");
+        waits_for(
+            &talk(&mut all)[&2],
+            "has restored a backup of revision 7, but this node nothing",
+        );
         all.insert(3, member(3, 3, 3));
         assert_eq!(talk(&mut all)[&3], Decision::Bootstrapped);
     }
