@@ -152,6 +152,11 @@ ROWS = {
               (metric("mmapd_db_live_bytes"), "live, {{instance}}"),
               (metric("mmapd_db_quota_used_bytes"), "for the quota, {{instance}}"),
               (metric("mmapd_db_quota_bytes"), "quota, {{instance}}")),
+        graph("Quota usage", "percentunit", "The ten fullest quotas of prefixes and owners.",
+              (f"topk(10, max by (quota, resource) ({metric('mmapd_quota_used')} / "
+               f"({metric('mmapd_quota_limit')} > 0)))", "{{quota}} {{resource}}")),
+        graph("Quota rejections", "reqps", "mmapctl top shows the callers.",
+              (rate("mmapd_quota_rejections_total", "resource"), "{{resource}}")),
         graph("Log", "bytes", "Total size of all segments.", (metric("mmapd_log_size_bytes"), "{{instance}}")),
         graph("Checkpoint duration", "s", "p99 over ten minutes.",
               (f"histogram_quantile(0.99, sum by (instance, le) (increase("

@@ -206,6 +206,16 @@ groups:
             all nodes.
           runbook: docs/runbook.md#mmapdquotanear
 
+      - alert: MmapdTenantQuotaNear
+        # A limit of 0 freezes a prefix on purpose.
+        expr: max by (cluster, quota, resource) (mmapd_quota_used{job="mmapd"} / (mmapd_quota_limit{job="mmapd"} > 0)) >= 0.8
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.cluster }}: {{ $labels.quota }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }} quota"
+          description: Requests of this prefix or owner are rejected at the limit. See mmapctl quota list.
+          runbook: docs/runbook.md#mmapdtenantquotanear
+
       - alert: MmapdWritesFull
         # The series appears with the first 507, which increase() does not count.
         expr: >-
@@ -245,7 +255,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} rejected {{ $value | humanize }} requests in 5 minutes"
-          description: Clients exceed limits.in_flight or limits.watches.
+          description: Clients exceed limits.in_flight, limits.watches or a rate quota. See mmapctl top --sort rejections.
           runbook: docs/runbook.md#mmapdoverloaded
 
       - alert: MmapdWatchesNear

@@ -655,3 +655,20 @@ tests:
         eval_time: 62m
         exp_samples:
           - {labels: '{alertname="MmapdFragmented", cluster="a", instance="1"}', value: 1}
+
+  # shop/ reaches 80 %; old/ is frozen.
+  - name: MmapdTenantQuotaNear
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_quota_used{job="mmapd", cluster="a", instance="1", quota="shop/", resource="keys"}', values: '79x10 80x10'}
+      - {series: 'mmapd_quota_limit{job="mmapd", cluster="a", instance="1", quota="shop/", resource="keys"}', values: '100x21'}
+      - {series: 'mmapd_quota_used{job="mmapd", cluster="a", instance="1", quota="old/", resource="keys"}', values: '5x21'}
+      - {series: 'mmapd_quota_limit{job="mmapd", cluster="a", instance="1", quota="old/", resource="keys"}', values: '0x21'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="MmapdTenantQuotaNear", cluster="a", quota="shop/", resource="keys"}', value: 1}

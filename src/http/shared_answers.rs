@@ -32,6 +32,9 @@ const NEVER: [(&str, &[&str]); 3] = [
     ("legacyStatus", &["400"]),
 ];
 
+/// The operations that a storage quota can reject as a whole.
+const WRITE_KEYS: [&str; 3] = ["putKey", "transact", "legacySet"];
+
 /// The methods of a path with their operations.
 pub(super) fn operations(
     item: &mut PathItem,
@@ -54,7 +57,7 @@ fn is_read(method: &str) -> bool {
 /// Adds the rejections of the data API.
 pub(super) fn add_those_of_data(item: &mut PathItem) {
     for (method, operation) in operations(item) {
-        add(operation, "429", "`overloaded`");
+        add(operation, "429", "`overloaded`, `rate-limited`");
         if is_read(method) {
             add(operation, "503", "`no-leader`, `draining`, `rebuilding`, `out-of-time`");
         } else {
@@ -87,7 +90,10 @@ pub(super) fn add_the_others(path: &str, item: &mut PathItem) {
             }
         }
         if !is_read(method) && !path.starts_with("/v1/raft/") {
-            add_not_audited(operation);
+            add_code(operation, "503", "`not-audited`");
+        }
+        if operation.operation_id.as_deref().is_some_and(|id| WRITE_KEYS.contains(&id)) {
+            add_code(operation, "422", "`over-quota`");
         }
         if matches!(method, "put" | "post" | "patch") {
             add(operation, "415", "`unsupported-media-type`: the body is compressed");
@@ -131,12 +137,11 @@ fn add_header(operation: &mut Operation, status: &str, name: &str, about: Option
     }
 }
 
-/// Every change can fail with `not-audited`, in addition to other errors with that status.
-fn add_not_audited(operation: &mut Operation) {
-    let code = "`not-audited`";
-    match operation.responses.responses.get_mut("503") {
+/// Adds an error code to the other errors with its status.
+fn add_code(operation: &mut Operation, status: &str, code: &str) {
+    match operation.responses.responses.get_mut(status) {
         Some(RefOr::T(response)) => response.description += &format!(", {code}"),
-        Some(RefOr::Ref(_)) | None => add(operation, "503", code),
+        Some(RefOr::Ref(_)) | None => add(operation, status, code),
     }
 }
 

@@ -20,7 +20,7 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::timings::Phase;
 use crate::config::Config;
-use crate::node::watch::{HISTORY_READERS, WatchAdmission, WatchPermit};
+use crate::node::watch::{HISTORY_READERS, Selector, WatchAdmission, WatchPermit};
 use crate::node::{RENEWALS_MAX, WriteError};
 use caller::CallerId;
 use long_reads::LongReads;
@@ -229,6 +229,7 @@ pub(crate) fn check_available(context: &RequestContext) -> Result<(), ApiError> 
 
 #[derive(Debug)]
 struct AdmittedWatch {
+    _counted: super::activity::OpenWatch,
     _permit: Permit,
     caller: CallerId,
     catch_ups: Arc<Queue>,
@@ -241,13 +242,18 @@ impl WatchAdmission for AdmittedWatch {
 }
 
 /// A permit for one more watch.
-pub(crate) fn watch_permit(context: &RequestContext) -> Result<WatchPermit, ApiError> {
+pub(crate) fn watch_permit(
+    context: &RequestContext,
+    selectors: &[Selector],
+) -> Result<WatchPermit, ApiError> {
     let (caller, catch_ups) = (caller(context), Arc::clone(&context.budgets.catch_ups));
     let _permit = context.budgets.watches.acquire(caller).ok_or_else(|| {
         limit_reached("limits.watches");
         ApiError::TooManyWatches
     })?;
-    Ok(context.handle.watch(Arc::new(AdmittedWatch { _permit, caller, catch_ups })))
+    let first = selectors.first().map(|it| it.range().start).unwrap_or_default();
+    let _counted = context.activity.watch(&context.origin.tenant, &first);
+    Ok(context.handle.watch(Arc::new(AdmittedWatch { _counted, _permit, caller, catch_ups })))
 }
 
 /// Waits until all admitted requests are finished, and admits no further ones.

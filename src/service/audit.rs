@@ -172,6 +172,9 @@ pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<B
             let action = if *raised { "raise" } else { "clear" };
             describe(context, action, || format!("alarm NOSPACE of member {member}"));
         }
+        Command::Quota { prefix, limit } => {
+            super::quotas::audit_storage(context, prefix, limit.is_some())
+        }
         Command::Txn(txn) => return Some(Box::new(txn.clone())),
         Command::Put { .. }
         | Command::Delete { .. }

@@ -53,6 +53,7 @@ pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
         | Command::Compact { .. }
         | Command::CompactBefore { .. }
         | Command::Catalog { .. }
+        | Command::Quota { .. }
         | Command::Alarm { .. } => {
             vec![Permission::all(Verb::Operate)]
         }
@@ -95,7 +96,7 @@ pub(crate) const DENIED: &str = "this is denied";
 
 impl RequestContext {
     /// Authorizes the request and records it in the audit log: a rejection now, and an allowed
-    /// action later with its outcome.
+    /// action later with its outcome. A read is charged to its owner's rate quota here.
     pub(crate) fn allow(&self, permissions: &[Permission]) -> Result<(), ApiError> {
         #[cfg(test)]
         if self.denies {
@@ -108,7 +109,7 @@ impl RequestContext {
         if let Some(audit_record) = &self.origin.audit_record {
             audit_record.allowed(permissions);
         }
-        Ok(())
+        super::quotas::admit_read(self, permissions)
     }
 
     /// An early, partial [`Self::allow`] that rejects a request before its body is read or it is
@@ -238,7 +239,7 @@ pub(crate) fn describe(verb: Verb, range: &KeyRange) -> String {
 }
 
 /// Quotes a key for a message: escaped, and shortened if it is long.
-fn quoted(key: &[u8]) -> String {
+pub(super) fn quoted(key: &[u8]) -> String {
     const SHOWN: usize = 256;
     let mut text = String::from('"');
     for chunk in key[..key.len().min(SHOWN)].utf8_chunks() {

@@ -2,15 +2,17 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
+use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
+use super::quotas::RateLimiter;
 use super::timings::Timings;
 use crate::auth::{Caller, SharedAuthStore};
 use crate::config::Config;
@@ -43,6 +45,8 @@ pub(crate) struct Shared {
     pub(crate) audit: Audit,
     pub(crate) budgets: Budgets,
     pub(crate) load: Load,
+    pub(crate) activity: Activity,
+    pub(super) rates: RateLimiter,
 }
 
 impl Deref for RequestContext {
@@ -65,6 +69,8 @@ impl RequestContext {
             budgets: Budgets::new(&config),
             config,
             load: Load::new(Instant::now()),
+            activity: Activity::new(Instant::now()),
+            rates: RateLimiter::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -114,6 +120,10 @@ pub(crate) struct Origin {
     /// The first keys that the request was authorized for.
     pub(crate) range: OnceLock<KeyRange>,
     pub(crate) timings: Timings,
+    /// The request has been counted for its owner's rate quota, or is exempt.
+    pub(crate) is_rate_checked: AtomicBool,
+    /// Bytes of written keys and values that [`Activity`] has not recorded yet.
+    pub(crate) written_bytes: AtomicU64,
     pub(crate) disconnect: Option<Arc<dyn Disconnect>>,
     /// `None` for work that no request caused.
     pub(crate) trace: Option<Arc<Trace>>,

@@ -2,6 +2,7 @@
 //! `http/etcd/error.rs` to etcd's status. Neither has a wildcard arm, so a new error does not
 //! compile until both APIs handle it.
 
+use super::quotas::Exceeded;
 use crate::node::{PeerError, ReadError, Unavailable, WriteError};
 use api::answers::Outcome;
 use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
@@ -104,6 +105,8 @@ pub(crate) enum ApiError {
     Draining(String),
     /// A write was proposed, but not confirmed in time.
     OutcomeUnknown(&'static str),
+    /// The quota of a prefix or owner is used up.
+    OverQuota(Box<Exceeded>),
     /// The database is full.
     QuotaExceeded {
         limit: u64,
@@ -157,6 +160,8 @@ impl ApiError {
             Self::Draining(_) => "draining",
             Self::OutcomeUnknown(_) => "outcome-unknown",
             Self::QuotaExceeded { .. } => "quota-exceeded",
+            Self::OverQuota(over) if over.is_rate() => "rate-limited",
+            Self::OverQuota(_) => "over-quota",
             Self::NoSpace(_) => "no-space",
             Self::Conflict(_) | Self::LeaseExists(_) => "conflict",
             Self::StillQueued => "still-queued",
@@ -187,6 +192,7 @@ impl ApiError {
             | Self::Fenced(detail)
             | Self::Forbidden(detail)
             | Self::Damaged(detail) => detail.clone(),
+            Self::OverQuota(over) => over.detail.clone(),
             Self::NotAudited(why) => {
                 format!("this node refuses changes while it cannot write its audit log: {why}")
             }
@@ -262,6 +268,7 @@ impl ApiError {
             | Self::Rebuilding
             | Self::Postponed
             | Self::NotAudited(_) => true,
+            Self::OverQuota(over) => over.retry_after.is_some(),
             Self::BadRequest(_)
             | Self::Unauthenticated
             | Self::Forbidden(_)
@@ -300,6 +307,7 @@ impl ApiError {
         match applied {
             Applied::ConditionFailed { current } => Self::PreconditionFailed { current },
             Applied::NoKey => Self::NoKey,
+            Applied::OverQuota(over) => Exceeded::storage(*over),
             Applied::NoLease { id } => Self::NoLease(id),
             Applied::NoLock => Self::NotFound(
                 "no client holds or awaits this lock with that token or ticket".into(),
@@ -337,6 +345,7 @@ impl ApiError {
             | Applied::Batch { .. }
             | Applied::Cataloged { .. }
             | Applied::Alarmed { .. }
+            | Applied::QuotaSet { .. }
             | Applied::Swept { .. } => Self::NOT_UNDERSTOOD,
         }
     }

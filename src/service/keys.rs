@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::writes::{Committed, WriteOptions, propose, typed};
-use super::{admission, audit};
+use super::{admission, audit, quotas};
 use state::{
     Applied, Command, Conditions, Content, Keep, KeyRange, Op, OpResult, OwnedRecord, Txn, Write,
     Written,
@@ -148,8 +148,29 @@ pub(crate) fn execute(
     })
 }
 
-/// Executes independent writes in one log entry, and returns the result of each.
+/// Executes independent writes in one log entry, and returns the result of each. A rate quota
+/// rejects only the puts.
 pub(crate) async fn batch(
+    context: &RequestContext,
+    options: WriteOptions,
+    mut writes: Vec<Write>,
+) -> Result<Vec<Result<BatchWrite, ApiError>>, ApiError> {
+    let Err(rejection) = quotas::admit_batch(context, &writes) else {
+        return propose_batch(context, options, writes).await;
+    };
+    let are_puts: Vec<bool> = writes.iter().map(|write| write.put.is_some()).collect();
+    writes.retain(|write| write.put.is_none());
+    let deletions = if writes.is_empty() {
+        Vec::new()
+    } else {
+        propose_batch(context, options, writes).await?
+    };
+    let mut deletions = deletions.into_iter();
+    let result = |is_put| if is_put { Some(Err(rejection.clone())) } else { deletions.next() };
+    Ok(are_puts.into_iter().map_while(result).collect())
+}
+
+async fn propose_batch(
     context: &RequestContext,
     options: WriteOptions,
     writes: Vec<Write>,

@@ -43,7 +43,10 @@ pub(crate) async fn revoke(
     id: u64,
 ) -> Result<Committed<Deletion>, ApiError> {
     context.precheck(&[Permission::all(Verb::Lease)])?;
-    check_keys(context, options.timeout, move |_| Ok(Some(id))).await?;
+    // A rejection for its keys would reveal that another owner's lease exists.
+    let owner = context.owner();
+    let visible = move |view: &View| Ok((!view.is_foreign(id, owner.as_ref())).then_some(id));
+    check_keys(context, options.timeout, visible).await?;
     let committed = propose(context, options, Command::Revoke { id }).await?;
     typed!(committed, Applied::Revoked { deleted, revision } =>
         Deletion { deleted, revision, prev: None })

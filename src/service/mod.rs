@@ -5,6 +5,7 @@
 //! about headers, URIs or response bodies. Every change is authorized and audited here, so an API
 //! cannot forget either.
 
+pub(crate) mod activity;
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod auth;
@@ -20,9 +21,11 @@ pub(crate) mod maintenance;
 pub(crate) mod members;
 mod operation;
 mod pinned_view;
+pub(crate) mod quotas;
 pub(crate) mod reads;
 mod response_size;
 pub(crate) mod timings;
+pub(crate) mod usage;
 pub(crate) mod watches;
 mod writes;
 

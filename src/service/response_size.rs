@@ -47,6 +47,7 @@ impl ResponseSize {
             | Command::Compact { .. }
             | Command::CompactBefore { .. }
             | Command::Catalog { .. }
+            | Command::Quota { .. }
             | Command::Alarm { .. } => {}
         }
         Ok(size.bytes())

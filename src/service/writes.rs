@@ -72,7 +72,9 @@ pub(super) async fn propose(
         key,
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
-    context.allow(&required_by(&request))?;
+    super::quotas::admit_write(context, &request.command, || {
+        context.allow(&required_by(&request))
+    })?;
     let txn = audit::proposing(context, &request.command);
     let _turn = match admission::write_turn(context, &request.command) {
         Ok(turn) => turn,

@@ -244,7 +244,8 @@ SUFFIXES = ("_bucket", "_sum", "_count")
 
 
 def declared():
-    source = (ROOT / "crates/telemetry/src/metrics/mod.rs").read_text()
+    source = "".join(path.read_text() for path in (ROOT / "crates/telemetry/src/metrics").glob("*.rs")
+                     if path.name != "tests.rs")
     return set(re.findall(r'"(mmapd_\w+)"', source))
 
 

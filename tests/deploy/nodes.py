@@ -187,6 +187,7 @@ def sandbox():
 
 def work(base):
     """A bit of everything, so that everything has numbers."""
+    need(http(f"{base}/v1/quotas/storage?prefix=load/", "PUT", b'{"keys":1000}')[0] == 200, "setting a quota failed")
     for n in range(50):
         status, text = http(f"{base}/v1/keys/load/{n}", "PUT", b"x" * 100)
         need(status in (200, 201), f"a write was answered {status}: {text}")

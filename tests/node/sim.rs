@@ -260,6 +260,8 @@ pub(crate) struct Report {
     pub(crate) nested_txns: u64,
     pub(crate) history_compactions: u64,
     pub(crate) alarms: u64,
+    /// Writes of batches that a quota rejected.
+    pub(crate) over_quota: u64,
     /// States of nodes that were compared with the model during a deferred deletion.
     pub(crate) reads_in_deletions: u64,
     /// Nodes that started from a checkpoint with a deferred deletion.
@@ -311,6 +313,7 @@ impl Report {
         self.nested_txns += other.nested_txns;
         self.history_compactions += other.history_compactions;
         self.alarms += other.alarms;
+        self.over_quota += other.over_quota;
         self.reads_in_deletions += other.reads_in_deletions;
         self.restarts_in_deletions += other.restarts_in_deletions;
     }

@@ -105,6 +105,7 @@ fn no_seed_loses_an_acknowledged_write() {
     let Report { batches, nested_txns, history_compactions, alarms, .. } = total;
     assert!(batches > seeds && nested_txns > seeds, "batches and nested transactions were checked");
     assert!(history_compactions > seeds && alarms > seeds, "and compactions and alarms");
+    assert!(total.over_quota > seeds, "quotas reject writes");
     assert!(total.reads_in_deletions > 10 * seeds, "deletions were deferred");
     assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
     assert!(total.moved > seeds, "nodes came back elsewhere");

@@ -4,6 +4,7 @@ mod formats;
 mod habits;
 mod input;
 mod permissions;
+mod quotas;
 mod revert;
 mod standby;
 

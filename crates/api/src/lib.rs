@@ -5,10 +5,12 @@
 pub mod answers;
 pub mod encoding;
 pub mod exported;
+pub mod quotas;
 pub mod requests;
 pub mod text;
 pub mod units;
 mod url;
+pub mod usage;
 
 pub use units::{parse_duration, parse_size, show_duration, show_size};
 pub use url::node_url;

@@ -41,6 +41,7 @@ mod locks;
 mod names;
 mod path;
 mod programs;
+mod quotas;
 mod ranges;
 mod releases;
 mod session;
@@ -53,6 +54,8 @@ mod watch;
 pub use api::answers::{
     CallerBody, CallerRight, ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role,
 };
+pub use api::quotas::{QuotaChanged, Quotas, RateLimits, RateQuota, StorageLimits, StorageQuota};
+pub use api::usage::{FolderUsage, TopOrder, TopReport, TopRow, UsageReport};
 pub use batch::{Batch, BatchResult, Done, If};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};
 pub use error::{Error, Outcome, Problem};

@@ -16,11 +16,13 @@ pub mod linear;
 mod lists;
 mod load;
 mod playground;
+mod quota;
 pub mod show;
 pub mod signals;
 mod status;
 mod torture;
 mod txn;
+mod usage;
 mod whoami;
 
 use std::path::PathBuf;
@@ -190,6 +192,8 @@ pub enum Command {
     /// List keys.
     #[command(visible_alias = "list")]
     Ls(lists::Ls),
+    /// Show the size of each folder.
+    Du(usage::Du),
     /// Print changes as they happen.
     Watch(lists::Watch),
     /// Run an atomic transaction.
@@ -224,6 +228,11 @@ pub enum Command {
     Member(cluster::Member),
     /// Show the leader, or transfer leadership.
     Leader(cluster::Leader),
+    /// Set, remove and list quotas.
+    #[command(subcommand)]
+    Quota(quota::Quota),
+    /// Show the busiest callers and key prefixes.
+    Top(usage::Top),
     /// Defragment a node's database file.
     Compact,
     /// Check a node's files for corruption.
@@ -250,6 +259,9 @@ impl Command {
             | Self::Put(_)
             | Self::Del(_)
             | Self::Ls(_)
+            | Self::Du(_)
+            | Self::Quota(_)
+            | Self::Top(_)
             | Self::Watch(_)
             | Self::Txn(_)
             | Self::Touch(_)
@@ -288,6 +300,9 @@ impl Command {
             Self::Put(it) => it.run(any).await,
             Self::Del(it) => it.run(any).await,
             Self::Ls(it) => it.run(any).await,
+            Self::Du(it) => it.run(any).await,
+            Self::Quota(it) => it.run(any).await,
+            Self::Top(it) => it.run(any).await,
             Self::Watch(it) => it.run(any).await,
             Self::Txn(it) => it.run(any).await,
             Self::Touch(it) => it.run(any).await,

@@ -25,10 +25,12 @@ pub enum Table {
     Enrollment = 1,
     /// The state of continuous backups.
     Backups = 2,
+    /// The rate quotas of owners.
+    RateQuotas = 3,
 }
 
 impl Table {
-    pub const ALL: [Self; 3] = [Self::Accounts, Self::Enrollment, Self::Backups];
+    pub const ALL: [Self; 4] = [Self::Accounts, Self::Enrollment, Self::Backups, Self::RateQuotas];
 
     fn key(self) -> [u8; 2] {
         [b'C', self as u8]

@@ -4,8 +4,10 @@ use bytes::Bytes;
 
 use super::catalog::Table;
 use super::query::{Found, Query};
+use super::quota_check::OverQuota;
 use super::record::OwnedRecord;
 use super::rules;
+use super::usage::Usage;
 pub use keyrange::{KEY_MAX, KeyRange};
 use raft::types::Rules;
 
@@ -167,6 +169,8 @@ pub enum Command {
         /// `true` raises the alarm, `false` clears it.
         raised: bool,
     },
+    /// Set the storage quota of a prefix, or remove it with `None`: see `quotas.rs`.
+    Quota { prefix: Bytes, limit: Option<Usage> },
     /// Change rows of a table, if the table still has this version: see `catalog.rs`.
     Catalog {
         table: Table,
@@ -185,6 +189,14 @@ pub struct Write {
     pub put: Option<Content>,
     /// Conditions on the current state of the key.
     pub conditions: Conditions,
+}
+
+impl Write {
+    /// The bytes of its key and value, or 0 for a deletion.
+    #[must_use]
+    pub fn put_bytes(&self) -> usize {
+        self.put.as_ref().map_or(0, |content| self.key.len() + content.value.len())
+    }
 }
 
 /// The new state of a key.
@@ -398,6 +410,7 @@ impl Command {
             | Self::Sweep(_)
             | Self::Compact { .. }
             | Self::CompactBefore { .. }
+            | Self::Quota { .. }
             | Self::Alarm { .. } => 1,
         };
         steps as u64
@@ -423,6 +436,9 @@ impl Command {
     /// The oldest rules that support this command.
     #[must_use]
     pub fn rules(&self) -> Rules {
+        if let Self::Quota { .. } = self {
+            return rules::QUOTAS;
+        }
         if let Self::Catalog { .. } = self {
             return rules::CATALOG;
         }
@@ -435,6 +451,24 @@ impl Command {
         let is_newer = matches!(self, Self::Txn(txn) if !txn.is_plain())
             || matches!(self, Self::Compact { .. } | Self::Alarm { .. });
         if is_newer { rules::ETCD_COMMANDS } else { Rules::FIRST }
+    }
+
+    /// The bytes of the keys and values in its puts, in all branches.
+    #[must_use]
+    pub fn put_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        if let Self::Put { key, value, .. } = self {
+            bytes = key.len() + value.len();
+        } else if let Self::Txn(txn) = self {
+            txn.each_part(&mut |_, op| {
+                if let Some(Op::Put { key, content, .. }) = op {
+                    bytes += key.len() + content.value.len();
+                }
+            });
+        } else if let Self::Batch(writes) = self {
+            bytes = writes.iter().map(Write::put_bytes).sum();
+        }
+        bytes as u64
     }
 
     /// Can it make the database larger? A full database rejects only such commands.
@@ -453,6 +487,7 @@ impl Command {
             | Self::Sweep(_)
             | Self::Compact { .. }
             | Self::CompactBefore { .. }
+            | Self::Quota { .. }
             | Self::Alarm { .. } => false,
             // Credentials must be revocable in a full database.
             Self::Catalog { .. } => false,
@@ -567,7 +602,7 @@ pub enum Applied {
     /// The batch was applied.
     Batch {
         /// One outcome for each write: [`Applied::Put`], [`Applied::Deleted`],
-        /// [`Applied::ConditionFailed`] or [`Applied::NoLease`].
+        /// [`Applied::ConditionFailed`], [`Applied::OverQuota`] or [`Applied::NoLease`].
         outcomes: Vec<Applied>,
     },
     /// Expired and surplus data was removed.
@@ -582,6 +617,10 @@ pub enum Applied {
     },
     /// The table was changed, and now has this version.
     Cataloged { version: u64 },
+    /// The quota was set or removed.
+    QuotaSet { existed: bool },
+    /// The write would exceed a storage quota. Nothing changed.
+    OverQuota(Box<OverQuota>),
     /// The transaction would read more than [`DELETE_MAX`] keys or exceed its budget of steps, or
     /// its result would have more than [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
     TooLarge,

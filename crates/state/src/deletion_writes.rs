@@ -347,8 +347,9 @@ impl State<'_, '_> {
         Ok(true)
     }
 
-    /// Stores what this entry has changed in the unfinished deletions.
+    /// Stores what this entry has changed in the quotas and the unfinished deletions.
     pub(super) fn close(mut self) -> Result<(), StoreError> {
+        self.store_quota_counters()?;
         for deletion in std::mem::take(&mut self.deletions.0) {
             let stored_key = deletion_key(deletion.revision);
             let old = deletion.stored.as_deref();

@@ -16,6 +16,7 @@ use super::deletions::{Deletions, is_deletion};
 use super::history::{self, Before, Event, EventId, History};
 use super::leases::{Lease, attached_key, lease_expiry_key};
 use super::locks::{Claim, lease_lock_key};
+use super::quotas::{self, Quota};
 use super::record::Record;
 use super::state::key_expiry_key;
 use super::{digest, idempotency};
@@ -124,6 +125,14 @@ impl<'a> Indexes<'a> {
             if is != should {
                 wrong.push(format!("{what} take {is} bytes, and should take {should}"));
             }
+        }
+        match quotas::first_inaccurate(self.snapshot) {
+            Ok(None) => {}
+            Ok(Some(prefix)) => wrong.push(format!(
+                "the usage counter of quota \"{}\" disagrees with its keys",
+                prefix.escape_ascii()
+            )),
+            Err(error) => wrong.push(format!("quotas cannot be checked: {error}")),
         }
         match first_bad_link(self.snapshot) {
             Ok(None) => {}
@@ -267,6 +276,8 @@ impl<'a> Indexes<'a> {
             b'M' | b'R' if rest.is_empty() && value.len() == size_of::<u64>() => {}
             b'C' if !rest.is_empty() => {}
             b'D' if is_deletion(key, value) => {}
+            b'P' if rest.is_empty() && matches!(value, [0 | 1]) => {}
+            b'Q' if Quota::decode(key, value).is_some() => {}
             _ => return None,
         }
         Some(())

@@ -35,6 +35,8 @@ mod meter;
 mod past;
 mod prefetch;
 mod query;
+mod quota_check;
+mod quotas;
 mod range_set;
 mod record;
 pub mod rules;
@@ -42,6 +44,7 @@ mod state;
 mod sweep;
 mod txn;
 mod txn_check;
+mod usage;
 mod view;
 
 #[cfg(test)]
@@ -64,11 +67,14 @@ pub use locks::Claim;
 pub use meter::{Cost, Meter, Stopped};
 pub use past::RevisionSummary;
 pub use query::{Found, Order, Query};
+pub use quota_check::OverQuota;
+pub use quotas::{QUOTA_PREFIX_MAX, QUOTAS_MAX, Quota};
 pub use record::{OwnedRecord, Record};
 pub use rules::{PREVIOUS_RULES, RULES, fingerprint};
 pub use sweep::is_due;
 pub use txn::{ANSWER_MAX, WHOLE_MAX, read};
 pub use txn_check::BadTxn;
+pub use usage::Usage;
 pub use view::{Item, LeaseView, LockView, Range, View, keys};
 
 use bytes::Bytes;
@@ -199,7 +205,10 @@ fn apply_request(
         return Ok(outcome);
     }
     let outcome = state.execute(request)?;
-    if let Some(idempotency) = &request.idempotency {
+    // A retry must be able to succeed once the quota has room.
+    if let Some(idempotency) = &request.idempotency
+        && !matches!(outcome, Applied::OverQuota(_))
+    {
         state.store_outcome(idempotency, &outcome)?;
     }
     state.close()?;
@@ -252,6 +261,7 @@ impl State<'_, '_> {
                 Ok(self.compact_history(revision.saturating_sub(1)))
             }
             Command::Alarm { member, raised } => self.alarm(*member, *raised),
+            Command::Quota { prefix, limit } => self.set_quota(prefix, *limit),
             Command::Catalog { table, version, changes } => {
                 self.change_catalog(*table, *version, changes)
             }
@@ -270,6 +280,9 @@ impl State<'_, '_> {
             return Ok(refused);
         }
         if let Some(refused) = self.check_lease(content.lifetime)? {
+            return Ok(refused);
+        }
+        if let Some(refused) = self.check_put_quotas(key, content, current.as_ref())? {
             return Ok(refused);
         }
         self.write(key, content, Keep::NOTHING, current.as_ref(), prev).map(Applied::Put)

@@ -23,6 +23,8 @@ pub struct Limits {
     /// With this many unfinished parts, a write no longer splits the deleted range that contains
     /// its key.
     pub split_unfinished: u64,
+    /// Existing keys that one entry counts for new quotas.
+    pub count_keys: usize,
 }
 
 impl Limits {
@@ -37,5 +39,6 @@ impl Limits {
         steps_per_part: 256,
         unfinished: 1024,
         split_unfinished: 64,
+        count_keys: 16_384,
     };
 }

@@ -24,6 +24,11 @@ const HEADER: usize = 48;
 const TIMELESS: u8 = 1;
 const TIMED: u8 = 2;
 
+/// The bytes before the content type, in a record written at `wall_ms`.
+pub(super) fn header_len(wall_ms: u64) -> usize {
+    HEADER + if wall_ms == 0 { 0 } else { size_of::<u64>() }
+}
+
 /// The value and the metadata of a key, borrowed from the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
@@ -73,8 +78,7 @@ impl<'a> Record<'a> {
     /// The length of the stored form.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        let time = if self.wall_ms == 0 { 0 } else { size_of::<u64>() };
-        HEADER + time + self.content_type.len() + self.value.len()
+        header_len(self.wall_ms) + self.content_type.len() + self.value.len()
     }
 
     /// Decodes the stored form; `None`: the bytes are not a record.

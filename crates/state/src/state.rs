@@ -20,6 +20,7 @@
 //! | `Meta` | `l`, `q`, `o` ... | locks: see `locks.rs` |
 //! | `Meta` | `D`, revision | an unfinished deletion: see `deletions.rs` |
 //! | `Meta` | `A` | the alarms of operators: see `alarms.rs` |
+//! | `Meta` | `P`, `Q` ... | storage quotas: see `quotas.rs` |
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 
@@ -32,8 +33,10 @@ use super::deletions::{DeleteBudget, Deletions};
 use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
 use super::leases::{self, corrupt};
 use super::limits::Limits;
+use super::quotas::QuotaCache;
 use super::record::{OwnedRecord, Record};
 use super::rules;
+use super::usage::Usage;
 use super::{decode, digest};
 use store::{Pairs, StoreError, Tree, Txn, VALUE_INLINE};
 
@@ -57,6 +60,7 @@ pub(super) struct State<'t, 'd> {
     /// What this entry may still delete at once.
     pub(super) budget: DeleteBudget,
     pub(super) limits: &'t Limits,
+    pub(super) quotas: QuotaCache,
 }
 
 /// A key's current record. If the value is large enough to have its own pages, only the metadata is
@@ -76,6 +80,10 @@ impl Current {
     /// The length of the whole record.
     pub(super) fn len(&self) -> usize {
         self.len
+    }
+
+    pub(super) fn usage(current: Option<&Self>, key: &[u8]) -> Usage {
+        current.map_or(Usage::NONE, |current| Usage::of(key, current.len))
     }
 
     fn is_long(&self) -> bool {
@@ -118,6 +126,7 @@ impl<'t, 'd> State<'t, 'd> {
             deletions,
             budget,
             limits,
+            quotas: QuotaCache::default(),
         })
     }
 
@@ -247,6 +256,7 @@ impl<'t, 'd> State<'t, 'd> {
         self.attach(key, lease, expiry_ms)?;
         let mut bytes = Vec::new();
         record.encode(&mut bytes);
+        self.account(key, Current::usage(current, key), Usage::of(key, bytes.len()))?;
         let at = (revision, self.events);
         let before_event = match current {
             Some(current) if current.is_long() => {
@@ -306,6 +316,7 @@ impl<'t, 'd> State<'t, 'd> {
     ) -> Result<(), StoreError> {
         let old = current.record(key)?;
         self.detach(key, old.lease, old.expiry_ms)?;
+        self.account(key, Usage::of(key, current.len), Usage::NONE)?;
         if !self.is_kept(at) {
             return self.discard(Tree::Kv, key);
         }

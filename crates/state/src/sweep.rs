@@ -10,9 +10,9 @@ use super::command::{Applied, Sweep};
 use super::deletions::{DeleteBudget, Deletions};
 use super::history::{self, Before, Kind, Reason};
 use super::leases::corrupt;
-use super::rules;
 use super::state::State;
 use super::view::View;
+use super::{quotas, rules};
 use store::{DbState, Snapshot, StoreError, Tree};
 
 impl State<'_, '_> {
@@ -23,6 +23,7 @@ impl State<'_, '_> {
         self.budget = DeleteBudget::new(self.limits);
         more |= sweep.expire && if self.defers() { self.expire_some()? } else { self.expire()? };
         more |= self.trim_history(sweep)?;
+        more |= self.continue_counting()?;
         let before = self.now_ms.saturating_sub(sweep.idempotency_ms);
         more |= self.forget_outcomes(
             before,
@@ -188,7 +189,7 @@ impl View {
 pub fn is_due(snapshot: &Snapshot, now_ms: u64, sweep: &Sweep) -> Result<bool, StoreError> {
     let slack = |limit: u64| limit.saturating_add(limit / 16);
     let state = snapshot.state();
-    if state.deletions > 0 {
+    if state.deletions > 0 || quotas::is_counting(snapshot)? {
         return Ok(true);
     }
     let (history_events, history_bytes) = (slack(sweep.history_events), slack(sweep.history_bytes));

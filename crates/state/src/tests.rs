@@ -6,6 +6,7 @@ mod deletions;
 mod limits;
 mod model;
 mod owners;
+mod quotas;
 mod random;
 mod reference;
 mod rules;

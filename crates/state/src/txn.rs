@@ -178,6 +178,9 @@ impl<'d> State<'_, 'd> {
             return Ok(refused);
         }
         self.measure(&plan.steps, txn.whole, &mut meter)?;
+        if let Some(refused) = self.check_txn_quotas(&plan.steps)? {
+            return Ok(refused);
+        }
         let mut answers = Answers::of(txn);
         let results = plan.steps.iter().map(|op| self.step(op, &mut answers));
         let results = results.collect::<Result<_, _>>()?;

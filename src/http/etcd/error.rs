@@ -134,6 +134,7 @@ impl Status {
             E::Draining(_) => STOPPED,
             E::OutcomeUnknown(_) | E::OutOfTime | E::Postponed | E::NotTransferred(_) => TIMED_OUT,
             E::QuotaExceeded { .. } | E::NoSpace(_) => NO_SPACE,
+            E::OverQuota(_) => own(Code::ResourceExhausted),
             E::Damaged(_) => CORRUPT,
             E::NotFound(_) => own(Code::NotFound),
             E::Conflict(_) | E::StillQueued | E::Unprocessable(_) | E::Beyond { .. } => {

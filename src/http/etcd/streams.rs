@@ -164,6 +164,15 @@ impl HttpBody for Messages {
     type Data = Bytes;
     type Error = Infallible;
 
+    /// A lower bound for a unary response. An exact size would add a `Content-Length`.
+    fn size_hint(&self) -> hyper::body::SizeHint {
+        let mut hint = hyper::body::SizeHint::new();
+        if self.sent.is_none() {
+            hint.set_lower(self.first.as_ref().map_or(0, |first| first.len() as u64));
+        }
+        hint
+    }
+
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -44,7 +44,7 @@ impl Watcher {
         let selectors: Vec<_> = ranges.into_iter().map(Into::into).collect();
         Ok(Self {
             permissions: watches::permissions(&selectors),
-            watch: admission::watch_permit(call)?.watch(selectors, position),
+            watch: admission::watch_permit(call, &selectors)?.watch(selectors, position),
             view: None,
             gone: call.handle.stale_view().kept(position).err(),
         })

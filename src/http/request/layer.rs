@@ -23,7 +23,7 @@ use tracing::Instrument;
 
 use super::access_log::RequestLog;
 use super::problem::{name_unreachable, write_problem};
-use super::{authenticate, is_probe, short_value};
+use super::{activity, authenticate, is_probe, short_value};
 use crate::auth::{AuthStore, Caller, Permission, Verb};
 use crate::http::connection::{Arrival, CutHead};
 use crate::metrics;
@@ -263,11 +263,20 @@ impl Exchange {
 
     fn end(self, mut response: Response) -> Response {
         let Self { route, id, log, learns_revision, origin, is_measured, has_credentials } = self;
-        let (context, origin, status) = (&route.context, origin.as_deref(), response.status());
+        let (context, origin, status) = (&route.context, origin.as_ref(), response.status());
         if is_measured {
-            route.measure(&log, origin, &response);
+            route.measure(&log, origin.map(Arc::as_ref), &response);
         }
         let error = response.extensions_mut().remove::<ApiError>();
+        if let Some(origin) = origin {
+            activity::record(
+                &context.activity,
+                origin,
+                route.is_data,
+                error.as_ref(),
+                &mut response,
+            );
+        }
         let replay = origin.and_then(|origin| origin.replay.get());
         if let Some(audit_record) = origin.and_then(|origin| origin.audit_record.as_ref()) {
             let ending = if status == StatusCode::TEMPORARY_REDIRECT {

@@ -3,6 +3,7 @@
 
 pub(crate) mod accept;
 pub(crate) mod access_log;
+mod activity;
 pub(crate) mod authenticate;
 mod context;
 pub(crate) mod counted_body;

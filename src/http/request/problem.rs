@@ -49,6 +49,11 @@ impl ApiError {
             Self::Draining(_) => (StatusCode::SERVICE_UNAVAILABLE, "Not available"),
             Self::OutcomeUnknown(_) => (StatusCode::GATEWAY_TIMEOUT, "Outcome unknown"),
             Self::QuotaExceeded { .. } => (StatusCode::INSUFFICIENT_STORAGE, "Quota exceeded"),
+            Self::OverQuota(over) if over.is_rate() => {
+                (StatusCode::TOO_MANY_REQUESTS, "Rate limited")
+            }
+            // Not 507, which pages operators and makes proxies distrust the node.
+            Self::OverQuota(_) => (StatusCode::UNPROCESSABLE_ENTITY, "Over quota"),
             Self::NoSpace(_) => (StatusCode::INSUFFICIENT_STORAGE, "No space"),
             Self::Conflict(_) | Self::LeaseExists(_) => (StatusCode::CONFLICT, "Conflict"),
             Self::StillQueued => (StatusCode::CONFLICT, "Still queued"),
@@ -66,6 +71,7 @@ impl ApiError {
             | Self::TooManyBytes { limit, actual }
             | Self::QuotaExceeded { limit, actual } => (Some(*limit), Some(*actual)),
             Self::TooLarge { limit, actual } => (Some(*limit), *actual),
+            Self::OverQuota(over) => (Some(over.limit), Some(over.actual)),
             Self::TooManyHeaders { limit } => (Some(*limit), None),
             Self::BadRequest(_)
             | Self::Unauthenticated
@@ -162,7 +168,9 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut response = self.status().0.into_response();
         let headers = response.headers_mut();
-        if self.is_retryable() {
+        if let Self::OverQuota(over) = &self {
+            headers.extend(over.retry_after.map(|seconds| (header::RETRY_AFTER, seconds.into())));
+        } else if self.is_retryable() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         if let Self::PreconditionFailed { current: Some(revision) } = self {

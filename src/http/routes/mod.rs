@@ -20,10 +20,13 @@ mod operator;
 pub(crate) mod ops;
 mod pages;
 mod pieces;
+mod quotas;
 pub(crate) mod raft;
 mod redirect;
+mod top;
 pub(crate) mod txn;
 mod upgrade;
+mod usage;
 pub(crate) mod waiting;
 pub(crate) mod watch;
 mod whoami;
@@ -45,6 +48,9 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
         locks::routes(),
         cluster::routes(),
         load::routes(),
+        top::routes(),
+        usage::routes(),
+        quotas::routes(),
         bootstrap::routes(),
         members::routes(),
         admin::routes(),

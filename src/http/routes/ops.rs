@@ -13,7 +13,7 @@ use crate::http::openapi::{ALL_ROUTES, CLIENT_ROUTES};
 use crate::http::request::accept;
 use crate::http::request::parameters::{parameters, query};
 use crate::metrics;
-use crate::service::{ApiError, RequestContext, admission, cluster};
+use crate::service::{ApiError, RequestContext, admission, cluster, quotas};
 use api::answers::Links;
 
 /// The routes that are also served on connections beyond the limit.
@@ -124,7 +124,11 @@ pub(crate) async fn scrape(
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     // Behind a load balancer, this header tells which node the numbers belong to.
     let node = (HeaderName::from_static("mmapd-node"), context.handle.id().into());
-    Ok(([(header::CONTENT_TYPE, kind), node], metrics::render()).into_response())
+    Ok((
+        [(header::CONTENT_TYPE, kind), node],
+        metrics::render() + &quotas::render_metrics(&context),
+    )
+        .into_response())
 }
 
 /// List the entry points

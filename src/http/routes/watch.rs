@@ -230,7 +230,7 @@ async fn start(
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
     let timeout = context.timeout(given.timeout)?;
-    let permit = admission::watch_permit(&context)?;
+    let permit = admission::watch_permit(&context, &selectors)?;
     let position = watches::start_position(&context, after, timeout).await?;
     let settings = &context.config.watch;
     let mut watch = permit.watch(selectors, position);

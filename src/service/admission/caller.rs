@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::auth::{self, AuthStore};
 
 /// The owner of a token or certificate, else its name, else the client's address.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Caller {
     Owner(Arc<str>),
     Token(Arc<str>),

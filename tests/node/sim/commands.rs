@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use state::{Compare, Order, Query, Relation, Stopped, Subject, TTL_MAX_MS, View};
+use state::{Compare, Order, Query, Relation, Stopped, Subject, TTL_MAX_MS, Usage, View};
 
 use super::model::{PREFIX, Version};
 use super::*;
@@ -129,8 +129,19 @@ impl Draw<'_> {
         }
     }
 
+    /// A quota for all keys or for a group. Only that of a group rejects writes.
+    fn quota(&mut self) -> Command {
+        let is_group = self.one_in(2);
+        let prefix = self.key().slice(..PREFIX.len() + usize::from(is_group));
+        let keys = if is_group && self.one_in(2) { 0 } else { u64::MAX };
+        Command::Quota {
+            prefix,
+            limit: (!self.one_in(3)).then_some(Usage { keys, ..Usage::UNLIMITED }),
+        }
+    }
+
     fn command(&mut self, nth: usize) -> Command {
-        match self.rng.below(20) {
+        match self.rng.below(22) {
             0..7 => Command::Batch(self.batch()),
             7..10 => Command::DeleteRange { range: self.range() },
             10..12 if self.state.leases.len() < 2 => {
@@ -139,6 +150,7 @@ impl Draw<'_> {
             10..12 => Command::Revoke { id: self.lease() },
             12 => Command::Compact { revision: self.recent_revision() },
             13 => Command::Alarm { member: self.rng.below(2), raised: self.one_in(2) },
+            14..16 => self.quota(),
             _ => Command::Txn(self.txn(1)),
         }
     }
@@ -172,7 +184,11 @@ impl Sim {
         }
         let is_nested = |result: &state::OpResult| matches!(result, state::OpResult::Txn { .. });
         match applied {
-            Applied::Batch { .. } => self.report.batches += 1,
+            Applied::Batch { outcomes } => {
+                self.report.batches += 1;
+                self.report.over_quota +=
+                    outcomes.iter().filter(|it| matches!(it, Applied::OverQuota(_))).count() as u64;
+            }
             Applied::Txn { results, .. } if results.iter().any(is_nested) => {
                 self.report.nested_txns += 1
             }

@@ -1,4 +1,4 @@
-//! A model of the keys below [`PREFIX`], their leases, compaction and alarms.
+//! A model of the keys below [`PREFIX`], their leases, compaction, alarms and quotas.
 //!
 //! Equal digests only prove that all nodes do the same. The model shows that they do the right
 //! thing: it applies the committed commands of `commands.rs` to a plain map and deletes at once.
@@ -9,10 +9,10 @@ mod reference;
 
 use std::collections::BTreeSet;
 
-use reference::{Keys, SMALL_LIMITS, found, succeeds};
+use reference::{Keys, SMALL_LIMITS, found, succeeds, usage};
 use state::{
-    ChangeBudget, ChangePosition, Compare, Found, Granted, Kind, Meter, OpResult, Order,
-    OwnedRecord, Query, Stopped, Subject, View,
+    ChangeBudget, ChangePosition, Compare, Found, Granted, Kind, Meter, OpResult, Order, OverQuota,
+    OwnedRecord, Query, Stopped, Subject, Usage, View,
 };
 
 use super::*;
@@ -27,6 +27,9 @@ pub(super) struct Version {
     pub(super) keys: Keys,
     pub(super) leases: BTreeSet<u64>,
     alarms: BTreeSet<u64>,
+    /// Limits by prefix. Each allows no new key or any number, so that a rejection does not depend
+    /// on the progress of sweeps.
+    quotas: BTreeMap<Bytes, Usage>,
     compacted: u64,
     /// The entry that last changed a key.
     pub(super) revision: u64,
@@ -121,6 +124,8 @@ impl Model {
             Some(format!("the number of keys is not {}", now.keys.len()))
         } else if view.compact_revision() < now.compacted {
             Some(format!("the history is not compacted up to {}", now.compacted))
+        } else if !now.has_quotas_of(view)? {
+            Some(format!("the quotas are {:?}, with limits {:?}", view.quotas()?, now.quotas))
         } else if !view.alarms()?.iter().eq(&now.alarms) {
             Some(format!("the alarms are not {:?}", now.alarms))
         } else {
@@ -147,7 +152,8 @@ impl Version {
     fn execute(&mut self, index: u64, command: &Command) -> Applied {
         match command {
             Command::Batch(writes) => {
-                Applied::Batch { outcomes: writes.iter().map(|it| self.write(index, it)).collect() }
+                let write = |write| self.within_quotas(|version| version.write(index, write));
+                Applied::Batch { outcomes: writes.iter().map(write).collect() }
             }
             Command::DeleteRange { range } => {
                 let deleted = self.delete(index, |key, _| range.contains(key)).len() as u64;
@@ -163,9 +169,16 @@ impl Version {
             }
             Command::Revoke { id } => Applied::NoLease { id: *id },
             Command::Txn(txn) => self.rejection(txn).unwrap_or_else(|| {
-                let (succeeded, results) = self.transact(index, &self.keys.clone(), txn);
-                Applied::Txn { succeeded, revision: self.changed_at(index), results }
+                self.within_quotas(|version| {
+                    let (succeeded, results) = version.transact(index, &version.keys.clone(), txn);
+                    Applied::Txn { succeeded, revision: version.changed_at(index), results }
+                })
             }),
+            Command::Quota { prefix, limit } => {
+                let existed = self.quotas.remove(prefix).is_some();
+                self.quotas.extend(limit.map(|limit| (prefix.clone(), limit)));
+                Applied::QuotaSet { existed }
+            }
             Command::Compact { revision } | Command::CompactBefore { revision } => {
                 self.compacted = self.compacted.max(*revision);
                 Applied::Swept { more: true }
@@ -177,6 +190,38 @@ impl Version {
             }
             other => panic!("{other:?} is not modelled"),
         }
+    }
+
+    /// Runs `change`, and undoes it if it exceeds a quota.
+    fn within_quotas(&mut self, change: impl FnOnce(&mut Self) -> Applied) -> Applied {
+        if self.quotas.values().all(|limit| limit.keys > 0) {
+            return change(self);
+        }
+        let before = self.clone();
+        let result = change(self);
+        for (prefix, limit) in before.quotas.iter().rev() {
+            let growth = (usage(&self.keys, prefix) - usage(&before.keys, prefix)).keys;
+            if growth > limit.keys {
+                self.clone_from(&before);
+                return Applied::OverQuota(Box::new(OverQuota {
+                    prefix: prefix.clone(),
+                    is_keys: true,
+                    limit: 0,
+                    used: 0,
+                    growth,
+                    is_reclaiming: false,
+                }));
+            }
+        }
+        result
+    }
+
+    /// Compares the limits, and the counters that wait for no sweep.
+    fn has_quotas_of(&self, view: &View) -> Result<bool, StoreError> {
+        let (quotas, is_swept) = (view.quotas()?, view.has_finished_deletions(view.revision()));
+        let mut settled = quotas.iter().filter(|it| is_swept && it.uncounted.is_none());
+        Ok(quotas.iter().map(|it| (&it.prefix, &it.limit)).eq(&self.quotas)
+            && settled.all(|it| it.used == usage(&self.keys, &it.prefix)))
     }
 
     fn changed_at(&self, index: u64) -> u64 {
@@ -284,7 +329,7 @@ impl Version {
 }
 
 /// Clears what the model does not know in the result of entry `index`: the revision of the store,
-/// which other clients advance too, and the numbers of events.
+/// which other clients advance too, the numbers of events, and the progress of sweeps.
 fn normalize(mut applied: Applied, index: u64) -> Applied {
     if let Applied::Deleted { revision, .. }
     | Applied::Revoked { revision, .. }
@@ -294,6 +339,7 @@ fn normalize(mut applied: Applied, index: u64) -> Applied {
         *revision = 0;
     }
     match &mut applied {
+        Applied::OverQuota(over) => (over.used, over.is_reclaiming) = (0, false),
         Applied::Txn { results, .. } => results.iter_mut().for_each(normalize_step),
         Applied::Batch { outcomes } => {
             *outcomes = outcomes.drain(..).map(|outcome| normalize(outcome, index)).collect();

@@ -10,6 +10,8 @@ use crate::command::{
     Request, Subject, Sweep, Tags, Txn, Write,
 };
 use crate::query::{Order, Query};
+use crate::quotas::QUOTA_PREFIX_MAX;
+use crate::usage::Usage;
 
 impl Code for Tags {
     fn put(&self, out: &mut Vec<u8>) {
@@ -307,6 +309,7 @@ const COMPACT: u8 = 15;
 const ALARM: u8 = 16;
 const COMPACT_BEFORE: u8 = 17;
 const CATALOG: u8 = 18;
+const QUOTA: u8 = 20;
 
 impl Code for Command {
     fn put(&self, out: &mut Vec<u8>) {
@@ -395,6 +398,11 @@ impl Code for Command {
                 version.put(out);
                 changes.put(out);
             }
+            Self::Quota { prefix, limit } => {
+                out.push(QUOTA);
+                prefix.put(out);
+                limit.map(|limit| (limit.bytes, limit.keys)).put(out);
+            }
             Self::Alarm { member, raised } => {
                 out.push(ALARM);
                 (*member, *raised).put(out);
@@ -456,6 +464,10 @@ impl Code for Command {
                     changes.iter().all(|(name, _)| (1..=ROW_NAME_MAX).contains(&name.len()));
                 is_valid.then_some(Self::Catalog { table, version, changes })?
             }
+            QUOTA => Self::Quota {
+                prefix: input.bytes_of(0..=QUOTA_PREFIX_MAX)?,
+                limit: Option::parse(input)?.map(|(bytes, keys)| Usage { bytes, keys }),
+            },
             ALARM => Self::Alarm { member: u64::parse(input)?, raised: bool::parse(input)? },
             _ => return None,
         })
@@ -623,6 +635,7 @@ mod tests {
             Command::Compact { revision: 3 },
             Command::CompactBefore { revision: 3 },
             Command::Alarm { member: 2, raised: true },
+            Command::Quota { prefix: "a/".into(), limit: Some(Usage { bytes: 9, keys: 2 }) },
             Command::Catalog {
                 table: Table::Enrollment,
                 version: 7,

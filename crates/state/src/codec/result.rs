@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::{Code, Input, whole};
 use crate::command::{Applied, Granted, OpResult, Written};
 use crate::query::Found;
+use crate::quota_check::OverQuota;
 
 impl Code for Written {
     fn put(&self, out: &mut Vec<u8>) {
@@ -177,6 +178,15 @@ impl Applied {
             }
             Self::TooLarge => out.push(24),
             Self::Postponed => out.push(26),
+            Self::QuotaSet { existed } => {
+                out.push(30);
+                existed.put(out);
+            }
+            Self::OverQuota(over) => {
+                numbers(31, &[over.limit, over.used, over.growth]);
+                (over.is_keys, over.is_reclaiming).put(out);
+                over.prefix.put(out);
+            }
             Self::Cataloged { version } => {
                 out.push(27);
                 version.put(out);
@@ -237,6 +247,15 @@ impl Applied {
             23 => Self::WithoutValues(Box::new(Self::parse(input, deeper)?)),
             24 => Self::TooLarge,
             26 => Self::Postponed,
+            30 => Self::QuotaSet { existed: bool::parse(input)? },
+            31 => Self::OverQuota(Box::new(OverQuota {
+                limit: u64::parse(input)?,
+                used: u64::parse(input)?,
+                growth: u64::parse(input)?,
+                is_keys: bool::parse(input)?,
+                is_reclaiming: bool::parse(input)?,
+                prefix: Bytes::parse(input)?,
+            })),
             27 => Self::Cataloged { version: u64::parse(input)? },
             25 => Self::Alarmed { changed: bool::parse(input)? },
             _ => return None,
@@ -326,6 +345,15 @@ mod tests {
             Applied::Postponed,
             Applied::Alarmed { changed: true },
             Applied::Cataloged { version: 7 },
+            Applied::QuotaSet { existed: true },
+            Applied::OverQuota(Box::new(OverQuota {
+                prefix: "a/".into(),
+                is_keys: true,
+                limit: 3,
+                used: 2,
+                growth: 4,
+                is_reclaiming: false,
+            })),
         ];
         let batch = Applied::Batch { outcomes: all.clone() };
         let stored_outcome = Applied::Replayed(Box::new(batch.clone()));

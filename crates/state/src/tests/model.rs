@@ -37,7 +37,7 @@ pub(super) struct Outcome {
     pub(super) outcome: Applied,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     pub(super) rules: Rules,
     pub(super) alarms: BTreeSet<u64>,
@@ -253,6 +253,7 @@ impl Model {
                 self.compact = self.compact.max(self.revision.min(*revision).saturating_sub(1));
                 Applied::Swept { more: true }
             }
+            Command::Quota { .. } => unreachable!("tests/quotas.rs models quotas"),
             Command::Catalog { .. } => unreachable!("tests/catalog.rs covers the catalog"),
             Command::Alarm { member, raised } => {
                 let all = &mut self.alarms;

@@ -332,6 +332,11 @@ impl Draw<'_> {
     }
 }
 
+/// A request for the entry `index`.
+pub(super) fn request(rng: &mut Rng, model: &Model, index: u64) -> Request {
+    Draw { rng, names: &Names::new(), model, index }.request()
+}
+
 /// A record as the model has it.
 fn seen(model: &Model, mut record: OwnedRecord) -> OwnedRecord {
     if model.defers() {
@@ -609,7 +614,7 @@ fn note(kinds: &mut Kinds, outcome: &Applied) {
 }
 
 /// An outcome as text, without the numbers of events in a revision.
-fn without_numbers(outcome: &Applied) -> String {
+pub(super) fn without_numbers(outcome: &Applied) -> String {
     let text = format!("{outcome:?}");
     let parts =
         text.split("nth: ").map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Compare, Found, Limits, Order, OwnedRecord, Query, Subject, Txn};
+use super::{Compare, Found, Limits, Order, OwnedRecord, Query, Subject, Txn, Usage};
 
 /// A few keys reach each of the limits named here.
 pub(super) const SMALL_LIMITS: Limits = Limits {
@@ -15,6 +15,7 @@ pub(super) const SMALL_LIMITS: Limits = Limits {
     sweep_bytes: 10_000,
     expire_keys: 4,
     split_unfinished: 3,
+    count_keys: 2,
     // The models do not predict rejections. `bounded_work.rs` tests those.
     ..Limits::PRODUCTION
 };
@@ -66,4 +67,9 @@ pub(super) fn found(keys: &Keys, query: &Query) -> Found {
         record.value.clear();
     }
     Found { items, count, more }
+}
+
+pub(super) fn usage(keys: &Keys, prefix: &[u8]) -> Usage {
+    let within = keys.iter().filter(|(key, _)| key.starts_with(prefix));
+    within.fold(Usage::NONE, |sum, (key, it)| sum + Usage::of(key, it.as_record().encoded_len()))
 }

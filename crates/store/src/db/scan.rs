@@ -37,6 +37,11 @@ impl<'a> Scan<'a> {
     pub fn next(&mut self) -> Result<Option<Pair<'a>>, StoreError> {
         self.0.next()
     }
+
+    /// The next key and the length of its value. Does not read a long value.
+    pub fn next_size(&mut self) -> Result<Option<(&'a [u8], usize)>, StoreError> {
+        Ok(self.0.next_unread()?.map(|(key, value)| (key, value.len())))
+    }
 }
 
 /// An iteration over a snapshot or a batch.

@@ -10,6 +10,7 @@
 //! No label has a value that a client can choose. Routes are patterns, and peers are members.
 
 pub mod load;
+mod quotas;
 mod requests;
 
 use std::sync::OnceLock;
@@ -22,6 +23,7 @@ use metrics_exporter_prometheus::{
 use metrics_process::Collector;
 
 pub use api::{COMMIT, VERSION};
+pub use quotas::{QuotaResource, render_quotas};
 pub use requests::HttpSeries;
 
 /// How often [`upkeep`] must run.
@@ -123,6 +125,8 @@ pub struct Metrics {
     pub db_defrags: DefragMetrics,
     pub scrub: ScrubMetrics,
     pub kv_keys: Gauge,
+    /// Indexed by [`QuotaResource`].
+    pub quota_rejections: [Counter; 4],
     pub kv_revision: Gauge,
     pub idempotency_bytes: Gauge,
     pub idempotency_limit: Gauge,
@@ -325,6 +329,7 @@ impl Metrics {
             db_defrags: DefragMetrics::register(r),
             scrub: ScrubMetrics::register(r),
             kv_keys: gauge("mmapd_kv_keys", "Keys stored"),
+            quota_rejections: quotas::rejections(r),
             kv_revision: gauge("mmapd_kv_revision", "Revision of the newest change"),
             idempotency_bytes: gauge(
                 "mmapd_idempotency_bytes",

@@ -166,7 +166,7 @@ fn manual_rows() -> String {
     let _ = registry.peer(2);
     let _ = registry.http_request("/first", "GET");
     registry.name_node(1);
-    let text = registry.render();
+    let text = registry.render() + &render_quotas(&[("a/".into(), QuotaResource::Keys, 1, 2)]);
     let mut labels = BTreeMap::<&str, BTreeMap<&str, BTreeSet<&str>>>::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let Some((name, rest)) = line.split_once('{') else { continue };

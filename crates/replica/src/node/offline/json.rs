@@ -236,6 +236,7 @@ impl CommandOut {
             Command::Sweep(_) => ("tidy", None, None),
             Command::Compact { .. } | Command::CompactBefore { .. } => ("compact", None, None),
             Command::Alarm { .. } => ("alarm", None, None),
+            Command::Quota { prefix, .. } => ("quota", Some(prefix), None),
             Command::Catalog { .. } => ("catalog", None, None),
         };
         let writes = if let Command::Txn(txn) = command {

@@ -1,0 +1,149 @@
+//! Counts this node's recent requests and open watches by caller and by key prefix, for `top`.
+
+mod counters;
+mod report;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::admission::Caller;
+use super::context::Origin;
+use counters::Counters;
+
+pub(crate) use counters::Counts;
+pub(crate) use report::top;
+
+/// Rates cover the current window and the one before it.
+const WINDOW: Duration = Duration::from_secs(5);
+const FOLDER_MAX: usize = 128;
+
+/// The folder of `key`, at most `depth` levels deep. A leading slash is no level.
+fn folder(key: &[u8], depth: usize) -> &[u8] {
+    let slashes = memchr::memchr_iter(b'/', &key[..key.len().min(FOLDER_MAX)]);
+    &key[..slashes.filter(|at| *at > 0).take(depth).last().map_or(0, |at| at + 1)]
+}
+
+#[derive(Clone, Debug, Default)]
+struct Window {
+    callers: Counters<Caller>,
+    folders: Counters<Vec<u8>>,
+    /// What `folders` evicted, by top-level folder. A folder with very many subfolders stays visible.
+    parents: Counters<Vec<u8>>,
+}
+
+#[derive(Clone, Debug)]
+struct Recent {
+    /// When the previous window began, and when the current one ends.
+    start: Instant,
+    end: Instant,
+    previous: Window,
+    current: Window,
+    /// Open watches by caller and folder. `limits.watches` bounds their number.
+    watches: BTreeMap<(Caller, Vec<u8>), u64>,
+}
+
+impl Recent {
+    fn advance(&mut self, now: Instant) {
+        if now < self.end {
+            return;
+        }
+        self.previous = std::mem::take(&mut self.current);
+        if now >= self.end + WINDOW {
+            (self.previous, self.end) = (Window::default(), now);
+        }
+        (self.start, self.end) = (self.end - WINDOW, self.end + WINDOW);
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Activity(Arc<Mutex<Recent>>);
+
+impl Activity {
+    pub(super) fn new(start: Instant) -> Self {
+        let (previous, current, watches) = Default::default();
+        Self(Arc::new(Mutex::new(Recent {
+            start,
+            end: start + WINDOW,
+            previous,
+            current,
+            watches,
+        })))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Recent> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds `counts`, and the bytes that the request has written since the last call.
+    pub(crate) fn record(&self, now: Instant, origin: &Origin, mut counts: Counts) {
+        counts.bytes += origin.written_bytes.swap(0, Ordering::Relaxed);
+        let name = origin.range.get().map(|range| folder(&range.start, 2));
+        let mut recent = self.lock();
+        recent.advance(now);
+        let Window { callers, folders, parents } = &mut recent.current;
+        callers.add(&origin.tenant, counts);
+        let Some(name) = name else { return };
+        for (evicted, counts) in folders.add(name, counts) {
+            parents.add(folder(&evicted, 1), counts);
+        }
+    }
+
+    /// Counts a watch of `key` until the result is dropped.
+    pub(crate) fn watch(&self, caller: &Caller, key: &[u8]) -> OpenWatch {
+        let name = (caller.clone(), folder(key, 2).to_vec());
+        *self.lock().watches.entry(name.clone()).or_default() += 1;
+        OpenWatch { activity: self.clone(), name }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct OpenWatch {
+    activity: Activity,
+    name: (Caller, Vec<u8>),
+}
+
+impl Drop for OpenWatch {
+    fn drop(&mut self) {
+        let watches = &mut self.activity.lock().watches;
+        match watches.get_mut(&self.name) {
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) | None => drop(watches.remove(&self.name)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use state::KeyRange;
+
+    #[test]
+    fn the_busiest_stay_visible_among_very_many_and_then_age_out() {
+        let start = Instant::now();
+        let activity = Activity::new(start);
+        let request = |caller: &str, key: &str, bytes| {
+            let (tenant, range) =
+                (Caller::Token(caller.into()), KeyRange::key(key.as_bytes()).into());
+            let counts = Counts { requests: 1, bytes, rejections: 0 };
+            activity.record(start, &Origin { tenant, range, ..Origin::default() }, counts);
+        };
+        request("large", "blob", 8000);
+        for nth in 0..20_000 {
+            request(&nth.to_string(), &format!("users/{nth}/name"), 1);
+            if nth % 50 == 0 {
+                request("busy", "/registry/pods/default/a", 1);
+            }
+        }
+        let [callers, prefixes] = activity.rows(start + Duration::from_secs(8));
+        assert!(callers.len() < 1100 && prefixes.len() < 1100);
+        assert_eq!((callers["token:busy"].requests, callers["token:large"].bytes), (50.0, 1000.0));
+        assert_eq!(
+            ["users/", "/registry/", "/registry/pods/"].map(|it| prefixes[it].requests),
+            [2500.0, 50.0, 50.0]
+        );
+        assert_eq!(prefixes[""].bytes, 1000.0);
+        assert!(activity.rows(start + 2 * WINDOW).iter().all(BTreeMap::is_empty));
+    }
+}

@@ -1,0 +1,194 @@
+//! Storage and rate quotas, through both APIs.
+
+use etcd::messages::{PutRequest, PutResponse};
+use mmapd::auth::{AuthStore, SharedAuthStore};
+use mmapd::config::Config;
+use serde_json::{Value, json};
+
+use super::auth::{ask, sha256};
+use crate::support::etcd::{Http2, message};
+use crate::support::http::Server;
+use crate::support::process::wait;
+
+/// A node with the tokens `admin`, `red` and `blue`, whose owners have a prefix each, and `auditor`.
+pub(crate) struct Teams(pub(crate) Server);
+
+impl Teams {
+    pub(crate) fn start() -> Self {
+        let token = |name: &str, rights: &str| {
+            format!(
+                "[[roles]]\nname = '{name}'\nrights = [{rights}]\n[[tokens]]\nname = '{name}'\n\
+                 sha256 = '{}'\nroles = ['{name}']\nowner = '{name}'\n",
+                sha256(name)
+            )
+        };
+        let team = |name| {
+            let keys = format!("{{verbs = ['read', 'write', 'lock'], prefix = '{name}/'}}");
+            token(name, &format!("{keys}, {{verbs = ['lease']}}"))
+        };
+        let read = ["red/a/", "red/a/1", "red/c/"]
+            .map(|it| format!("{{verbs = ['read'], prefix = '{it}'}},"));
+        let file = [
+            team("red"),
+            team("blue"),
+            token("admin", "{verbs = ['read', 'write', 'observe', 'operate']}"),
+            token("auditor", &(read.concat() + "{verbs = ['observe']}")),
+        ];
+        let access = SharedAuthStore::new(AuthStore::parse(&file.concat()).expect("valid"));
+        Self(Server::with_access(Config::default(), access))
+    }
+
+    /// Sends a request such as `GET /v1/keys`, checks its status, and returns the JSON of the body.
+    #[track_caller]
+    pub(crate) fn expect(&self, status: u16, token: &str, request: &str, body: &str) -> Value {
+        let (method, target) = request.split_once(' ').expect("a method and a target");
+        let reply = ask(&self.0, token, method, target, body);
+        assert_eq!(reply.status(), status, "{request}: {}", reply.body.escape_ascii());
+        serde_json::from_slice(&reply.body).unwrap_or_default()
+    }
+
+    fn text(&self, token: &str, method: &str, target: &str, body: &str) -> String {
+        String::from_utf8(ask(&self.0, token, method, target, body).body).expect("text")
+    }
+
+    pub(crate) fn grpc(&self, token: &str) -> Http2 {
+        let mut grpc = Http2::to(self.0.address);
+        grpc.headers.push(("token", token.into()));
+        grpc
+    }
+
+    fn grpc_put_error(&self, key: &str) -> String {
+        let request = message::<PutRequest>(json!({"key": key}));
+        self.grpc("red").call::<PutResponse>("KV/Put", &request).expect_err("over quota")
+    }
+}
+
+fn put(key: &str) -> Value {
+    json!({"put": {"key": key, "value": "x"}})
+}
+
+#[test]
+fn a_storage_quota_rejects_only_growth() {
+    let teams = Teams::start();
+    let set = |limits| teams.expect(200, "admin", "PUT /v1/quotas/storage?prefix=red/", limits);
+    assert_eq!(set(r#"{"keys":2,"bytes":"1KiB"}"#)["existed"], false);
+    teams.expect(201, "red", "PUT /v1/keys/red/a", "x");
+    let problem = teams.expect(422, "red", "PUT /v1/keys/red/a", &"x".repeat(964));
+    assert!(problem["code"] == "over-quota" && problem["retryable"] == false, "{problem}");
+    assert!(problem["limit"] == 1024 && problem["actual"] == 1025, "{problem}");
+    teams.expect(200, "red", "PUT /v1/keys/red/a", &"x".repeat(963));
+    teams.expect(200, "red", "PUT /v1/keys/red/a", "x");
+
+    let txn = json!({"then": [put("blue/a"), put("red/b"), put("red/c")]});
+    teams.expect(422, "admin", "POST /v1/txn", &txn.to_string());
+    assert_eq!(teams.expect(200, "admin", "GET /v1/keys", "")["count"], 1, "nothing was written");
+    let lines =
+        teams.text("red", "POST", "/v1/batch", &format!("{}\n{}\n", put("red/b"), put("red/c")));
+    assert!(lines.contains("over-quota") && lines.contains(r#""applied":1"#), "{lines}");
+    let error = teams.grpc_put_error("red/c");
+    assert!(
+        error.starts_with("8 mmapd: quota of prefix \"red/\" exceeded: 2 of 2 keys"),
+        "{error}"
+    );
+    teams.expect(201, "blue", "PUT /v1/keys/blue/a", "x");
+
+    assert_eq!(set(r#"{"keys":0}"#)["existed"], true);
+    let rename = json!({"then": [put("red/c"), {"delete": {"key": "red/b"}}]});
+    teams.expect(200, "red", "POST /v1/txn", &rename.to_string());
+    teams.expect(200, "red", "DELETE /v1/keys/red/c", "");
+    assert_eq!(
+        teams.expect(200, "red", "GET /v1/quotas", "")["storage"],
+        json!([{"prefix": "red/", "limit": {"keys": 0}, "bytes": 62, "keys": 1, "counting": false}])
+    );
+    assert_eq!(teams.expect(200, "blue", "GET /v1/quotas", "")["storage"], json!([]));
+    let metrics = || teams.text("admin", "GET", "/metrics", "");
+    assert!(metrics().contains("mmapd_quota_used{quota=\"red/\",resource=\"keys\"} 1\n"));
+    teams.expect(200, "admin", "DELETE /v1/quotas/storage?prefix=red/", "");
+    assert!(!metrics().contains("red/"));
+    teams.expect(201, "red", "PUT /v1/keys/red/z", "x");
+}
+
+#[test]
+fn a_rate_quota_spares_renewals_releases_deletions_and_other_owners() {
+    let teams = Teams::start();
+    let set = |limits| teams.expect(200, "admin", "PUT /v1/quotas/rates?owner=red", limits);
+    teams.expect(201, "red", "POST /v1/leases", r#"{"ttl":"1h","id":7}"#);
+    let lock = teams.expect(200, "red", "POST /v1/locks/red/job", r#"{"ttl":"1h"}"#);
+    teams.expect(201, "red", "PUT /v1/keys/red/old", "x");
+    set(r#"{"requests":1,"write_bytes":1}"#);
+    teams.expect(201, "red", "PUT /v1/keys/red/a", &"x".repeat(1000));
+    let reply = ask(&teams.0, "red", "PUT", "/v1/keys/red/a", "x");
+    let seconds: u64 = reply.header("retry-after").expect("a delay").parse().expect("seconds");
+    assert!(reply.status() == 429 && (900..=1005).contains(&seconds), "{seconds}");
+    assert!(teams.grpc_put_error("red/a").starts_with("8 mmapd: quota of owner \"red\""));
+    let batch = format!("{}\n{}\n", put("red/b"), json!({"delete": {"key": "red/old"}}));
+    let lines = teams.text("red", "POST", "/v1/batch", &batch);
+    assert!(lines.lines().next().is_some_and(|first| first.contains("rate-limited")), "{lines}");
+    assert_eq!(teams.expect(200, "admin", "GET /v1/keys", "")["count"], 1, "{lines}");
+
+    let is_limited = || ask(&teams.0, "red", "GET", "/v1/keys/red/a", "").status() == 429;
+    for (request, body) in [
+        ("POST /v1/leases/7/keepalive", ""),
+        ("POST /v1/leases/keepalive", r#"{"ids":[7]}"#),
+        ("POST /v3/lease/keepalive", r#"{"ID":7}"#),
+        (&format!("DELETE /v1/locks/red/job?token={}", lock["token"]), ""),
+        ("POST /v3/lock/unlock", r#"{"key":"cmVkL3g="}"#),
+        ("DELETE /v1/keys/red/a?prev=true", ""),
+        ("DELETE /v1/keys?prefix=red/", ""),
+        ("POST /v3/kv/deleterange", r#"{"key":"cmVkL3g=","prev_kv":true}"#),
+        ("POST /v1/txn", r#"{"then":[{"delete":{"key":"red/a"}}]}"#),
+        ("DELETE /v1/leases/7", ""),
+        ("GET /v1/quotas", ""),
+    ] {
+        wait("a rejected read", || is_limited().then_some(()));
+        teams.expect(200, "red", request, body);
+        teams.expect(404, "blue", "GET /v1/keys/blue/a", "");
+    }
+    wait("reported usage", || {
+        is_limited();
+        (teams.expect(200, "red", "GET /v1/quotas", "")["rates"][0]["requests"] == 1).then_some(())
+    });
+    assert_eq!(teams.expect(200, "blue", "GET /v1/quotas", "")["rates"], json!([]));
+    set(r#"{"requests":1}"#);
+    // Its three steps are one request.
+    teams.expect(200, "red", "POST /v3/lock/lock", r#"{"name":"cmVkL3g="}"#);
+    teams.expect(200, "admin", "DELETE /v1/quotas/rates?owner=red", "");
+    assert!(!is_limited() && !is_limited());
+}
+
+#[test]
+fn invalid_quotas_change_nothing() {
+    let teams = Teams::start();
+    for (status, target, body) in [
+        (400, "storage", r#"{"keys":1}"#),
+        (400, "storage?prefix=a", r#"{"requests":1}"#),
+        (400, "storage?prefix=a", r#"{"bytes":"much"}"#),
+        (400, "storage?prefix=a", r#"{"keys":-1}"#),
+        (422, "storage?prefix=a", r#"{"bytes":null}"#),
+        (422, &format!("storage?prefix={}", "a".repeat(257)), r#"{"keys":1}"#),
+        (422, "rates?owner=", r#"{"requests":1}"#),
+        (422, "rates?owner=a+b", r#"{"requests":1}"#),
+        (422, "rates?owner=a", r#"{"requests":0}"#),
+        (422, "rates?owner=a", "{}"),
+    ] {
+        teams.expect(status, "admin", &format!("PUT /v1/quotas/{target}"), body);
+        teams.expect(403, "red", &format!("DELETE /v1/quotas/{target}"), "");
+    }
+    assert_eq!(
+        teams.expect(200, "admin", "GET /v1/quotas", ""),
+        json!({"storage": [], "rates": []})
+    );
+}
+
+#[test]
+fn the_keys_of_a_lease_do_not_reveal_it_to_other_owners() {
+    let teams = Teams::start();
+    wait("a feature version with owners", || {
+        (teams.expect(200, "admin", "GET /v1/status", "")["rules"] == state::RULES.0).then_some(())
+    });
+    teams.expect(201, "red", "POST /v1/leases", r#"{"ttl":"1h","id":7}"#);
+    teams.expect(201, "red", "PUT /v1/keys/red/a?lease=7", "x");
+    teams.expect(404, "blue", "DELETE /v1/leases/7", "");
+    teams.expect(404, "blue", "POST /v3/lease/revoke", r#"{"ID":7}"#);
+    teams.expect(200, "red", "GET /v1/keys/red/a", "");
+}
