@@ -38,6 +38,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         lease: 0,
         expiry_ms: 9,
         wall_ms: 7,
+            accounts_version: Some(0),
         content_type: "text/plain",
         value: b"value",
     };

@@ -68,10 +68,13 @@ pub async fn serve_apart(
         Admission::new(&context.config, router(context.clone()), overload_router(context.clone()));
     admission.availability = handle.availability();
     let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
+    let compare_task =
+        tasks::spawn(crate::service::accounts::compare_tokens_files(context.clone()));
     let graceful =
         accept(listener, &context.config, &resources.credentials, &admission, stopping, clients)
             .await;
     refresh_task.abort();
+    compare_task.abort();
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.
     let drained = async {

@@ -21,12 +21,13 @@ use api::units::DURATION_PATTERN;
 const BEARER: &str = "token";
 
 /// The durations in bodies, which may also be numbers of seconds.
-const SECONDS: [(&str, &str); 7] = [
+const SECONDS: [(&str, &str); 8] = [
     ("BatchPut", "ttl"),
     ("LeaseRequest", "ttl"),
     ("LeaseStep", "ttl"),
     ("LockRequest", "ttl"),
     ("LockRequest", "wait"),
+    ("NewToken", "ttl"),
     ("Patch", "ttl"),
     ("PutStep", "ttl"),
 ];
@@ -47,6 +48,7 @@ const SECONDS: [(&str, &str); 7] = [
         (name = "leases", description = "Leases: the keys and locks attached to a lease are removed when it ends"),
         (name = "locks", description = "Fair locks with fencing tokens"),
         (name = "cluster", description = "Members, the leader and the state of nodes"),
+        (name = "accounts", description = "Users, roles and tokens"),
         (name = "operations", description = "Probes, metrics, this description"),
         (name = "legacy", description = "Old routes, kept for old clients"),
         (name = "raft (internal)", description = "Routes between nodes; not for clients"),
@@ -98,7 +100,9 @@ fn describe(wanted: impl Fn(&str) -> bool) -> OpenApi {
 fn complete(mut document: OpenApi) -> OpenApi {
     let bearer = HttpBuilder::new()
         .scheme(HttpAuthScheme::Bearer)
-        .description(Some("a token, if `auth.tokens` is set; `mmapd token` creates one"))
+        .description(Some(
+            "a token, if authentication is enabled; `mmapctl token create` creates one",
+        ))
         .build();
     let components = document.components.get_or_insert_default();
     components.add_security_scheme(BEARER, SecurityScheme::Http(bearer));

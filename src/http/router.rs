@@ -66,7 +66,12 @@ mod tests {
     /// Requests that reach the permission check. The examples of the description do, except for
     /// routes that are named here.
     fn samples(method: &str, path: &str, description: &Value) -> Vec<(String, String)> {
-        let bare = path.replace("{key}", "a").replace("{name}", "a").replace("{id}", "1");
+        let bare = path
+            .replace("{key}", "a")
+            .replace("{account}", "a")
+            .replace("{role}", "a")
+            .replace("{name}", "a")
+            .replace("{id}", "1");
         let bodies = |bodies: &[&str]| {
             bodies.iter().map(|body| (bare.clone(), (*body).to_owned())).collect()
         };

@@ -73,7 +73,9 @@ impl AuditRecord {
 
     fn is_written(&self, permission: &Permission) -> bool {
         match permission.verb {
-            Verb::Write | Verb::Lease | Verb::Lock | Verb::Operate => !self.request.is_relayed,
+            Verb::Write | Verb::Lease | Verb::Lock | Verb::Operate | Verb::Backup => {
+                !self.request.is_relayed
+            }
             Verb::Read => self.reads && !self.request.is_relayed,
             Verb::Observe | Verb::Peer | Verb::Probe => false,
         }

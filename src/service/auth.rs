@@ -102,6 +102,7 @@ impl RequestContext {
             return Err(ApiError::Conflict(DENIED.into()));
         }
         self.precheck(permissions)?;
+        self.origin.authorized.remember(&self.origin.caller, permissions);
         if let Some(first) = permissions.iter().find(|it| it.verb.has_keys()) {
             self.origin.range.get_or_init(|| first.range.clone());
         }
@@ -219,7 +220,13 @@ pub(crate) fn check(
 
 /// The error for a caller that lacks `verb` on `target`.
 pub(super) fn forbidden(caller: &Caller, verb: Verb, target: &str) -> ApiError {
-    let kind = if caller.has_token() { "token" } else { "certificate" };
+    let kind = if matches!(caller, Caller::Account { is_user: true, .. }) {
+        "user"
+    } else if caller.has_token() {
+        "token"
+    } else {
+        "certificate"
+    };
     let (name, verb) = (caller.name(), verb.as_str());
     ApiError::Forbidden(format!("{kind} {name:?} has no {verb} permission on {target}"))
 }
@@ -266,7 +273,7 @@ mod tests {
         assert_eq!(required_by(&delete(tags, false).into()), [of(Verb::Write), of(Verb::Read)]);
         let fence = Some(Fence { name: name.clone(), token: 1 });
         let command = delete(Conditions::default(), true);
-        let fenced = Request { wall_ms: 0, owner: None, idempotency: None, fence, command };
+        let fenced = Request { fence, ..command.into() };
         assert_eq!(required_by(&fenced), [of(Verb::Write), of(Verb::Read), of(Verb::Lock)]);
     }
 

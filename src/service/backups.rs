@@ -28,13 +28,19 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) type Piece = io::Result<Bytes>;
 
 /// A backup holds all keys.
-pub(crate) fn permissions() -> [Permission; 2] {
-    [Permission::all(Verb::Read), Permission::all(Verb::Operate)]
+pub(crate) fn permissions() -> [Permission; 1] {
+    [Permission::all(Verb::Backup)]
 }
 
 /// Checks the permissions for a backup, and records it in the audit log.
 pub(crate) fn authorize(context: &RequestContext) -> Result<(), ApiError> {
-    context.allow(&permissions())?;
+    // The audit log names the permissions that the caller has.
+    let implying = Permission::implying_backup();
+    if implying.iter().all(|permission| context.has(permission)) {
+        context.allow(&implying)?;
+    } else {
+        context.allow(&permissions())?;
+    }
     audit::describe(context, "backup", || format!("member {}", context.handle.id()));
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! The status of this node and of the other members.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
@@ -78,6 +80,7 @@ pub(crate) fn alarms(context: &RequestContext) -> Vec<Alarm> {
     let status = context.handle.status();
     let own = [
         (Alarm::Quota, context.handle.within_quota().is_err()),
+        (Alarm::TokensDiffer, context.tokens_differ.load(Ordering::Relaxed)),
         (Alarm::Audit, context.audit.problem().is_some()),
     ];
     let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,8 @@ use futures_util::future::BoxFuture;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
+use super::hashing_queue::HashingQueue;
+use super::revocation::Authorized;
 use super::timings::Timings;
 use crate::auth::{Caller, SharedAuthStore};
 use crate::config::Config;
@@ -38,6 +40,9 @@ pub(crate) struct RequestContext {
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) access: SharedAuthStore,
+    pub(crate) hashing: HashingQueue,
+    /// Another member's tokens file differs from this node's.
+    pub(crate) tokens_differ: AtomicBool,
     pub(crate) certificates: Tls,
     pub(crate) log_filter: Switch,
     pub(crate) audit: Audit,
@@ -59,6 +64,8 @@ impl RequestContext {
             resources;
         let shared = Shared {
             access,
+            hashing: HashingQueue::default(),
+            tokens_differ: AtomicBool::new(false),
             certificates,
             log_filter,
             audit,
@@ -109,6 +116,7 @@ impl RequestContext {
 #[derive(Debug, Default)]
 pub(crate) struct Origin {
     pub(crate) caller: Caller,
+    pub(crate) authorized: Authorized,
     /// Whose share of the node the request uses.
     pub(crate) tenant: admission::Caller,
     /// The first keys that the request was authorized for.

@@ -127,6 +127,10 @@ impl ApiError {
     pub(crate) const NOT_UNDERSTOOD: Self =
         Self::OutcomeUnknown("the leader runs another version and did not understand the command");
 
+    /// The caller's credentials can be neither confirmed nor rejected.
+    pub(crate) const ACCOUNTS_BEHIND: Self =
+        Self::NoLeader("this node could not confirm the credentials in time; try another node");
+
     pub(crate) fn shutting_down() -> Self {
         Self::Draining("this node is shutting down".into())
     }
@@ -322,6 +326,7 @@ impl ApiError {
                 "a transaction that writes can read {DELETE_MAX} keys, and return or keep \
                  {WHOLE_MAX} bytes: use smaller ranges"
             )),
+            Applied::AccountsChanged { .. } => Self::ACCOUNTS_BEHIND,
             Applied::Postponed => Self::Postponed,
             Applied::Replayed(first) | Applied::WithoutValues(first) => Self::of(*first),
             Applied::Unknown

@@ -5,6 +5,7 @@
 //! about headers, URIs or response bodies. Every change is authorized and audited here, so an API
 //! cannot forget either.
 
+pub(crate) mod accounts;
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod auth;
@@ -13,6 +14,7 @@ pub(crate) mod catalog;
 pub(crate) mod cluster;
 mod context;
 mod error;
+mod hashing_queue;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
@@ -22,6 +24,7 @@ mod operation;
 mod pinned_view;
 pub(crate) mod reads;
 mod response_size;
+mod revocation;
 pub(crate) mod timings;
 pub(crate) mod watches;
 mod writes;

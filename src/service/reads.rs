@@ -52,7 +52,7 @@ pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Resu
     context.origin.viewed.set(view.revision());
     // The token may have expired while we waited, so check it again.
     if consistency != Consistency::Stale || min_revision.is_some() {
-        context.check(&[])?;
+        context.recheck(&view)?;
     }
     // A linearizable view holds everything that was acknowledged before the request came.
     if let Some(revision) = min_revision

@@ -35,7 +35,9 @@ pub(crate) async fn start_position(
     }
     admission::check_available(context)?;
     let Some(revision) = after else {
-        return Ok(context.handle.view(Consistency::Linearizable, timeout).await?.revision());
+        let view = context.handle.view(Consistency::Linearizable, timeout).await?;
+        context.recheck(&view)?;
+        return Ok(view.revision());
     };
     context.handle.view(Consistency::Stale, timeout).await?.kept(revision)?;
     Ok(revision)

@@ -72,6 +72,7 @@ pub(super) async fn propose(
         key,
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
+    request.accounts_version = context.accounts_version();
     context.allow(&required_by(&request))?;
     let txn = audit::proposing(context, &request.command);
     let _turn = match admission::write_turn(context, &request.command) {
@@ -84,7 +85,7 @@ pub(super) async fn propose(
     request.owner = context.owner();
     let _timer = context.origin.timings.start(Phase::Raft);
     wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
-    let (mut result, position) = context.handle.propose_with_position(request, timeout).await?;
+    let (mut result, position) = context.propose_authorized(request, timeout).await?;
     if let Applied::Replayed(first) = result {
         let replay;
         (result, replay) = if let Applied::WithoutValues(rest) = *first {

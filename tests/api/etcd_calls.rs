@@ -160,7 +160,7 @@ fn a_refusal_has_the_words_of_etcd_and_changes_nothing() {
             "400 3 etcdserver: given member URLs",
         ),
         ("auth/authenticate", json!({}), "412 9 etcdserver: authentication is not enabled"),
-        ("auth/user/add", json!({}), "501 12 mmapd: this call is not supported"),
+        ("maintenance/downgrade", json!({}), "501 12 mmapd: this call is not supported"),
     ] {
         let refusal = gateway(server.address, path, body).expect_err(wanted);
         assert!(refusal.starts_with(wanted), "{refusal} instead of {wanted}");

@@ -5,6 +5,7 @@
 mod support;
 
 mod abuse;
+mod accounts;
 mod answers;
 mod audit;
 mod auth;

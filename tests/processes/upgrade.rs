@@ -341,6 +341,40 @@ fn rolling_upgrade(release: Release) {
     cluster.settle();
 }
 
+#[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn a_tokens_file_grants_the_same_throughout_an_upgrade() {
+    use crate::accounts::{ask, ok, set_tokens};
+
+    let ([.., release], mut cluster) = (RELEASES, Cluster::new(3, ""));
+    for node in &mut cluster.nodes {
+        set_tokens(node, &["admin", "ci"]);
+        node.program = release.binary();
+    }
+    cluster.start_all();
+    let behaviour = |node: &Node| {
+        let requests =
+            ["DELETE /v1/keys/app/a", "GET /v1/keys", "GET /v1/status", "GET /v1/backup"];
+        let statuses = ["", "unknown", "ci", "admin"]
+            .map(|token| requests.map(|line| ask(node, token, line).status));
+        let login =
+            ok(node, "", "POST /v3/auth/authenticate", json!({"name": "any", "password": "ci"}));
+        assert!(!ask(node, "admin", "GET /v1/status").text().contains("tokens-differ"));
+        (statuses, login, ["ci", "admin"].map(|token| ask(node, token, "GET /v1/whoami").json()))
+    };
+    let before = behaviour(&cluster.nodes[0]);
+    assert_eq!(before.0[2], [200, 403, 403, 403]);
+    for at in 0..3 {
+        restart(&mut cluster.nodes[at], today());
+        cluster.nodes.iter().for_each(|node| assert_eq!(behaviour(node), before));
+    }
+    let token = ok(&cluster.nodes[0], "admin", "POST /v1/auth/tokens", json!({"name": "new"}));
+    for node in &cluster.nodes {
+        assert_eq!(ask(node, &token, "GET /v1/whoami").status, 200);
+        assert_eq!(behaviour(node), before);
+    }
+}
+
 fn hold(node: &mut Node, is_held: bool) {
     node.env =
         Vec::from_iter(is_held.then(|| ("MMAPD_CLUSTER__HOLD_UPGRADE".into(), "true".into())));

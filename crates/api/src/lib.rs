@@ -2,6 +2,7 @@
 
 #![warn(missing_docs)]
 
+pub mod accounts;
 pub mod answers;
 pub mod encoding;
 pub mod exported;

@@ -28,6 +28,7 @@
 
 #![warn(missing_docs)]
 
+pub mod accounts;
 mod batch;
 mod body;
 mod clock;

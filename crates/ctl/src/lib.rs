@@ -3,6 +3,7 @@
 
 #![forbid(unsafe_code)]
 
+mod accounts;
 mod bench;
 mod bootstrap;
 mod cluster;
@@ -212,6 +213,18 @@ pub enum Command {
     Status,
     /// Show the token's name, expiry and permissions.
     Whoami,
+    /// Manage roles and their permissions.
+    #[command(subcommand)]
+    Role(accounts::Role),
+    /// Create, change and revoke tokens.
+    #[command(subcommand)]
+    Token(accounts::Token),
+    /// Manage users, who log in with a password.
+    #[command(subcommand)]
+    User(accounts::User),
+    /// Show, enable or disable authentication.
+    #[command(subcommand)]
+    Auth(accounts::Auth),
     /// List the cluster's members.
     Cluster(cluster::Cluster),
     /// Bootstrap a cluster without waiting for absent nodes.
@@ -256,6 +269,10 @@ impl Command {
             | Self::History(_)
             | Self::Revert(_)
             | Self::Whoami
+            | Self::Role(_)
+            | Self::Token(_)
+            | Self::User(_)
+            | Self::Auth(_)
             | Self::Load(_)
             | Self::Lease(_)
             | Self::Lock(_)
@@ -294,6 +311,10 @@ impl Command {
             Self::History(it) => it.run(any).await,
             Self::Revert(it) => it.run(any).await,
             Self::Whoami => whoami::whoami(any).await,
+            Self::Role(it) => it.run(any).await,
+            Self::Token(it) => it.run(any).await,
+            Self::User(it) => it.run(any).await,
+            Self::Auth(it) => it.run(any).await,
             Self::Load(it) => it.run(any).await,
             Self::Lease(it) => it.run(any).await,
             Self::Lock(it) => it.run(any).await,

@@ -14,11 +14,24 @@ pub(super) async fn whoami(common: &Common) -> Result<(), Failure> {
     show::table(&["PERMISSIONS", "SCOPE"], &caller.rights.into_iter().map(row).collect::<Vec<_>>())
 }
 
-fn row(CallerRight { verbs, key, key_b64, prefix, prefix_b64 }: CallerRight) -> Vec<String> {
-    let prefix = prefix.filter(|prefix| !prefix.is_empty());
-    let scope =
-        [("key", key), ("key_b64", key_b64), ("prefix", prefix), ("prefix_b64", prefix_b64)]
-            .into_iter()
-            .find_map(|(field, text)| Some(format!("{field} {:?}", text?)));
-    vec![show::text(verbs.join(",").as_bytes()), scope.unwrap_or_else(|| "all".into())]
+/// The verbs and the scope of a permission.
+pub(super) fn row(it: CallerRight) -> Vec<String> {
+    let fields = [
+        ("key", it.key),
+        ("key_b64", it.key_b64),
+        ("prefix", it.prefix.filter(|prefix| !prefix.is_empty())),
+        ("prefix_b64", it.prefix_b64),
+        ("start", it.start),
+        ("start_b64", it.start_b64),
+        ("end", it.end),
+        ("end_b64", it.end_b64),
+    ];
+    let scope: Vec<String> = fields
+        .into_iter()
+        .filter_map(|(field, text)| Some(format!("{field} {:?}", text?)))
+        .collect();
+    vec![
+        show::text(it.verbs.join(",").as_bytes()),
+        if scope.is_empty() { "all".into() } else { scope.join(", ") },
+    ]
 }

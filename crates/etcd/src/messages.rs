@@ -15,6 +15,7 @@ enums! {
     FilterType { NoPut "NOPUT", NoDelete "NODELETE" }
     AlarmAction { Get "GET", Activate "ACTIVATE", Deactivate "DEACTIVATE" }
     AlarmType { None "NONE", NoSpace "NOSPACE", Corrupt "CORRUPT" }
+    PermissionType { Read "READ", Write "WRITE", ReadWrite "READWRITE" }
     ServingStatus { Unknown "UNKNOWN", Serving "SERVING", NotServing "NOT_SERVING" }
 }
 
@@ -24,6 +25,11 @@ messages! { "mvccpb":
         6 lease: i64,
     }
     Event { 1 kind "type": EventType, 2 kv: KeyValue, 3 prev_kv: Option<KeyValue> }
+}
+
+messages! { "authpb":
+    UserAddOptions { 1 no_password: bool }
+    Permission { 1 kind "permType": PermissionType, 2 key: Bytes, 3 range_end: Bytes }
 }
 
 messages! { "leasepb":
@@ -135,7 +141,42 @@ messages! { "etcdserverpb":
     AuthenticateRequest { 1 name: String, 2 password: String }
     AuthenticateResponse { 1 header: ResponseHeader, 2 token: String }
     AuthStatusRequest {}
-    AuthStatusResponse { 1 header: ResponseHeader, 2 enabled: bool }
+    AuthStatusResponse { 1 header: ResponseHeader, 2 enabled: bool, 3 revision "authRevision": u64 }
+    AuthEnableRequest {}
+    AuthEnableResponse { 1 header: ResponseHeader }
+    AuthDisableRequest {}
+    AuthDisableResponse { 1 header: ResponseHeader }
+    AuthUserAddRequest {
+        1 name: String, 2 password: String, 3 options: UserAddOptions,
+        4 hashed_password "hashedPassword": String,
+    }
+    AuthUserAddResponse { 1 header: ResponseHeader }
+    AuthUserGetRequest { 1 name: String }
+    AuthUserGetResponse { 1 header: ResponseHeader, 2 roles: Vec<String> }
+    AuthUserListRequest {}
+    AuthUserListResponse { 1 header: ResponseHeader, 2 users: Vec<String> }
+    AuthUserDeleteRequest { 1 name: String }
+    AuthUserDeleteResponse { 1 header: ResponseHeader }
+    AuthUserChangePasswordRequest {
+        1 name: String, 2 password: String, 3 hashed_password "hashedPassword": String,
+    }
+    AuthUserChangePasswordResponse { 1 header: ResponseHeader }
+    AuthUserGrantRoleRequest { 1 user: String, 2 role: String }
+    AuthUserGrantRoleResponse { 1 header: ResponseHeader }
+    AuthUserRevokeRoleRequest { 1 name: String, 2 role: String }
+    AuthUserRevokeRoleResponse { 1 header: ResponseHeader }
+    AuthRoleAddRequest { 1 name: String }
+    AuthRoleAddResponse { 1 header: ResponseHeader }
+    AuthRoleGetRequest { 1 role: String }
+    AuthRoleGetResponse { 1 header: ResponseHeader, 2 perm: Vec<Permission> }
+    AuthRoleListRequest {}
+    AuthRoleListResponse { 1 header: ResponseHeader, 2 roles: Vec<String> }
+    AuthRoleDeleteRequest { 1 role: String }
+    AuthRoleDeleteResponse { 1 header: ResponseHeader }
+    AuthRoleGrantPermissionRequest { 1 name: String, 2 perm: Option<Permission> }
+    AuthRoleGrantPermissionResponse { 1 header: ResponseHeader }
+    AuthRoleRevokePermissionRequest { 1 role: String, 2 key: Bytes, 3 range_end: Bytes }
+    AuthRoleRevokePermissionResponse { 1 header: ResponseHeader }
 }
 
 messages! { "v3lockpb":

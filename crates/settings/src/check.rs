@@ -106,7 +106,10 @@ fn check_address(loaded: &Loaded) -> Result<(), ConfigError> {
         )
     })?;
     let auth = &loaded.config.auth;
-    let has_tokens = !auth.tokens.as_os_str().is_empty();
+    let has_tokens = auth.is_required();
+    rule(loaded, auth.login_ttl.as_secs() >= 1, &["auth.login_ttl"], || {
+        "must be at least 1s".into()
+    })?;
     check_guard(loaded, node.listen)?;
     let probes = loaded.config.http.probe_listen;
     rule(loaded, probes != Some(node.listen), &["http.probe_listen", "node.listen"], || {
@@ -142,7 +145,7 @@ fn check_guard(loaded: &Loaded, address: SocketAddr) -> Result<(), ConfigError> 
 fn check_probes(loaded: &Loaded, address: Option<SocketAddr>) -> Result<(), ConfigError> {
     let Some(address) = address else { return Ok(()) };
     let auth = &loaded.config.auth;
-    let is_safe = address.ip().is_loopback() || !auth.tokens.as_os_str().is_empty() || auth.open;
+    let is_safe = address.ip().is_loopback() || auth.is_required() || auth.open;
     rule(loaded, is_safe, &["http.probe_listen", "auth.tokens"], || {
         format!(
             "every client that reaches {address} could read the metrics; set auth.tokens, or say \
@@ -239,7 +242,7 @@ fn check_tls(loaded: &Loaded) -> Result<(), ConfigError> {
         "nodes that speak TLS to each other need tls.ca, the authority of their certificates".into()
     })?;
     // With tokens, nodes must authenticate, and a node that uses http cannot present a certificate.
-    let (has_tokens, has_secret) = (is_set(&auth.tokens), is_set(&auth.peer_secret));
+    let (has_tokens, has_secret) = (auth.is_required(), is_set(&auth.peer_secret));
     let is_heard = !has_tokens || has_secret || alone;
     rule(loaded, !tls.also_plain || is_heard, &["tls.also_plain"], || {
         "nodes that still speak http show no certificate, and tokens close the door to them; keep \

@@ -456,10 +456,17 @@ fn listed(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// `[auth]`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Auth {
-    /// Path of the file with tokens and roles. If empty, every client has full access.
+    /// Require client authentication, also without a tokens file and after the database is lost.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub required: bool,
+    /// How long the token from a password login stays valid without being used.
+    #[serde(with = "units::duration")]
+    pub login_ttl: Duration,
+    /// Path of a file with tokens and roles, beside the cluster's accounts. If set, clients must
+    /// authenticate.
     pub tokens: PathBuf,
     /// Path of the file with the shared secret that authenticates nodes to each other.
     pub peer_secret: PathBuf,
@@ -467,6 +474,26 @@ pub struct Auth {
     /// the port may then have full access.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub open: bool,
+}
+
+impl Auth {
+    /// Whether these settings require clients to authenticate.
+    #[must_use]
+    pub fn is_required(&self) -> bool {
+        self.required || !self.tokens.as_os_str().is_empty()
+    }
+}
+
+impl Default for Auth {
+    fn default() -> Self {
+        Self {
+            required: false,
+            login_ttl: Duration::from_mins(5),
+            tokens: PathBuf::new(),
+            peer_secret: PathBuf::new(),
+            open: false,
+        }
+    }
 }
 
 /// `[tls]`
@@ -642,7 +669,7 @@ impl Config {
     /// Whether both clients and nodes have to authenticate.
     #[must_use]
     pub fn is_guarded(&self) -> bool {
-        !self.auth.tokens.as_os_str().is_empty() && self.knows_nodes()
+        self.auth.is_required() && self.knows_nodes()
     }
 
     /// Whether nodes may have a URL with this scheme, according to the current certificates.

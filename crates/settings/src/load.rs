@@ -206,7 +206,7 @@ fn read_access(loaded: &Loaded) -> Result<AuthStore, ConfigError> {
             .map_err(|error| blame(loaded, key, peer_secret, &error.to_string()))?;
         directory = directory.with_secrets(secrets);
     }
-    Ok(directory)
+    Ok(directory.with_required(loaded.config.auth.required))
 }
 
 /// Loads the files of `tls`.

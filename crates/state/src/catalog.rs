@@ -25,10 +25,12 @@ pub enum Table {
     Enrollment = 1,
     /// The state of continuous backups.
     Backups = 2,
+    /// Recent logins with a password.
+    Logins = 3,
 }
 
 impl Table {
-    pub const ALL: [Self; 3] = [Self::Accounts, Self::Enrollment, Self::Backups];
+    pub const ALL: [Self; 4] = [Self::Accounts, Self::Enrollment, Self::Backups, Self::Logins];
 
     fn key(self) -> [u8; 2] {
         [b'C', self as u8]
@@ -45,6 +47,10 @@ pub struct Catalog {
 
 fn version(stored: Option<&[u8]>) -> u64 {
     stored.and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+pub(super) fn accounts_version(txn: &mut store::Txn<'_>) -> Result<u64, StoreError> {
+    Ok(version(txn.get(Tree::Meta, &Table::Accounts.key())?.as_deref()))
 }
 
 impl State<'_, '_> {
@@ -77,6 +83,10 @@ impl View {
     /// [`Catalog::version`], without reading the rows.
     pub fn catalog_version(&self, table: Table) -> Result<u64, StoreError> {
         self.snapshot.get(Tree::Meta, &table.key()).map(version)
+    }
+
+    pub fn catalog_row(&self, table: Table, name: &[u8]) -> Result<Option<&[u8]>, StoreError> {
+        self.snapshot.get(Tree::Meta, &tree_key(&[&table.key(), name]))
     }
 
     pub fn catalog(&self, table: Table) -> Result<Catalog, StoreError> {

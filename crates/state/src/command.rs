@@ -36,12 +36,22 @@ pub struct Request {
     pub idempotency: Option<Idempotency>,
     /// Applies the command only while this lock is held with this token.
     pub fence: Option<Fence>,
+    /// The version of [`Table::Accounts`] that authorized the request. The command is not applied
+    /// if the table has changed since. `None`: the caller's permissions do not depend on it.
+    pub accounts_version: Option<u64>,
     pub command: Command,
 }
 
 impl From<Command> for Request {
     fn from(command: Command) -> Self {
-        Self { wall_ms: 0, owner: None, idempotency: None, fence: None, command }
+        Self {
+            wall_ms: 0,
+            owner: None,
+            idempotency: None,
+            fence: None,
+            accounts_version: None,
+            command,
+        }
     }
 }
 
@@ -580,6 +590,9 @@ pub enum Applied {
         /// Whether its state changed.
         changed: bool,
     },
+    /// The accounts have this version, which is newer than [`Request::accounts_version`]. Nothing
+    /// changed.
+    AccountsChanged { version: u64 },
     /// The table was changed, and now has this version.
     Cataloged { version: u64 },
     /// The transaction would read more than [`DELETE_MAX`] keys or exceed its budget of steps, or

@@ -169,6 +169,12 @@ fn apply_command(
     // An older binary cannot decode a command that needs newer rules, and all nodes must agree.
     let request = request.filter(|it| it.command.rules() <= rules);
     let Some(request) = request else { return Ok(Applied::Unknown) };
+    if let Some(authorized) = request.accounts_version {
+        let version = catalog::accounts_version(txn)?;
+        if version > authorized {
+            return Ok(Applied::AccountsChanged { version });
+        }
+    }
     let Some(parts) = request.command.budgeted_parts().filter(|_| rules >= rules::BOUNDED_WORK)
     else {
         return apply_request(txn, entry, request, limits);

@@ -1,42 +1,73 @@
-//! The service `Auth`. The password is a token of this service, and it comes back as etcd's token.
-//! So no node keeps a session, and every node accepts it.
+//! The service `Auth`: logging in, and enabling or disabling authentication.
 
 use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, header};
 
+use super::accounts::{Rejection, precondition};
 use super::call::{Call, Reply};
 use super::error::{AUTH_FAILED, AUTH_OFF, Error, Result};
-use crate::auth::{Caller, Permission, Verb};
+use crate::auth::{Permission, ROOT, Verb};
 use crate::http::request::authenticate::is_login;
-use crate::node::wall_ms;
-use crate::service::{ApiError, audit};
-use etcd::messages::{
-    AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
-};
+use crate::service::ApiError;
+use crate::service::accounts::{self, Administration};
+use etcd::messages as pb;
 
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
 pub(super) async fn authenticate(
     call: Call,
-    request: AuthenticateRequest,
-) -> Result<Reply<AuthenticateResponse>> {
-    call.allow(&[Permission::all(Verb::Probe)])?;
-    let (access, token) = (call.access.now(), request.password.trim().to_owned());
-    if !access.has_tokens() {
-        return Err(AUTH_OFF.into());
-    }
-    let caller = access.identify(Some(&format!("Bearer {token}")), None, wall_ms());
-    if !matches!(caller, Ok(Caller::Token { .. })) {
-        audit::unknown_credentials(&call);
-        return Err(Error::from(ApiError::Unauthenticated).with_status(AUTH_FAILED));
-    }
-    Ok(call.reply(&AuthenticateResponse { header: call.newest_header(), token }))
+    request: pb::AuthenticateRequest,
+) -> Result<Reply<pb::AuthenticateResponse>> {
+    let token = match accounts::log_in(&call, &request.name, request.password, call.timeout).await {
+        Err(error @ ApiError::Unauthenticated) => {
+            return Err(Error::from(error).with_status(AUTH_FAILED));
+        }
+        token => token?.ok_or(AUTH_OFF)?,
+    };
+    Ok(call.reply(&pb::AuthenticateResponse { header: call.newest_header(), token }))
 }
 
-pub(super) async fn status(call: Call, _: AuthStatusRequest) -> Result<Reply<AuthStatusResponse>> {
+pub(super) async fn status(
+    call: Call,
+    _: pb::AuthStatusRequest,
+) -> Result<Reply<pb::AuthStatusResponse>> {
     call.allow(&[Permission::all(Verb::Observe)])?;
-    let enabled = call.access.now().has_tokens();
-    Ok(call.reply(&AuthStatusResponse { header: call.newest_header(), enabled }))
+    let access = call.access.now();
+    let (enabled, revision) = (access.has_tokens(), access.accounts_version().max(1));
+    Ok(call.reply(&pb::AuthStatusResponse { header: call.newest_header(), enabled, revision }))
+}
+
+pub(super) async fn enable(
+    call: Call,
+    _: pb::AuthEnableRequest,
+) -> Result<Reply<pb::AuthEnableResponse>> {
+    let admin = Administration::authorize(&call, call.timeout)?;
+    admin
+        .change(
+            "enable",
+            "authentication".into(),
+            |accounts| -> std::result::Result<(), Rejection> {
+                match accounts.users.get(ROOT) {
+                    _ if accounts.enabled => {}
+                    None => return Err(precondition("root user does not exist").into()),
+                    Some(root) if !root.roles.contains(ROOT) => {
+                        return Err(precondition("root user does not have root role").into());
+                    }
+                    Some(_) => accounts.enabled = true,
+                }
+                Ok(())
+            },
+        )
+        .await?;
+    Ok(call.reply(&pb::AuthEnableResponse { header: call.newest_header() }))
+}
+
+pub(super) async fn disable(
+    call: Call,
+    _: pb::AuthDisableRequest,
+) -> Result<Reply<pb::AuthDisableResponse>> {
+    Administration::authorize(&call, call.timeout)?.disable().await?;
+    Ok(call.reply(&pb::AuthDisableResponse { header: call.newest_header() }))
 }
 
 /// Clients of etcd send their token without a scheme, in `token` or in `authorization`. They still

@@ -1,6 +1,7 @@
 //! etcd's v3 API: gRPC, and the JSON gateway below `/v3`. One handler serves both forms of a call:
 //! it decodes the request, calls `service`, and encodes the response.
 
+mod accounts;
 mod auth;
 mod call;
 mod cluster;
@@ -84,6 +85,36 @@ fn calls() -> Vec<Rpc> {
         Rpc::streaming("Maintenance/Snapshot", &["maintenance/snapshot"], snapshot::snapshot),
         Rpc::unary("Auth/Authenticate", &["auth/authenticate"], Other, auth::authenticate),
         Rpc::unary("Auth/AuthStatus", &["auth/status"], Other, auth::status),
+        Rpc::unary("Auth/AuthEnable", &["auth/enable"], Other, auth::enable),
+        Rpc::unary("Auth/AuthDisable", &["auth/disable"], Other, auth::disable),
+        Rpc::unary("Auth/UserAdd", &["auth/user/add"], Other, accounts::user_add),
+        Rpc::unary("Auth/UserGet", &["auth/user/get"], Other, accounts::user_get),
+        Rpc::unary("Auth/UserList", &["auth/user/list"], Other, accounts::user_list),
+        Rpc::unary("Auth/UserDelete", &["auth/user/delete"], Other, accounts::user_delete),
+        Rpc::unary(
+            "Auth/UserChangePassword",
+            &["auth/user/changepw"],
+            Other,
+            accounts::user_change_password,
+        ),
+        Rpc::unary("Auth/UserGrantRole", &["auth/user/grant"], Other, accounts::user_grant_role),
+        Rpc::unary("Auth/UserRevokeRole", &["auth/user/revoke"], Other, accounts::user_revoke_role),
+        Rpc::unary("Auth/RoleAdd", &["auth/role/add"], Other, accounts::role_add),
+        Rpc::unary("Auth/RoleGet", &["auth/role/get"], Other, accounts::role_get),
+        Rpc::unary("Auth/RoleList", &["auth/role/list"], Other, accounts::role_list),
+        Rpc::unary("Auth/RoleDelete", &["auth/role/delete"], Other, accounts::role_delete),
+        Rpc::unary(
+            "Auth/RoleGrantPermission",
+            &["auth/role/grant"],
+            Other,
+            accounts::role_grant_permission,
+        ),
+        Rpc::unary(
+            "Auth/RoleRevokePermission",
+            &["auth/role/revoke"],
+            Other,
+            accounts::role_revoke_permission,
+        ),
         Rpc::unary("Lock/Lock", &["lock/lock"], Write, lock::lock),
         Rpc::unary("Lock/Unlock", &["lock/unlock"], Release, lock::unlock),
         Rpc::unary("Election/Campaign", &["election/campaign"], Write, election::campaign),

@@ -195,19 +195,14 @@ pub(super) fn refuse_others(
     mut router: Router<RequestContext>,
     context: &RequestContext,
 ) -> Router<RequestContext> {
-    let refuse = |codec, service: &str| {
-        let why = if service.to_lowercase().ends_with("auth") {
-            "this call is not supported; users and roles are in the file of auth.tokens"
-        } else {
-            "this call is not supported; docs/etcd.md lists those that are"
-        };
+    let refuse = |codec| {
+        let why = "this call is not supported; docs/etcd.md lists those that are";
         let handler = move || async move { Error::from(Status::own(Code::Unimplemented, why)) };
         post(handler).layer(layer(context, "unmatched", codec, Kind::Other))
     };
     for prefix in PREFIXES {
         for service in ["auth", "maintenance"] {
-            router = router
-                .route(&format!("{prefix}/{service}/{{*call}}"), refuse(Codec::Json, service));
+            router = router.route(&format!("{prefix}/{service}/{{*call}}"), refuse(Codec::Json));
         }
     }
     for service in [
@@ -216,7 +211,7 @@ pub(super) fn refuse_others(
         "etcdserverpb.Maintenance",
         "grpc.health.v1.Health",
     ] {
-        router = router.route(&format!("/{service}/{{call}}"), refuse(Codec::Grpc, service));
+        router = router.route(&format!("/{service}/{{call}}"), refuse(Codec::Grpc));
     }
     router
 }

@@ -7,10 +7,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
 use super::access_log::RequestLog;
 use super::is_probe;
-use crate::auth::{AuthStore, Caller, is_same_host};
+use crate::auth::{AuthStore, Caller, Hash, bearer_token, is_account_token, is_same_host};
 use crate::http::connection::Arrival;
 use crate::node::wall_ms;
-use crate::service::{ApiError, RequestContext};
+use crate::service::{ApiError, RequestContext, accounts, admission};
 
 /// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -116,6 +116,7 @@ fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
 ///
 /// # Errors
 /// `Unauthenticated`: the credentials are unknown, expired or missing.
+/// [`ApiError::ACCOUNTS_BEHIND`]: call [`look_up`], and try again.
 pub(crate) fn caller(
     access: &AuthStore,
     request: &Request,
@@ -128,11 +129,41 @@ pub(crate) fn caller(
         }
         ApiError::Unauthenticated
     };
-    let caller = identify(access, request).map_err(|()| refused("unknown credentials"))?;
+    let caller = identify(access, request);
+    if !caller.as_ref().is_ok_and(Caller::has_token)
+        && account_token(request).is_some()
+        && request.extensions().get::<LookedUp>().is_none()
+        && !is_probe(request.uri().path())
+    {
+        return Err(ApiError::ACCOUNTS_BEHIND);
+    }
+    let caller = caller.map_err(|()| refused("unknown credentials"))?;
     if access.has_no_rights(&caller) && !is_public(request.uri().path()) {
         return Err(refused("no credentials"));
     }
     Ok(caller)
+}
+
+/// Marks a request whose token this node would know by now.
+#[derive(Clone, Copy)]
+struct LookedUp;
+
+fn account_token(request: &Request) -> Option<&str> {
+    bearer_token(text(request.headers().get(header::AUTHORIZATION)?))
+        .filter(|it| is_account_token(it))
+}
+
+/// Catches up with the cluster for a token that this node does not know.
+pub(crate) async fn look_up(
+    server: &RequestContext,
+    request: &mut Request,
+) -> Result<(), ApiError> {
+    let address = Arrival::address(request.extensions()).map(|it| it.ip());
+    let tenant = admission::Caller::of(&server.access.now(), &Caller::Anonymous, address);
+    let _permit = admission::admit(server, &tenant, admission::Class::Control)?;
+    let token = Hash::of(account_token(request).unwrap_or_default().as_bytes());
+    request.extensions_mut().insert(LookedUp);
+    accounts::look_up(server, &token).await
 }
 
 /// Identifies the caller by its credentials, or else by the certificate of its connection.
@@ -159,10 +190,10 @@ fn is_public(path: &str) -> bool {
     is_probe(path) || is_description || is_login(path) || below("/ui") || below("/docs")
 }
 
-/// Whether a client of etcd asks for a token here. Its credentials are in the body.
+/// Whether a client asks for a token here. Its credentials are in the body.
 pub(crate) fn is_login(path: &str) -> bool {
     matches!(path.strip_suffix("/auth/authenticate"), Some("/v3" | "/v3beta" | "/v3alpha"))
-        || path == "/etcdserverpb.Auth/Authenticate"
+        || matches!(path, "/etcdserverpb.Auth/Authenticate" | "/v1/auth/login")
 }
 
 /// Whether the host is the one in the URL of this node or of another member.

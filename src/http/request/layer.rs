@@ -141,7 +141,7 @@ pub(crate) struct Layered<S> {
 
 impl<S> Service<Request> for Layered<S>
 where
-    S: Service<Request, Error = Infallible>,
+    S: Service<Request, Error = Infallible> + Clone + Send + 'static,
     S::Response: IntoResponse,
     S::Future: Send + 'static,
 {
@@ -155,12 +155,28 @@ where
 
     fn call(&mut self, mut request: Request) -> Self::Future {
         let mut exchange = Exchange::begin(&self.route, &mut request);
-        if let Err(refusal) = exchange.admit(&mut request) {
-            return Box::pin(ready(Ok(exchange.end(*refusal))));
+        match exchange.admit(&mut request) {
+            Ok(Admission::Admitted) => {}
+            Ok(Admission::UnknownToken) => {
+                let mut layered = self.clone();
+                return Box::pin(async move {
+                    match authenticate::look_up(&layered.route.context, &mut request).await {
+                        Ok(()) => layered.call(request).await,
+                        Err(error) => Ok(exchange.end(unmatched(request.method(), error))),
+                    }
+                });
+            }
+            Err(refusal) => return Box::pin(ready(Ok(exchange.end(*refusal)))),
         }
         let answer = self.inner.call(request).instrument(exchange.log.span());
         Box::pin(answer.map(|Ok(response)| Ok(exchange.end(response.into_response()))))
     }
+}
+
+enum Admission {
+    Admitted,
+    /// The token may be newer than this node's accounts.
+    UnknownToken,
 }
 
 /// What the layer knows about a request until it has the response.
@@ -194,7 +210,7 @@ impl Exchange {
     }
 
     /// Prepares the request for its handler, or rejects it.
-    fn admit(&mut self, request: &mut Request) -> Result<(), Box<Response>> {
+    fn admit(&mut self, request: &mut Request) -> Result<Admission, Box<Response>> {
         let access = self.route.context.access.now();
         let arrival = request.extensions().get::<Arrival>();
         let caller = self.route.authenticate(&access, request, arrival, &self.log);
@@ -222,6 +238,7 @@ impl Exchange {
                 });
                 self.origin = Some(origin);
             }
+            Err(error) if error == ApiError::ACCOUNTS_BEHIND => return Ok(Admission::UnknownToken),
             // Probes need no credentials.
             Err(ApiError::Unauthenticated) if is_probe(request.uri().path()) => {}
             Err(error) => return Err(Box::new(unmatched(request.method(), error))),
@@ -236,7 +253,7 @@ impl Exchange {
         if let Some(origin) = &self.origin {
             request.extensions_mut().insert(Arc::clone(origin));
         }
-        Ok(())
+        Ok(Admission::Admitted)
     }
 
     /// `None` if there is no audit log.

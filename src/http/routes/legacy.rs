@@ -109,6 +109,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
     let timeout = context.config.limits.request_timeout;
     let view = context.handle.view(Consistency::Linearizable, timeout).await?;
+    context.recheck(&view)?;
     let record = view.get(&key)?.ok_or(ApiError::NoKey)?;
     let mut share = admission::share(&context);
     share.reserve(record.value.len() as u64)?;

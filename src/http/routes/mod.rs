@@ -1,5 +1,6 @@
 //! The resources of the API. Each has one file or directory with its routes, types and handlers.
 
+mod accounts;
 pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod batch;
@@ -51,6 +52,7 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
         log_filter::routes(),
         backup::routes(),
         whoami::routes(),
+        accounts::routes(),
         ops::probes(),
         ops::routes(),
         ui::routes(),

@@ -4,15 +4,14 @@ use axum::Json;
 use axum::extract::Request;
 use utoipa_axum::routes;
 
+use super::accounts::rights::to_json;
 use super::keys::envelope::format_time;
-use crate::auth::{Caller, Right};
+use crate::auth::Caller;
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::node::wall_ms;
 use crate::service::{ApiError, RequestContext};
-use api::answers::{CallerBody, CallerRight};
-use api::encoding::encode_key;
-use state::KeyRange;
+use api::answers::CallerBody;
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::other(routes!(whoami))]
@@ -39,12 +38,4 @@ pub(crate) async fn whoami(
         expires_at: auth_store.expiry_of(caller).and_then(format_time),
         rights: auth_store.granted(caller, wall_ms()).iter().map(to_json).collect(),
     }))
-}
-
-fn to_json(Right { verbs, range }: &Right) -> CallerRight {
-    let verbs = verbs.iter().map(|verb| verb.as_str().to_owned()).collect();
-    let (start, none) = (encode_key(&range.start), (None, None));
-    let ((key, key_b64), (prefix, prefix_b64)) =
-        if *range == KeyRange::key(&range.start) { (start, none) } else { (none, start) };
-    CallerRight { verbs, key, key_b64, prefix, prefix_b64 }
 }

@@ -32,7 +32,7 @@ impl Sim {
             fingerprint: 1,
         });
         let wall_ms = if self.plan.upgrades { 0 } else { self.now };
-        let request = Request { wall_ms, owner: None, idempotency, fence: None, command };
+        let request = Request { wall_ms, idempotency, ..command.into() };
         let id = self.history.begin(client as u64, &key, action.clone(), self.now);
         let op = Pending { id, action, key, request, tries: 0, open: false };
         self.clients[client].op = Some(op);

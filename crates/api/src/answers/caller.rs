@@ -17,11 +17,13 @@ pub struct CallerBody {
     pub rights: Vec<CallerRight>,
 }
 
-/// A permission: the verbs allowed on one key or on a key prefix.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+/// A permission: the verbs allowed on one key, a prefix, or a range. With none of them, on all keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+// A misspelled field would grant all keys.
+#[serde(deny_unknown_fields)]
 pub struct CallerRight {
-    /// Any of `read`, `write`, `lease`, `lock`, `observe` and `operate`.
+    /// Any of `read`, `write`, `lease`, `lock`, `observe`, `operate` and `backup`.
     pub verbs: Vec<String>,
     /// The key, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,4 +37,16 @@ pub struct CallerRight {
     /// The prefix in base64, if it is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix_b64: Option<String>,
+    /// The range's first key, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start: Option<String>,
+    /// The range's first key in base64, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_b64: Option<String>,
+    /// The range's exclusive end, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end: Option<String>,
+    /// The range's exclusive end in base64, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end_b64: Option<String>,
 }

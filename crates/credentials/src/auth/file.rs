@@ -12,9 +12,10 @@ use toml::value::{Datetime, Offset};
 
 use super::certificate::NodeNames;
 use super::hosts::Hosts;
+use super::index::{AccountIndex, Logins};
 use super::secret::{is_secret, redacted, without_quotes};
 use super::token::Hash;
-use super::{Caller, Right, Verb};
+use super::{Caller, Right, Role, Verb};
 use keyrange::KeyRange;
 
 /// Shortest accepted peer secret, in bytes.
@@ -32,7 +33,11 @@ pub struct AuthError(String);
 pub struct AuthStore {
     pub(super) tokens: Vec<Token>,
     /// There is a token file, even if it has no tokens.
-    pub(super) has_tokens: bool,
+    pub(super) has_file: bool,
+    /// `auth.required`
+    pub(super) required: bool,
+    pub(super) accounts: Arc<AccountIndex>,
+    pub(super) logins: Arc<Logins>,
     /// The tokens file is empty.
     pub(super) is_blank: bool,
     /// The permissions of callers without a token.
@@ -215,7 +220,7 @@ impl AuthStore {
         Ok(Self {
             tokens,
             clients,
-            has_tokens: true,
+            has_file: true,
             is_blank,
             anonymous,
             warnings,
@@ -227,6 +232,33 @@ impl AuthStore {
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// Requires clients to authenticate even without a tokens file.
+    #[must_use]
+    pub fn with_required(self, required: bool) -> Self {
+        Self { required, ..self }
+    }
+
+    /// A hash of what the tokens file grants, without its comments, layout or order of tokens. `None`
+    /// without a file. Nodes of different releases compare it, so its input must not change.
+    #[must_use]
+    pub fn file_digest(&self) -> Option<Hash> {
+        let sorted = |rights: &[Right]| {
+            let mut role = Role::default();
+            rights.iter().for_each(|right| role.grant(right));
+            role.rights
+        };
+        let tokens: BTreeMap<_, _> = self
+            .tokens
+            .iter()
+            .map(|it| (&*it.name, (&it.hash, &*it.owner, it.expires_ms, sorted(&it.rights))))
+            .collect();
+        let clients: Vec<_> =
+            self.clients.iter().map(|it| (&*it.name, &*it.owner, sorted(&it.rights))).collect();
+        let all =
+            serde_json::to_vec(&(tokens, clients, sorted(&self.anonymous))).expect("plain data");
+        self.has_file.then(|| Hash::of(&all))
     }
 
     /// Sets the secrets that nodes share.
@@ -314,7 +346,10 @@ impl RawRight {
                  all keys with that prefix"
             ));
         }
-        let verb = self.verbs.iter().find(|verb| matches!(verb, Verb::Observe | Verb::Operate))?;
+        let verb = self
+            .verbs
+            .iter()
+            .find(|verb| matches!(verb, Verb::Observe | Verb::Operate | Verb::Backup))?;
         Some(format!("{} applies to the whole cluster; {shown} does not limit it", verb.as_str()))
     }
 

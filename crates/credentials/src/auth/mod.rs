@@ -5,6 +5,9 @@
 //! cannot be guessed. A token has roles, and a role grants verbs on ranges of keys. Everything else
 //! is denied.
 //!
+//! Beside the file, the cluster replicates [`Accounts`]: more tokens and roles, and users with
+//! passwords.
+//!
 //! Nodes authenticate to each other with a *peer secret* that all of them know. The secret file has
 //! one secret on each line. The node sends the first one and accepts all of them, so a secret can
 //! be replaced without an interruption.
@@ -12,9 +15,13 @@
 //! This module does not read files. The caller reads them, and provides a new [`AuthStore`] when
 //! they change.
 
+mod accounts;
 mod certificate;
 mod file;
 mod hosts;
+mod index;
+mod password;
+mod rows;
 mod secret;
 mod token;
 
@@ -22,17 +29,21 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+pub use accounts::{Account, AccountError, Accounts, Kind, ROOT, Role};
 pub use certificate::Certificate;
-use file::Client;
 pub use file::{AuthError, AuthStore, SECRET_MIN, read_name, read_owner, read_secrets};
+use file::{Client, Token};
 pub use hosts::is_same_host;
+pub use password::PasswordHash;
 pub use secret::{is_secret, without_quotes};
-pub use token::{Hash, new_token};
+pub use token::{Hash, bearer_token, is_account_token, new_account_token, new_token};
 
 use keyrange::KeyRange;
 
 /// An action that needs permission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, serde::Serialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Verb {
     /// Read values, versions and the history.
@@ -47,6 +58,8 @@ pub enum Verb {
     Observe,
     /// Change the cluster or its nodes.
     Operate,
+    /// Download backups.
+    Backup,
     /// Send messages of the protocol between nodes.
     #[serde(skip)]
     Peer,
@@ -57,7 +70,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// The verbs that a role can grant.
+    /// The verbs of a client with full access. They imply [`Self::Backup`].
     pub const OF_CLIENTS: [Self; 6] =
         [Self::Read, Self::Write, Self::Lease, Self::Lock, Self::Observe, Self::Operate];
 
@@ -77,6 +90,7 @@ impl Verb {
             Self::Lock => "lock",
             Self::Observe => "observe",
             Self::Operate => "operate",
+            Self::Backup => "backup",
             Self::Peer => "peer",
             Self::Probe => "probe",
         }
@@ -103,6 +117,18 @@ impl Permission {
     pub fn all(verb: Verb) -> Self {
         Self { verb, range: KeyRange::prefix(&[]) }
     }
+
+    /// Changing accounts needs every permission, so that nobody can gain one that way.
+    #[must_use]
+    pub fn administer() -> [Self; 6] {
+        Verb::OF_CLIENTS.map(Self::all)
+    }
+
+    /// Together, these allow backups too.
+    #[must_use]
+    pub fn implying_backup() -> [Self; 2] {
+        [Verb::Read, Verb::Operate].map(Self::all)
+    }
 }
 
 /// A permission that a role grants: some verbs on a range of keys.
@@ -115,10 +141,30 @@ pub struct Right {
 }
 
 impl Right {
+    fn everything() -> Self {
+        Self { verbs: Verb::OF_CLIENTS.to_vec(), range: KeyRange::prefix(&[]) }
+    }
+
     fn covers(&self, permission: &Permission) -> bool {
         self.verbs.contains(&permission.verb)
             && (!permission.verb.has_keys() || encloses(&self.range, &permission.range))
     }
+}
+
+/// Whether adjacent or overlapping ranges cover the permission together.
+fn cover_together(rights: &[Right], Permission { verb, range }: &Permission) -> bool {
+    let relevant = rights.iter().filter(|it| it.verbs.contains(verb) && it.range.overlaps(range));
+    let mut parts: Vec<&KeyRange> = relevant.map(|it| &it.range).collect();
+    parts.sort_by_key(|part| &part.start);
+    let mut reached = &range.start;
+    for part in parts {
+        match &part.end {
+            _ if part.start > *reached => break,
+            Some(end) => reached = reached.max(end),
+            None => return true,
+        }
+    }
+    !range.is_empty() && range.end.as_ref().is_some_and(|end| end <= reached)
 }
 
 fn encloses(outer: &KeyRange, inner: &KeyRange) -> bool {
@@ -139,6 +185,13 @@ pub enum Caller {
     Anonymous,
     /// A client with a token.
     Token { name: Arc<str>, hash: Hash },
+    /// A client with a replicated token, or a user who has logged in.
+    Account {
+        name: Arc<str>,
+        /// The token's hash, or the user's [`PasswordHash::id`].
+        id: Hash,
+        is_user: bool,
+    },
     /// A client with a certificate.
     Certificate {
         /// The name in the certificate that has the roles.
@@ -157,7 +210,9 @@ impl Caller {
     pub fn name(&self) -> &str {
         match self {
             Self::Anonymous => "-",
-            Self::Token { name, .. } | Self::Certificate { name, .. } => name,
+            Self::Token { name, .. }
+            | Self::Account { name, .. }
+            | Self::Certificate { name, .. } => name,
             Self::Peer(_) | Self::CertifiedPeer(_) => "peer",
         }
     }
@@ -165,7 +220,7 @@ impl Caller {
     /// Whether the request has its credentials in a header.
     #[must_use]
     pub fn has_token(&self) -> bool {
-        matches!(self, Self::Token { .. } | Self::Peer(_))
+        matches!(self, Self::Token { .. } | Self::Account { .. } | Self::Peer(_))
     }
 }
 
@@ -193,11 +248,20 @@ impl SharedAuthStore {
         self.auth_store.subscribe()
     }
 
-    /// Replaces the contents with those of `other`.
+    /// Takes everything that comes from files and settings from `other`.
     pub fn replace_with(&self, other: &Self) {
-        let next = other.now();
-        next.warn();
-        self.auth_store.send_replace(next);
+        let mut next = AuthStore::clone(&other.now());
+        self.modify(|store| {
+            next.accounts = Arc::clone(&store.accounts);
+            next.logins = Arc::clone(&store.logins);
+            *store = next;
+        });
+        self.now().warn();
+    }
+
+    /// Changes the contents atomically.
+    pub fn modify(&self, change: impl FnOnce(&mut AuthStore)) {
+        self.auth_store.send_modify(|store| change(Arc::make_mut(store)));
     }
 }
 
@@ -226,7 +290,7 @@ impl AuthStore {
         match credentials.map(|credentials| self.owner_of_token(credentials, now_ms)) {
             Some(Some(caller)) => Ok(caller),
             // Clients and proxies may send credentials that are meant for other servers.
-            Some(None) if !self.has_tokens => Ok(without()),
+            Some(None) if !self.has_tokens() => Ok(without()),
             Some(None) => Err(Denied::Unauthenticated),
             None => Ok(without()),
         }
@@ -234,11 +298,7 @@ impl AuthStore {
 
     /// The caller with the token or peer secret in this header, unless that is unknown or expired.
     fn owner_of_token(&self, credentials: &str, now_ms: u64) -> Option<Caller> {
-        let (scheme, token) = credentials.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("bearer") {
-            return None;
-        }
-        let hash = Hash::of(token.trim().as_bytes());
+        let hash = Hash::of(bearer_token(credentials)?.as_bytes());
         // Every hash is compared, so that the time reveals nothing about the match.
         let mut caller = None;
         for known in &self.secrets {
@@ -251,7 +311,16 @@ impl AuthStore {
                 caller = Some(known.caller());
             }
         }
-        caller
+        caller.or_else(|| self.account_of(&hash, now_ms))
+    }
+
+    /// The entry of a caller with a token or login.
+    fn token_of(&self, caller: &Caller) -> Option<&Token> {
+        if let Caller::Account { id, is_user, .. } = caller {
+            return self.accounts.get(id, *is_user);
+        }
+        let Caller::Token { hash, .. } = caller else { return None };
+        self.tokens.iter().find(|token| token.hash == *hash)
     }
 
     fn certified(&self, certificate: &Arc<Certificate>) -> Caller {
@@ -281,11 +350,10 @@ impl AuthStore {
     /// `Unauthenticated`: the caller is no longer known, or its token expired.
     fn rights_of(&self, caller: &Caller, now_ms: u64) -> Result<Rights<'_>, Denied> {
         let rights = match caller {
-            Caller::Anonymous if !self.has_tokens => Some(Rights::All),
+            Caller::Anonymous | Caller::Account { .. } if !self.has_tokens() => Some(Rights::All),
             Caller::Anonymous => Some(Rights::These(&self.anonymous)),
-            Caller::Token { hash, .. } => {
-                let mut all = self.tokens.iter();
-                let token = all.find(|token| token.hash == *hash && token.is_valid(now_ms));
+            Caller::Token { .. } | Caller::Account { .. } => {
+                let token = self.token_of(caller).filter(|token| token.is_valid(now_ms));
                 token.map(|token| Rights::These(&token.rights))
             }
             Caller::Certificate { certificate, .. } => {
@@ -306,7 +374,7 @@ impl AuthStore {
         match self.rights_of(caller, now_ms) {
             Ok(Rights::These(rights)) => rights.to_vec(),
             Ok(Rights::All | Rights::OfNode) => {
-                vec![Right { verbs: Verb::OF_CLIENTS.to_vec(), range: KeyRange::prefix(&[]) }]
+                vec![Right::everything()]
             }
             Err(_) => Vec::new(),
         }
@@ -326,9 +394,8 @@ impl AuthStore {
     #[must_use]
     pub fn declared_owner(&self, caller: &Caller) -> Arc<str> {
         match caller {
-            Caller::Token { hash, .. } => {
-                let token = self.tokens.iter().find(|token| token.hash == *hash);
-                token.map(|token| Arc::clone(&token.owner)).unwrap_or_default()
+            Caller::Token { .. } | Caller::Account { .. } => {
+                self.token_of(caller).map(|token| Arc::clone(&token.owner)).unwrap_or_default()
             }
             Caller::Certificate { certificate, .. } => {
                 let client = self.client(certificate);
@@ -341,8 +408,7 @@ impl AuthStore {
     /// When the credentials of `caller` expire, in milliseconds since 1970. `None`: never.
     #[must_use]
     pub fn expiry_of(&self, caller: &Caller) -> Option<u64> {
-        let Caller::Token { hash, .. } = caller else { return None };
-        self.tokens.iter().find(|token| token.hash == *hash)?.expires_ms
+        self.token_of(caller).filter(|_| self.has_tokens())?.expires_ms
     }
 
     /// Whether `caller` has one of `verbs` on at least one key. If not, its request can be rejected
@@ -361,19 +427,31 @@ impl AuthStore {
     /// Whether `caller` is anonymous and has no permission except [`Verb::Probe`].
     #[must_use]
     pub fn has_no_rights(&self, caller: &Caller) -> bool {
-        matches!(caller, Caller::Anonymous) && self.has_tokens && self.anonymous.is_empty()
+        matches!(caller, Caller::Anonymous) && self.has_tokens() && self.anonymous.is_empty()
     }
 
     /// Whether authentication is enabled.
     #[must_use]
     pub fn has_tokens(&self) -> bool {
-        self.has_tokens
+        self.is_required() || self.accounts.records.enabled
+    }
+
+    /// Whether this node's settings enable authentication, whatever the accounts say.
+    #[must_use]
+    pub fn is_required(&self) -> bool {
+        self.has_file || self.required
+    }
+
+    /// Whether all members can authenticate, as they must once clients do.
+    #[must_use]
+    pub fn authenticates_all_nodes(&self) -> bool {
+        !self.secrets.is_empty() || self.nodes.is_some() && !self.is_moving
     }
 
     /// Whether another node could take part in the protocol.
     #[must_use]
     pub fn allows_peers(&self) -> bool {
-        self.knows_nodes() || !self.has_tokens
+        self.knows_nodes() || !self.has_tokens()
     }
 
     /// Whether nodes can be identified, by a peer secret or a certificate.
@@ -393,14 +471,18 @@ impl AuthStore {
         now_ms: u64,
     ) -> Result<(), Denied> {
         let rights = self.rights_of(caller, now_ms)?;
-        if permissions.iter().all(|permission| self.allows(&rights, permission)) {
+        let is_anonymous = matches!(caller, Caller::Anonymous);
+        if is_anonymous && permissions.is_empty() && self.has_tokens() && !self.has_file {
+            // Authentication was enabled while the request was running.
+            return Err(Denied::Unauthenticated);
+        }
+        if permissions.iter().all(|permission| self.allows(caller, &rights, permission)) {
             return Ok(());
         }
-        let is_anonymous = matches!(caller, Caller::Anonymous);
         Err(if is_anonymous { Denied::Unauthenticated } else { Denied::Forbidden })
     }
 
-    fn allows(&self, rights: &Rights<'_>, permission: &Permission) -> bool {
+    fn allows(&self, caller: &Caller, rights: &Rights<'_>, permission: &Permission) -> bool {
         match (permission.verb, rights) {
             (Verb::Probe, _) | (_, Rights::OfNode) => true,
             // A node that takes part in the protocol can bypass the permissions of tokens. So
@@ -409,10 +491,17 @@ impl AuthStore {
             // then, nodes without a certificate must get through.
             (Verb::Peer, _) => {
                 let by_certificate = self.nodes.is_some() && !self.is_moving;
-                !self.has_tokens && self.secrets.is_empty() && !by_certificate
+                !self.has_tokens() && self.secrets.is_empty() && !by_certificate
             }
             (_, Rights::All) => true,
-            (_, Rights::These(rights)) => rights.iter().any(|right| right.covers(permission)),
+            (verb, Rights::These(rights)) => {
+                let has =
+                    |permission: &Permission| rights.iter().any(|right| right.covers(permission));
+                has(permission)
+|| verb == Verb::Backup && Permission::implying_backup().iter().all(has)
+// As in etcd. The tokens file has always needed one entry for the whole range.
+|| matches!(caller, Caller::Account { .. }) && cover_together(rights, permission)
+            }
         }
     }
 }

@@ -7,9 +7,11 @@ use subtle::ConstantTimeEq;
 
 /// The prefix of every token, so that people and secret scanners recognise it.
 pub(super) const MARK: &str = "mmapd_";
+/// The suffix of tokens that the cluster has issued.
+const ACCOUNT_MARK: &str = "_c";
 
 /// The SHA-256 of a token.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hash([u8; 32]);
 
 impl Hash {
@@ -61,6 +63,25 @@ pub fn new_token() -> Result<String, getrandom::Error> {
     getrandom::fill(&mut bytes)?;
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(format!("{MARK}{digits}"))
+}
+
+/// Like [`new_token`], for a replicated token or a login.
+pub fn new_account_token() -> Result<String, getrandom::Error> {
+    Ok(new_token()? + ACCOUNT_MARK)
+}
+
+/// Whether the cluster may have issued this token, so that a node that does not know it may only
+/// be behind.
+#[must_use]
+pub fn is_account_token(token: &str) -> bool {
+    token.ends_with(ACCOUNT_MARK) && token.starts_with(MARK)
+}
+
+/// The token in an `Authorization` header.
+#[must_use]
+pub fn bearer_token(credentials: &str) -> Option<&str> {
+    let (scheme, token) = credentials.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 #[cfg(test)]

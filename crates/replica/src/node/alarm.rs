@@ -33,6 +33,7 @@ macro_rules! alarms {
 alarms! {
     Quota "quota",
     Audit "audit",
+    TokensDiffer "tokens-differ",
     LogDamaged "log-damaged",
     LogLost "log-lost",
     DatabaseDamaged "database-damaged",

@@ -11,6 +11,7 @@
 //!
 //! [`open()`] makes the files consistent before the core starts.
 
+mod accounts;
 mod alarm;
 mod backlog;
 pub mod backup;
@@ -37,6 +38,7 @@ use tokio::sync::{self, mpsc};
 pub use self::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
 pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
+pub use accounts::AccountsMirror;
 pub use alarm::Alarm;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
@@ -160,6 +162,7 @@ impl Node {
         let recent = config.watch.recent;
         let changes = Changes::new(&core, applied.clone(), &metrics.watch, recent);
         tasks::spawn_on(&runtime, Arc::clone(&changes).run());
+        let accounts = Arc::new(AccountsMirror::new(core.published(), credentials.access.clone()));
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,
@@ -192,6 +195,7 @@ impl Node {
                 time_ms: core.time_ms(),
                 read_time_ms: core.read_time_ms(),
                 renewals: Renewals::default(),
+                accounts: Arc::clone(&accounts),
             }),
             trace: None,
         };
@@ -207,6 +211,7 @@ impl Node {
             term: Arc::clone(&handle.shared.term),
             unavailable: unavailable_sender,
             applied: applied_sender,
+            accounts,
             peers,
             runtime,
             recorder,

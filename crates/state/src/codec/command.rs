@@ -473,15 +473,17 @@ impl Command {
 }
 
 /// Tags of the optional fields that precede the command, in this order: wall-clock time, owner,
-/// [`Idempotency`], [`Fence`]. Version 0.1.0 supports neither time nor owner.
+/// [`Idempotency`], [`Fence`], accounts version. Version 0.1.0 supports neither time nor owner.
 const IDEMPOTENCY: u8 = 64;
 const FENCE: u8 = 65;
 const WALL: u8 = 66;
 const OWNER: u8 = 67;
+const ACCOUNTS: u8 = 72;
 
 /// Is this a sweep or a compaction? Other requests are not decoded.
 pub(crate) fn trims_history(payload: &Bytes) -> bool {
     let rest = if payload.first() == Some(&WALL) { payload.get(9..) } else { Some(&payload[..]) };
+    let rest = rest.and_then(|it| if it.first() == Some(&ACCOUNTS) { it.get(9..) } else { rest });
     let first = rest.and_then(<[u8]>::first);
     matches!(
         first,
@@ -515,6 +517,10 @@ impl Request {
             name.put(&mut out);
             token.put(&mut out);
         }
+        if let Some(version) = self.accounts_version {
+            out.push(ACCOUNTS);
+            version.put(&mut out);
+        }
         self.command.put(&mut out);
         out.into()
     }
@@ -542,8 +548,20 @@ impl Request {
             let name = input.bytes_of(1..=LOCK_NAME_MAX)?;
             fence = Some(Fence { name, token: u64::parse(&mut input)? });
         }
+        let mut accounts_version = None;
+        if payload.get(input.at) == Some(&ACCOUNTS) {
+            input.at += 1;
+            accounts_version = Some(u64::parse(&mut input)?);
+        }
         let command = Command::parse(&mut input)?;
-        (input.at == payload.len()).then_some(Self { wall_ms, owner, idempotency, fence, command })
+        (input.at == payload.len()).then_some(Self {
+            wall_ms,
+            owner,
+            idempotency,
+            fence,
+            accounts_version,
+            command,
+        })
     }
 }
 
@@ -647,7 +665,9 @@ mod tests {
             {
                 let owner = fence.is_some().then(|| Bytes::from_static(b"team"));
                 let command = command.clone();
-                let request = Request { wall_ms, owner, idempotency, fence, command };
+                let accounts_version = owner.as_ref().map(|_| 7);
+                let request =
+                    Request { wall_ms, owner, idempotency, fence, accounts_version, command };
                 let bytes = request.encode();
                 assert_eq!(Request::decode(&bytes), Some(request));
                 for cut in 0..bytes.len() {

@@ -176,6 +176,10 @@ impl Applied {
                 rest.put(out);
             }
             Self::TooLarge => out.push(24),
+            Self::AccountsChanged { version } => {
+                out.push(40);
+                version.put(out);
+            }
             Self::Postponed => out.push(26),
             Self::Cataloged { version } => {
                 out.push(27);
@@ -236,6 +240,7 @@ impl Applied {
             22 => Self::Replayed(Box::new(Self::parse(input, deeper)?)),
             23 => Self::WithoutValues(Box::new(Self::parse(input, deeper)?)),
             24 => Self::TooLarge,
+            40 => Self::AccountsChanged { version: u64::parse(input)? },
             26 => Self::Postponed,
             27 => Self::Cataloged { version: u64::parse(input)? },
             25 => Self::Alarmed { changed: bool::parse(input)? },
@@ -323,6 +328,7 @@ mod tests {
             Applied::TooMany { actual: 100_001 },
             Applied::Unknown,
             Applied::TooLarge,
+            Applied::AccountsChanged { version: 7 },
             Applied::Postponed,
             Applied::Alarmed { changed: true },
             Applied::Cataloged { version: 7 },

@@ -324,6 +324,7 @@ impl Draw<'_> {
         });
         Request {
             wall_ms: self.rng.below(3) << 40,
+            accounts_version: None,
             owner: self.owner(),
             idempotency,
             fence,

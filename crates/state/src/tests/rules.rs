@@ -112,7 +112,7 @@ fn results(outcome: Applied) -> Vec<OpResult> {
 
 fn with_key(command: Command, name: &'static [u8], fingerprint: u128) -> Request {
     let idempotency = Some(Idempotency { key: Bytes::from_static(name), fingerprint });
-    Request { wall_ms: 0, owner: None, idempotency, fence: None, command }
+    Request { idempotency, ..command.into() }
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn past_states_are_found_in_logarithmic_time() {
 
 fn fenced(command: Command, token: u64) -> Request {
     let fence = Some(Fence { name: Bytes::from_static(b"l"), token });
-    Request { wall_ms: 0, owner: None, idempotency: None, fence, command }
+    Request { fence, ..command.into() }
 }
 
 /// Takes a lock. Returns the ticket and, if the lock was free, the token.

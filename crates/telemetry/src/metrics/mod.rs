@@ -55,9 +55,10 @@ const REQUEST_DURATION: &str = "mmapd_http_request_duration_seconds";
 const REQUESTS: &str = "mmapd_http_requests_total";
 
 /// All values that `alarms` of `/v1/status` can have. Each has a series from the first scrape on.
-pub const ALARMS: [&str; 18] = [
+pub const ALARMS: [&str; 19] = [
     "quota",
     "audit",
+    "tokens-differ",
     "no-space",
     "log-damaged",
     "log-lost",

@@ -2,6 +2,7 @@
 //! and its result returns through a channel. A follower forwards writes to the leader, and its
 //! reads wait for a read index.
 
+mod accounts;
 mod handover;
 mod leader_probe;
 mod maintenance;
@@ -29,6 +30,7 @@ pub use maintenance::{BackupUnavailable, DefragRequestError};
 pub use reads::{Consistency, ReadError};
 pub use writes::FORWARDED_MAX;
 
+use super::accounts::AccountsMirror;
 use super::bootstrap::InitialMember;
 use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
@@ -97,6 +99,7 @@ pub(super) struct Shared {
     /// See [`super::Core::read_time_ms`].
     pub(super) read_time_ms: Arc<AtomicU64>,
     pub(super) renewals: Renewals,
+    pub(super) accounts: Arc<AccountsMirror>,
 }
 
 impl std::fmt::Debug for Handle {

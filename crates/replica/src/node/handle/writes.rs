@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
+use super::accounts::Reauthorize;
 use super::{Handle, LEADER_POLL, PeerError, wait_for_leader};
 use crate::node::clock::wall_ms;
 use crate::node::runtime::executor::SubmitError;
@@ -46,8 +47,22 @@ impl Handle {
         request: impl Into<Request>,
         timeout: Duration,
     ) -> Result<(Applied, LeaderPosition), WriteError> {
+        self.propose_authorized(request.into(), timeout, &|_| false).await
+    }
+
+    /// Like [`Handle::propose_with_position`]. If the accounts have changed since the request was
+    /// authorized, waits for them, and retries if `reauthorize` allows it.
+    ///
+    /// # Errors
+    /// As [`Handle::propose`].
+    pub async fn propose_authorized(
+        &self,
+        request: Request,
+        timeout: Duration,
+        reauthorize: Reauthorize<'_>,
+    ) -> Result<(Applied, LeaderPosition), WriteError> {
         let mut is_uncertain = false;
-        let outcome = self.propose_until(request.into(), timeout, &mut is_uncertain).await;
+        let outcome = self.propose_until(request, timeout, reauthorize, &mut is_uncertain).await;
         let unknown = WriteError::Unknown("an earlier attempt may have succeeded");
         outcome.map_err(|error| if is_uncertain { unknown } else { error })
     }
@@ -57,27 +72,32 @@ impl Handle {
         &self,
         mut request: Request,
         timeout: Duration,
+        reauthorize: Reauthorize<'_>,
         is_uncertain: &mut bool,
     ) -> Result<(Applied, LeaderPosition), WriteError> {
         if request.command.grows() {
             self.within_quota()?;
+        }
+        let deadline = Instant::now() + timeout;
+        if request.accounts_version == Some(0) && !self.has_catalog() {
+            request.accounts_version = Box::pin(self.first_accounts_version(timeout)).await?;
         }
         if self.stale_view().takes_time_and_owner() {
             request.wall_ms = wall_ms();
         } else {
             request.owner = None;
         }
-        let payload = request.encode();
+        let (mut payload, mut authorized) = (request.encode(), request.accounts_version);
         let grows = request.command.grows();
-        let renewed = self.renewed_by(&request);
+        let mut renewed = self.renewed_by(&request);
         // Free the request, so that a large value is in memory only once during replication.
         drop(request);
-        let deadline = Instant::now() + timeout;
         let mut status = self.shared.status.clone();
         loop {
             status.mark_unchanged();
             self.wait_for_space(grows, renewed.is_some(), deadline).await?;
-            let proposed = self.propose_or_renew(payload.clone(), renewed.as_deref(), deadline);
+            let proposed =
+                self.propose_or_renew(payload.clone(), renewed.as_deref(), authorized, deadline);
             let result = match proposed.await {
                 Ok(applied) => Ok((applied, self.seen())),
                 Err(WriteError::NotLeader(Some(leader))) if leader != self.shared.us.node => {
@@ -92,6 +112,16 @@ impl Handle {
                         continue;
                     }
                     return Ok((Applied::Postponed, seen));
+                }
+                Ok((Applied::AccountsChanged { version }, seen)) => {
+                    let next =
+                        Box::pin(self.reauthorized(&payload, version, reauthorize, deadline));
+                    let Some(request) = next.await else {
+                        return Ok((Applied::AccountsChanged { version }, seen));
+                    };
+                    (payload, authorized) = (request.encode(), request.accounts_version);
+                    renewed = self.renewed_by(&request);
+                    continue;
                 }
                 // The command was certainly not applied, so the next leader may get it.
                 Err(WriteError::NotLeader(_)) => {}
@@ -144,7 +174,16 @@ impl Handle {
             }
             let (deadline, renewed) = (Instant::now() + timeout, self.renewed_by(&request));
             self.wait_for_space(grows, renewed.is_some(), deadline).await?;
-            Ok((self.propose_or_renew(payload, renewed.as_deref(), deadline).await?, self.seen()))
+            Ok((
+                self.propose_or_renew(
+                    payload,
+                    renewed.as_deref(),
+                    request.accounts_version,
+                    deadline,
+                )
+                .await?,
+                self.seen(),
+            ))
         };
         Ok(peers::encode_reply(&result.await))
     }
@@ -212,11 +251,12 @@ impl Handle {
         &self,
         payload: Bytes,
         renewed: Option<&[u64]>,
+        authorized: Option<u64>,
         deadline: Instant,
     ) -> WriteResult {
         match renewed {
             Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
-                self.renew(ids.to_vec(), deadline).await
+                self.renew_authorized(ids, authorized, deadline).await
             }
             Some(_) | None => self.propose_here(payload, deadline).await,
         }

@@ -31,6 +31,7 @@ use super::status::{MetricsRecorder, Status, role_name};
 use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
+use crate::node::accounts::AccountsMirror;
 use crate::node::alarm::Alarm;
 use crate::node::clock::Clock;
 use crate::node::core::Core;
@@ -104,6 +105,7 @@ pub(crate) struct Context {
     pub(crate) unavailable: watch::Sender<Option<Unavailable>>,
     /// The last applied index that is visible to readers.
     pub(crate) applied: watch::Sender<u64>,
+    pub(crate) accounts: Arc<AccountsMirror>,
     pub(crate) peers: Peers,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) recorder: MetricsRecorder,
@@ -378,6 +380,8 @@ impl NodeLoop {
         if runs_second_half {
             self.core.end_step(&mut actions)?;
             let applied = self.core.applied().0;
+            // Before watches wake up, so that a revoked one ends first.
+            self.context.accounts.follow(applied);
             let update = |newest: &mut u64| std::mem::replace(newest, applied) != applied;
             self.context.applied.send_if_modified(update);
             self.perform(&mut actions);

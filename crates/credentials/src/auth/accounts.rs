@@ -1,0 +1,290 @@
+//! The users, roles and tokens that the cluster replicates, and the rules for changing them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::password::PasswordHash;
+use super::secret::{is_secret, redacted};
+use super::token::{Hash, new_account_token};
+use super::{Permission, Right, Verb, read_owner};
+use keyrange::KeyRange;
+
+/// The role with all permissions. As in etcd, it can be granted without being created.
+pub const ROOT: &str = "root";
+/// The longest name, in bytes.
+const NAME_MAX: usize = 128;
+/// The most permissions of a role, and the most roles of a user or token.
+const LIST_MAX: usize = 256;
+/// The most users, roles and tokens together. Every node indexes all of them after each change.
+const RECORDS_MAX: usize = 10_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    User,
+    Role,
+    Token,
+}
+
+impl Kind {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::User => "user",
+            Self::Role => "role",
+            Self::Token => "token",
+        }
+    }
+
+    /// Names a record in a message. A secret that was given as the name is left out.
+    #[must_use]
+    pub fn describe(self, name: &str) -> String {
+        format!("{} {}", self.as_str(), redacted(name))
+    }
+}
+
+/// Why a change is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AccountError {
+    #[error("{} does not exist", .0.describe(.1))]
+    NotFound(Kind, String),
+    #[error("{} already exists", .0.describe(.1))]
+    Exists(Kind, String),
+    #[error("the {} name is empty", .0.as_str())]
+    EmptyName(Kind),
+    #[error("role {} is not granted", redacted(.0))]
+    RoleNotGranted(String),
+    #[error("the role has no such permission; give the keys exactly as they were granted")]
+    PermissionNotGranted,
+    #[error(
+        "no administrator could authenticate afterwards; first create a token with the role \"root\""
+    )]
+    NoAdministrator,
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// A user or a token.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Account {
+    pub roles: BTreeSet<String>,
+    /// The owner of its leases, or empty for none.
+    pub owner: String,
+    /// Only users have one. A user without a password cannot log in.
+    pub password: Option<PasswordHash>,
+    /// Only tokens have one.
+    pub sha256: Option<Hash>,
+    /// Milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+    /// Created through etcd's API, which cannot grant `lease` and `observe`: all its users have them.
+    pub from_etcd: bool,
+}
+
+impl Account {
+    pub fn set_owner(&mut self, owner: &str) -> Result<(), AccountError> {
+        self.owner =
+            read_owner(owner).map_err(|why| AccountError::Invalid(why.into()))?.to_string();
+        Ok(())
+    }
+
+    pub fn revoke_role(&mut self, role: &str) -> Result<(), AccountError> {
+        self.roles
+            .remove(role)
+            .then_some(())
+            .ok_or_else(|| AccountError::RoleNotGranted(role.into()))
+    }
+}
+
+/// A set of permissions, with one entry for each range, in key order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Role {
+    pub(super) rights: Vec<Right>,
+}
+
+impl Role {
+    pub fn grant(&mut self, right: &Right) {
+        for verb in &right.verbs {
+            let range = scope(*verb, &right.range);
+            let found = self.rights.binary_search_by_key(&(&range.start, &range.end), |it| {
+                (&it.range.start, &it.range.end)
+            });
+            match found {
+                Ok(at) => {
+                    let verbs = &mut self.rights[at].verbs;
+                    if let Err(at) = verbs.binary_search(verb) {
+                        verbs.insert(at, *verb);
+                    }
+                }
+                Err(at) => self.rights.insert(at, Right { verbs: vec![*verb], range }),
+            }
+        }
+    }
+
+    /// Removes the verbs from exactly this range. Fails if the role has none of them there.
+    pub fn revoke(&mut self, right: &Right) -> Result<(), AccountError> {
+        let before = self.rights.clone();
+        self.rights.retain_mut(|Right { verbs, range }| {
+            verbs
+                .retain(|verb| !right.verbs.contains(verb) || scope(*verb, &right.range) != *range);
+            !verbs.is_empty()
+        });
+        if self.rights == before { Err(AccountError::PermissionNotGranted) } else { Ok(()) }
+    }
+}
+
+fn scope(verb: Verb, range: &KeyRange) -> KeyRange {
+    if verb.has_keys() { range.clone() } else { KeyRange::prefix(&[]) }
+}
+
+/// All replicated accounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Accounts {
+    /// Clients must authenticate, even on nodes whose settings do not require it.
+    pub enabled: bool,
+    pub roles: BTreeMap<String, Role>,
+    pub users: BTreeMap<String, Account>,
+    pub tokens: BTreeMap<String, Account>,
+}
+
+impl Accounts {
+    /// Adds a record without permissions or credentials. A user or token owns its leases.
+    pub fn add(&mut self, kind: Kind, name: &str) -> Result<(), AccountError> {
+        check_name(kind, name)?;
+        let exists = if kind == Kind::Role {
+            self.roles.contains_key(name)
+        } else {
+            self.account(kind, name).is_ok()
+        };
+        if exists {
+            return Err(AccountError::Exists(kind, name.into()));
+        }
+        let account = Account { owner: name.into(), ..Account::default() };
+        match kind {
+            Kind::Role => drop(self.roles.insert(name.into(), Role::default())),
+            Kind::User => drop(self.users.insert(name.into(), account)),
+            Kind::Token => drop(self.tokens.insert(name.into(), account)),
+        }
+        Ok(())
+    }
+
+    /// Adds a token without roles, and returns its secret.
+    pub fn add_token(&mut self, name: &str) -> Result<String, AccountError> {
+        let secret = new_account_token()?;
+        self.add(Kind::Token, name)?;
+        self.account(Kind::Token, name)?.sha256 = Some(Hash::of(secret.as_bytes()));
+        Ok(secret)
+    }
+
+    /// Creates or replaces the token `admin` with the role [`ROOT`], and returns its secret.
+    pub fn add_administrator(&mut self) -> Result<String, AccountError> {
+        const NAME: &str = "admin";
+        self.tokens.remove(NAME);
+        let secret = self.add_token(NAME)?;
+        self.account(Kind::Token, NAME)?.roles.insert(ROOT.into());
+        Ok(secret)
+    }
+
+    /// Removes a record. A role is also revoked from everyone who has it.
+    pub fn remove(&mut self, kind: Kind, name: &str) -> Result<(), AccountError> {
+        let removed = match kind {
+            Kind::User => self.users.remove(name).map(drop),
+            Kind::Token => self.tokens.remove(name).map(drop),
+            Kind::Role => self.roles.remove(name).map(|_| {
+                for account in self.users.values_mut().chain(self.tokens.values_mut()) {
+                    account.roles.remove(name);
+                }
+            }),
+        };
+        removed.ok_or_else(|| AccountError::NotFound(kind, name.into()))
+    }
+
+    pub fn account(&mut self, kind: Kind, name: &str) -> Result<&mut Account, AccountError> {
+        let found = match kind {
+            Kind::User => self.users.get_mut(name),
+            Kind::Token => self.tokens.get_mut(name),
+            Kind::Role => None,
+        };
+        found.ok_or_else(|| AccountError::NotFound(kind, name.into()))
+    }
+
+    pub fn role(&mut self, name: &str) -> Result<&mut Role, AccountError> {
+        self.roles.get_mut(name).ok_or_else(|| AccountError::NotFound(Kind::Role, name.into()))
+    }
+
+    /// The permissions that a role grants.
+    #[must_use]
+    pub fn rights_of_role(&self, name: &str) -> Vec<Right> {
+        if name == ROOT {
+            return vec![Right::everything()];
+        }
+        self.roles.get(name).map(|role| role.rights.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn rights_of(&self, account: &Account) -> Vec<Right> {
+        let implicit = account.from_etcd.then(|| Right {
+            verbs: vec![Verb::Lease, Verb::Observe],
+            range: KeyRange::prefix(&[]),
+        });
+        account.roles.iter().flat_map(|role| self.rights_of_role(role)).chain(implicit).collect()
+    }
+
+    /// Whether someone with a password or an unexpired token may change the accounts.
+    #[must_use]
+    pub fn has_administrator(&self, now_ms: u64) -> bool {
+        let needed = Permission::administer();
+        let mut usable = self.users.values().chain(self.tokens.values()).filter(|it| {
+            (it.password.is_some() || it.sha256.is_some())
+                && it.expires_ms.is_none_or(|end| now_ms < end)
+        });
+        usable.any(|account| {
+            let rights = self.rights_of(account);
+            needed.iter().all(|permission| rights.iter().any(|right| right.covers(permission)))
+        })
+    }
+
+    /// Checks the limits, and that all granted roles exist.
+    pub fn validate(&self) -> Result<(), AccountError> {
+        let at_most = |count: usize, limit: usize, what: &str| {
+            if count <= limit {
+                return Ok(());
+            }
+            Err(AccountError::Invalid(format!("too many {what}: the limit is {limit}")))
+        };
+        at_most(
+            self.roles.len() + self.users.len() + self.tokens.len(),
+            RECORDS_MAX,
+            "users, roles and tokens",
+        )?;
+        for role in self.roles.values() {
+            at_most(role.rights.len(), LIST_MAX, "permissions in a role")?;
+        }
+        for Account { roles, .. } in self.users.values().chain(self.tokens.values()) {
+            at_most(roles.len(), LIST_MAX, "roles for one user or token")?;
+            if let Some(role) = roles.iter().find(|it| *it != ROOT && !self.roles.contains_key(*it))
+            {
+                return Err(AccountError::NotFound(Kind::Role, role.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_name(kind: Kind, name: &str) -> Result<(), AccountError> {
+    let problem = match name {
+        "" => return Err(AccountError::EmptyName(kind)),
+        "." | ".." => "cannot be used in a URL".into(),
+        _ if name.len() > NAME_MAX => format!("is longer than {NAME_MAX} bytes"),
+        _ if name.contains(char::is_control) => "contains a control character".into(),
+        _ if name.trim() != name => "begins or ends with a space".into(),
+        _ if is_secret(name) => "looks like a secret".into(),
+        _ => return Ok(()),
+    };
+    Err(AccountError::Invalid(format!("the {} name {problem}; choose another", kind.as_str())))
+}
+
+impl From<getrandom::Error> for AccountError {
+    fn from(error: getrandom::Error) -> Self {
+        Self::Invalid(format!("cannot read random numbers: {error}"))
+    }
+}

@@ -1,0 +1,347 @@
+//! The commands `role`, `token`, `user` and `auth` of `mmapctl`.
+
+use std::ffi::OsString;
+use std::io::{IsTerminal, Read, stdin};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::endpoints::parse_time;
+use super::{Common, Failure, Output, show, whoami};
+use api::encoding::encode_key;
+use api::text::read_text;
+use client::CallerRight;
+use client::accounts::{
+    AccountChange, AccountInfo, NewToken, NewUser, RoleChange, RoleInfo, Secret,
+};
+
+/// The verbs that are limited to keys.
+const KEY_VERBS: [&str; 3] = ["read", "write", "lock"];
+
+#[derive(Args, Debug)]
+pub struct Name {
+    /// The name.
+    #[arg(value_parser = parse_name)]
+    name: String,
+}
+
+/// Names appear in URLs and logs, so a secret that is pasted by mistake must not be sent.
+fn parse_name(name: &str) -> Result<String, &'static str> {
+    match name.trim() {
+        "" | "." | ".." => Err("expected a name"),
+        name if name.starts_with("mmapd_") && name.len() >= 70 => {
+            Err("give the token's name, not its secret")
+        }
+        name => Ok(name.to_owned()),
+    }
+}
+
+/// Manage roles and their permissions.
+#[derive(Subcommand, Debug)]
+pub enum Role {
+    /// Create a role, or replace all its permissions.
+    Set(Rights),
+    /// Add permissions to a role.
+    Grant(Rights),
+    /// Remove permissions from a role.
+    Revoke(Rights),
+    /// Delete a role, and revoke it from all users and tokens.
+    #[command(visible_alias = "delete", alias = "rm")]
+    Del(Name),
+    /// List the roles with their permissions.
+    #[command(visible_alias = "list")]
+    Ls,
+}
+
+#[derive(Args, Debug)]
+pub struct Rights {
+    /// The role's name.
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// The verbs, separated by commas [default: read,write,lock; `set` adds lease].
+    #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = ["read", "write", "lock", "lease", "observe", "operate", "backup"])]
+    verbs: Vec<String>,
+    /// A prefix of keys and lock names; repeat the option for more.
+    #[arg(long)]
+    prefix: Vec<OsString>,
+    /// A single key or lock name; repeat the option for more.
+    #[arg(long, value_name = "KEY")]
+    exact: Vec<OsString>,
+    /// The keys from START up to, but not including, END.
+    #[arg(long, num_args = 2, value_names = ["START", "END"])]
+    range: Vec<OsString>,
+    /// All keys and locks.
+    #[arg(long, conflicts_with_all = ["prefix", "exact", "range"])]
+    all: bool,
+}
+
+impl Rights {
+    /// Without `--verbs`, these are [`KEY_VERBS`] and `also`.
+    fn parse(&self, also: &[&str]) -> Result<Vec<CallerRight>, Failure> {
+        let mut verbs: Vec<String> = self.verbs.iter().map(|verb| verb.to_lowercase()).collect();
+        if verbs.is_empty() {
+            verbs.extend(KEY_VERBS.iter().chain(also).map(|verb| (*verb).to_owned()));
+        }
+        // An unset shell variable must not grant all keys.
+        if self.prefix.iter().any(|prefix| prefix.is_empty()) {
+            return Err(Failure::usage("--prefix is empty; use --all for all keys"));
+        }
+        let has_keys = verbs.iter().any(|verb| KEY_VERBS.contains(&verb.as_str()));
+        let all = CallerRight { verbs, ..CallerRight::default() };
+        let (mut rights, encode) = (Vec::new(), |key: &OsString| encode_key(key.as_bytes()));
+        for (prefix, prefix_b64) in self.prefix.iter().map(encode) {
+            rights.push(CallerRight { prefix, prefix_b64, ..all.clone() });
+        }
+        for (key, key_b64) in self.exact.iter().map(encode) {
+            rights.push(CallerRight { key, key_b64, ..all.clone() });
+        }
+        for [start, end] in self.range.as_chunks().0 {
+            let ((start, start_b64), (end, end_b64)) = (encode(start), encode(end));
+            rights.push(CallerRight { start, start_b64, end, end_b64, ..all.clone() });
+        }
+        if rights.is_empty() && has_keys && !self.all {
+            return Err(Failure::usage("no keys given; add --prefix, --exact, --range or --all"));
+        }
+        Ok(if rights.is_empty() { vec![all] } else { rights })
+    }
+}
+
+impl Role {
+    pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
+        let client = common.client()?;
+        let roles = match self {
+            Self::Set(it) => vec![client.set_role(&it.name, it.parse(&["lease"])?).await?],
+            Self::Grant(it) => {
+                let change = RoleChange { grant: it.parse(&[])?, revoke: Vec::new() };
+                vec![client.change_role(&it.name, &change).await?]
+            }
+            Self::Revoke(it) => {
+                let change = RoleChange { revoke: it.parse(&[])?, grant: Vec::new() };
+                vec![client.change_role(&it.name, &change).await?]
+            }
+            Self::Del(Name { name }) => {
+                client.delete_role(&name).await?;
+                return show_removed(common, "deleted role", &name);
+            }
+            Self::Ls => client.roles().await.map_err(Failure::of_read)?,
+        };
+        if common.output == Output::Json {
+            return roles.iter().try_for_each(show::json);
+        }
+        let mut rows = Vec::new();
+        for RoleInfo { name, rights } in roles {
+            let none = rights.is_empty().then(|| vec!["-".into(); 2]);
+            let cells = rights.into_iter().map(whoami::row).chain(none);
+            rows.extend(cells.map(|cells| [vec![show::text(name.as_bytes())], cells].concat()));
+        }
+        show::table(&["ROLE", "PERMISSIONS", "SCOPE"], &rows)
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct New {
+    /// The name.
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// A role; repeat the option for more. The role `root` has all permissions.
+    #[arg(long = "role", value_name = "ROLE")]
+    roles: Vec<String>,
+    /// The owner of its leases, which a team can share [default: the name].
+    #[arg(long)]
+    owner: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct Update {
+    /// The name.
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// A role to add; repeat the option for more.
+    #[arg(long, value_name = "ROLE", required_unless_present_any = ["revoke", "owner"])]
+    grant: Vec<String>,
+    /// A role to remove; repeat the option for more.
+    #[arg(long, value_name = "ROLE")]
+    revoke: Vec<String>,
+    /// The new owner.
+    #[arg(long)]
+    owner: Option<String>,
+}
+
+/// Create, change and revoke tokens.
+#[derive(Subcommand, Debug)]
+pub enum Token {
+    /// Create a token and print it. It is shown only once.
+    #[command(alias = "add")]
+    Create {
+        #[command(flatten)]
+        new: New,
+        /// The time until it expires, such as 720h [default: never].
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        ttl: Option<Duration>,
+    },
+    /// Change a token's roles or owner.
+    Update(Update),
+    /// Revoke a token, given by its name.
+    Revoke(Name),
+    /// List the tokens, without those of the tokens file.
+    #[command(visible_alias = "list")]
+    Ls,
+}
+
+impl Token {
+    pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
+        let client = common.client()?;
+        let tokens = match self {
+            Self::Create { new: New { name, roles, owner }, ttl } => {
+                let token = NewToken { name, roles, owner, ttl: ttl.map(Into::into) };
+                return show_token(common, &client.create_token(&token).await?);
+            }
+            Self::Update(Update { name, grant, revoke, owner }) => {
+                let change = AccountChange { revoke, grant, owner, password: None };
+                vec![client.change_token(&name, &change).await?]
+            }
+            Self::Revoke(Name { name }) => {
+                client.revoke_token(&name).await?;
+                return show_removed(common, "revoked token", &name);
+            }
+            Self::Ls => client.tokens().await.map_err(Failure::of_read)?,
+        };
+        show_accounts(common, &["TOKEN", "ROLES", "OWNER", "EXPIRES"], tokens)
+    }
+}
+
+/// Manage users, who log in with a password.
+#[derive(Subcommand, Debug)]
+pub enum User {
+    /// Create a user, with the password from standard input.
+    #[command(alias = "add")]
+    Create(New),
+    /// Change a user's roles or owner.
+    Update(Update),
+    /// Set a user's password from standard input, and end the user's logins.
+    Passwd(Name),
+    /// Log in with the password from standard input, and print a short-lived token.
+    Login(Name),
+    /// Delete a user.
+    #[command(visible_alias = "delete", alias = "rm")]
+    Del(Name),
+    /// List the users.
+    #[command(visible_alias = "list")]
+    Ls,
+}
+
+impl User {
+    pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
+        let client = common.client()?;
+        let users = match self {
+            Self::Create(New { name, roles, owner }) => {
+                vec![
+                    client
+                        .create_user(&NewUser { name, password: read_password()?, roles, owner })
+                        .await?,
+                ]
+            }
+            Self::Update(Update { name, grant, revoke, owner }) => {
+                let change = AccountChange { revoke, grant, owner, password: None };
+                vec![client.change_user(&name, &change).await?]
+            }
+            Self::Passwd(Name { name }) => {
+                let change =
+                    AccountChange { password: Some(read_password()?), ..AccountChange::default() };
+                vec![client.change_user(&name, &change).await?]
+            }
+            Self::Login(Name { name }) => {
+                // The configured token may be an expired login.
+                let client = Common { token: None, ..common.clone() }.client()?;
+                return match client.log_in(&name, read_password()?).await {
+                    Err(error) if error.is("unauthenticated") => {
+                        Err(Failure::other("wrong user name or password"))
+                    }
+                    token => show_token(common, &token?),
+                };
+            }
+            Self::Del(Name { name }) => {
+                client.delete_user(&name).await?;
+                return show_removed(common, "deleted user", &name);
+            }
+            Self::Ls => client.users().await.map_err(Failure::of_read)?,
+        };
+        show_accounts(common, &["USER", "ROLES", "OWNER"], users)
+    }
+}
+
+/// Show, enable or disable authentication.
+#[derive(Subcommand, Debug)]
+pub enum Auth {
+    /// Show whether a node requires authentication, and the digest of its tokens file.
+    Status,
+    /// Require authentication. Create a token with the role `root` first.
+    Enable,
+    /// Give every client full access, unless a node's settings require authentication.
+    Disable,
+}
+
+impl Auth {
+    pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
+        let client = common.client()?;
+        let status = match self {
+            Self::Status => client.auth_status().await.map_err(Failure::of_read)?,
+            Self::Enable => client.set_auth_enabled(true).await?,
+            Self::Disable => client.set_auth_enabled(false).await?,
+        };
+        show::either(common.output, &status, || {
+            let state = match (status.required, status.enabled) {
+                (true, _) => format!("required by the settings of node {}", status.node),
+                (false, true) => "enabled".into(),
+                (false, false) => "disabled".into(),
+            };
+            let file = status
+                .tokens_file
+                .as_ref()
+                .map(|it| format!("\ntokens file: {}", show::text(it.as_bytes())));
+            format!("authentication is {state}{}", file.unwrap_or_default())
+        })
+    }
+}
+
+fn read_password() -> Result<Secret, Failure> {
+    /// Far more than the server accepts.
+    const READ_MAX: u64 = 1024;
+    if stdin().is_terminal() {
+        return Err(Failure::usage(
+            "the password would be visible; pipe it in, or redirect it from a file",
+        ));
+    }
+    let failed = |why: String| Failure::usage(format!("cannot read the password: {why}"));
+    let mut bytes = Vec::new();
+    stdin().take(READ_MAX).read_to_end(&mut bytes).map_err(|why| failed(why.to_string()))?;
+    let text = read_text(&bytes).map_err(|why| failed(why.to_string()))?;
+    Ok(Secret(text.trim_end_matches(['\r', '\n']).to_owned()))
+}
+
+fn show_token(common: &Common, token: &Secret) -> Result<(), Failure> {
+    show::either(common.output, &json!({"token": token}), || show::text(token.0.as_bytes()))
+}
+
+fn show_removed(common: &Common, what: &str, name: &str) -> Result<(), Failure> {
+    show::either(common.output, &json!({"name": name}), || format!("{what} {name:?}"))
+}
+
+fn show_accounts(
+    common: &Common,
+    head: &[&str],
+    accounts: Vec<AccountInfo>,
+) -> Result<(), Failure> {
+    if common.output == Output::Json {
+        return accounts.iter().try_for_each(show::json);
+    }
+    let cell =
+        |text: &String| if text.is_empty() { "-".into() } else { show::text(text.as_bytes()) };
+    let row = |it: AccountInfo| {
+        let cells = [it.name, it.roles.join(","), it.owner, it.expires_at.unwrap_or_default()];
+        cells[..head.len()].iter().map(cell).collect()
+    };
+    show::table(head, &accounts.into_iter().map(row).collect::<Vec<_>>())
+}
