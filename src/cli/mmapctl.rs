@@ -44,9 +44,29 @@ enum Command {
     Man(Man),
 }
 
+fn parser() -> clap::Command {
+    let command = Cli::command();
+    let key =
+        command.get_arguments().find(|arg| arg.get_id() == "cert_key").expect("a global option");
+    let key = key.clone().long("cert-key").alias(None);
+    with_cert_key(command, &key)
+}
+
+/// In subcommands that have their own `--key`, the global one is only available as `--cert-key`.
+fn with_cert_key(command: clap::Command, key: &Arg) -> clap::Command {
+    command.mut_subcommands(|command| {
+        let has_own = command.get_arguments().any(|arg| arg.get_long() == Some("key"));
+        if has_own {
+            command.arg(without_empty_variable(key.clone()))
+        } else {
+            with_cert_key(command, key)
+        }
+    })
+}
+
 /// Whether this `mmapd` command line names a client command, possibly after client options.
 pub(super) fn is_client_command(args: &[OsString]) -> bool {
-    let command = Cli::command();
+    let command = parser();
     let takes_value = |option: &str| {
         let options = command.get_arguments().filter(|arg| arg.get_action().takes_values());
         let mut names = options.flat_map(|arg| {
@@ -75,10 +95,12 @@ pub(super) fn is_client_command(args: &[OsString]) -> bool {
 
 /// The commands that `mmapd` has as well.
 pub(super) fn client_commands() -> Vec<clap::Command> {
-    let command = Cli::command();
+    let command = parser();
     let common = || Common::augment_args(clap::Command::new("common"));
     let with_options = |command: &clap::Command| {
-        let command = command.clone().args(common().get_arguments()).after_help(ctl::HELP);
+        let is_new = |arg: &&Arg| command.get_arguments().all(|own| own.get_id() != arg.get_id());
+        let command =
+            command.clone().args(common().get_arguments().filter(is_new)).after_help(ctl::HELP);
         // `mmapd backup` is about the files of a node.
         let is_backup = command.get_name() == "backup";
         if is_backup { command.name("save").visible_alias(None) } else { command }
@@ -107,7 +129,7 @@ pub fn run(program: &'static str, args: Vec<OsString>) -> ExitCode {
 
 /// Reads the command line. If that fails, it prints why, and returns the exit code.
 fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
-    let command = Cli::command().name(ctl::program()).bin_name(ctl::program());
+    let command = parser().name(ctl::program()).bin_name(ctl::program());
     let mut command = command.mut_args(without_empty_variable);
     if ctl::program() == "mmapd" {
         command =
@@ -342,7 +364,7 @@ impl Verify {
 
 /// All commands of this program.
 fn all_commands() -> clap::Command {
-    if ctl::program() == "mmapd" { super::all_commands() } else { Cli::command() }
+    if ctl::program() == "mmapd" { super::all_commands() } else { parser() }
 }
 
 /// Arguments of `completions`.

@@ -14,6 +14,7 @@ mod exit;
 mod export;
 mod import;
 mod logs;
+mod managed;
 pub mod mmapctl;
 mod node_files;
 mod notify;
@@ -94,6 +95,10 @@ struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Create a cluster with TLS and an administrator, and start its first node
+    Init(managed::InitArgs),
+    /// Join a cluster with a join token, and start the node
+    Join(managed::JoinArgs),
     /// Print the OpenAPI description of the HTTP interface
     Openapi,
     /// Verify the files of a node that is not running, without changing them
@@ -113,7 +118,8 @@ enum Command {
 }
 
 /// The commands as `--help` shows them.
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Setup", &["init", "join", "join-token", "ca", "login", "context"]),
     (
         "Keys",
         &[
@@ -180,8 +186,9 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     if !args.get(1).is_some_and(is_own) && mmapctl::is_client_command(&args) {
         return mmapctl::run("mmapd", args);
     }
-    let args: Vec<OsString> = args.into_iter().map(two_dashes).collect();
-    if let Some(why) = args.iter().find_map(|arg| why_hidden(&arg.to_string_lossy())) {
+    let mut args: Vec<OsString> = args.into_iter().map(two_dashes).collect();
+    let exempt = managed::hoist_join_token(&mut args);
+    if let Some(why) = args.iter().skip(exempt).find_map(|arg| why_hidden(&arg.to_string_lossy())) {
         let _ = stderr().write_all(format!("mmapd: {why}\n").as_bytes());
         finish();
         return Exit::Usage.into();
@@ -222,6 +229,8 @@ fn why_hidden(arg: &str) -> Option<&'static str> {
 
 fn dispatch(args: &Args) -> Result<Exit, Fatal> {
     match &args.command {
+        Some(Command::Init(args)) => start(managed::init(args)?),
+        Some(Command::Join(args)) => start(managed::join(args)?),
         Some(Command::Openapi) => openapi().map(|()| Exit::Normal),
         Some(Command::Check(args)) => check::check(args),
         Some(Command::Dump(args)) => dump::dump(args),
@@ -232,6 +241,14 @@ fn dispatch(args: &Args) -> Result<Exit, Fatal> {
         Some(Command::Token(args)) => token::token(args).map(|()| Exit::Normal),
         None => daemon(args).map(|()| Exit::Normal),
     }
+}
+
+/// Runs the node that `init` or `join` has set up, unless it is started in another way.
+fn start(sources: Option<Sources>) -> Result<Exit, Fatal> {
+    if let Some(sources) = sources {
+        serve::serve(load(&sources)?, &sources)?;
+    }
+    Ok(Exit::Normal)
 }
 
 fn openapi() -> Result<(), Fatal> {

@@ -107,7 +107,9 @@ pub(super) fn close_folders(config: &Config) {
 /// top.
 fn is_ours(name: &OsString, db: &OsString, log: &OsString) -> bool {
     let begins = name.to_string_lossy().starts_with(&*db.to_string_lossy());
-    begins || name == log || name == "quarantine" || name == "lost+found"
+    begins
+        || name == log
+        || ["quarantine", "lost+found", "tls", "mmapd.toml"].iter().any(|own| name == own)
 }
 
 fn close(folder: &Path, is_ours: impl Fn(&OsString) -> bool) {

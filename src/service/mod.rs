@@ -12,6 +12,7 @@ pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod cluster;
 mod context;
+pub(crate) mod enrollment;
 mod error;
 pub(crate) mod keys;
 pub(crate) mod leases;

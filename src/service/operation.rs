@@ -53,6 +53,16 @@ impl<'a> Operation<'a> {
         Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
     }
 
+    /// For a caller whose join token has been verified.
+    pub(super) fn of_join_token(context: &'a RequestContext) -> Result<Self, ApiError> {
+        if let Some(audit_record) = &context.origin.audit_record {
+            let permissions = [Permission::all(Verb::Operate)];
+            audit_record.check(&permissions)?;
+            audit_record.allowed(&permissions);
+        }
+        Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
+    }
+
     pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Result<Self, ApiError> {
         self.context.timeout(timeout)?;
         Ok(Self { timeout, ..self })

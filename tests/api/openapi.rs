@@ -99,6 +99,11 @@ fn operations_succeed_as_they_are_filled_in() {
         ("delete", "/v1/locks/{name}", "only its holder knows the token of a lock"),
         ("post", "/v1/cluster/leader", "there is one member"),
         ("post", "/v1/cluster/found", "the cluster is founded"),
+        ("get", "/v1/cluster/ca", "the cluster has no CA"),
+        ("post", "/v1/cluster/ca/rotate", "the cluster has no CA"),
+        ("get", "/v1/cluster/join-tokens", "the cluster has no CA"),
+        ("post", "/v1/cluster/join-tokens", "the cluster has no CA"),
+        ("post", "/v1/cluster/enroll", "the cluster has no CA"),
         ("put", "/v1/cluster/members", "there are no such nodes"),
     ];
     let server = Server::start(Config::default());

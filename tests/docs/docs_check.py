@@ -28,7 +28,8 @@ Examples before the first section need a mark. Marks are written `<!-- docs_chec
     type            type the next block into the playground
 
 Some commands outlive their example, until the page starts over: `mmapd --config FILE`,
-`mmapd playground` and `export NAME=VALUE`. A node that exits at once prints its log.
+`mmapd playground` and `export NAME=VALUE`. A node that exits at once prints its log. `mmapd init`
+and `mmapd join` keep running too, and $JOIN1, $JOIN2, $PIN and $ADMIN are the values that `init` printed.
 
 Free ports stand in for 3001 to 3009, and the real cluster ID for CLUSTER_ID. --write replaces
 outputs that differ: review the diff, and restore any `...`.
@@ -221,7 +222,7 @@ class Nodes:
         path = f"{self.home / 'bin'}:{clean.get('PATH', '/usr/bin:/bin')}"
         node = f"http://127.0.0.1:{self.ports[0]}"
         return {**clean, "PATH": path, "LC_ALL": "C", "TZ": "UTC", "HOME": str(self.home),
-                "MMAPD_ENDPOINTS": node, **self.exports}
+                "XDG_CONFIG_HOME": "", "MMAPD_ENDPOINTS": node, **self.exports}
 
     def node(self, number):
         if number not in self.known:
@@ -374,7 +375,22 @@ class Nodes:
             log.seek(before)
             return self.shown(log.read().decode("utf-8", "backslashreplace"))
 
+    def set_up(self, command: str) -> list[str]:
+        """Runs `mmapd init` or `mmapd join`, with the node in the background."""
+        # Later commands use the context of `mmapctl login`.
+        self.exports["MMAPD_ENDPOINTS"] = ""
+        lines = self.run(f"{command} --no-start")
+        values = re.findall(r"(?:mmapd join|--ca-pin|--token) (\S+)", "\n".join(lines))
+        self.exports.update(zip(["JOIN1", "JOIN2", "PIN", "ADMIN"], values, strict=False))
+        config = self.folder / command.split("--dir ")[1].split()[0] / "mmapd.toml"
+        if config.exists():
+            lines += self.serve(["--config", str(config)])
+            self.ready([address(config)[0]])
+        return lines
+
     def run(self, command):
+        if command.startswith(("mmapd init ", "mmapd join ")) and "--no-start" not in command:
+            return self.set_up(command)
         arguments = server(command)
         if arguments:
             return self.serve(arguments)

@@ -11,6 +11,7 @@ mod connections;
 mod ctl;
 mod ctl_load;
 mod database_disk;
+mod enrollment;
 mod etcd_api;
 mod faults;
 mod files;

@@ -90,7 +90,7 @@ pub(crate) struct Node {
     /// Where clients find it.
     pub(crate) addr: SocketAddr,
     /// The network namespace it runs in, if not in ours.
-    space: Option<String>,
+    pub(crate) space: Option<String>,
     /// What runs.
     pub(crate) program: PathBuf,
     args: Vec<String>,

@@ -4,6 +4,7 @@
 
 pub mod answers;
 pub mod encoding;
+pub mod enrollment;
 pub mod exported;
 pub mod requests;
 pub mod text;

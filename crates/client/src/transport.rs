@@ -10,8 +10,9 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Method, StatusCode};
 use rustls::crypto::ring;
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,6 +23,7 @@ use super::clock;
 use super::error::{Error, Outcome, Problem};
 use super::names::Names;
 use super::path::escape;
+use super::pin::PinnedCa;
 use super::releases::Releases;
 use super::types::fence;
 use api::show_duration;
@@ -54,7 +56,25 @@ pub struct Builder {
     idle_timeout: Duration,
     idempotency_keys: bool,
     authorities: Vec<CertificateDer<'static>>,
+    pin: Option<[u8; 32]>,
+    identity: Option<Arc<Identity>>,
     token: Option<Token>,
+}
+
+/// A client certificate with its key. It is kept in DER, because a parsed key is not unwind-safe.
+#[derive(Debug)]
+struct Identity {
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl Identity {
+    fn load(&self) -> Result<CertifiedKey, Error> {
+        CertifiedKey::from_der(self.chain.clone(), self.key.clone_key(), &ring::default_provider())
+            .map_err(|error| {
+                Error::Invalid(format!("the client certificate and key are unusable: {error}"))
+            })
+    }
 }
 
 /// A TLS configuration that trusts only these certificate authorities. It is for programs that
@@ -200,6 +220,36 @@ impl Builder {
         Ok(self)
     }
 
+    /// Trusts only the CA whose `SubjectPublicKeyInfo` has this SHA-256, instead of
+    /// [`Builder::authority`]. Nodes must send that CA's certificate, as those of `mmapd init` do.
+    #[must_use]
+    pub fn authority_pin(mut self, pin: [u8; 32]) -> Self {
+        self.pin = Some(pin);
+        self
+    }
+
+    /// Sets the client's certificate chain and private key, both in PEM.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if either is corrupt, or they do not belong together.
+    pub fn certificate(mut self, chain: &[u8], key: &[u8]) -> Result<Self, Error> {
+        let missing = |what| Error::Invalid(format!("no valid {what} in PEM format was found"));
+        let chain = read_pem(chain).ok().and_then(|pem| {
+            CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok()
+        });
+        let key =
+            read_pem(key).ok().and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok());
+        let identity = Identity {
+            chain: chain
+                .filter(|it| !it.is_empty())
+                .ok_or_else(|| missing("client certificate"))?,
+            key: key.ok_or_else(|| missing("private key"))?,
+        };
+        identity.load()?;
+        self.identity = Some(Arc::new(identity));
+        Ok(self)
+    }
+
     /// Sends writes without an `Idempotency-Key`. Then the client does not retry a write whose
     /// outcome is unknown.
     #[must_use]
@@ -231,12 +281,19 @@ impl Builder {
                 return Err(Error::Invalid(format!("{url:?} is not http(s)://host:port")));
             }
         }
-        let tls =
+        let mut tls =
             tls_config(&self.authorities).map_err(|error| Error::Invalid(error.to_string()))?;
+        if let Some(pin) = self.pin {
+            tls.dangerous().set_certificate_verifier(Arc::new(PinnedCa::new(pin)));
+        }
+        if let Some(identity) = &self.identity {
+            tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity.load()?));
+        }
         // An unreachable node must fail fast, even if `response_timeout` is long.
         let http = reqwest::Client::builder()
             .no_proxy()
             .tls_backend_preconfigured(tls)
+            .https_only(self.pin.is_some())
             .redirect(Policy::none())
             .dns_resolver(Arc::new(Names::shared()))
             .connect_timeout(self.timeout.min(PAUSE_MAX))
@@ -405,6 +462,8 @@ impl Client {
             idle_timeout: Duration::from_secs(30),
             idempotency_keys: true,
             authorities: Vec::new(),
+            pin: None,
+            identity: None,
             token: None,
         }
     }
@@ -663,6 +722,11 @@ fn failure(url: &str, error: &reqwest::Error) -> Error {
         // A CA that has the issuer's name but another key yields a bad signature.
         let why = if matches!(why, "UnknownIssuer" | "BadSignature") { "unknown CA" } else { why };
         Error::Unreachable(format!("{url}: TLS verification failed: {why}"))
+    } else if let Some(alert) = cause.strip_prefix("received fatal alert: ")
+        && (alert.contains("Certificate") || alert == "UnknownCA")
+    {
+        // In TLS 1.3 this arrives after the request was sent, but the server has not read it.
+        Error::Unreachable(format!("{url}: the node requires a valid client certificate ({alert})"))
     } else if error.is_connect() {
         Error::Unreachable(format!("{url}: {cause}"))
     } else if error.is_builder() {

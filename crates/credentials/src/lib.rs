@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod auth;
+pub mod pki;
 pub mod tls;
 
 /// The live tokens, secrets and certificates of a node. All clones see a reload.

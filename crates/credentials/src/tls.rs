@@ -1,11 +1,13 @@
 //! TLS certificates of a node, for its server and for its connections to other nodes.
 //!
-//! Clients and nodes use the same port. Clients verify the node's certificate and need none
-//! themselves. Other nodes present a certificate signed by the cluster's CA, whose names identify
+//! Clients and nodes use the same port. Clients verify the node's certificate and may present
+//! their own. Other nodes present a certificate signed by the cluster's CA, whose names identify
 //! them in [`crate::auth`]. Keys and certificates are reloaded together. Open connections keep the
 //! old ones.
 //!
 //! The cryptography is that of rustls with ring. The caller reads the files.
+
+mod diagnosis;
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -17,7 +19,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
+use crate::pki::{Authority, PrivateKey, host_of};
 use api::text::read_pem;
+use diagnosis::explained;
+pub use diagnosis::log_failed_handshake;
 
 /// The protocol between nodes. Clients may be offered HTTP/2 too.
 const ALPN: &[u8] = b"http/1.1";
@@ -76,6 +81,10 @@ pub struct Files {
     pub ca: Option<Vec<u8>>,
     /// Whether plain HTTP is used as well, on the same port and to other nodes.
     pub also_plain: bool,
+    /// Whether handshakes without a client certificate fail.
+    pub require_client_cert: bool,
+    /// The node renews the certificate itself, so it may start with an expired one.
+    pub managed: bool,
 }
 
 /// Hides the private key.
@@ -93,6 +102,7 @@ pub struct TlsIdentity {
     client: ClientConfig,
     /// The certificate of this node.
     certificate: CertificateDer<'static>,
+    client_problem: Option<String>,
     knows_nodes: bool,
     also_plain: bool,
 }
@@ -120,18 +130,25 @@ impl TlsIdentity {
                 .map_err(|error| wrong(from, format!("holds no authority: {error}")))?;
         }
         let roots = Arc::new(roots);
-        check_chain(files, &chain, &roots)?;
+        provider().key_provider.load_private_key(key.clone_key()).map_err(|_| {
+            wrong(
+                KEY,
+                format!("the key is corrupt or of an unsupported type: {}", diagnosis::KEY_TYPES),
+            )
+        })?;
+        let client_problem = if files.managed { None } else { check_chain(files, &chain, &roots)? };
         let versions = "the versions of TLS that rustls has by default are sound";
         let server = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect(versions);
         let server = match &files.ca {
             Some(_) => {
-                let verifier =
-                    WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
-                        .allow_unauthenticated()
-                        .build()
-                        .map_err(|error| wrong(CA, error.to_string()))?;
+                let mut verifier =
+                    WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
+                if !files.require_client_cert {
+                    verifier = verifier.allow_unauthenticated();
+                }
+                let verifier = verifier.build().map_err(|error| wrong(CA, error.to_string()))?;
                 server.with_client_cert_verifier(verifier)
             }
             None => server.with_no_client_auth(),
@@ -153,7 +170,15 @@ impl TlsIdentity {
         let mut both = server.clone();
         both.alpn_protocols.insert(0, b"h2".to_vec());
         let (server, server_with_http2) = (Arc::new(server), Arc::new(both));
-        Ok(Self { server, server_with_http2, client, certificate, knows_nodes, also_plain })
+        Ok(Self {
+            server,
+            server_with_http2,
+            client,
+            certificate,
+            client_problem,
+            knows_nodes,
+            also_plain,
+        })
     }
 
     /// The configuration for accepting connections.
@@ -177,13 +202,20 @@ impl TlsIdentity {
     /// Whether the certificate is valid for the host of this URL. Always true for plain HTTP.
     #[must_use]
     pub fn is_for(&self, url: &str) -> bool {
-        let Some(authority) = url.strip_prefix("https://") else { return true };
-        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-        let name = ServerName::try_from(host.trim_matches(['[', ']']));
+        if !url.starts_with("https://") {
+            return true;
+        }
+        let name = ServerName::try_from(host_of(url));
         let certificate = ParsedCertificate::try_from(&self.certificate);
         name.ok()
             .zip(certificate.ok())
             .is_some_and(|(name, certificate)| verify_server_name(&certificate, &name).is_ok())
+    }
+
+    /// Why peers would reject connections from this node, although it can serve clients.
+    #[must_use]
+    pub fn client_problem(&self) -> Option<&str> {
+        self.client_problem.as_deref()
     }
 
     /// Whether certificates identify nodes.
@@ -212,16 +244,16 @@ impl TlsIdentity {
 
 /// Checks that peers which trust `roots` would accept this chain now, both from a server and from a
 /// node that connects. If the peers were the first to notice an error, the cluster would lose the
-/// node.
+/// node. Returns [`TlsIdentity::client_problem`].
 fn check_chain(
     files: &Files,
     chain: &[CertificateDer<'static>],
     roots: &Arc<RootCertStore>,
-) -> Result<(), TlsError> {
+) -> Result<Option<String>, TlsError> {
     let (cert, intermediates) = chain.split_first().ok_or_else(|| wrong(CERT, "is empty"))?;
     let refused = |error: rustls::Error| {
         let by = if files.ca.is_some() { " by tls.ca" } else { "" };
-        wrong(CERT, format!("is not accepted{by}: {error}"))
+        wrong(CERT, format!("is not accepted{by}: {}", explained(&error)))
     };
     let now = UnixTime::now();
     let algorithms = provider().signature_verification_algorithms.all;
@@ -233,14 +265,17 @@ fn check_chain(
         // certificate.
         return match as_server {
             Err(error) if is_about_dates(&error) => Err(refused(error)),
-            Ok(()) | Err(_) => Ok(()),
+            Ok(()) | Err(_) => Ok(None),
         };
     }
     as_server.map_err(refused)?;
     let nodes = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider())
         .build()
         .map_err(|error| wrong(CA, error.to_string()))?;
-    nodes.verify_client_cert(cert, intermediates, now).map(drop).map_err(refused)
+    let as_client = nodes.verify_client_cert(cert, intermediates, now);
+    Ok(as_client.err().map(|error| {
+        format!("only a node without peers can use this certificate: {}", explained(&error))
+    }))
 }
 
 fn is_about_dates(error: &rustls::Error) -> bool {
@@ -269,12 +304,29 @@ fn certificates(
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     identity: Arc<RwLock<Option<Arc<TlsIdentity>>>>,
+    /// The keys of the cluster's own CA, on a voter. A reload does not change them.
+    ca_keys: Arc<RwLock<Vec<PrivateKey>>>,
 }
 
 impl Tls {
     #[must_use]
     pub fn new(identity: TlsIdentity) -> Self {
-        Self { identity: Arc::new(RwLock::new(Some(Arc::new(identity)))) }
+        Self { identity: Arc::new(RwLock::new(Some(Arc::new(identity)))), ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn ca_keys(&self) -> Vec<PrivateKey> {
+        self.ca_keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_ca_keys(&self, keys: Vec<PrivateKey>) {
+        *self.ca_keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+    }
+
+    /// The private key of this CA, if this node has it.
+    #[must_use]
+    pub fn key_of(&self, ca: &Authority) -> Option<PrivateKey> {
+        self.ca_keys().into_iter().find(|key| key.public() == ca.key)
     }
 
     /// The current certificates. `None`: TLS is not configured.

@@ -153,6 +153,8 @@ fn advice(error: &Error) -> Option<&'static str> {
     let causes = if let Error::Unreachable(causes) = error { causes.as_str() } else { "" };
     if causes.contains("unknown CA") {
         Some("Pass the cluster's CA certificate with --cacert FILE or MMAPD_CACERT.")
+    } else if causes.contains("client certificate") {
+        Some("Pass a certificate signed by the cluster's CA with --cert FILE and --key FILE.")
     } else if causes.split("; ").all(|cause| cause.contains("Connection refused")) {
         Some(START_A_NODE)
     } else if error.is("unauthenticated") {

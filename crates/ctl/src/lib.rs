@@ -6,8 +6,10 @@
 mod bench;
 mod bootstrap;
 mod cluster;
+mod contexts;
 mod debug;
 mod endpoints;
+mod enrollment;
 mod exit;
 mod hold;
 mod keys;
@@ -63,7 +65,8 @@ pub enum Output {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 pub struct Common {
-    /// A node's URL; repeat the option for more nodes of the same cluster.
+    /// A node's URL; repeat the option for more nodes of the same cluster [default: those of the
+    /// current context, or http://127.0.0.1:3001].
     #[arg(
         long = "endpoint",
         alias = "endpoints",
@@ -71,8 +74,7 @@ pub struct Common {
         env = "MMAPD_ENDPOINTS",
         hide_env_values = true,
         value_delimiter = ',',
-        value_hint = ValueHint::Url,
-        default_value = "http://127.0.0.1:3001"
+        value_hint = ValueHint::Url
     )]
     pub(crate) endpoints: Vec<String>,
     /// The token to authenticate with.
@@ -81,6 +83,25 @@ pub struct Common {
     /// A PEM file with the CA certificates to trust; system CAs are not used.
     #[arg(long, global = true, env = "MMAPD_CACERT", hide_env_values = true, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
+    /// A PEM file with a client certificate.
+    #[arg(long, global = true, env = "MMAPD_CERT", hide_env_values = true, value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// A PEM file with the client certificate's private key.
+    #[arg(
+        long = "key",
+        alias = "cert-key",
+        global = true,
+        env = "MMAPD_KEY",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
+    cert_key: Option<PathBuf>,
+    /// Use this context of `login` instead of the current one.
+    #[arg(long, global = true, env = "MMAPD_CONTEXT", hide_env_values = true, value_name = "NAME")]
+    context: Option<String>,
+    /// The context's CA certificates, in PEM.
+    #[arg(skip)]
+    context_ca: String,
     /// Give up after this time, such as 500ms or 1m30s [default: 30s, or 1s if no node is
     /// reachable].
     #[arg(long, global = true, value_name = "TIME", value_parser = endpoints::parse_time)]
@@ -97,11 +118,12 @@ impl Common {
     /// # Errors
     /// There is no endpoint, or the token is malformed.
     pub fn settle(mut self) -> Result<Self, Failure> {
-        self.cacert = match self.cacert.as_deref().map(|file| (file, file.to_str())) {
-            Some((_, Some(file))) => Some(plain(file)?.into()),
-            Some((file, None)) => Some(file.to_owned()),
-            None => None,
-        };
+        for file in [&mut self.cacert, &mut self.cert, &mut self.cert_key].into_iter().flatten() {
+            if let Some(name) = file.to_str() {
+                *file = plain(name)?.into();
+            }
+        }
+        contexts::apply(&mut self)?;
         self.token = self.token.as_deref().map(plain).transpose()?;
         if self.token.as_ref().is_some_and(|token| token.contains(char::is_control)) {
             let why = "a token is one line without control characters; copy it again";
@@ -158,15 +180,7 @@ impl Common {
         if let Some(token) = self.token.as_deref().map(str::trim).filter(|it| !it.is_empty()) {
             builder = builder.token(token);
         }
-        if let Some(file) = &self.cacert {
-            let wrong = |why: String| Failure::usage(format!("{}: {why}", file.display()));
-            let pem = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
-            if pem.is_empty() {
-                return Err(wrong("the file is empty, so it holds no certificate".into()));
-            }
-            builder = builder.authority(&pem).map_err(|error| wrong(error.to_string()))?;
-        }
-        Ok(builder)
+        endpoints::with_tls(self, builder)
     }
 }
 
@@ -212,6 +226,17 @@ pub enum Command {
     Status,
     /// Show the token's name, expiry and permissions.
     Whoami,
+    /// Save endpoints and credentials as a context for later commands.
+    Login(contexts::Login),
+    /// List, switch and delete saved contexts.
+    #[command(subcommand)]
+    Context(contexts::Manage),
+    /// Create, list and revoke tokens for `mmapd join`.
+    #[command(subcommand)]
+    JoinToken(enrollment::JoinTokens),
+    /// Show or rotate the cluster's CA.
+    #[command(subcommand)]
+    Ca(enrollment::Ca),
     /// List the cluster's members.
     Cluster(cluster::Cluster),
     /// Bootstrap a cluster without waiting for absent nodes.
@@ -261,6 +286,8 @@ impl Command {
             | Self::Lock(_)
             | Self::Cluster(_)
             | Self::Member(_)
+            | Self::JoinToken(_)
+            | Self::Ca(_)
             | Self::Leader(_)
             | Self::Compact
             | Self::Scrub
@@ -270,6 +297,7 @@ impl Command {
             Self::Torture(it) => it.asks_a_cluster(),
             // `status` shows each endpoint separately, and reports several clusters itself.
             Self::Status => false,
+            Self::Login(_) | Self::Context(_) => false,
             Self::Bootstrap(_) | Self::Found(_) | Self::Playground(_) | Self::Version => false,
         }
     }
@@ -301,6 +329,10 @@ impl Command {
             Self::Cluster(it) => it.run(any).await,
             Self::Bootstrap(it) | Self::Found(it) => it.run(common).await,
             Self::Member(it) => it.run(any).await,
+            Self::Login(it) => it.run(common).await,
+            Self::Context(it) => it.run(common),
+            Self::JoinToken(it) => it.run(any).await,
+            Self::Ca(it) => it.run(any).await,
             Self::Leader(it) => it.run(any).await,
             Self::Compact => cluster::compact(common).await,
             Self::Scrub => cluster::scrub(common).await,

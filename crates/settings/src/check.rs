@@ -184,7 +184,8 @@ pub(super) fn check_change(
         (credentials.certificates.now(), loaded.credentials.certificates.now())
         && old.is_for(url)
     {
-        let problem = host_problem(running, &new);
+        let lost = new.client_problem().filter(|_| old.client_problem().is_none());
+        let problem = host_problem(running, &new).or(lost.map(str::to_owned));
         rule(loaded, problem.is_none(), &["tls.cert"], || problem.unwrap_or_default())?;
     }
     let is_blank = |it: &Credentials| it.access.now().is_blank();
@@ -215,6 +216,17 @@ fn check_tls(loaded: &Loaded) -> Result<(), ConfigError> {
     })?;
     rule(loaded, is_set(cert) || !tls.also_plain, &["tls.also_plain"], || {
         "without a certificate the port speaks plain HTTP alone; set tls.cert, or remove this"
+            .into()
+    })?;
+    for (key, is_on) in
+        [("tls.require_client_cert", tls.require_client_cert), ("tls.managed", tls.managed)]
+    {
+        rule(loaded, !is_on || (is_set(ca) && !tls.also_plain), &[key], || {
+            "this needs tls.ca, and cannot be combined with tls.also_plain".into()
+        })?;
+    }
+    rule(loaded, !(tls.managed && tls.require_client_cert), &["tls.require_client_cert"], || {
+        "the cluster's CA (tls.managed) issues no client certificates; use tokens, or your own CA"
             .into()
     })?;
     let urls = cluster.peers.iter().map(|peer| peer.url.clone()).chain(cluster.join_urls());

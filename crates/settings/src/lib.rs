@@ -491,9 +491,26 @@ pub struct TlsFiles {
     /// HTTPS](tls.md#enable-tls-on-a-running-cluster).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub also_plain: bool,
+    /// Reject connections without a client certificate signed by `tls.ca`, like etcd's
+    /// `--client-cert-auth`.
+    ///
+    /// See [client certificates](tls.md#require-client-certificates).
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub require_client_cert: bool,
+    /// The cluster issues and renews the certificates itself. Set by `mmapd init` and `mmapd join`.
+    ///
+    /// See [the cluster's CA](tls.md#the-clusters-ca).
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub managed: bool,
 }
 
 impl TlsFiles {
+    /// The file with the members' public keys, if `managed` is set.
+    #[must_use]
+    pub fn roster(&self) -> PathBuf {
+        self.cert.with_file_name("roster.json")
+    }
+
     /// The names in `names`.
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {

@@ -19,6 +19,7 @@ use credentials::Credentials;
 use credentials::auth::{
     AuthStore, Certificate, SECRET_MIN, SharedAuthStore, is_secret, read_secrets, without_quotes,
 };
+use credentials::pki::Roster;
 use credentials::tls::{Files, Tls, TlsError, TlsIdentity};
 
 const DEFAULT: &str = "default";
@@ -119,7 +120,18 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
     let mut access = read_access(&loaded)?;
     loaded.warnings.extend(access.warnings().iter().map(|why| format!("auth.tokens: {why}")));
     if let Some(identity) = read_certificates(&loaded)? {
-        if identity.knows_nodes() {
+        if let Some(problem) = identity.client_problem() {
+            if loaded.config.names_others() || !loaded.config.cluster.id.is_empty() {
+                return Err(blame(&loaded, "tls.cert", &loaded.config.tls.cert, problem));
+            }
+            loaded.warnings.push(format!("tls.cert: {problem}"));
+        }
+        if loaded.config.tls.managed {
+            let (key, path) = ("tls.managed", loaded.config.tls.roster());
+            let roster = Roster::decode(&read(&loaded, key, &path)?);
+            let why = "the file is corrupt; copy it from another member";
+            access.set_members(&roster.ok_or_else(|| blame(&loaded, key, &path, why))?);
+        } else if identity.knows_nodes() {
             let names = loaded.config.tls.node_names();
             access = access.with_certificates(names, identity.also_plain());
             check_own_name(&loaded, &access, &Certificate::read(identity.certificate()))?;
@@ -221,6 +233,8 @@ fn read_certificates(loaded: &Loaded) -> Result<Option<TlsIdentity>, ConfigError
         key: read(loaded, "tls.key", &tls.key)?,
         ca: has_ca.then(|| read(loaded, "tls.ca", &tls.ca)).transpose()?,
         also_plain: tls.also_plain,
+        require_client_cert: tls.require_client_cert,
+        managed: tls.managed,
     };
     TlsIdentity::read(&files).map(Some).map_err(|TlsError { setting, why }| {
         let paths = loaded.config.paths();
@@ -526,7 +540,9 @@ fn is_of_others(name: &str, text: &str) -> bool {
     let is_of_service = name.ends_with("SERVICE_HOST")
         || name.contains("SERVICE_PORT")
         || name.split_once("PORT_").is_some_and(|(_, rest)| rest.starts_with(char::is_numeric));
-    let known = ["PEERS", "ENDPOINTS", "TOKEN", "CACERT", "FENCE", "COMMIT"].contains(&name);
+    let known =
+        ["PEERS", "ENDPOINTS", "TOKEN", "CACERT", "CERT", "KEY", "CONTEXT", "FENCE", "COMMIT"]
+            .contains(&name);
     known || is_address || is_of_service
 }
 

@@ -158,6 +158,12 @@ impl View {
         self.snapshot.state().rules
     }
 
+    /// The applied membership. `None`: no configuration has been stored yet.
+    #[must_use]
+    pub fn membership(&self) -> Option<raft::types::Membership> {
+        wire::decode_membership(&self.snapshot.state().membership).ok()
+    }
+
     #[must_use]
     pub fn keys(&self) -> u64 {
         keys(&self.snapshot)

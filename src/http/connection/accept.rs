@@ -33,7 +33,7 @@ use crate::metrics;
 use crate::node::Unavailable;
 use crate::repoll::repolled;
 use crate::service::admission::limit_reached;
-use crate::tls::TlsIdentity;
+use crate::tls::{TlsIdentity, log_failed_handshake};
 use crate::{Credentials, tasks};
 
 /// Pause after `accept` failed, for example because the process is out of file descriptors.
@@ -101,7 +101,10 @@ pub(crate) async fn accept(
             };
             let (stream, is_http2) = match opened {
                 Ok(opened) => opened,
-                Err(error) => return tracing::debug!(%error, "no handshake"),
+                Err(error) => {
+                    log_failed_handshake(remote, &error);
+                    return tracing::debug!(%error, "no handshake");
+                }
             };
             let certificate = stream.certificate().map(Arc::new);
             let is_node = certificate.as_ref().is_some_and(|it| access.now().is_node(it));

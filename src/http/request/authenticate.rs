@@ -156,7 +156,8 @@ fn is_public(path: &str) -> bool {
         path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     let is_description = matches!(path, "/openapi.json" | "/v1/openapi.json");
-    is_probe(path) || is_description || is_login(path) || below("/ui") || below("/docs")
+    let has_credentials_in_body = is_login(path) || path == "/v1/cluster/enroll";
+    is_probe(path) || is_description || has_credentials_in_body || below("/ui") || below("/docs")
 }
 
 /// Whether a client of etcd asks for a token here. Its credentials are in the body.

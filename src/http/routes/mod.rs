@@ -6,6 +6,7 @@ pub(crate) mod batch;
 pub(crate) mod bootstrap;
 pub(crate) mod cluster;
 mod diff;
+mod enrollment;
 mod event_source;
 pub(crate) mod handover;
 pub(crate) mod history;
@@ -47,6 +48,7 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
         load::routes(),
         bootstrap::routes(),
         members::routes(),
+        enrollment::routes(),
         admin::routes(),
         log_filter::routes(),
         backup::routes(),

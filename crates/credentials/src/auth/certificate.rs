@@ -2,11 +2,15 @@
 
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+use super::AuthStore;
+use crate::pki::{PublicKey, Roster};
+
 /// The names and the expiry of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
     names: Vec<String>,
     end: u32,
+    key: Option<PublicKey>,
 }
 
 impl Certificate {
@@ -24,7 +28,14 @@ impl Certificate {
             }));
         }
         let end = certificate.validity().not_after.timestamp().max(0);
-        Self { names, end: u32::try_from(end).unwrap_or(u32::MAX) }
+        let key = PublicKey::new(&certificate.public_key().subject_public_key.data);
+        Self { names, key, end: u32::try_from(end).unwrap_or(u32::MAX) }
+    }
+
+    /// The public key, if it is of the kind that the cluster's CA signs.
+    #[must_use]
+    pub fn key(&self) -> Option<&PublicKey> {
+        self.key.as_ref()
     }
 
     /// The expiry in seconds since 1970, capped at the year 2105.
@@ -44,13 +55,39 @@ impl Certificate {
     }
 }
 
-/// The certificate names that identify nodes.
+/// Which certificates of the CA identify nodes.
 #[derive(Clone, Debug)]
-pub(super) struct NodeNames(pub(super) Vec<String>);
+pub(super) enum Nodes {
+    /// Those with one of these names, or all if there are none.
+    Named(Vec<String>),
+    /// Those for one of these keys. A former member has the CA's key, so it could sign any name.
+    Enrolled(Vec<PublicKey>),
+}
 
-impl NodeNames {
-    /// If no names are configured, every certificate identifies a node.
+impl Nodes {
     pub(super) fn include(&self, certificate: &Certificate) -> bool {
-        self.0.is_empty() || self.0.iter().any(|name| certificate.has_name(name))
+        match self {
+            Self::Named(names) => {
+                names.is_empty() || names.iter().any(|name| certificate.has_name(name))
+            }
+            Self::Enrolled(keys) => certificate.key().is_some_and(|key| keys.contains(key)),
+        }
+    }
+
+    pub(super) fn include_all(&self) -> bool {
+        matches!(self, Self::Named(names) if names.is_empty())
+    }
+}
+
+impl AuthStore {
+    /// Accepts exactly the members of this roster as nodes.
+    pub fn set_members(&mut self, roster: &Roster) {
+        self.nodes =
+            Some(Nodes::Enrolled(roster.members.values().map(|it| it.key.clone()).collect()));
+    }
+
+    /// Whether certificates may identify clients. Those of the cluster's own CA never do.
+    pub(super) fn certifies_clients(&self) -> bool {
+        !matches!(self.nodes, Some(Nodes::Enrolled(_)))
     }
 }

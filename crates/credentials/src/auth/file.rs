@@ -10,7 +10,7 @@ use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use toml::value::{Datetime, Offset};
 
-use super::certificate::NodeNames;
+use super::certificate::Nodes;
 use super::hosts::Hosts;
 use super::secret::{is_secret, redacted, without_quotes};
 use super::token::Hash;
@@ -42,7 +42,7 @@ pub struct AuthStore {
     /// Clients that authenticate with certificates.
     pub(super) clients: Vec<Client>,
     /// The certificates of nodes. `None`: nodes have none.
-    pub(super) nodes: Option<NodeNames>,
+    pub(super) nodes: Option<Nodes>,
     /// Some nodes have no certificate yet, because the cluster is moving from http to https.
     pub(super) is_moving: bool,
     pub(super) hosts: Hosts,
@@ -241,7 +241,7 @@ impl AuthStore {
     /// `also_plain`, some nodes still use plain HTTP and cannot present one.
     #[must_use]
     pub fn with_certificates(mut self, names: Vec<String>, also_plain: bool) -> Self {
-        self.nodes = Some(NodeNames(names));
+        self.nodes = Some(Nodes::Named(names));
         self.is_moving = also_plain;
         self
     }

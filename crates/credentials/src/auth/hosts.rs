@@ -50,7 +50,7 @@ impl AuthStore {
 
     /// Warns if the node is more open than its configuration suggests.
     pub fn warn(&self) {
-        if self.nodes.as_ref().is_some_and(|nodes| nodes.0.is_empty()) {
+        if self.nodes.as_ref().is_some_and(|nodes| nodes.include_all()) {
             telemetry::log!(
                 WARN,
                 "tls.ca: everyone with a certificate of this authority is taken for a node, which \

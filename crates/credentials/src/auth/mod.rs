@@ -257,6 +257,8 @@ impl AuthStore {
     fn certified(&self, certificate: &Arc<Certificate>) -> Caller {
         if self.is_node(certificate) {
             return Caller::CertifiedPeer(Arc::clone(certificate));
+        } else if !self.certifies_clients() {
+            return Caller::Anonymous;
         }
         self.client(certificate).map_or(Caller::Anonymous, |client| Caller::Certificate {
             name: Arc::clone(&client.name),

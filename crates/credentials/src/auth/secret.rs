@@ -13,7 +13,10 @@ const LONG: usize = 32;
 pub fn is_secret(text: &str) -> bool {
     let digits = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count();
     let has_token = text.split(MARK).skip(1).any(|rest| digits(rest) >= DIGITS);
-    has_token || text.contains("-----BEGIN") || text.lines().nth(1).is_some()
+    has_token
+        || api::enrollment::JoinToken::occurs_in(text)
+        || text.contains("-----BEGIN")
+        || text.lines().nth(1).is_some()
 }
 
 /// Formats a name from a file for an error message, unless it may be a secret.

@@ -1,0 +1,149 @@
+//! ECDSA P-256 keys, and the certificates that they sign.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
+};
+use rustls::pki_types::UnixTime;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{PkiError, random};
+use crate::auth::Hash;
+
+const CA_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
+/// Certificates are backdated by this much, for machines whose clocks are behind.
+pub const CLOCK_SKEW: Duration = Duration::from_hours(1);
+
+/// An uncompressed point. Serialized in base64.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PublicKey(Vec<u8>);
+
+impl PublicKey {
+    pub(crate) fn new(point: &[u8]) -> Option<Self> {
+        (point.len() == 65 && point[0] == 4).then(|| Self(point.to_vec()))
+    }
+
+    /// The SHA-256 of the `SubjectPublicKeyInfo`.
+    #[must_use]
+    pub fn pin(&self) -> [u8; 32] {
+        Sha256::digest(self.subject_public_key_info()).into()
+    }
+
+    /// [`Self::pin`] in hexadecimal.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        Hash::of(&self.subject_public_key_info()).to_string()
+    }
+
+    /// A CA's name is derived from its key, so signing needs only the key.
+    fn ca_params(&self) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("mmapd CA {:.16}", self.fingerprint()));
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params
+    }
+}
+
+impl PublicKeyData for PublicKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+impl TryFrom<String> for PublicKey {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let key = STANDARD.decode(text).ok().and_then(|point| Self::new(&point));
+        key.ok_or("expected an uncompressed P-256 point in base64")
+    }
+}
+
+impl From<PublicKey> for String {
+    fn from(key: PublicKey) -> Self {
+        STANDARD.encode(key.0)
+    }
+}
+
+/// The key of a member or a CA.
+#[derive(Clone)]
+pub struct PrivateKey(Arc<KeyPair>);
+
+impl fmt::Debug for PrivateKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PrivateKey").finish_non_exhaustive()
+    }
+}
+
+impl PrivateKey {
+    pub fn generate() -> Result<Self, PkiError> {
+        Ok(Self(Arc::new(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)))
+    }
+
+    /// The intact keys in a PEM file.
+    #[must_use]
+    pub fn parse_all(pem: &str) -> Vec<Self> {
+        pem.split_inclusive("-----END PRIVATE KEY-----")
+            .filter_map(|pem| KeyPair::from_pem_and_sign_algo(pem, &PKCS_ECDSA_P256_SHA256).ok())
+            .map(|pair| Self(Arc::new(pair)))
+            .collect()
+    }
+
+    #[must_use]
+    pub fn pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
+    #[must_use]
+    pub fn public(&self) -> PublicKey {
+        PublicKey(self.0.der_bytes().to_vec())
+    }
+
+    pub(super) fn sign_ca(&self, key: &PublicKey) -> Result<String, PkiError> {
+        self.sign(key.ca_params(), key, CA_LIFETIME)
+    }
+
+    pub(super) fn sign_member(
+        &self,
+        id: u64,
+        host: &str,
+        key: &PublicKey,
+        lifetime: Duration,
+    ) -> Result<String, PkiError> {
+        let mut params = CertificateParams::new([host.to_owned()])?;
+        params.distinguished_name.push(DnType::CommonName, format!("mmapd member {id}"));
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(params, key, lifetime)
+    }
+
+    fn sign(
+        &self,
+        mut params: CertificateParams,
+        key: &PublicKey,
+        lifetime: Duration,
+    ) -> Result<String, PkiError> {
+        let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs());
+        (params.not_before, params.not_after) = (now - CLOCK_SKEW, now + lifetime.min(CA_LIFETIME));
+        // By default rcgen derives it from the key, which a renewal does not change.
+        params.serial_number = Some(random()?.to_vec().into());
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(key, &Issuer::new(self.public().ca_params(), &*self.0))?.pem())
+    }
+}

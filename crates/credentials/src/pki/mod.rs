@@ -1,0 +1,55 @@
+//! The cluster's own CA, for clusters created by `mmapd init`. The callers do all I/O.
+//!
+//! A member keeps one key pair for life. The replicated [`Roster`] lists the public keys, and peers
+//! accept no others. Voters hold the CA's private key, and sign only what the roster lists.
+
+mod keys;
+mod roster;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+
+use crate::auth::Certificate;
+pub use keys::{CLOCK_SKEW, PrivateKey, PublicKey};
+pub use roster::{Authority, Member, Roster, Rotation};
+
+/// A key or a certificate could not be created. The message contains no key material.
+#[derive(Debug, thiserror::Error)]
+pub enum PkiError {
+    #[error("cannot create a key or certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+    #[error("cannot get random numbers: {0}")]
+    Random(#[from] getrandom::Error),
+}
+
+/// 128 random bits.
+pub fn random() -> Result<[u8; 16], PkiError> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// The host of `https://host:port`, without the brackets of an IPv6 address.
+#[must_use]
+pub fn host_of(url: &str) -> &str {
+    let authority = url.trim_start_matches("https://");
+    authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Whether a certificate can name the host of this URL, and others can connect to it.
+#[must_use]
+pub fn is_certifiable(url: &str) -> bool {
+    let host = host_of(url);
+    url.starts_with("https://")
+        && !url.ends_with(":0")
+        && ServerName::try_from(host).is_ok()
+        && !host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
+}
+
+/// The first certificate of a PEM chain, unverified. A corrupt one counts as expired.
+#[must_use]
+pub fn leaf(chain: &str) -> Certificate {
+    CertificateDer::from_pem_slice(chain.as_bytes())
+        .map(|der| Certificate::read(&der))
+        .unwrap_or_default()
+}

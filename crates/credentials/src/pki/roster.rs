@@ -1,0 +1,147 @@
+//! The replicated record of the CA and the members' keys. It contains no secrets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{PkiError, PrivateKey, PublicKey, host_of};
+
+/// Clients that trust a CA from up to this many rotations ago can still connect.
+const CHAIN_MAX: usize = 3;
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Roster {
+    /// A restored cluster has another ID, and ignores the roster from its backup.
+    pub cluster: String,
+    /// Increases with every change.
+    pub version: u64,
+    /// The lifetime of members' certificates.
+    #[serde(with = "api::units::duration")]
+    pub lifetime: Duration,
+    /// The CA that signs.
+    pub ca: Authority,
+    pub rotation: Option<Rotation>,
+    /// The members that have completed the current step of the rotation.
+    pub confirmed: BTreeSet<u64>,
+    pub members: BTreeMap<u64, Member>,
+    /// The highest ID ever assigned. IDs are not reused.
+    pub last_id: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Member {
+    pub key: PublicKey,
+    pub url: String,
+    /// The hash of the join token that it used, to recognize a retry.
+    pub token: Option<String>,
+}
+
+/// The public part of a CA, with certificates in PEM.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Authority {
+    pub key: PublicKey,
+    /// Self-signed.
+    root: String,
+    /// What nodes send after their own certificate: this CA and its predecessors, each signed by
+    /// the one before it.
+    chain: Vec<String>,
+}
+
+/// The steps of a CA rotation. The last two end when every member has confirmed them.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Rotation {
+    /// The leader creates a CA.
+    Requested,
+    /// Members begin to trust this next CA, and voters fetch its key.
+    Distributing(Authority),
+    /// Members replace the certificates of this previous CA.
+    Retiring(Authority),
+}
+
+impl Authority {
+    /// Creates a CA. The previous one cross-signs it, so that existing clients keep working.
+    pub fn generate(
+        previous: Option<(&Self, &PrivateKey)>,
+    ) -> Result<(Self, PrivateKey), PkiError> {
+        let private = PrivateKey::generate()?;
+        let key = private.public();
+        let root = private.sign_ca(&key)?;
+        let mut chain = match previous {
+            Some((previous, signer)) => [&[signer.sign_ca(&key)?], &previous.chain[..]].concat(),
+            None => vec![root.clone()],
+        };
+        chain.truncate(CHAIN_MAX);
+        Ok((Self { key, root, chain }, private))
+    }
+
+    /// Whether this PEM file is a member's certificate followed by this CA's chain.
+    #[must_use]
+    pub fn has_issued(&self, pem: &str) -> bool {
+        pem.strip_suffix(&self.chain.concat())
+            .is_some_and(|own| own.matches("-----BEGIN").count() == 1)
+    }
+}
+
+impl Roster {
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> String {
+        serde_json::to_string(self).expect("plain data")
+    }
+
+    /// The CA certificates to trust, in PEM.
+    #[must_use]
+    pub fn trusted(&self) -> String {
+        match &self.rotation {
+            Some(Rotation::Distributing(other) | Rotation::Retiring(other)) => {
+                format!("{}{}", self.ca.root, other.root)
+            }
+            Some(Rotation::Requested) | None => self.ca.root.clone(),
+        }
+    }
+
+    /// The CA that signs, or is about to.
+    #[must_use]
+    pub fn newest_ca(&self) -> &Authority {
+        if let Some(Rotation::Distributing(next)) = &self.rotation { next } else { &self.ca }
+    }
+
+    #[must_use]
+    pub fn id_of(&self, key: &PublicKey) -> Option<u64> {
+        self.members.iter().find(|(_, member)| member.key == *key).map(|(id, _)| *id)
+    }
+
+    /// Issues a member's certificate chain in PEM. `signer` is the key of [`Self::ca`].
+    pub fn issue(&self, signer: &PrivateKey, id: u64, member: &Member) -> Result<String, PkiError> {
+        Ok(signer.sign_member(id, host_of(&member.url), &member.key, self.lifetime)?
+            + &self.ca.chain.concat())
+    }
+
+    /// The members that the rotation is waiting for.
+    #[must_use]
+    pub fn waits_for(&self) -> Vec<u64> {
+        let is_pending = |id: &u64| self.rotation.is_some() && !self.confirmed.contains(id);
+        self.members.keys().copied().filter(is_pending).collect()
+    }
+
+    /// Begins the next step of the rotation if all members have confirmed the current one.
+    pub fn advance(&mut self) {
+        if !self.waits_for().is_empty() {
+            return;
+        }
+        self.confirmed.clear();
+        self.rotation = match self.rotation.take() {
+            Some(Rotation::Requested) => Some(Rotation::Requested),
+            Some(Rotation::Distributing(next)) => {
+                Some(Rotation::Retiring(std::mem::replace(&mut self.ca, next)))
+            }
+            Some(Rotation::Retiring(_)) | None => None,
+        };
+    }
+}

@@ -1,0 +1,245 @@
+//! `mmapctl login` and `mmapctl context`: saved endpoints and credentials.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::endpoints::read_pem_file;
+use super::{CONNECT_TIMEOUT, Common, Failure, Output, check_same_cluster, show};
+use api::node_url;
+use api::text::read_pem;
+use client::{ClusterCa, url_without_user};
+
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:3001";
+const FILE: &str = "contexts.json";
+
+#[derive(Default, Deserialize, Serialize)]
+struct Saved {
+    current: Option<String>,
+    contexts: BTreeMap<String, Context>,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+struct Context {
+    endpoints: Vec<String>,
+    /// In PEM; empty without TLS.
+    ca: String,
+    token: Option<String>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    /// The CA and the endpoints came from the cluster, so a later login refreshes them.
+    discovered: bool,
+}
+
+fn directory() -> Option<PathBuf> {
+    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+    Some(path("XDG_CONFIG_HOME").or_else(|| Some(path("HOME")?.join(".config")))?.join("mmapd"))
+}
+
+impl Saved {
+    fn load() -> Result<Self, Failure> {
+        let Some(path) = directory().map(|it| it.join(FILE)).filter(|it| it.exists()) else {
+            return Ok(Self::default());
+        };
+        let failed = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+        // The parser's message could quote a token.
+        serde_json::from_slice(&fs::read(&path).map_err(|error| failed(error.to_string()))?)
+            .map_err(|error| {
+                failed(format!("line {} is invalid; fix or delete the file", error.line()))
+            })
+    }
+
+    /// Changes the file atomically. Only its owner can read it.
+    fn update(change: impl FnOnce(&mut Self) -> Result<(), Failure>) -> Result<(), Failure> {
+        let dir = directory().ok_or_else(|| Failure::usage("set HOME or XDG_CONFIG_HOME"))?;
+        let failed = |error: io::Error| Failure::other(format!("{}: {error}", dir.display()));
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(failed)?;
+        let lock = File::open(&dir).map_err(failed)?;
+        // Best effort: NFS cannot lock a directory.
+        let _ = lock.lock();
+        let mut saved = Self::load()?;
+        change(&mut saved)?;
+        let mut file = tempfile::NamedTempFile::new_in(&dir).map_err(failed)?;
+        serde_json::to_writer_pretty(&mut file, &saved).map_err(|error| failed(error.into()))?;
+        file.as_file().sync_all().map_err(failed)?;
+        file.persist(dir.join(FILE)).map(drop).map_err(|error| failed(error.error))
+    }
+
+    fn get(&mut self, name: &str) -> Result<&mut Context, Failure> {
+        self.contexts.get_mut(name).ok_or_else(|| {
+            Failure::usage("no such context; `mmapctl context list` shows the saved ones")
+        })
+    }
+}
+
+/// Fills in the options that were not given. A context's credentials go only to its own endpoints.
+pub(super) fn apply(common: &mut Common) -> Result<(), Failure> {
+    let mut saved = Saved::load()?;
+    let Some(name) = common.context.clone().or(saved.current.take()) else {
+        if common.endpoints.is_empty() {
+            common.endpoints.push(DEFAULT_ENDPOINT.into());
+        }
+        return Ok(());
+    };
+    let context = saved.get(&name)?.clone();
+    let scheme = if context.ca.is_empty() { "http" } else { "https" };
+    let given: Vec<_> = common.endpoints.iter().map(|url| node_url(url, scheme)).collect();
+    if !given.iter().all(|url| context.endpoints.contains(url)) {
+        let why = format!("--endpoint or MMAPD_ENDPOINTS names a node outside of context {name:?}");
+        return if common.context.is_some() { Err(Failure::usage(why)) } else { Ok(()) };
+    }
+    common.endpoints = if given.is_empty() { context.endpoints } else { given };
+    (common.context, common.context_ca) = (Some(name), context.ca);
+    if common.cert.is_none() && common.cert_key.is_none() {
+        (common.cert, common.cert_key) = (context.cert, context.key);
+        common.token = common.token.take().or(context.token);
+    }
+    Ok(())
+}
+
+/// Stores a rotated CA in the context in use, if that got its CA from the cluster.
+pub(super) fn refresh(common: &Common, ca: &ClusterCa) -> Result<(), Failure> {
+    let Some(name) = &common.context else { return Ok(()) };
+    Saved::update(|saved| {
+        let context = saved.get(name)?;
+        if context.discovered {
+            (context.ca, context.endpoints) = (ca.certificates.clone(), ca.endpoints.clone());
+        }
+        Ok(())
+    })
+}
+
+/// Arguments of `login`.
+#[derive(Args, Debug)]
+pub struct Login {
+    /// The context's name [default: the context in use, or the first endpoint's address].
+    #[arg(value_parser = parse_name)]
+    name: Option<String>,
+    /// Fetch the CA and the members from the cluster, after verifying this pin from `mmapd init` or
+    /// `mmapctl ca status`.
+    #[arg(long, value_name = "SHA256", value_parser = parse_pin)]
+    ca_pin: Option<[u8; 32]>,
+}
+
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=64).contains(&text.len()) && !text.contains(char::is_control);
+    is_valid.then(|| text.to_owned()).ok_or("expected 1 to 64 bytes without control characters")
+}
+
+fn parse_pin(text: &str) -> Result<[u8; 32], &'static str> {
+    let text = text.trim();
+    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+    bytes.and_then(|it| it.try_into().ok()).ok_or("expected 64 hexadecimal digits")
+}
+
+impl Login {
+    pub(super) async fn run(self, common: &Common) -> Result<(), Failure> {
+        let was_discovered = match &common.context {
+            Some(name) => Saved::load()?.get(name)?.discovered && common.cacert.is_none(),
+            None => false,
+        };
+        let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
+        let mut context = Context {
+            endpoints: common.endpoints.clone(),
+            ca: match &common.cacert {
+                Some(file) => read_pem(&read_pem_file(file)?).map_err(Failure::usage)?,
+                None => common.context_ca.clone(),
+            },
+            token: common.token.clone(),
+            cert: absolute(&common.cert),
+            key: absolute(&common.cert_key),
+            discovered: was_discovered || self.ca_pin.is_some(),
+        };
+        let client = match self.ca_pin {
+            Some(pin) => {
+                let urls =
+                    common.endpoints.iter().map(|url| url.replacen("http://", "https://", 1));
+                let timeout = common.timeout.unwrap_or(CONNECT_TIMEOUT);
+                common.client_of(urls)?.authority_pin(pin).connect_deadline(timeout).build()?
+            }
+            None => check_same_cluster(common).await?.client()?,
+        };
+        let caller = client.whoami().await.map_err(Failure::of_read)?.name;
+        if context.discovered {
+            let ca = client.ca().await.map_err(Failure::of_read)?;
+            (context.ca, context.endpoints) = (ca.certificates, ca.endpoints);
+        }
+        let first = url_without_user(&common.endpoints[0]);
+        let address = first.split_once("://").unwrap_or_default().1;
+        let name = self.name.or(common.context.clone()).unwrap_or_else(|| address.to_owned());
+        Saved::update(|saved| {
+            saved.contexts.insert(name.clone(), context);
+            saved.current = Some(name.clone());
+            Ok(())
+        })?;
+        show::either(common.output, &json!({"context": name, "caller": caller}), || {
+            let caller = show::text(caller.as_deref().unwrap_or("anonymous").as_bytes());
+            format!("logged in as {caller}; the current context is {name:?}")
+        })
+    }
+}
+
+/// The subcommands of `context`.
+#[derive(Subcommand, Debug)]
+pub enum Manage {
+    /// List the saved contexts.
+    #[command(alias = "ls")]
+    List,
+    /// Make a context the current one.
+    Use {
+        /// The context's name.
+        name: String,
+    },
+    /// Delete a context. Its token is not revoked.
+    #[command(alias = "rm")]
+    Delete {
+        /// The context's name.
+        name: String,
+    },
+}
+
+impl Manage {
+    pub(super) fn run(self, common: &Common) -> Result<(), Failure> {
+        match self {
+            Self::List => list(common.output),
+            Self::Use { name } => Saved::update(|saved| {
+                saved.get(&name)?;
+                saved.current = Some(name);
+                Ok(())
+            }),
+            Self::Delete { name } => Saved::update(|saved| {
+                saved.get(&name)?;
+                saved.contexts.remove(&name);
+                saved.current.take_if(|current| *current == name);
+                Ok(())
+            }),
+        }
+    }
+}
+
+fn list(output: Output) -> Result<(), Failure> {
+    let Saved { current, contexts } = Saved::load()?;
+    let (mut items, mut rows) = (Vec::new(), Vec::new());
+    for (name, context) in contexts {
+        let urls: Vec<_> = context.endpoints.iter().map(|url| url_without_user(url)).collect();
+        let is_current = current.as_ref() == Some(&name);
+        items.push(json!({"name": name, "current": is_current, "endpoints": urls}));
+        rows.push(vec![
+            name,
+            if is_current { "yes" } else { "no" }.into(),
+            show::text(urls.join(",").as_bytes()),
+        ]);
+    }
+    if output == Output::Json {
+        show::json(&items)
+    } else {
+        show::table(&["NAME", "CURRENT", "ENDPOINTS"], &rows)
+    }
+}

@@ -1,0 +1,122 @@
+//! `mmapd init`: creates the CA, the first member and the first administrator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::setup::{Setup, SetupArgs, block_on, conflict};
+use super::{failure, files, systemd};
+use crate::cli::exit::Fatal;
+use crate::cli::print;
+use crate::config::{Config, Sources, parse_duration, show_duration};
+use crate::node::bootstrap::{StartupAction, Waiting, settle, startup_action};
+use crate::node::{Handle, Node};
+use crate::service::accounts::create_administrator;
+use crate::service::enrollment::{Records, TOKEN_TTL, token_expiry};
+use crate::{Credentials, metrics};
+use credentials::pki::{Authority, Member, PrivateKey, Roster};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct InitArgs {
+    #[command(flatten)]
+    setup: SetupArgs,
+    /// The lifetime of node certificates, which are renewed after a third of it
+    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = parse_lifetime)]
+    cert_lifetime: Duration,
+}
+
+fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(10)..=Duration::from_hours(3650 * 24);
+    parse_duration(text)
+        .filter(|it| allowed.contains(it))
+        .ok_or("expected a duration from 10s to 3650d")
+}
+
+/// Returns the node's settings if this process should run it.
+pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
+    if args.setup.systemd {
+        let command =
+            ["init".into(), format!("--cert-lifetime={}", show_duration(args.cert_lifetime))];
+        return systemd::install(&command, &args.setup).map(|()| None);
+    }
+    let setup = Setup::open(&args.setup)?;
+    if let Some(existing) = &setup.existing {
+        return setup.resume(existing);
+    }
+    let mut config = setup.preflight()?;
+    block_on(async {
+        let node = start_alone(&config).await?;
+        config.cluster.id = node.handle().cluster_id();
+        let created = create(args, &setup, &node.handle()).await;
+        node.stop().await?;
+        // If the secrets cannot be shown, the next run must create new ones.
+        print(&created?)
+    })?;
+    setup.write_config(&config)?;
+    Ok(setup.sources())
+}
+
+fn has_peers() -> Fatal {
+    conflict(
+        "the data or the settings belong to an existing cluster; use an empty directory, or restore a backup into one",
+    )
+}
+
+/// Opens new, restored or single-node data, without listening.
+async fn start_alone(config: &Config) -> Result<Node, Fatal> {
+    store::refuse_foreign_files(&config.storage.db, &config.storage.log)?;
+    let mut action = match startup_action(config)? {
+        StartupAction::Nothing => StartupAction::Nothing,
+        StartupAction::Alone { .. } => StartupAction::Alone { listens: false },
+        StartupAction::Join | StartupAction::Bootstrap(_) | StartupAction::Data(_) => {
+            return Err(has_peers());
+        }
+    };
+    let (waiting, credentials) = (Waiting::begin(&mut action, config)?, Credentials::default());
+    settle(action, config, &credentials, &waiting).await?;
+    Ok(Node::start(config, &credentials, metrics::install())?)
+}
+
+/// Creates all credentials, and returns the instructions for the operator.
+async fn create(args: &InitArgs, setup: &Setup<'_>, handle: &Handle) -> Result<String, Fatal> {
+    if handle.status().members.iter().any(|it| !it.is_self) {
+        return Err(has_peers());
+    }
+    let (id, url) = (handle.id(), &args.setup.advertise);
+    let (key, (ca, ca_key)) = (PrivateKey::generate()?, Authority::generate(None)?);
+    let member = Member { key: key.public(), url: url.clone(), token: None };
+    let roster = Roster {
+        cluster: handle.cluster_id(),
+        version: 1,
+        lifetime: args.cert_lifetime,
+        ca,
+        rotation: None,
+        confirmed: BTreeSet::new(),
+        members: BTreeMap::from([(id, member.clone())]),
+        last_id: id,
+    };
+    let mut records = Records { roster, tokens: BTreeMap::new() };
+    let mut joins = String::new();
+    let flag = if systemd::is_state_directory(&setup.dir) { " --systemd" } else { "" };
+    for _ in 0..2 {
+        let token =
+            token_expiry(TOKEN_TTL).and_then(|end| records.add_token(end)).map_err(failure)?;
+        joins += &format!("  mmapd join {}{flag} --advertise HOST\n", token.encode());
+    }
+    records.store(handle, TIMEOUT).await.map_err(failure)?;
+    let admin = create_administrator(handle, TIMEOUT).await.map_err(failure)?;
+
+    let (roster, tls) = (&records.roster, &setup.tls);
+    files::write(&tls.key, &key.pem())?;
+    files::write(&files::ca_key_path(tls), &ca_key.pem())?;
+    files::write_identity(tls, roster, &roster.issue(&ca_key, id, &member)?)?;
+    Ok(format!(
+        "Created cluster {}.\n\
+         Within an hour, run one of these on each of two other machines:\n{joins}\
+         Then log in. The admin token is shown only once:\n  \
+         mmapctl login --endpoint {url} --ca-pin {} --token {admin}\n",
+        roster.cluster,
+        roster.ca.key.fingerprint(),
+    ))
+}

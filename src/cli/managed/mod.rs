@@ -1,0 +1,26 @@
+//! Nodes whose certificates the cluster manages: `mmapd init`, `mmapd join`, and renewal.
+
+mod agent;
+mod files;
+mod init;
+mod join;
+mod setup;
+mod systemd;
+
+use super::exit::Fatal;
+use crate::service::ApiError;
+use credentials::pki::PkiError;
+
+pub(super) use agent::maintain;
+pub(super) use init::{InitArgs, init};
+pub(super) use join::{JoinArgs, hoist_join_token, join};
+
+impl From<PkiError> for Fatal {
+    fn from(error: PkiError) -> Self {
+        Self::failure(error.to_string())
+    }
+}
+
+fn failure(error: ApiError) -> Fatal {
+    Fatal::failure(error.problem("").detail)
+}

@@ -1,0 +1,247 @@
+//! What `init` and `join` share: their options, and the node's directory and config file.
+//!
+//! The config file is written last. A directory without one is set up again from the start.
+
+use std::fs::{DirBuilder, File};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+
+use toml::{Table, Value};
+
+use super::files::{self, io_failure};
+use crate::auth::without_quotes;
+use crate::cli::exit::{Exit, Fatal};
+use crate::cli::private::shell_word;
+use crate::cli::{environment, print};
+use crate::config::{Config, Flag, Sources, TlsFiles, load, url_problem};
+use credentials::pki::{host_of, is_certifiable};
+
+const DEFAULT_PORT: u16 = 3001;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct SetupArgs {
+    /// The name or address at which other nodes and clients reach this machine; the default port
+    /// is 3001
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_advertise)]
+    pub(super) advertise: String,
+    /// Address and port to bind [default: the advertised port on all interfaces, or on loopback if
+    /// that is advertised]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(super) listen: Option<SocketAddr>,
+    /// The directory for the node's data, certificates and config file
+    #[arg(long, value_name = "DIR", default_value = "data")]
+    dir: String,
+    /// A file with further settings; the generated config file takes precedence
+    #[arg(long, value_name = "FILE")]
+    config: Vec<PathBuf>,
+    /// Write the files without starting the node
+    #[arg(long)]
+    no_start: bool,
+    /// Set up /var/lib/mmapd and start the systemd service instead of running in the foreground
+    #[arg(long, conflicts_with_all = ["dir", "config", "no_start"])]
+    pub(super) systemd: bool,
+}
+
+fn parse_advertise(text: &str) -> Result<String, &'static str> {
+    let text = text.trim().to_ascii_lowercase();
+    let host = text.trim_start_matches("https://").trim_end_matches('/');
+    let url = match host.parse::<IpAddr>() {
+        Ok(ip) => format!("https://{}", SocketAddr::new(ip, DEFAULT_PORT)),
+        Err(_) if host.ends_with(']') || !host.contains(':') => {
+            format!("https://{host}:{DEFAULT_PORT}")
+        }
+        Err(_) => format!("https://{host}"),
+    };
+    let is_valid = url_problem(&url).is_none() && is_certifiable(&url);
+    is_valid
+        .then_some(url)
+        .ok_or("expected an address that others can reach, such as db1.example or 10.0.0.1:3001")
+}
+
+fn default_listen(url: &str) -> SocketAddr {
+    let port = url.rsplit(':').next().and_then(|port| port.parse().ok());
+    let ip = match host_of(url).parse::<IpAddr>() {
+        Ok(ip) if ip.is_loopback() => ip,
+        Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        Err(_) if host_of(url) == "localhost" => Ipv4Addr::LOCALHOST.into(),
+        Ok(IpAddr::V4(_)) | Err(_) => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    SocketAddr::new(ip, port.unwrap_or(DEFAULT_PORT))
+}
+
+pub(super) fn conflict(message: impl Into<String>) -> Fatal {
+    Fatal { exit: Exit::Config, message: message.into() }
+}
+
+pub(super) fn block_on<T>(work: impl Future<Output = Result<T, Fatal>>) -> Result<T, Fatal> {
+    let runtime = tokio::runtime::Runtime::new();
+    runtime
+        .map_err(|error| Fatal::failure(format!("cannot start threads: {error}")))?
+        .block_on(work)
+}
+
+/// A node's directory, locked against a concurrent `init` or `join`.
+pub(super) struct Setup<'a> {
+    args: &'a SetupArgs,
+    pub(super) dir: PathBuf,
+    pub(super) tls: TlsFiles,
+    /// The config file of an earlier, completed run.
+    pub(super) existing: Option<Config>,
+    _lock: File,
+}
+
+impl<'a> Setup<'a> {
+    pub(super) fn open(args: &'a SetupArgs) -> Result<Self, Fatal> {
+        let dir = std::path::absolute(&args.dir).map_err(io_failure("--dir".as_ref()))?;
+        if dir.to_str().is_none() {
+            return Err(conflict("the directory's path is not UTF-8; choose another with --dir"));
+        }
+        let keys = dir.join("tls");
+        DirBuilder::new().recursive(true).mode(0o700).create(&keys).map_err(io_failure(&dir))?;
+        let lock = File::open(&keys).map_err(io_failure(&keys))?;
+        lock.try_lock().map_err(|_| Fatal {
+            exit: Exit::InUse,
+            message: format!("another process is setting up {}", dir.display()),
+        })?;
+        let [cert, key, ca] = ["node.pem", "node.key", "ca.pem"].map(|name| keys.join(name));
+        let tls = TlsFiles { cert, key, ca, ..TlsFiles::default() };
+        let mut setup = Self { args, dir, tls, existing: None, _lock: lock };
+        if setup.config_path().exists() {
+            let config: Config = setup.read_config()?;
+            if !config.tls.managed {
+                let path = setup.config_path();
+                return Err(conflict(format!(
+                    "{} was not written by init or join; move it, or choose another --dir",
+                    path.display()
+                )));
+            }
+            (setup.tls, setup.existing) = (config.tls.clone(), Some(config));
+        }
+        Ok(setup)
+    }
+
+    fn config_path(&self) -> PathBuf {
+        self.dir.join("mmapd.toml")
+    }
+
+    fn read_config<T: serde::de::DeserializeOwned>(&self) -> Result<T, Fatal> {
+        let path = self.config_path();
+        let text = files::read(&path)?;
+        toml::from_str(&text).map_err(|error| {
+            conflict(format!("{}: {}", path.display(), without_quotes(&text, &error)))
+        })
+    }
+
+    fn listen(&self) -> SocketAddr {
+        let unmoved = self.existing.as_ref().filter(|it| it.node.advertise == self.args.advertise);
+        let chosen = self.args.listen.or(unmoved.map(|it| it.node.listen));
+        chosen.unwrap_or_else(|| default_listen(&self.args.advertise))
+    }
+
+    /// Checks the port and the other settings before anything is changed. Returns settings for
+    /// opening the node's data without a network.
+    pub(super) fn preflight(&self) -> Result<Config, Fatal> {
+        let listen = self.listen();
+        TcpListener::bind(listen).map_err(|error| {
+            Fatal::failure(format!("cannot listen on {listen}: {error}; free the port, or change --advertise or --listen"))
+        })?;
+        let flags = vec![
+            Flag::key("--listen", "node.listen", "127.0.0.1:0"),
+            Flag::key("init", "auth.required", "true"),
+        ];
+        let loaded = load(&Sources { files: self.args.config.clone(), env: environment(), flags })?;
+        let mut config = loaded.config.clone();
+        if config.names_others() || !config.cluster.peers.is_empty() || config.tls.is_on() {
+            return Err(conflict(
+                "init and join configure the members and TLS; remove cluster.peers, cluster.join and [tls] from the settings",
+            ));
+        }
+        for (key, path, name) in [
+            ("storage.db", &mut config.storage.db, "db.mmapd"),
+            ("storage.log", &mut config.storage.log, "log"),
+        ] {
+            *path = match loaded.origin(key) {
+                "default" => self.dir.join(name),
+                _ => std::path::absolute(&*path).map_err(io_failure(path))?,
+            };
+        }
+        config.node.advertise.clone_from(&self.args.advertise);
+        Ok(config)
+    }
+
+    /// Writes the config file. In an existing one, only the addresses change.
+    pub(super) fn write_config(&self, config: &Config) -> Result<(), Fatal> {
+        let path = |path: &PathBuf| Value::from(&*path.to_string_lossy());
+        let mut settings = vec![
+            ("node", "advertise", self.args.advertise.as_str().into()),
+            ("node", "listen", self.listen().to_string().into()),
+            ("cluster", "join", config.cluster.join.as_str().into()),
+        ];
+        if self.existing.is_none() {
+            settings.extend([
+                ("node", "id", config.node.id.cast_signed().into()),
+                ("cluster", "id", config.cluster.id.as_str().into()),
+                ("storage", "db", path(&config.storage.db)),
+                ("storage", "log", path(&config.storage.log)),
+                ("auth", "required", true.into()),
+                ("tls", "managed", true.into()),
+                ("tls", "cert", path(&self.tls.cert)),
+                ("tls", "key", path(&self.tls.key)),
+                ("tls", "ca", path(&self.tls.ca)),
+            ]);
+        }
+        let mut file: Table = self.read_config()?;
+        for (section, key, value) in settings {
+            if let Value::Table(section) = file.entry(section).or_insert(Table::new().into()) {
+                section.insert(key.into(), value);
+            }
+        }
+        files::write(&self.config_path(), &file.to_string())
+    }
+
+    /// Finishes a repeated command, which must not silently ignore a new address.
+    pub(super) fn resume(&self, existing: &Config) -> Result<Option<Sources>, Fatal> {
+        let (dir, id, url) = (self.dir.display(), existing.node.id, &existing.node.advertise);
+        if *url != self.args.advertise {
+            return Err(conflict(format!(
+                "{dir} belongs to node {id} at {url}; to move it, run `mmapd join` with a new join token"
+            )));
+        }
+        if self.listen() != existing.node.listen {
+            self.write_config(existing)?;
+        }
+        print(&format!("Node {id} is already set up in {}.\n", shell_word(&self.dir)))?;
+        Ok(self.sources())
+    }
+
+    /// The settings to start the node with, unless `--no-start` was given.
+    pub(super) fn sources(&self) -> Option<Sources> {
+        let files = [&self.args.config[..], &[self.config_path()]].concat();
+        (!self.args.no_start).then(|| Sources { files, env: environment(), flags: Vec::new() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_advertised_host_implies_the_url_and_the_listen_address() {
+        for (text, url, listen) in [
+            ("DB1.example", "https://db1.example:3001", "0.0.0.0:3001"),
+            ("https://10.0.0.1:4000/", "https://10.0.0.1:4000", "0.0.0.0:4000"),
+            ("localhost", "https://localhost:3001", "127.0.0.1:3001"),
+            ("::1", "https://[::1]:3001", "[::1]:3001"),
+            ("[fd00::1]", "https://[fd00::1]:3001", "[::]:3001"),
+        ] {
+            assert_eq!(parse_advertise(text).as_deref(), Ok(url));
+            assert_eq!(default_listen(url).to_string(), listen);
+        }
+        for text in
+            ["", "0.0.0.0", "::", ":3001", "a:0", "a:99999", "http://a:1", "*.a", "a/b", "a..b"]
+        {
+            assert!(parse_advertise(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,27 @@
+#!/bin/sh
+# systemd.sh ADDRESS COMMAND...: runs `mmapd COMMAND --systemd` on an imitation of a fresh installation.
+set -eu
+[ -n "${IN_NAMESPACE:-}" ] || IN_NAMESPACE=1 exec unshare -m sh "$0" "$@"
+address=$1
+shift
+exec 3<"$(command -v mmapd)" 4<"$(dirname "$0")/../../../deploy/systemd/mmapd.toml"
+mount -t tmpfs -o mode=755 tmpfs /var/lib
+mount -t tmpfs -o mode=755 tmpfs /etc
+umask 022
+mkdir /etc/mmapd /var/lib/bin
+echo 'mmapd:x:991:991::/var/lib/mmapd:/bin/false' >/etc/passwd
+echo 'mmapd:x:991:' >/etc/group
+cat <&3 >/var/lib/bin/mmapd
+cat <&4 >/etc/mmapd/mmapd.toml
+printf '#!/bin/sh\necho "$@" >>/var/lib/calls\n' >/var/lib/bin/systemctl
+chmod +x /var/lib/bin/*
+PATH=/var/lib/bin:$PATH
+
+mmapd "$@" --systemd --advertise "$address"
+mmapd "$@" --systemd --advertise "$address" | grep 'already set up'
+cat /var/lib/calls
+
+start=$(sed -n 's/^ExecStart="/"/p' /etc/systemd/system/mmapd.service.d/10-member.conf)
+setpriv --reuid 991 --regid 991 --clear-groups sh -c "exec $start" &
+trap 'kill -9 $!; wait' EXIT
+curl -fs --retry 20 --retry-delay 1 --retry-all-errors --cacert /var/lib/mmapd/tls/ca.pem "https://$address/readyz"
