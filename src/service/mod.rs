@@ -5,6 +5,7 @@
 //! about headers, URIs or response bodies. Every change is authorized and audited here, so an API
 //! cannot forget either.
 
+pub(crate) mod accounts;
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod auth;
@@ -14,6 +15,7 @@ pub(crate) mod cluster;
 mod context;
 pub(crate) mod enrollment;
 mod error;
+mod hashing_queue;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
@@ -23,6 +25,7 @@ mod operation;
 mod pinned_view;
 pub(crate) mod reads;
 mod response_size;
+mod revocation;
 pub(crate) mod timings;
 pub(crate) mod watches;
 mod writes;
