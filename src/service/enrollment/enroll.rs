@@ -44,7 +44,11 @@ pub(crate) async fn enroll(
         audit::unknown_credentials(context);
         return Err(invalid_token());
     }
-    let cannot_sign = || ApiError::Draining("this node does not have the CA's key".into());
+    let cannot_sign = || {
+        ApiError::Draining(
+            "this node does not have the CA's key; if no voter has, run `mmapctl ca rotate`".into(),
+        )
+    };
     context.certificates.key_of(&roster.ca).ok_or_else(cannot_sign)?;
     let operation = Operation::of_join_token(context)?;
     if !is_retry {

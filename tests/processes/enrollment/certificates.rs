@@ -153,6 +153,9 @@ fn a_removed_members_certificate_is_rejected() {
 
     site.ok("mmapctl member remove 3");
     wait("the certificate is rejected", || (status(&site, "node") == "401").then_some(()));
+    wait("the node knows", || {
+        site.ok("curl -s --cacert 0/data/tls/ca.pem https://$M2/readyz").find("removed")
+    });
     site.nodes[0].signal(Signal::HUP);
     wait("the reload", || site.output(0).find("tokens="));
     assert_eq!(status(&site, "node"), "401");
@@ -173,4 +176,15 @@ fn a_member_accepts_a_leader_that_joined_while_it_was_down() {
     site.ok("mmapctl leader --transfer 4; mmapctl put a 1");
     site.restart(2);
     assert_eq!(site.ok("mmapctl --endpoint $M2 get a"), "1");
+}
+
+#[test]
+fn a_rotation_replaces_a_lost_ca_key() {
+    let mut site = Site::new().bootstrap(2, "");
+    site.nodes[0].kill();
+    site.ok("rm 0/data/tls/ca.key");
+    site.restart(0);
+    site.ok("mmapctl ca rotate");
+    site.start(2, &format!("join {}", site.join_token()));
+    site.wait_for_voters(&[1, 2, 3]);
 }

@@ -93,11 +93,16 @@ fn a_join_token_works_once_and_survives_mistakes() {
     site.wait_for_voters(&[1, 2, 3]);
 
     // Without its config file, a member's data is neither reinitialized nor reused.
-    site.nodes[2].kill();
-    site.ok("rm 2/data/mmapd.toml; cp -r 2/data/tls before");
-    site.fails("mmapd init --no-start --dir 2/data --advertise $M2", "existing cluster");
-    site.fails(&join(&site.join_token()), "empty directory");
-    site.ok("diff -r before 2/data/tls");
+    let rejoin = format!("join {}", site.join_token());
+    site.nodes[0].kill();
+    site.ok("rm 0/data/mmapd.toml; cp -r 0/data/tls before");
+    for command in ["init", &rejoin] {
+        site.fails(
+            &format!("mmapd {command} --no-start --dir 0/data --advertise $M0"),
+            "an empty directory",
+        );
+    }
+    site.ok("diff -r before 0/data/tls");
 }
 
 #[test]
