@@ -14,6 +14,7 @@ pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod cluster;
 mod context;
+pub(crate) mod enrollment;
 mod error;
 mod hashing_queue;
 pub(crate) mod keys;

@@ -5,6 +5,7 @@
 pub mod accounts;
 pub mod answers;
 pub mod encoding;
+pub mod enrollment;
 pub mod exported;
 pub mod quotas;
 pub mod requests;

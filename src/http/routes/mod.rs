@@ -7,6 +7,7 @@ pub(crate) mod batch;
 pub(crate) mod bootstrap;
 pub(crate) mod cluster;
 mod diff;
+mod enrollment;
 mod event_source;
 pub(crate) mod handover;
 pub(crate) mod history;
@@ -54,6 +55,7 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
         quotas::routes(),
         bootstrap::routes(),
         members::routes(),
+        enrollment::routes(),
         admin::routes(),
         log_filter::routes(),
         backup::routes(),
