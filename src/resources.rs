@@ -12,6 +12,7 @@ pub struct Resources {
     pub log_filter: Switch,
     /// Does nothing until it is started.
     pub audit: Audit,
+    pub archiver: archive::Archiver,
 }
 
 impl Resources {
@@ -21,6 +22,7 @@ impl Resources {
             credentials,
             log_filter: Switch::new(config.log.level.filter()),
             audit: Audit::default(),
+            archiver: archive::Archiver::default(),
         }
     }
 }

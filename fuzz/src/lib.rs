@@ -3,6 +3,7 @@
 //! ones (`store::checksum`), where every byte reaches the decoders, which must not panic, hang or read
 //! out of bounds, and may say anything.
 
+pub mod archive;
 pub mod command;
 pub mod etcd;
 pub mod exported;
@@ -82,6 +83,7 @@ fn disk_of(files: &Files) -> SimDisk {
 #[must_use]
 pub fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
     vec![
+        ("archive", archive::seeds()),
         ("frame", frame::seeds()),
         ("page", page::seeds()),
         ("segment", segment::seeds()),

@@ -117,8 +117,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Keys",
         &[
-            "get", "put", "del", "ls", "watch", "txn", "touch", "history", "revert", "lease",
-            "lock", "load",
+            "get", "put", "del", "ls", "watch", "txn", "touch", "history", "diff", "revert", "cp",
+            "mv", "lease", "lock", "load",
         ],
     ),
     (
@@ -141,7 +141,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Try it out", &["playground", "bench", "torture"]),
     (
         "Files of a node that is not running",
-        &["check", "dump", "export", "import", "backup", "restore"],
+        &["check", "dump", "export", "import", "backup", "backups", "restore"],
     ),
     ("Others", &["token", "openapi", "completions", "man", "version"]),
 ];

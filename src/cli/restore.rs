@@ -1,15 +1,19 @@
-//! `mmapd restore`: creates the files of a new cluster from a backup.
+//! `mmapd restore`: creates the files of a new cluster from a backup file or an archive.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, NodeFiles, bar};
-use crate::config::{Flag, FlagKind};
-use crate::node::backup::BackupError;
+use crate::config::{Config, Flag, FlagKind};
+use crate::node::backup::{BackupError, BackupReader};
 use crate::node::offline::import::ImportError;
-use crate::node::offline::restore::{RestoreError, leftovers, restore as restore_node};
+use crate::node::offline::restore::{
+    Draft, RestoreError, Restored, leftovers, restore as restore_node,
+};
+use archive::{Archive, Destination, Error, Target, moment};
+use ctl::show;
 use store::StoreError;
 
 /// Restores a backup, as from GET /v1/backup, into a new store. The node belongs to a new cluster:
@@ -18,8 +22,22 @@ use store::StoreError;
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     /// The backup; - for standard input
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "from")]
+    #[arg(conflicts_with_all = ["from", "at", "revision", "identity"])]
+    file: Option<PathBuf>,
+    /// Restore from this archive of continuous backups: s3://BUCKET/PREFIX or a directory
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// Restore the state at this time, such as "2026-12-26 14:05" (local) or 10m (ago), instead of
+    /// the archive's latest
+    #[arg(long, value_name = "TIME", value_parser = moment::parse_local)]
+    at: Option<u64>,
+    /// Restore the state at this revision
+    #[arg(long, value_name = "N", conflicts_with = "at")]
+    revision: Option<u64>,
+    /// The private age key file of an encrypted archive
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
     #[command(flatten)]
     node_files: NodeFiles,
     /// A member of the new cluster; repeat it for each member, including this node
@@ -44,47 +62,15 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
         flags.push(Flag { name: "--peer", kind: FlagKind::Peers(args.peer.clone()) });
     }
     let config = args.node_files.load_and(flags)?;
-    let name = args.file.display().to_string();
-    let unreadable = |error: &dyn std::fmt::Display| Fatal {
-        exit: Exit::Io,
-        message: format!("{name} cannot be read: {error}"),
-    };
-    let (input, bytes): (Box<dyn Read>, u64) = if name == "-" {
-        (Box::new(io::stdin().lock()), 0)
-    } else {
-        let file = File::open(&args.file).map_err(|error| unreadable(&error))?;
-        let bytes = file.metadata().map_err(|error| unreadable(&error))?.len();
-        (Box::new(file), bytes)
-    };
-    let progress = bar(bytes, "restoring");
-    let input = Counted { input, progress: progress.clone() };
-    let outcome = restore_node(&config, BufReader::with_capacity(1 << 18, input), args.bump);
-    progress.finish_and_clear();
-    // The command failed before it created anything, so the files may belong to another process.
-    let theirs = matches!(
-        &outcome,
-        Err(RestoreError::Place(
-            ImportError::NotEmpty(_) | ImportError::Store(StoreError::Locked { .. })
-        ))
-    );
-    if !theirs {
-        let (dir, file) = leftovers(&config);
-        // What is left of the directory is not part of a store. The next restore would remove it
-        // too.
-        let _ = fs::remove_dir_all(dir);
-        let _ = fs::remove_file(file);
-    }
-    let done = outcome.map_err(|error| match error {
-        RestoreError::Backup(BackupError::Read(error)) => unreadable(&error),
-        RestoreError::Backup(error @ BackupError::Damaged { .. }) => {
-            let message = format!("{name}: {error}; nothing was restored");
-            Fatal { exit: Exit::Corrupt, message }
+    let (done, hint) = match &args.file {
+        Some(file) => (from_file(&config, file, args.bump)?, None),
+        None => {
+            from_archive(&config, args).map(|(done, hint)| (done, Some(hint))).map_err(|error| {
+                let Fatal { exit, message } = error.into();
+                Fatal { exit, message: format!("nothing was restored: {message}") }
+            })?
         }
-        RestoreError::Unfit(why) => {
-            Fatal { exit: Exit::Config, message: format!("{name}: {why}; nothing was restored") }
-        }
-        RestoreError::Place(error) => error.into(),
-    })?;
+    };
     let cluster = match done.members {
         1 => format!("the new cluster is {:032x}, unless it gets other members", done.cluster),
         members => format!("its {members} nodes agree on the new cluster"),
@@ -97,5 +83,91 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
         done.revision,
         done.was
     );
+    let warning = "warning: users, tokens and permissions stored in the cluster are restored too; \
+                   repeat any later revocations";
+    for line in hint.as_deref().into_iter().chain([warning]) {
+        let _ = writeln!(io::stderr(), "mmapd: {line}");
+    }
     Ok(Exit::Normal)
+}
+
+fn from_file(config: &Config, path: &Path, bump: u64) -> Result<Restored, Fatal> {
+    let name = path.display().to_string();
+    let unreadable = |error: &dyn std::fmt::Display| Fatal {
+        exit: Exit::Io,
+        message: format!("{name} cannot be read: {error}"),
+    };
+    let (input, bytes): (Box<dyn Read>, u64) = if name == "-" {
+        (Box::new(io::stdin().lock()), 0)
+    } else {
+        let file = File::open(path).map_err(|error| unreadable(&error))?;
+        let bytes = file.metadata().map_err(|error| unreadable(&error))?.len();
+        (Box::new(file), bytes)
+    };
+    let progress = bar(bytes, "restoring");
+    let input = BufReader::with_capacity(1 << 18, Counted { input, progress: progress.clone() });
+    let outcome = restore_node(config, bump, |draft| draft.unpack(&mut BackupReader::open(input)?));
+    progress.finish_and_clear();
+    remove_leftovers(config, outcome.as_ref().err());
+    outcome.map(|(done, ())| done).map_err(|error| match error {
+        RestoreError::Backup(BackupError::Read(error)) => unreadable(&error),
+        RestoreError::Backup(error @ BackupError::Damaged { .. }) => {
+            let message = format!("{name}: {error}; nothing was restored");
+            Fatal { exit: Exit::Corrupt, message }
+        }
+        RestoreError::Unfit(why) => {
+            Fatal { exit: Exit::Config, message: format!("{name}: {why}; nothing was restored") }
+        }
+        RestoreError::Place(error) => error.into(),
+    })
+}
+
+/// Also returns a line that names the reached point.
+fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String), Error> {
+    if let Some(at) = args.at {
+        let _ = writeln!(io::stderr(), "mmapd: restoring the state at {}", moment::local(at));
+    }
+    let destination = Destination::new(args.from.as_deref().unwrap_or_default(), &config.backup)?;
+    let archive = Archive::open(destination, args.identity.as_deref())?;
+    let (progress, target) = (bar(0, "restoring"), Target::new(args.revision, args.at));
+    let report = |event| show::archive_progress(&progress, event);
+    let fill = |draft: &mut Draft| archive.restore(draft, target, &report);
+    let outcome = restore_node(config, args.bump, fill);
+    progress.finish_and_clear();
+    remove_leftovers(
+        config,
+        if let Err(Error::Local(error)) = &outcome { Some(error) } else { None },
+    );
+    let (done, point) = outcome?;
+    Ok((done, format!("reached {point}; restore the other nodes with --revision {}", point.index)))
+}
+
+fn remove_leftovers(config: &Config, error: Option<&RestoreError>) {
+    // The command failed before it created anything, so the files may belong to another process.
+    let theirs = matches!(
+        error,
+        Some(RestoreError::Place(
+            ImportError::NotEmpty(_) | ImportError::Store(StoreError::Locked { .. })
+        ))
+    );
+    if !theirs {
+        let (dir, file) = leftovers(config);
+        // What is left of the directory is not part of a store. The next restore would remove it
+        // too.
+        let _ = fs::remove_dir_all(dir);
+        let _ = fs::remove_file(file);
+    }
+}
+
+impl From<Error> for Fatal {
+    fn from(error: Error) -> Self {
+        let exit = match error {
+            Error::Local(RestoreError::Place(error)) => return error.into(),
+            Error::Config(_) | Error::Local(RestoreError::Unfit(_)) => Exit::Config,
+            Error::Corrupt { .. } | Error::Local(RestoreError::Backup(_)) => Exit::Corrupt,
+            Error::Unavailable(_) => Exit::Io,
+            Error::NotCovered(_) => Exit::Failure,
+        };
+        Self { exit, message: error.to_string() }
+    }
 }

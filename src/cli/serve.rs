@@ -98,6 +98,7 @@ async fn run(
 ) -> Result<(), Fatal> {
     let credentials = &resources.credentials;
     let mut signals = Signals::new(&config, resources)?;
+    let backups = archive::Prepared::new(&config.backup)?;
     let listener = bind(&mut config)?;
     let numbers = metrics::install();
     let probes = start_probes(&config)?;
@@ -123,6 +124,10 @@ async fn run(
         () = signals.stop(sources, &config) => return Ok(()),
     };
     let handle = node.handle();
+    if let Some(backups) = backups {
+        let started = resources.archiver.start(backups, handle.clone());
+        started.map_err(|error| Fatal::failure(format!("cannot start backups: {error}")))?;
+    }
     let runtimes = [Handle::current(), nodes.clone()];
     tasks::spawn(trim::when_idle(metrics::UPKEEP_INTERVAL, handle.clone(), runtimes));
     if let Some(probes) = &probes {
@@ -172,6 +177,7 @@ async fn run(
         if drained.await.is_err() {
             tracing::warn!("requests were still in flight at the deadline");
         }
+        resources.archiver.stop().await;
         node.stop().await
     };
     tokio::select! {

@@ -79,6 +79,7 @@ pub(crate) fn alarms(context: &RequestContext) -> Vec<Alarm> {
     let own = [
         (Alarm::Quota, context.handle.within_quota().is_err()),
         (Alarm::Audit, context.audit.problem().is_some()),
+        (Alarm::Backup, context.archiver.is_failing()),
     ];
     let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
     raised.chain(status.alarms.iter().copied()).collect()

@@ -37,6 +37,7 @@ pub(crate) struct Shared {
     pub(crate) certificates: Tls,
     pub(crate) log_filter: Switch,
     pub(crate) audit: Audit,
+    pub(crate) archiver: archive::Archiver,
     pub(crate) budgets: Budgets,
     pub(crate) load: Load,
 }
@@ -51,13 +52,18 @@ impl Deref for RequestContext {
 
 impl RequestContext {
     pub(crate) fn new(handle: Handle, config: Config, resources: Resources) -> Self {
-        let Resources { credentials: Credentials { access, certificates }, log_filter, audit } =
-            resources;
+        let Resources {
+            credentials: Credentials { access, certificates },
+            log_filter,
+            audit,
+            archiver,
+        } = resources;
         let shared = Shared {
             access,
             certificates,
             log_filter,
             audit,
+            archiver,
             budgets: Budgets::new(&config),
             config,
             load: Load::new(Instant::now()),

@@ -28,10 +28,12 @@
 
 #![warn(missing_docs)]
 
+mod backups;
 mod batch;
 mod body;
 mod clock;
 mod cluster;
+mod diff;
 mod error;
 mod guard;
 mod history;
@@ -50,11 +52,13 @@ mod txn;
 mod types;
 mod watch;
 
+pub use api::answers::{BackupRange, BackupVerification, BackupsBody, FullBackup};
 pub use api::answers::{
     CallerBody, CallerRight, ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role,
 };
 pub use batch::{Batch, BatchResult, Done, If};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};
+pub use diff::{Diff, Difference};
 pub use error::{Error, Outcome, Problem};
 pub use guard::LockGuard;
 pub use history::{Change, DatedHistory, History, Past};

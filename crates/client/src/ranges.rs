@@ -168,6 +168,12 @@ impl List {
         self.with("revision", revision.to_string())
     }
 
+    /// Lists the keys as they were at a time in RFC 3339, or at an age such as `10m`.
+    #[must_use]
+    pub fn at_time(self, time: impl AsRef<str>) -> Self {
+        self.with("at", time.as_ref())
+    }
+
     /// Sets the consistency of the read.
     #[must_use]
     pub fn consistency(self, consistency: Consistency) -> Self {

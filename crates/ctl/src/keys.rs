@@ -1,4 +1,4 @@
-//! The commands `get`, `put`, `del`, `touch`, `history` and `revert` of `mmapctl`.
+//! The commands `get`, `put`, `del`, `touch` and `history` of `mmapctl`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
@@ -12,6 +12,7 @@ use clap::{Args, ValueEnum};
 
 use super::endpoints::parse_time;
 use super::lists::Ls;
+use super::past::{When, only};
 use super::show;
 use super::{Common, Failure, Output};
 use client::{ChangeKind, Client, Consistency};
@@ -75,21 +76,21 @@ pub struct Get {
     /// The consistency level.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     consistency: Fresh,
-    /// Read the key as it was at this revision.
-    #[arg(long, value_name = "N")]
-    revision: Option<u64>,
+    #[command(flatten)]
+    when: When,
 }
 
 impl Get {
     /// Prints the value or, as JSON, also the metadata.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         if self.prefix {
-            let all = Ls::with_values(&self.key, self.consistency, self.revision);
+            let all = Ls::with_values(&self.key, self.consistency, self.when);
             return all.run(common).await;
         }
         let client = common.client()?;
         let mut get = client.get(self.key.as_bytes()).consistency(self.consistency.into());
-        if let Some(revision) = self.revision {
+        let scope = only(&client, self.key.as_bytes()).consistency(self.consistency.into());
+        if let Some(revision) = self.when.resolve(scope).await? {
             get = get.at_revision(revision);
         }
         let entry = get.await.map_err(Failure::of_read)?;
@@ -115,7 +116,7 @@ impl Get {
     }
 }
 
-fn no_key(key: &[u8]) -> Failure {
+pub(super) fn no_key(key: &[u8]) -> Failure {
     Failure::not_found(format!("there is no key {:?}", show::text(key)))
 }
 
@@ -317,16 +318,21 @@ pub struct History {
     /// Print only changes before this revision.
     #[arg(long, value_name = "N")]
     before: Option<u64>,
+    /// Print only changes up to this time, such as "2026-12-26 14:05" (local) or 10m (ago).
+    #[arg(long, value_name = "TIME", value_parser = archive::moment::parse_local, conflicts_with = "before")]
+    at: Option<u64>,
 }
 
 impl History {
     /// Prints the changes of a key, newest first.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let mut past = common.client()?.history(self.key.as_bytes());
+        let (client, key) = (common.client()?, self.key.as_bytes());
+        let last = When { revision: None, at: self.at }.resolve(only(&client, key)).await?;
+        let mut past = client.history(key);
         if let Some(limit) = self.limit {
             past = past.limit(limit);
         }
-        if let Some(before) = self.before {
+        if let Some(before) = self.before.or(last.map(|revision| revision + 1)) {
             past = past.before(before);
         }
         let past = past.dated().await.map_err(Failure::of_read)?;
@@ -344,46 +350,5 @@ impl History {
         };
         let rows: Vec<_> = past.history.changes.iter().zip(&past.times).map(row).collect();
         show::table(&["REVISION", "CHANGE", "VERSION", "VALUE", "TIME"], &rows)
-    }
-}
-
-/// Restore the value that a key had at an earlier revision.
-#[derive(Args, Debug)]
-pub struct Revert {
-    /// The key; it keeps its current lease or time to live.
-    key: OsString,
-    /// Restore the value and content type from this revision; `history` lists the revisions.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    revision: u64,
-    #[command(flatten)]
-    fence: Fence,
-}
-
-impl Revert {
-    /// Writes the old value as a new revision, unless another client changes the key meanwhile.
-    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let (client, key, revision) =
-            (self.fence.client(common)?, self.key.as_bytes(), self.revision);
-        let unread = |error| Failure::of_read(error).more("nothing was changed");
-        let current = client.get(key).await.map_err(unread)?;
-        let Some(old) = client.get(key).at_revision(revision).await.map_err(unread)? else {
-            return Err(no_key(key)
-                .about(&format!("revision {revision}"))
-                .more("nothing was changed"));
-        };
-        let mut put = client.put(key, old.value);
-        if !old.content_type.is_empty() {
-            put = put.content_type(old.content_type);
-        }
-        let put = match current.map(|it| (it.mod_revision, it.lease, it.ttl)) {
-            None => put.only_if_absent(),
-            Some((at, Some(lease), _)) => put.if_revision(at).lease(lease),
-            Some((at, None, Some(ttl))) => put.if_revision(at).ttl(ttl),
-            Some((at, None, None)) => put.if_revision(at),
-        };
-        let done = put.await?;
-        show::either(common.output, &done, || {
-            format!("reverted to revision {revision}, written at revision {}", done.revision)
-        })
     }
 }

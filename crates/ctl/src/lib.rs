@@ -3,9 +3,11 @@
 
 #![forbid(unsafe_code)]
 
+mod backups;
 mod bench;
 mod bootstrap;
 mod cluster;
+mod copy;
 mod debug;
 mod endpoints;
 mod exit;
@@ -15,7 +17,10 @@ mod leases;
 pub mod linear;
 mod lists;
 mod load;
+mod past;
+mod plan;
 mod playground;
+mod revert;
 pub mod show;
 pub mod signals;
 mod status;
@@ -198,8 +203,16 @@ pub enum Command {
     Touch(keys::Touch),
     /// Show a key's history.
     History(keys::History),
-    /// Restore the value that a key had at an earlier revision.
-    Revert(keys::Revert),
+    /// Show the keys that changed since an earlier time or revision.
+    Diff(past::Diff),
+    /// Restore a key or a prefix to an earlier time or revision.
+    Revert(revert::Revert),
+    /// Copy a key or a prefix.
+    Cp(copy::Transfer),
+    /// Rename a key or a prefix.
+    Mv(copy::Transfer),
+    /// Show the status of continuous backups, and what they can restore.
+    Backups(backups::Backups),
     /// Load keys from a file, such as an etcd or Consul export.
     Load(load::Load),
     /// Grant, renew and revoke leases.
@@ -255,6 +268,9 @@ impl Command {
             | Self::Touch(_)
             | Self::History(_)
             | Self::Revert(_)
+            | Self::Diff(_)
+            | Self::Cp(_)
+            | Self::Mv(_)
             | Self::Whoami
             | Self::Load(_)
             | Self::Lease(_)
@@ -268,6 +284,7 @@ impl Command {
             | Self::Bench(_)
             | Self::Debug(_) => true,
             Self::Torture(it) => it.asks_a_cluster(),
+            Self::Backups(it) => it.asks_a_cluster(),
             // `status` shows each endpoint separately, and reports several clusters itself.
             Self::Status => false,
             Self::Bootstrap(_) | Self::Found(_) | Self::Playground(_) | Self::Version => false,
@@ -293,6 +310,10 @@ impl Command {
             Self::Touch(it) => it.run(any).await,
             Self::History(it) => it.run(any).await,
             Self::Revert(it) => it.run(any).await,
+            Self::Diff(it) => it.run(any).await,
+            Self::Cp(it) => it.copy(any).await,
+            Self::Mv(it) => it.rename(any).await,
+            Self::Backups(it) => it.run(any).await,
             Self::Whoami => whoami::whoami(any).await,
             Self::Load(it) => it.run(any).await,
             Self::Lease(it) => it.run(any).await,

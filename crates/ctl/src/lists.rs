@@ -7,6 +7,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::keys::Fresh;
+use super::past::When;
 use super::show;
 use super::{Common, Failure, Output};
 use client::{Change, ChangeKind, Entry, Line};
@@ -37,9 +38,8 @@ pub struct Ls {
     /// Print only the number of keys.
     #[arg(long, conflicts_with_all = ["delimiter", "values", "limit", "reverse"])]
     count: bool,
-    /// List the keys as they were at this revision.
-    #[arg(long, value_name = "N")]
-    revision: Option<u64>,
+    #[command(flatten)]
+    when: When,
     /// The consistency level.
     #[arg(long, value_enum, ignore_case = true, default_value_t)]
     consistency: Fresh,
@@ -47,7 +47,7 @@ pub struct Ls {
 
 impl Ls {
     /// All keys with a prefix and their values.
-    pub(super) fn with_values(prefix: &OsStr, consistency: Fresh, revision: Option<u64>) -> Self {
+    pub(super) fn with_values(prefix: &OsStr, consistency: Fresh, when: When) -> Self {
         Self {
             prefix: Some(prefix.to_owned()),
             range: None,
@@ -56,12 +56,12 @@ impl Ls {
             limit: None,
             reverse: false,
             count: false,
-            revision,
+            when,
             consistency,
         }
     }
 
-    fn list(&self, common: &Common) -> Result<client::List, Failure> {
+    async fn list(&self, common: &Common) -> Result<client::List, Failure> {
         let mut list = common.client()?.list().consistency(self.consistency.into());
         if let Some(prefix) = &self.prefix {
             list = list.prefix(prefix.as_bytes());
@@ -69,14 +69,14 @@ impl Ls {
         if let Some([start, end]) = self.range.as_deref() {
             list = list.range(start.as_bytes(), end.as_bytes());
         }
+        if let Some(revision) = self.when.resolve(list.clone()).await? {
+            list = list.at_revision(revision);
+        }
         if let Some(delimiter) = &self.delimiter {
             list = list.delimiter(delimiter.as_bytes());
         }
         if let Some(limit) = self.limit {
             list = list.limit(limit);
-        }
-        if let Some(revision) = self.revision {
-            list = list.at_revision(revision);
         }
         if self.reverse {
             list = list.descending();
@@ -86,7 +86,7 @@ impl Ls {
 
     /// Prints the keys. The memory that this needs does not depend on their number.
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
-        let list = self.list(common)?;
+        let list = self.list(common).await?;
         if self.count {
             let count = list.count().await.map_err(Failure::of_read)?;
             return show::either(common.output, &json!({"count": count}), || count.to_string());

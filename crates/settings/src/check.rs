@@ -56,7 +56,31 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     check_limits(loaded)?;
     check_storage(loaded)?;
     check_log(loaded)?;
+    check_backup(loaded)?;
     check_raft(loaded)
+}
+
+/// Rejects secrets, which `--print-config` would show. The crate `archive` checks the destination.
+fn check_backup(loaded: &Loaded) -> Result<(), ConfigError> {
+    let backup = &loaded.config.backup;
+    for (key, url) in [("backup.url", &backup.url), ("backup.endpoint", &backup.endpoint)] {
+        rule(loaded, !(url.contains("://") && url.contains(['@', '?'])), &[key], || {
+            "the URL must not contain credentials or a query; use backup.credentials".into()
+        })?;
+    }
+    let is_public = !backup.encrypt_to.to_uppercase().contains("AGE-SECRET-KEY");
+    rule(loaded, is_public, &["backup.encrypt_to"], || {
+        "this is a private key; use the public key that `age-keygen -y` prints".into()
+    })?;
+    for (key, time) in [
+        ("backup.interval", backup.interval),
+        ("backup.full_interval", backup.full_interval),
+        ("backup.retention", backup.retention),
+        ("backup.verify_interval", backup.verify_interval),
+    ] {
+        rule(loaded, time.as_millis() >= 100, &[key], || "must be at least 100ms".into())?;
+    }
+    Ok(())
 }
 
 fn check_log(loaded: &Loaded) -> Result<(), ConfigError> {

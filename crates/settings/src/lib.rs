@@ -69,6 +69,8 @@ pub struct Config {
     pub auth: Auth,
     /// The paths of certificates.
     pub tls: TlsFiles,
+    /// Continuous backups.
+    pub backup: Backup,
 }
 
 /// `[node]`
@@ -367,6 +369,62 @@ pub struct Limits {
     pub header_bytes: u64,
 }
 
+/// `[backup]`
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Backup {
+    /// Where to store continuous backups: `s3://BUCKET/PREFIX`, or a directory that all nodes
+    /// share. If empty, they are disabled.
+    pub url: String,
+    /// URL of an S3-compatible service. Defaults to `AWS_ENDPOINT_URL`, or else to Amazon S3.
+    pub endpoint: String,
+    /// The bucket's region. Defaults to `AWS_REGION`, or else to `us-east-1`.
+    pub region: String,
+    /// Path of a file that sets `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If empty, they are
+    /// read from the environment.
+    pub credentials: PathBuf,
+    /// Without keys, request the machine's or pod's credentials from the cloud.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub instance_credentials: bool,
+    /// Comma-separated public `age` keys to encrypt backups to.
+    #[serde(deserialize_with = "spelling::list")]
+    pub encrypt_to: String,
+    /// Time between log uploads. Losing all nodes loses about this much.
+    #[serde(with = "units::duration")]
+    pub interval: Duration,
+    /// Time between full backups. A restore replays up to this much log.
+    #[serde(with = "units::duration")]
+    pub full_interval: Duration,
+    /// How long each point in time stays restorable. The latest point is always kept.
+    #[serde(with = "units::duration")]
+    pub retention: Duration,
+    /// How often to read back the newest full backup and the log after it.
+    #[serde(with = "units::duration")]
+    pub verify_interval: Duration,
+    /// Log size up to which a node retains entries that are not uploaded yet. At most half of the
+    /// free disk space is used.
+    #[serde(with = "units::size")]
+    pub log_retain: u64,
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        Self {
+            url: String::new(),
+            endpoint: String::new(),
+            region: String::new(),
+            credentials: PathBuf::new(),
+            instance_credentials: false,
+            encrypt_to: String::new(),
+            interval: Duration::from_secs(3),
+            full_interval: Duration::from_hours(24),
+            retention: Duration::from_hours(7 * 24),
+            verify_interval: Duration::from_hours(6),
+            log_retain: 1 << 30,
+        }
+    }
+}
+
 /// `[watch]`
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -607,12 +665,13 @@ impl Config {
 
     /// The settings that name a file or a folder, and what they say.
     #[must_use]
-    pub fn paths(&self) -> [(&'static str, &Path); 8] {
-        let Self { storage, log, auth, tls, .. } = self;
+    pub fn paths(&self) -> [(&'static str, &Path); 9] {
+        let Self { storage, log, backup, auth, tls, .. } = self;
         [
             ("storage.db", &storage.db),
             ("storage.log", &storage.log),
             ("log.audit", &log.audit),
+            ("backup.credentials", &backup.credentials),
             ("auth.tokens", &auth.tokens),
             ("auth.peer_secret", &auth.peer_secret),
             ("tls.cert", &tls.cert),
@@ -621,12 +680,13 @@ impl Config {
         ]
     }
 
-    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 8] {
-        let Self { storage, log, auth, tls, .. } = self;
+    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 9] {
+        let Self { storage, log, backup, auth, tls, .. } = self;
         [
             ("storage.db", &mut storage.db),
             ("storage.log", &mut storage.log),
             ("log.audit", &mut log.audit),
+            ("backup.credentials", &mut backup.credentials),
             ("auth.tokens", &mut auth.tokens),
             ("auth.peer_secret", &mut auth.peer_secret),
             ("tls.cert", &mut tls.cert),

@@ -62,7 +62,7 @@ pub use leases::Lease;
 pub use limits::Limits;
 pub use locks::Claim;
 pub use meter::{Cost, Meter, Stopped};
-pub use past::RevisionSummary;
+pub use past::{RevisionSummary, is_stamped_after};
 pub use query::{Found, Order, Query};
 pub use record::{OwnedRecord, Record};
 pub use rules::{PREVIOUS_RULES, RULES, fingerprint};

@@ -27,7 +27,34 @@ pub struct RevisionSummary {
     pub example: Option<(Bytes, Reason)>,
 }
 
+/// Defines a point in time, for the history and for archives: it is the state before the first
+/// change for which this holds. Stamps come from different nodes' clocks, so they are not sorted.
+/// An unknown stamp is 0.
+#[must_use]
+pub fn is_stamped_after(stamp_ms: u64, time_ms: u64) -> bool {
+    stamp_ms > time_ms
+}
+
 impl View {
+    /// The revision before the history's first change that [`is_stamped_after`] `time_ms`, and that
+    /// change's revision. Each is `None` if the history has no such change.
+    pub fn changes_around(&self, time_ms: u64) -> Result<(Option<u64>, Option<u64>), StoreError> {
+        const PAGE: usize = 4096;
+        let (all, mut before) = (KeyRange::prefix(&[]), None);
+        loop {
+            let page = self.revisions(&all, (before.unwrap_or(0), u64::MAX), false, PAGE)?;
+            for change in &page {
+                if is_stamped_after(change.wall_ms, time_ms) {
+                    return Ok((before, Some(change.revision)));
+                }
+                before = Some(change.revision);
+            }
+            if page.len() < PAGE {
+                return Ok((before, None));
+            }
+        }
+    }
+
     /// The number of keys in each range after `revision`. The ranges are in order and do not
     /// overlap. The caller has checked the revision with [`View::kept`].
     pub fn counts_at(&self, ranges: &[KeyRange], revision: u64) -> Result<Vec<u64>, StoreError> {

@@ -1,9 +1,10 @@
-//! `GET /v1/backup`: the whole store as one file.
+//! `GET /v1/backup`: the whole store as one file. `GET /v1/backups`: continuous backups.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderName, header};
@@ -12,15 +13,17 @@ use tokio::sync::mpsc;
 use utoipa_axum::routes;
 
 use super::keys::RawValue;
+use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
-use crate::node::Consistency;
 use crate::node::backup::Description;
+use crate::node::{Consistency, RELAYED};
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, RequestContext, backups};
+use crate::service::{ApiError, RequestContext, backups, cluster};
+use api::answers::BackupsBody;
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(backup))]
+    vec![Declared::other(routes!(backup)), Declared::other(routes!(status))]
 }
 
 parameters! {
@@ -72,6 +75,33 @@ pub(crate) async fn backup(
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"mmapd-{revision}.backup\"")),
     ];
     Ok((headers, Body::from_stream(Pieces(pieces))).into_response())
+}
+
+/// Status of continuous backups
+///
+/// Returns the ranges that the archive at `backup.url` can restore, the upload lag and the last
+/// verification. The leader uploads, so a follower returns the leader's response.
+#[utoipa::path(
+    get, path = "/v1/backups", operation_id = "getBackups", tag = "operations",
+    responses(
+        (status = 200, body = BackupsBody, description = "the status; `url` is null if continuous backups are disabled"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+pub(crate) async fn status(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<BackupsBody>, ApiError> {
+    context.allow(&[Permission::all(Verb::Observe)])?;
+    query::<()>(request.uri())?;
+    let leader = context.handle.status().leader;
+    if leader == Some(context.handle.id()) {
+        return Ok(Json(context.archiver.status()));
+    }
+    let leader = leader.filter(|_| !request.headers().contains_key(RELAYED));
+    let (mut statuses, _) =
+        cluster::ask_others(&context, "/v1/backups", |id| Some(id) == leader, |_, _| true).await;
+    statuses.pop().map(Json).ok_or(ApiError::NoLeader("the leader did not report its backups"))
 }
 
 /// Pieces of a body that a thread reads.

@@ -7,6 +7,7 @@ use utoipa_axum::routes;
 
 use super::keys::envelope::{content_type, entry_json};
 use super::keys::list::PAGE_BYTES;
+use super::moment::{self, Moment};
 use super::pages::{page_limit, percent_encode, read_page};
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
@@ -31,6 +32,9 @@ parameters! {
         prefix: Option<Bytes>,
         /// the first revision; by default the one before `to`
         from: Option<u64>,
+        /// a time instead of `from`: RFC 3339, or an age such as `10m`
+        #[param(value_type = Option<String>)]
+        at: Option<Moment>,
         /// the second revision, which may be the older one; by default the newest
         to: Option<u64>,
         /// leave out the values
@@ -59,6 +63,7 @@ parameters! {
 pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
     let (wanted, reading) = query::<(DiffParameters, Reading)>(uri)?;
+    moment::exclude(wanted.at, "from", wanted.from)?;
     let limit = page_limit(&context, wanted.limit)?;
     let range = KeyRange::prefix(wanted.prefix.as_deref().unwrap_or_default());
     let rest = range.after(wanted.after.as_deref().unwrap_or_default());
@@ -75,7 +80,8 @@ fn page(
     share: &mut ByteShare,
 ) -> Result<DiffPage, ApiError> {
     let to = wanted.to.unwrap_or(view.revision());
-    let from = wanted.from.unwrap_or(to.saturating_sub(1));
+    let at = wanted.at.map(|at| at.revision(view)).transpose()?;
+    let from = wanted.from.or(at).unwrap_or(to.saturating_sub(1));
     let (older, newer) = (from.min(to), from.max(to));
     if newer > view.revision() {
         return Err(ApiError::Beyond { what: "revision", limit: view.revision(), actual: newer });

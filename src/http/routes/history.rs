@@ -9,6 +9,7 @@ use bytes::Bytes;
 use utoipa_axum::routes;
 
 use super::keys::envelope::{content_type, format_time, optional_lease};
+use super::moment::Moment;
 use super::pages::{page_limit, read_page};
 use super::redirect::leader_redirect;
 use super::write::write_options;
@@ -74,16 +75,24 @@ parameters! {
         limit: Option<u64>,
         /// only changes before this revision: `next_before` of the previous page
         before: Option<u64>,
+        /// only changes up to this time: RFC 3339, or an age such as `10m`
+        #[param(value_type = Option<String>)]
+        at: Option<Moment>,
     }
 }
 
 impl HistoryParameters {
-    /// The size of the page, and `before`.
-    fn checked(self, context: &RequestContext) -> Result<(usize, Option<u64>), ApiError> {
+    fn page_size(&self, context: &RequestContext) -> Result<usize, ApiError> {
         if self.limit == Some(0) || self.before == Some(0) {
             return Err(ApiError::BadRequest("limit and before are at least 1".into()));
         }
-        Ok((page_limit(context, self.limit.or(Some(LIMIT)))?, self.before))
+        page_limit(context, self.limit.or(Some(LIMIT)))
+    }
+
+    /// The exclusive upper bound that `before` and `at` put on revisions.
+    fn end(&self, view: &View) -> Result<Option<u64>, ApiError> {
+        let last = self.at.map(|at| at.revision(view)).transpose()?;
+        Ok(last.map(|revision| revision + 1).into_iter().chain(self.before).min())
     }
 }
 
@@ -113,13 +122,13 @@ pub(crate) async fn history(
     let uri = request.uri();
     let key = extract::key(uri, PREFIX)?;
     let (paging, reading) = query::<(HistoryParameters, Reading)>(uri)?;
-    let (limit, before) = paging.checked(&context)?;
+    let limit = paging.page_size(&context)?;
     context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
     let value_max = context.config.limits.value;
     read_page(&context, uri, &reading, move |view, share| {
         // The first value may be larger than a page.
         share.reserve(value_max.max(PAGE_BYTES as u64))?;
-        page(view, &key, before, limit)
+        page(view, &key, paging.end(view)?, limit)
     })
     .await
 }
@@ -179,12 +188,12 @@ pub(crate) async fn revisions(
     let uri = request.uri();
     let ((RevisionsParameters { prefix, after }, paging), reading) =
         query::<((_, HistoryParameters), Reading)>(uri)?;
-    let (limit, before) = paging.checked(&context)?;
+    let limit = paging.page_size(&context)?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
     context.allow(&[Permission::new(Verb::Read, range.clone())])?;
     read_page(&context, uri, &reading, move |view, share| {
         after.map_or(Ok(()), |after| view.kept(after))?;
-        let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
+        let between = (after.unwrap_or(0), paging.end(view)?.unwrap_or(u64::MAX).saturating_sub(1));
         let found = view.revisions(&range, between, after.is_none(), limit + 1)?;
         let keys = found.iter().flat_map(|summary| &summary.example);
         share.reserve(keys.map(|(key, _)| key.len() as u64).sum())?;

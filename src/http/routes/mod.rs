@@ -16,6 +16,7 @@ mod load;
 pub(crate) mod locks;
 pub(crate) mod log_filter;
 pub(crate) mod members;
+mod moment;
 mod operator;
 pub(crate) mod ops;
 mod pages;

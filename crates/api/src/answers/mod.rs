@@ -3,6 +3,7 @@
 //! The client converts these to its own types where it offers richer values, such as bytes and
 //! durations. Fields that version 0.1.0 did not send have a default.
 
+mod backups;
 mod batch;
 mod caller;
 mod cluster;
@@ -16,6 +17,7 @@ mod problem;
 mod txn;
 mod watch;
 
+pub use backups::{BackupRange, BackupVerification, BackupsBody, FullBackup};
 pub use batch::{BatchAnswer, BatchRefused};
 pub use caller::{CallerBody, CallerRight};
 pub use cluster::{ClusterBody, ClusterStatus, Leader, Member, Replaced, Role, StatusBody};

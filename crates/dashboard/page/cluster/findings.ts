@@ -36,6 +36,8 @@ const ALARMS: Record<string, string> = {
   "apply-lag": "Committed entries wait to be applied. Check whether its disk is slow or full.",
   "clock-differs":
     "Its clock differs from the leader's, which matters for tokens and certificates. Check NTP on both machines.",
+  backup:
+    "Continuous backups are failing or late, so recent writes cannot be restored. `mmapctl backups` shows the cause.",
   "history-short":
     "Changes younger than storage.history_age were dropped for their size. Raise storage.history_bytes, or free disk space.",
 };

@@ -47,6 +47,7 @@ alarms! {
     ApplyLag "apply-lag",
     ClockDiffers "clock-differs",
     HistoryShort "history-short",
+    Backup "backup",
     NoSpace "no-space",
     OtherCluster "other-cluster",
 }

@@ -16,8 +16,6 @@
 //!
 //! A backup from etcd's `Snapshot` is preceded by an etcd database, and followed by [`padding`] and
 //! the SHA-256 of everything before that.
-//!
-//! There are no incremental backups.
 
 use std::io::{self, Read};
 
@@ -57,7 +55,7 @@ pub struct Description {
 }
 
 impl Description {
-    fn of(cluster: u128, state: &DbState) -> Self {
+    pub(super) fn of(cluster: u128, state: &DbState) -> Self {
         Self {
             cluster,
             applied: state.applied,

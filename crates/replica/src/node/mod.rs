@@ -12,6 +12,7 @@
 //! [`open()`] makes the files consistent before the core starts.
 
 mod alarm;
+mod archive_log;
 mod backlog;
 pub mod backup;
 pub mod bootstrap;
@@ -38,6 +39,7 @@ pub use self::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmente
 pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
 pub use alarm::Alarm;
+pub use archive_log::ArchiveLog;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
@@ -168,6 +170,7 @@ impl Node {
                 term: Arc::default(),
                 unavailable,
                 published: core.published(),
+                archive_log: core.retain_for_archive(&config.backup),
                 applied,
                 leader_revision: AtomicU64::new(0),
                 peers: peers.clone(),

@@ -493,6 +493,14 @@ pub(crate) fn trims_history(payload: &Bytes) -> bool {
 }
 
 impl Request {
+    /// [`Request::wall_ms`] of a log entry, without decoding its command.
+    #[must_use]
+    pub fn stamp(kind: raft::types::EntryKind, payload: &[u8]) -> u64 {
+        let rest =
+            payload.strip_prefix(&[WALL]).filter(|_| kind == raft::types::EntryKind::Command);
+        rest.and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    }
+
     /// Encodes the payload of a log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {

@@ -9,6 +9,7 @@
 //!
 //! No label has a value that a client can choose. Routes are patterns, and peers are members.
 
+mod backup;
 pub mod load;
 mod requests;
 
@@ -22,6 +23,7 @@ use metrics_exporter_prometheus::{
 use metrics_process::Collector;
 
 pub use api::{COMMIT, VERSION};
+pub use backup::BackupMetrics;
 pub use requests::HttpSeries;
 
 /// How often [`upkeep`] must run.
@@ -55,7 +57,7 @@ const REQUEST_DURATION: &str = "mmapd_http_request_duration_seconds";
 const REQUESTS: &str = "mmapd_http_requests_total";
 
 /// All values that `alarms` of `/v1/status` can have. Each has a series from the first scrape on.
-pub const ALARMS: [&str; 18] = [
+pub const ALARMS: [&str; 19] = [
     "quota",
     "audit",
     "no-space",
@@ -74,6 +76,7 @@ pub const ALARMS: [&str; 18] = [
     "apply-lag",
     "clock-differs",
     "history-short",
+    "backup",
 ];
 
 const BUCKETS: [(&str, &[f64]); 7] = [
@@ -122,6 +125,7 @@ pub struct Metrics {
     pub db_checkpoint_duration: Histogram,
     pub db_defrags: DefragMetrics,
     pub scrub: ScrubMetrics,
+    pub backup: BackupMetrics,
     pub kv_keys: Gauge,
     pub kv_revision: Gauge,
     pub idempotency_bytes: Gauge,
@@ -324,6 +328,7 @@ impl Metrics {
             ),
             db_defrags: DefragMetrics::register(r),
             scrub: ScrubMetrics::register(r),
+            backup: BackupMetrics::register(r),
             kv_keys: gauge("mmapd_kv_keys", "Keys stored"),
             kv_revision: gauge("mmapd_kv_revision", "Revision of the newest change"),
             idempotency_bytes: gauge(

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::search::Search;
 use crate::http::request::parameters::{Reading, parameters};
+use crate::http::routes::moment::{self, Moment};
 use crate::node::Consistency;
 use crate::service::admission::SLICE;
 use crate::service::reads::check_kept;
@@ -47,6 +48,9 @@ parameters! {
         cursor: Option<String>,
         /// list the range as of this revision; takes time in proportion to the number of later changes
         revision: Option<u64>,
+        /// list the range as of this time: RFC 3339, or an age such as `10m`
+        #[param(value_type = Option<String>)]
+        at: Option<Moment>,
         /// add `groups` to a page: the number of keys in each group of `delimiter`
         counts: Option<bool>,
         /// only keys that have this text, in upper or lower case; a page may be empty and still have `next`
@@ -80,6 +84,7 @@ pub(crate) struct Listing {
     pub(crate) search: Option<Search>,
     /// The revision that the client asked for.
     revision: Option<u64>,
+    at: Option<Moment>,
     /// The revision of the first page, from the cursor.
     pinned: Option<u64>,
 }
@@ -103,7 +108,8 @@ impl Listing {
     pub(crate) fn read(given: ListParameters) -> Result<Self, ApiError> {
         let mut range = range(&given)?;
         let whole = key_range(&range);
-        let ListParameters { prefix, delimiter, limit, revision, .. } = given;
+        let ListParameters { prefix, delimiter, limit, revision, at, .. } = given;
+        moment::exclude(at, "revision", revision)?;
         let (prefix, delimiter) = (prefix.unwrap_or_default().into(), delimiter.map(Vec::from));
         if delimiter.as_ref().is_some_and(Vec::is_empty) {
             return Err(ApiError::BadRequest("a delimiter has at least one byte".into()));
@@ -145,6 +151,7 @@ impl Listing {
             counts_groups,
             search,
             revision,
+            at,
             pinned,
         })
     }
@@ -357,9 +364,13 @@ pub(crate) async fn list_view(
     reading: &Reading,
     listing: &Listing,
 ) -> Result<(View, u64), ApiError> {
+    let wanted = match (listing.pinned, listing.at) {
+        (None, Some(at)) => Some(Box::pin(at.resolve(context, reading)).await?),
+        (pinned, _) => pinned.or(listing.revision),
+    };
     let mut view = reads::view(context, reading.options(context)?).await?;
     let newest = view.revision();
-    let Some(revision) = listing.pinned.or(listing.revision) else { return Ok((view, newest)) };
+    let Some(revision) = wanted else { return Ok((view, newest)) };
     if listing.pinned.is_some() && revision > newest {
         // The previous page may come from a replica that is ahead of this one. But a
         // linearizable read sees every revision there is, so a newer one belongs to another

@@ -18,6 +18,7 @@ use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Reading, parameters, query};
 use crate::http::request::problem::etag;
 use crate::http::request::{accept, extract};
+use crate::http::routes::moment::{self, Moment};
 use crate::http::routes::redirect::leader_redirect;
 use crate::service::reads::{check_kept, long_read};
 use crate::service::{ApiError, RequestContext, admission, reads};
@@ -31,6 +32,9 @@ parameters! {
     GetParameters {
         /// read the key as of this revision
         revision: Option<u64>,
+        /// read the key as of this time: RFC 3339, or an age such as `10m`
+        #[param(value_type = Option<String>)]
+        at: Option<Moment>,
     }
 }
 
@@ -70,10 +74,10 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     let start = Instant::now();
     let (head, _) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
-    let (GetParameters { revision }, reading) = query::<(_, Reading)>(&head.uri)?;
+    let (GetParameters { mut revision, at }, reading) = query::<(_, Reading)>(&head.uri)?;
     let conditions = extract::conditions(&head.headers)?;
     let wait = match &conditions.if_none_match {
-        Some(known) if revision.is_none() => {
+        Some(known) if revision.is_none() && at.is_none() => {
             Wait::requested(&context, &head.headers, reading.timeout, known, start)?
         }
         Some(_) | None => None,
@@ -81,6 +85,10 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
+    }
+    if let Some(time) = at {
+        moment::exclude(at, "revision", revision)?;
+        revision = Some(Box::pin(time.resolve(&context, &reading)).await?);
     }
     let options = reading.options(&context)?;
     let timeout = options.timeout;

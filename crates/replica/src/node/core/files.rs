@@ -2,6 +2,7 @@
 
 use super::Core;
 use super::checkpoints::Usage;
+use crate::node::ArchiveLog;
 use crate::node::messages::{Actions, Answer, Arrived, SnapshotTransfer};
 use crate::write::WriteError;
 use raft::message::{Input, SnapshotMeta};
@@ -50,7 +51,15 @@ impl<W> Core<W> {
         (!self.is_rebuilding()).then(|| self.db.freeze())
     }
 
-    /// Drops log segments that are not needed for a restart or, within limits, by a follower.
+    /// Retains the log until it is uploaded, if continuous backups are enabled.
+    pub(crate) fn retain_for_archive(&mut self, backup: &settings::Backup) -> ArchiveLog {
+        let log = ArchiveLog::new(self.reader.clone(), backup.log_retain);
+        self.archive_log = (!backup.url.is_empty()).then(|| log.clone());
+        log
+    }
+
+    /// Drops log segments that are not needed for a restart or, within limits, by a follower or by
+    /// continuous backups.
     pub(super) fn truncate_log(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let retained = if self.is_disk_full() { 0 } else { self.options.log_retain_bytes };
         if self.log.size_bytes() <= retained {
@@ -69,6 +78,11 @@ impl<W> Core<W> {
             && let Some(needed) = self.transfers_need(upto)
         {
             upto = upto.min(needed);
+        }
+        if !self.is_disk_full()
+            && let Some(uploaded) = self.archive_log.as_ref().and_then(|it| it.droppable(&self.log))
+        {
+            upto = upto.min(uploaded);
         }
         if let Some(base) = self.log.truncate_log(upto)? {
             self.step_raft(Input::Compacted { upto: base }, actions)?;

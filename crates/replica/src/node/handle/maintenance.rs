@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
+use crate::node::ArchiveLog;
 use crate::node::backup::Backup;
 use crate::node::core::defrag_job::{DefragError, Defragmented};
 use crate::node::messages::Event;
@@ -68,6 +69,11 @@ impl Handle {
             answer = answer => answer.unwrap_or(Err(ScrubError::Stopping)),
             _ = stopping.wait_for(|stopping| *stopping) => Err(ScrubError::Stopping),
         }
+    }
+
+    #[must_use]
+    pub fn archive_log(&self) -> &ArchiveLog {
+        &self.shared.archive_log
     }
 
     /// A backup of everything that this replica has applied by now.

@@ -86,14 +86,64 @@ pub(crate) struct Beginning {
     pub(crate) membership: Vec<u8>,
 }
 
-/// Makes the files of a node from a backup. The new revisions begin at least `bump` after the last
-/// entry in the backup.
+/// The database of a restore, before it becomes that of a new cluster.
+pub struct Draft {
+    disk: Arc<dyn Disk>,
+    options: DbOptions,
+    identity: Identity,
+    /// The cluster that was backed up.
+    source: u128,
+}
+
+impl std::fmt::Debug for Draft {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Draft").field(&self.options.path).finish()
+    }
+}
+
+impl Draft {
+    fn new(options: DbOptions, node: NodeId) -> Self {
+        let identity = Identity { cluster: draw_cluster(), node, incarnation: random_u64() };
+        Self { disk: Arc::new(LinuxDisk::new(None)), options, identity, source: 0 }
+    }
+
+    /// A draft that no node will use. The caller removes its file.
+    #[must_use]
+    pub fn scratch(path: &Path, map_max: u64) -> Self {
+        let options =
+            DbOptions { path: path.to_owned(), map_max, ..db_options(&Config::default()) };
+        Self::new(options, NodeId(1))
+    }
+
+    /// Replaces the draft with the database in a backup, and verifies it.
+    pub fn unpack(&mut self, reader: &mut BackupReader<impl Read>) -> Result<(), RestoreError> {
+        self.source = reader.description().cluster;
+        receive(&self.disk, reader, &self.options, self.identity)
+    }
+
+    /// Opens the database at its last checkpoint.
+    pub fn open(&self) -> Result<Db, StoreError> {
+        Db::take_over(self.disk.clone(), self.options.clone(), self.identity)
+    }
+}
+
+/// Makes the files of a node from the database that `fill` writes. The new revisions begin at
+/// least `bump` after its last entry.
 ///
 /// # Errors
 /// See [`RestoreError`]. The configured files do not exist then; remove the [`leftovers`].
-pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored, RestoreError> {
-    let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(None));
-    let _locks = claim(&*disk, config)?;
+pub fn restore<T, E: From<RestoreError>>(
+    config: &Config,
+    bump: u64,
+    fill: impl FnOnce(&mut Draft) -> Result<T, E>,
+) -> Result<(Restored, T), E> {
+    let _locks = claim(&LinuxDisk::new(None), config).map_err(RestoreError::from)?;
+    let mut draft = begin(config)?;
+    let filled = fill(&mut draft)?;
+    Ok((publish(config, draft, bump)?, filled))
+}
+
+fn begin(config: &Config) -> Result<Draft, RestoreError> {
     if !config.cluster.join.is_empty() || Joined::load(config)?.is_some() {
         let why = "a node that joins gets its data from the cluster; name the members with \
                    cluster.peers instead of cluster.join";
@@ -105,27 +155,30 @@ pub fn restore(config: &Config, input: impl Read, bump: u64) -> Result<Restored,
         return Err(RestoreError::Unfit(why.into()));
     }
     let files = DraftFiles::of(config, DRAFT);
-    let mut reader = BackupReader::open(input)?;
-    let OpenOptions { mut db, mut log, members, .. } = open_options(config)?;
-    db.path.clone_from(&files.draft_db);
-    log.dir.clone_from(&files.draft_log);
-    let node = NodeId(config.node.id);
-    let membership = Membership::of(members);
-    let beginning = Beginning::after(reader.description(), node, &membership, bump)?;
+    let options = DbOptions { path: files.draft_db.clone(), ..db_options(config) };
+    let draft = Draft::new(options, NodeId(config.node.id));
+    files.empty_log(&*draft.disk)?;
+    Ok(draft)
+}
 
-    files.empty_log(&*disk)?;
-    receive(&disk, &mut reader, &db, beginning.identity)?;
-    let was = reader.description().revision;
+fn publish(config: &Config, draft: Draft, bump: u64) -> Result<Restored, RestoreError> {
+    let reached = Description::of(draft.source, draft.open()?.state());
+    let Draft { disk, options: db, identity, .. } = draft;
+    let files = DraftFiles::of(config, DRAFT);
+    let OpenOptions { mut log, members, .. } = open_options(config)?;
+    log.dir.clone_from(&files.draft_log);
+    let membership = Membership::of(members);
+    let beginning = Beginning::after(&reached, identity, &membership, bump)?;
     let keys = rebase(&disk, db, &beginning)?;
     make_log(&disk, log, &beginning)?;
     // The marker file must exist before the data. Without it, the data would look like that of a
     // running cluster.
-    initial_member(config, reader.description(), &beginning).save(config)?;
+    initial_member(config, &reached, &beginning).save(config)?;
     files.publish(&*disk)?;
     Ok(Restored {
         keys,
         revision: beginning.base.index.0,
-        was,
+        was: reached.revision,
         cluster: beginning.identity.cluster,
         members: membership.members().len(),
     })
@@ -138,11 +191,13 @@ pub fn verify(
     scratch: &Path,
     map_max: u64,
 ) -> Result<(), RestoreError> {
-    let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(None));
-    let beginning = Beginning::after(reader.description(), NodeId(1), &Membership::default(), 1)?;
-    let options = DbOptions { path: scratch.to_owned(), map_max, ..db_options(&Config::default()) };
-    receive(&disk, reader, &options, beginning.identity)?;
-    rebase(&disk, options, &beginning).map(drop).map_err(|error| its_fault(reader.at(), error))
+    let mut draft = Draft::scratch(scratch, map_max);
+    let beginning =
+        Beginning::after(reader.description(), draft.identity, &Membership::default(), 1)?;
+    draft.unpack(reader)?;
+    rebase(&draft.disk, draft.options, &beginning)
+        .map(drop)
+        .map_err(|error| its_fault(reader.at(), error))
 }
 
 /// The bootstrap state for the node's first start.
@@ -166,7 +221,7 @@ fn initial_member(config: &Config, old: &Description, beginning: &Beginning) -> 
 impl Beginning {
     fn after(
         old: &Description,
-        node: NodeId,
+        identity: Identity,
         membership: &Membership,
         bump: u64,
     ) -> Result<Self, RestoreError> {
@@ -182,7 +237,6 @@ impl Beginning {
         if encoded.len() > wire::MEMBERSHIP_MAX {
             return Err(RestoreError::Unfit("the members' names and URLs are too long".into()));
         }
-        let identity = Identity { cluster: draw_cluster(), node, incarnation: random_u64() };
         Ok(Self { identity, base, chain: random_u64(), membership: encoded })
     }
 

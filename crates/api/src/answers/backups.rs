@@ -1,0 +1,72 @@
+//! The status of continuous backups.
+
+use serde::{Deserialize, Serialize};
+
+/// What a cluster's archive can restore, and how current it is.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
+    "url": "s3://backups/mmapd/5f0c1e7a9b3d4c2e8a6f0b1d2c3e4f50",
+    "ranges": [{
+        "from_revision": 4, "to_revision": 90,
+        "from": "2026-12-26T08:00:00.000Z", "to": "2026-12-26T14:05:00.000Z"
+    }],
+    "full": [{"revision": 4, "at": "2026-12-26T08:00:00.000Z", "bytes": 20480, "encrypted": false}],
+    "log_bytes": 9200, "corrupt": [], "lag_ms": 0, "error": null,
+    "verified": {"at": "2026-12-26T14:00:00.000Z", "hash_only": false}
+})))]
+pub struct BackupsBody {
+    /// This cluster's archive, for `restore --from`. `null` if continuous backups are disabled.
+    pub url: Option<String>,
+    /// The restorable ranges, oldest first. There is a gap between any two.
+    pub ranges: Vec<BackupRange>,
+    /// The full backups, oldest first.
+    pub full: Vec<FullBackup>,
+    /// The size of the archived log.
+    pub log_bytes: u64,
+    /// Objects that failed verification. `ranges` does not rely on them.
+    pub corrupt: Vec<String>,
+    /// The maximum age of a write that cannot be restored yet.
+    pub lag_ms: Option<u64>,
+    /// The leader's last successful verification.
+    pub verified: Option<BackupVerification>,
+    /// Why backups are failing, if they are.
+    pub error: Option<String>,
+}
+
+/// A range in which every revision can be restored.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct BackupRange {
+    /// The first revision.
+    pub from_revision: u64,
+    /// The last revision. It also counts log entries that changed no key.
+    pub to_revision: u64,
+    /// The earliest time, in RFC 3339.
+    pub from: String,
+    /// The time of the last archived write or full backup.
+    pub to: String,
+}
+
+/// A full backup in the archive.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct FullBackup {
+    /// The last log entry that it includes.
+    pub revision: u64,
+    /// When it began, in RFC 3339.
+    pub at: String,
+    /// Its stored size.
+    pub bytes: u64,
+    /// Whether restoring it needs a private key.
+    pub encrypted: bool,
+}
+
+/// A read-back of the newest full backup and the log after it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct BackupVerification {
+    /// When it finished, in RFC 3339.
+    pub at: String,
+    /// Whether only hashes were checked, because nodes cannot decrypt the backup.
+    pub hash_only: bool,
+}

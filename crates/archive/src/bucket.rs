@@ -1,0 +1,150 @@
+//! Blocking access to the objects below one prefix. Every operation has a deadline.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::destination::{Destination, Service};
+use crate::{Error, layout, s3};
+use replica::tasks;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A directory may share its disk with a node, so this much stays free, or a tenth of a small disk.
+const FREE_BYTES: u64 = 1 << 30;
+
+/// The archive has its own threads, so that a hung destination cannot occupy those of the node.
+pub(crate) fn runtime() -> &'static Runtime {
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+    RUNTIME.get_or_init(|| {
+        let mut builder = Builder::new_multi_thread();
+        builder.thread_name("backup-io").worker_threads(1).max_blocking_threads(8).enable_all();
+        builder.build().expect("a thread can be started")
+    })
+}
+
+fn wait<T>(operation: impl Future<Output = T>) -> Result<T, Error> {
+    let timed = runtime().block_on(async { tokio::time::timeout(TIMEOUT, operation).await });
+    timed.map_err(|_| Error::unavailable(format!("the archive did not respond in {TIMEOUT:?}")))
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Bucket {
+    pub(crate) url: String,
+    store: Arc<dyn ObjectStore>,
+    prefix: Path,
+    directory: Option<PathBuf>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    /// When the object was stored, by the destination's clock.
+    pub(crate) stored_ms: u64,
+}
+
+impl Bucket {
+    pub(crate) fn open(Destination { url, service, prefix }: Destination) -> Result<Self, Error> {
+        let (store, directory): (Arc<dyn ObjectStore>, _) = match service {
+            Service::Directory(path) => {
+                (Arc::new(LocalFileSystem::new().with_fsync(true)), Some(path))
+            }
+            Service::S3(s3) => (Arc::new(s3::client(s3)?), None),
+        };
+        Ok(Self { url, store, prefix, directory })
+    }
+
+    pub(crate) fn below(&self, name: &str) -> Self {
+        Self {
+            url: format!("{}/{name}", self.url),
+            store: Arc::clone(&self.store),
+            prefix: self.path(name),
+            directory: self.directory.as_ref().map(|path| path.join(name)),
+        }
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
+    }
+
+    pub(crate) fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Error> {
+        if let Some(directory) = self.directory.clone() {
+            let bytes = content.len() as u64;
+            wait(async { tasks::spawn_blocking(move || prepare(&directory, bytes)).await })?
+                .map_err(Error::unavailable)?
+                .map_err(|why| {
+                    Error::unavailable(format!("cannot write to {}: {why}", self.url))
+                })?;
+        }
+        wait(self.store.put(&self.path(name), content.into()))?
+            .map(drop)
+            .map_err(Error::unavailable)
+    }
+
+    /// Reads an object and checks it against the hash in its name.
+    pub(crate) fn get(&self, name: &str) -> Result<Bytes, Error> {
+        let found = match wait(self.store.get(&self.path(name)))? {
+            Err(object_store::Error::NotFound { .. }) => return Err(Error::missing(name)),
+            found => found.map_err(Error::unavailable)?,
+        };
+        if found.meta.size > layout::OBJECT_MAX {
+            return Err(Error::corrupt(name, "it is too large"));
+        }
+        let content = wait(found.bytes())?.map_err(Error::unavailable)?;
+        if !layout::matches_hash(name, &content) {
+            return Err(Error::corrupt(name, "its content does not match its hash"));
+        }
+        Ok(content)
+    }
+
+    pub(crate) fn list(&self) -> Result<Vec<Listed>, Error> {
+        let _context = runtime().enter();
+        let (mut objects, mut listed) = (self.store.list(Some(&self.prefix)), Vec::new());
+        while let Some(object) = wait(objects.try_next())?.map_err(Error::unavailable)? {
+            let name: Path =
+                object.location.prefix_match(&self.prefix).into_iter().flatten().collect();
+            let stored_ms = object.last_modified.timestamp_millis().try_into().unwrap_or(0);
+            listed.push(Listed { name: name.into(), bytes: object.size, stored_ms });
+        }
+        Ok(listed)
+    }
+
+    /// The names of the prefixes directly below this one.
+    pub(crate) fn children(&self) -> Result<Vec<String>, Error> {
+        let found = wait(self.store.list_with_delimiter(Some(&self.prefix)))?;
+        let prefixes = found.map_err(Error::unavailable)?.common_prefixes;
+        Ok(prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    pub(crate) fn delete(&self, names: &[String]) -> Result<(), Error> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let mut results = self.store.delete_stream(stream::iter(paths).boxed());
+        while let Some(result) = wait(results.next())? {
+            if !matches!(result, Err(object_store::Error::NotFound { .. })) {
+                result.map_err(Error::unavailable)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Creates a private directory, and checks that it has space for `bytes`.
+fn prepare(directory: &std::path::Path, bytes: u64) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let disk = rustix::fs::statvfs(directory)?;
+    let [size, free] = [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
+    if size > 0 && free < bytes + FREE_BYTES.min(size / 10) {
+        return Err(io::Error::other("the disk is almost full"));
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! The keys that differ between two revisions.
+
+use percent_encoding::percent_decode_str;
+use reqwest::Method;
+use serde::Serialize;
+
+use super::error::Error;
+use super::transport::{Call, Client, Kind};
+use super::types::Entry;
+use api::answers::{self, DiffPage};
+
+/// A key at two revisions. It exists in at least one of them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Difference {
+    /// The key at the first revision.
+    pub from: Option<Entry>,
+    /// The key at the second revision.
+    pub to: Option<Entry>,
+}
+
+/// Reads differences in key order, a page at a time.
+#[derive(Debug)]
+pub struct Diff {
+    client: Client,
+    call: Call,
+    to: Option<u64>,
+    /// The key before the next page; `None` after the last page.
+    after: Option<Vec<u8>>,
+    page: std::vec::IntoIter<answers::Difference>,
+}
+
+impl Client {
+    /// Compares the keys with a prefix at revision `from` and at `to`, by default the newest.
+    #[must_use]
+    pub fn diff(&self, prefix: impl AsRef<[u8]>, from: u64, to: Option<u64>) -> Diff {
+        let call = Call::new(Method::GET, "/v1/diff", Kind::Read);
+        let call = call.query("prefix", prefix).number("from", from);
+        Diff { client: self.clone(), call, to, after: Some(Vec::new()), page: Default::default() }
+    }
+}
+
+impl Diff {
+    /// The next key that was created or deleted, or has another value or content type.
+    pub async fn next(&mut self) -> Result<Option<Difference>, Error> {
+        loop {
+            if let Some(answers::Difference { from, to }) = self.page.next() {
+                let [from, to] = [from, to].map(|side| side.map(Entry::try_from).transpose());
+                return Ok(Some(Difference { from: from?, to: to? }));
+            }
+            let Some(after) = &self.after else { return Ok(None) };
+            let mut call = self.call.clone().query("after", after);
+            if let Some(to) = self.to {
+                call = call.number("to", to);
+            }
+            let page: DiffPage = self.client.json(call).await?;
+            self.after = page.next.map(|next| percent_decode_str(&next).collect());
+            (self.to, self.page) = (Some(page.to), page.items.into_iter());
+        }
+    }
+}

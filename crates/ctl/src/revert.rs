@@ -1,0 +1,158 @@
+//! `mmapctl revert`: writes earlier values back, from the history or from an archive.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::backups::read_keys;
+use super::keys::no_key;
+use super::past::{When, only};
+use super::plan::{Apply, Change, Plan, same_content};
+use super::{Common, Failure, show};
+use client::{Client, Difference, Entry};
+use state::KeyRange;
+
+/// A past value whose time to live has run out is reported with at most this much left.
+const EXPIRED: Duration = Duration::from_millis(1);
+
+/// Restore a key or a prefix to an earlier time or revision.
+#[derive(Args, Debug)]
+#[command(mut_group("When", |group| group.required(true)))]
+pub struct Revert {
+    /// The key; it keeps its current lease or time to live.
+    key: OsString,
+    /// Restore all keys with this prefix, and delete those that were created since.
+    #[arg(long)]
+    prefix: bool,
+    #[command(flatten)]
+    when: When,
+    /// Read the old values from this archive of continuous backups instead of the history.
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// The private age key file of an encrypted archive.
+    #[arg(long, value_name = "FILE", requires = "from")]
+    identity: Option<PathBuf>,
+    #[command(flatten)]
+    apply: Apply,
+}
+
+fn unread(error: client::Error) -> Failure {
+    Failure::of_read(error).more("nothing was changed")
+}
+
+impl Revert {
+    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
+        if self.when.revision == Some(0) {
+            return Err(Failure::usage("--revision must be at least 1"));
+        }
+        let (client, key) = (self.apply.fence.client(common)?, self.key.as_bytes());
+        if !self.prefix {
+            return self.one_key(common, &client, key).await;
+        }
+        if key.is_empty() {
+            return Err(Failure::usage(
+                "the prefix is empty; `restore` rolls back a whole cluster",
+            ));
+        }
+        let (revision, differences) = self.differences(&client, key).await?;
+        let retry = format!("run the command again with --revision {revision}");
+        plan(&client, differences).await?.run(common, &self.apply, &retry).await
+    }
+
+    /// The selected revision, and the keys that differ between then and now.
+    async fn differences(
+        &self,
+        client: &Client,
+        prefix: &[u8],
+    ) -> Result<(u64, Vec<Difference>), Failure> {
+        let (list, mut found) = (client.list().prefix(prefix), Vec::new());
+        let Some(url) = &self.from else {
+            let revision = self.when.require(list).await?;
+            if revision == 0 {
+                return Err(Failure::usage(
+                    "that time is before the cluster's first write; nothing was changed",
+                ));
+            }
+            let mut diff = client.diff(prefix, revision, None);
+            while let Some(difference) = diff.next().await.map_err(unread)? {
+                found.push(difference);
+            }
+            return Ok((revision, found));
+        };
+        // Read these first, so that writes during the download count as concurrent.
+        let current = list.all().await.map_err(unread)?;
+        let (revision, mut old) =
+            read_keys(url, self.identity.clone(), self.when, KeyRange::prefix(prefix)).await?;
+        for entry in current {
+            let from = old.remove(&entry.key);
+            if !from.as_ref().is_some_and(|old| same_content(old, &entry)) {
+                found.push(Difference { from, to: Some(entry) });
+            }
+        }
+        found.extend(old.into_values().map(|old| Difference { from: Some(old), to: None }));
+        Ok((revision, found))
+    }
+
+    /// Writes the old value as a new revision, unless another client changes the key meanwhile.
+    async fn one_key(&self, common: &Common, client: &Client, key: &[u8]) -> Result<(), Failure> {
+        let current = client.get(key).await.map_err(unread)?;
+        let (revision, old) = if let Some(url) = &self.from {
+            let (revision, mut old) =
+                read_keys(url, self.identity.clone(), self.when, KeyRange::key(key)).await?;
+            (revision, old.remove(key))
+        } else {
+            let revision = self.when.require(only(client, key)).await?;
+            (revision, client.get(key).at_revision(revision).await.map_err(unread)?)
+        };
+        let Some(old) = old else {
+            return Err(no_key(key)
+                .about(&format!("revision {revision}"))
+                .more("nothing was changed"));
+        };
+        if self.apply.dry_run {
+            let steps = vec![vec![Change::put(old, current.as_ref())]];
+            return Plan { steps, skipped: Vec::new() }.run(common, &self.apply, "").await;
+        }
+        let mut put = client.put(key, old.value);
+        if !old.content_type.is_empty() {
+            put = put.content_type(old.content_type);
+        }
+        let put = match current.map(|it| (it.mod_revision, it.lease, it.ttl)) {
+            None => put.only_if_absent(),
+            Some((at, Some(lease), _)) => put.if_revision(at).lease(lease),
+            Some((at, None, Some(ttl))) => put.if_revision(at).ttl(ttl),
+            Some((at, None, None)) => put.if_revision(at),
+        };
+        let done = put.await?;
+        show::either(common.output, &done, || {
+            format!("reverted to revision {revision}, written at revision {}", done.revision)
+        })
+    }
+}
+
+/// Undoes each difference, unless the old value would have expired by now.
+async fn plan(client: &Client, differences: Vec<Difference>) -> Result<Plan, Failure> {
+    let leases = differences.iter().filter_map(|it| it.from.as_ref()?.lease);
+    let mut is_alive: BTreeMap<_, _> = leases.map(|id| (id, false)).collect();
+    for (id, is_alive) in &mut is_alive {
+        *is_alive = client.lease(*id).await.map_err(unread)?.is_some();
+    }
+    let mut plan = Plan::default();
+    for Difference { from, to } in differences {
+        match from {
+            Some(Entry { key, lease: Some(id), .. }) if !is_alive[&id] => {
+                plan.skipped.push((key, format!("lease {id} has ended")));
+            }
+            Some(Entry { key, lease: None, ttl: Some(ttl), .. }) if ttl <= EXPIRED => {
+                plan.skipped.push((key, "its time to live has expired".into()));
+            }
+            Some(old) => plan.steps.push(vec![Change::put(old, to.as_ref())]),
+            None => plan.steps.extend(to.map(|current| vec![Change::delete(&current)])),
+        }
+    }
+    Ok(plan)
+}

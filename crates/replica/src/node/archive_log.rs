@@ -1,0 +1,57 @@
+//! Lets continuous backups read the log, and retains entries until they are uploaded.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use raft::types::Index;
+use store::{Log, LogReader};
+
+/// Appends wait while frames are looked up, so one lookup covers only this many bytes.
+const LOOKUP_BYTES: usize = 32 << 10;
+
+/// Shared by the core and the archiver.
+#[derive(Clone, Debug)]
+pub struct ArchiveLog {
+    reader: LogReader,
+    released: Arc<AtomicU64>,
+    retain_bytes: u64,
+}
+
+impl ArchiveLog {
+    pub(super) fn new(reader: LogReader, retain_bytes: u64) -> Self {
+        Self { reader, released: Arc::default(), retain_bytes }
+    }
+
+    /// Allows the log to drop the entries up to `index`.
+    pub fn release(&self, index: u64) {
+        self.released.store(index, Ordering::Relaxed);
+    }
+
+    /// The last entry that may be dropped. `None` if the log has grown too large to retain any.
+    pub(super) fn droppable(&self, log: &Log) -> Option<Index> {
+        let size = log.size_bytes();
+        let fits =
+            size <= self.retain_bytes && log.free_bytes().is_none_or(|free| size <= free / 2);
+        fits.then(|| Index(self.released.load(Ordering::Relaxed)))
+    }
+
+    /// The frames of the entries `first..=last`. Stops after about `bytes`, or before an entry that
+    /// was dropped or is corrupt. Blocks on the disk.
+    #[must_use]
+    pub fn read(&self, first: u64, last: u64, bytes: usize) -> Vec<u8> {
+        let (mut frames, mut next) = (Vec::new(), Index(first));
+        while frames.len() < bytes
+            && let Some((slices, end)) = self.reader.frames(next, Index(last), LOOKUP_BYTES)
+        {
+            slices.iter().for_each(|slice| frames.extend_from_slice(slice));
+            next = end.next();
+        }
+        frames
+    }
+
+    /// An entry's chain hash, if the log still has the entry.
+    #[must_use]
+    pub fn chain(&self, index: u64) -> Option<u64> {
+        self.reader.entry(Index(index)).map(|entry| entry.chain)
+    }
+}

@@ -1,0 +1,49 @@
+//! The reader of archives: names, manifests, log segments and points in time. A full backup's
+//! chunks are covered by `snapshot`, and the commands in a segment by `command`.
+
+use archive::layout::{Manifest, Segment};
+use archive::moment;
+use bytes::Bytes;
+use raft::types::{EntryKind, Index, LogId, Term};
+use store::log::frame;
+
+const HASH: &str = "00000000000000000000000000000000";
+
+/// A byte that selects blind checksums, a line with an object's name, and the object's content.
+pub fn run(data: &[u8]) {
+    let Some((mode, data)) = data.split_first() else { return };
+    super::set_blind(mode % 2 == 1);
+    let mut fields = data.splitn(2, |byte| *byte == b'\n');
+    let name = String::from_utf8_lossy(fields.next().unwrap_or_default());
+    let content = Bytes::copy_from_slice(fields.next().unwrap_or_default());
+    if let Ok(ms) = moment::parse_local(&name) {
+        assert!(moment::parse_zoned(&moment::utc(ms)).is_ok_and(|again| again <= ms));
+    }
+    if let Ok(manifest) = Manifest::decode(&name, &content) {
+        assert!(manifest.parts.iter().all(|part| part.rfind('/') == Some("parts".len())));
+    }
+    if let Some(segment) = Segment::parse(&name, 0)
+        && let Ok(entries) = segment.entries_after(&content, segment.first - 1, 0)
+    {
+        assert!(entries.iter().map(|entry| entry.id.index.0).eq(segment.first..=segment.last));
+    }
+}
+
+/// One of each kind, with real and with blind checksums.
+#[must_use]
+pub fn seeds() -> Vec<Vec<u8>> {
+    let mut frames = Vec::new();
+    (1..=3).fold(0, |chain, index| {
+        let id = LogId { term: Term(1), index: Index(index) };
+        frame::encode(id, EntryKind::Command, 0, chain, b"command", &mut frames)
+    });
+    let manifest = format!(
+        r#"{{"format":1,"index":3,"chain":0,"time_ms":1,"bytes":9,"parts":["parts/3-0-{HASH}"]}}"#
+    );
+    let inputs = [
+        [format!("log/1-3-0-0-{HASH}\n").into_bytes(), frames].concat(),
+        format!("full/3-{HASH}.json\n{manifest}").into_bytes(),
+        b"2026-12-26 14:05:00.5 +01:00".to_vec(),
+    ];
+    inputs.iter().flat_map(|input| [0, 1].map(|mode| [&[mode], &input[..]].concat())).collect()
+}

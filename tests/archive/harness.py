@@ -1,0 +1,78 @@
+"""An S3 server for the archive's tests, and helpers for clusters that back up to it."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any, Self
+
+from tests.support.commands import ROOT, isolated, raise_loopback, run
+from tests.support.nodes import Mmapd, get, wait_for
+
+WEED = ROOT / "target/tools/seaweedfs/bin/weed"
+ENDPOINT = "http://127.0.0.1:8333"
+KEY_ID, SECRET = "test-id", "test-secret"
+
+
+def isolate(module: str) -> None:
+    """Restarts the module in a network namespace that has only loopback, with the test server's keys."""
+    if os.getpid() != 1:
+        if not WEED.exists():
+            run("micromamba", "create", "-y", "-p", WEED.parents[1], "-c", "conda-forge", "seaweedfs=4.18")
+        env = {name: value for name, value in os.environ.items() if name in ("PATH", "TMPDIR")}
+        env |= {"AWS_ENDPOINT_URL": ENDPOINT, "AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET}
+        sys.exit(subprocess.run(isolated(module, *sys.argv[1:]), env=env, check=False).returncode)
+    raise_loopback()
+
+
+class SeaweedFs:
+    """Serves the bucket `backups`. Its ports are fixed, so call `isolate` first."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+
+    def __enter__(self) -> Self:
+        keys = {"accessKey": KEY_ID, "secretKey": SECRET}
+        identity = {"name": "test", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}
+        (self.directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        with (self.directory / "weed.log").open("ab") as log:
+            self.process = subprocess.Popen(
+                [WEED, "server", "-dir=.", "-ip=127.0.0.1", "-master.telemetry=false", "-master.peers=none",
+                 "-master.volumeSizeLimitMB=1024", "-volume.max=64", "-s3", "-s3.config=s3.json",
+                 "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"],
+                cwd=self.directory, stdout=log, stderr=log)
+        wait_for(lambda: get(f"{ENDPOINT}/healthz") is not None, "SeaweedFS is ready")
+        run(WEED, "shell", "-master=127.0.0.1:9333", typed="s3.bucket.create -name backups\n", cwd=self.directory)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+def read(cluster: Mmapd, path: str) -> Any:
+    return wait_for(lambda: json.loads(get(cluster.urls[min(cluster.processes)] + path, 30)), path)
+
+
+def archived(cluster: Mmapd) -> Any:
+    """Waits until all writes so far can be restored, and returns the archive's status."""
+    revision = read(cluster, "/v1/keys?limit=1")["revision"]
+
+    def current() -> Any:
+        status = read(cluster, "/v1/backups")
+        is_current = status["ranges"] and status["ranges"][-1]["to_revision"] >= revision
+        return is_current and status["verified"] and not status["error"] and status
+
+    return wait_for(current, f"revision {revision} is archived", 600)
+
+
+def restore_command(cluster: Mmapd, node: int, url: str, *options: str) -> list[str]:
+    """Restores a node of a cluster that has not started yet."""
+    home = cluster.folder / str(node)
+    return [str(cluster.binary), "restore", f"--from={url}", f"--id={node + 1}", f"--db={home}/db",
+            f"--log={home}/log", *options]
+
+
+def endpoints(cluster: Mmapd) -> str:
+    return "--endpoint=" + ",".join(cluster.urls)
