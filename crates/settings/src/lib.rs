@@ -332,7 +332,7 @@ pub struct Limits {
     pub in_flight: u32,
     /// Memory for the bodies of in-flight requests and responses.
     ///
-    /// One IP address may use three quarters of it. At the limit, requests get 429 before anything
+    /// One caller may use three quarters of it. At the limit, requests get 429 before anything
     /// is written. etcd API writes first wait for capacity.
     #[serde(with = "units::size")]
     pub in_flight_bytes: u64,
@@ -596,6 +596,10 @@ pub struct Log {
     /// Reject changes (503 `not-audited`) while the audit log cannot be written.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub audit_required: bool,
+    /// Log [data requests that take this long](sharing.md#slow-requests), with their caller and keys.
+    /// `0` disables it.
+    #[serde(with = "units::duration")]
+    pub slow_request: Duration,
 }
 
 /// The severity of a log line.
@@ -844,6 +848,7 @@ impl Default for Log {
             audit: PathBuf::new(),
             audit_reads: false,
             audit_required: false,
+            slow_request: Duration::from_secs(1),
         }
     }
 }

@@ -19,9 +19,9 @@ use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, fence, write_options};
 use crate::node::Consistency;
-use crate::service::admission::ByteShare;
+use crate::service::admission::{ByteShare, Slice};
 use crate::service::keys::TxnResult;
-use crate::service::reads::long_read;
+use crate::service::reads::sliced_read;
 use crate::service::{ApiError, Committed, RequestContext, keys, reads};
 use api::answers::{Envelope, StepDeleted, StepItems, StepResult, TxnAnswer};
 use api::requests::TxnRequest;
@@ -62,7 +62,8 @@ parameters! {
     request_body = TxnRequest,
     responses(
         (status = 200, body = TxnAnswer, description = "the transaction was executed, with `then` or `else`"),
-        (status = 404, description = "`not-found`: there is no such lease, or no key of which to keep a part"),
+        (status = 404, description = "`not-found`: there is no such lease, or `keep_value` or `keep_lifetime` names a \
+         missing key"),
         (status = 408, description = "`request-timeout`: the body did not arrive in time"),
         (status = 409, description = "`conflict`: the id for the new lease is in use"),
         (status = 413, description = "`too-large`: the body, or a value"),
@@ -95,9 +96,7 @@ pub(crate) async fn transact(
     }
     let given = [("consistency", consistency.is_some()), ("min_revision", min_revision.is_some())];
     if let Some((read, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
-        return Err(ApiError::BadRequest(format!(
-            "{read} is for transactions that only read, and this one writes"
-        )));
+        return Err(ApiError::BadRequest(format!("{read} applies only to read-only transactions")));
     }
     let options = write_options(&head.headers, wait)?.with_share(share);
     let Committed { result, position, share } =
@@ -115,13 +114,13 @@ async fn read(
 ) -> Result<Response, ApiError> {
     let until = Instant::now() + context.timeout(reading.timeout)?;
     let view = reads::txn_view(context, reading.options(context)?, &txn, fence(headers)?).await?;
-    let read = move || {
+    let read = move |slice: &mut Slice| {
         share.reserve(ANSWER_MAX as u64)?;
-        let read = state::read(&view, &txn, &mut Meter::new(&mut |_| Instant::now() < until))?;
+        let read = state::read(&view, &txn, &mut Meter::new(&mut |_| slice.proceed()))?;
         let answer = answer(&txn, read.try_into()?, view.time_ms());
         Ok(counted_response(share, Json(answer).into_response()))
     };
-    long_read(context, until, read).await
+    sliced_read(context, until, read).await
 }
 
 /// `now_ms` is the clock of the log, which decides the remaining TTLs.

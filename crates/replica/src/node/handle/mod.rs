@@ -36,7 +36,7 @@ use super::runtime::scrub::ScrubRequest;
 use super::runtime::status::Status;
 use super::runtime::task::Task;
 use super::runtime::throttle::DiskThrottle;
-use super::watch::{Changes, WatchPermit};
+use super::watch::{Changes, WatchAdmission, WatchPermit};
 use crate::peers::Peers;
 use crate::write::Unavailable;
 use raft::types::NodeId;
@@ -197,10 +197,10 @@ impl Handle {
         self.status().members.iter().filter_map(|member| error(member.id)).collect()
     }
 
-    /// A permit for one more watch, if there are fewer than `limit`.
+    /// Prepares a watch that has been admitted.
     #[must_use]
-    pub fn watch(&self, limit: u32) -> Option<WatchPermit> {
-        self.shared.changes.permit(limit)
+    pub fn watch(&self, admission: Arc<dyn WatchAdmission>) -> WatchPermit {
+        self.shared.changes.permit(admission)
     }
 }
 
@@ -232,7 +232,7 @@ pub enum PeerError {
     #[error("{0}")]
     Damaged(String),
     /// The disk of this node has no space for a snapshot: 507.
-    #[error("the disk of this node has no room for the snapshot")]
+    #[error("the disk of this node has no space for the snapshot")]
     NoSpace,
     /// The node cannot do it now, for the given reason: 503.
     #[error("{0}")]
