@@ -123,8 +123,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Keys",
         &[
-            "get", "put", "del", "ls", "watch", "txn", "touch", "history", "revert", "lease",
-            "lock", "load",
+            "get", "put", "del", "ls", "watch", "txn", "touch", "history", "diff", "revert", "cp",
+            "mv", "lease", "lock", "load",
         ],
     ),
     (
@@ -147,7 +147,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Try it out", &["playground", "bench", "torture"]),
     (
         "Files of a node that is not running",
-        &["check", "dump", "export", "import", "backup", "restore"],
+        &["check", "dump", "export", "import", "backup", "backups", "restore"],
     ),
     ("Others", &["token", "openapi", "completions", "man", "version"]),
 ];

@@ -47,6 +47,7 @@ pub(crate) struct Shared {
     pub(crate) certificates: Tls,
     pub(crate) log_filter: Switch,
     pub(crate) audit: Audit,
+    pub(crate) archiver: archive::Archiver,
     pub(crate) budgets: Budgets,
     pub(crate) load: Load,
     pub(crate) activity: Activity,
@@ -63,8 +64,12 @@ impl Deref for RequestContext {
 
 impl RequestContext {
     pub(crate) fn new(handle: Handle, config: Config, resources: Resources) -> Self {
-        let Resources { credentials: Credentials { access, certificates }, log_filter, audit } =
-            resources;
+        let Resources {
+            credentials: Credentials { access, certificates },
+            log_filter,
+            audit,
+            archiver,
+        } = resources;
         let shared = Shared {
             access,
             hashing: HashingQueue::default(),
@@ -72,6 +77,7 @@ impl RequestContext {
             certificates,
             log_filter,
             audit,
+            archiver,
             budgets: Budgets::new(&config),
             config,
             load: Load::new(Instant::now()),

@@ -5,6 +5,7 @@ mod support;
 
 mod accounts;
 mod addresses;
+mod archive;
 mod backup;
 mod clocks;
 mod cluster;

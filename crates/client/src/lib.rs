@@ -29,10 +29,12 @@
 #![warn(missing_docs)]
 
 pub mod accounts;
+mod backups;
 mod batch;
 mod body;
 mod clock;
 mod cluster;
+mod diff;
 mod enrollment;
 mod error;
 mod guard;
@@ -54,6 +56,7 @@ mod txn;
 mod types;
 mod watch;
 
+pub use api::answers::{BackupRange, BackupVerification, BackupsBody, FullBackup};
 pub use api::answers::{
     CallerBody, CallerRight, ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role,
 };
@@ -61,6 +64,7 @@ pub use api::quotas::{QuotaChanged, Quotas, RateLimits, RateQuota, StorageLimits
 pub use api::usage::{FolderUsage, TopOrder, TopReport, TopRow, UsageReport};
 pub use batch::{Batch, BatchResult, Done, If};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};
+pub use diff::{Diff, Difference};
 pub use enrollment::{ClusterCa, Enrolled, Enrollment, JoinTokenBody};
 pub use error::{Error, Outcome, Problem};
 pub use guard::LockGuard;

@@ -65,7 +65,7 @@ pub use leases::Lease;
 pub use limits::Limits;
 pub use locks::Claim;
 pub use meter::{Cost, Meter, Stopped};
-pub use past::RevisionSummary;
+pub use past::{RevisionSummary, is_stamped_after};
 pub use query::{Found, Order, Query};
 pub use quota_check::OverQuota;
 pub use quotas::{QUOTA_PREFIX_MAX, QUOTAS_MAX, Quota};

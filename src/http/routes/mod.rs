@@ -18,6 +18,7 @@ mod load;
 pub(crate) mod locks;
 pub(crate) mod log_filter;
 pub(crate) mod members;
+mod moment;
 mod operator;
 pub(crate) mod ops;
 mod pages;

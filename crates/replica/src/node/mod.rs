@@ -13,6 +13,7 @@
 
 mod accounts;
 mod alarm;
+mod archive_log;
 mod backlog;
 pub mod backup;
 pub mod bootstrap;
@@ -40,6 +41,7 @@ pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
 pub use accounts::AccountsMirror;
 pub use alarm::Alarm;
+pub use archive_log::ArchiveLog;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
@@ -171,6 +173,7 @@ impl Node {
                 term: Arc::default(),
                 unavailable,
                 published: core.published(),
+                archive_log: core.retain_for_archive(&config.backup),
                 applied,
                 leader_revision: AtomicU64::new(0),
                 peers: peers.clone(),

@@ -9,6 +9,7 @@
 //!
 //! No label has a value that a client can choose. Routes are patterns, and peers are members.
 
+mod backup;
 pub mod load;
 mod quotas;
 mod requests;
@@ -23,6 +24,7 @@ use metrics_exporter_prometheus::{
 use metrics_process::Collector;
 
 pub use api::{COMMIT, VERSION};
+pub use backup::BackupMetrics;
 pub use quotas::{QuotaResource, render_quotas};
 pub use requests::HttpSeries;
 
@@ -57,7 +59,7 @@ const REQUEST_DURATION: &str = "mmapd_http_request_duration_seconds";
 const REQUESTS: &str = "mmapd_http_requests_total";
 
 /// All values that `alarms` of `/v1/status` can have. Each has a series from the first scrape on.
-pub const ALARMS: [&str; 19] = [
+pub const ALARMS: [&str; 20] = [
     "quota",
     "audit",
     "tokens-differ",
@@ -77,6 +79,7 @@ pub const ALARMS: [&str; 19] = [
     "apply-lag",
     "clock-differs",
     "history-short",
+    "backup",
 ];
 
 const BUCKETS: [(&str, &[f64]); 7] = [
@@ -125,6 +128,7 @@ pub struct Metrics {
     pub db_checkpoint_duration: Histogram,
     pub db_defrags: DefragMetrics,
     pub scrub: ScrubMetrics,
+    pub backup: BackupMetrics,
     pub kv_keys: Gauge,
     /// Indexed by [`QuotaResource`].
     pub quota_rejections: [Counter; 4],
@@ -325,6 +329,7 @@ impl Metrics {
             ),
             db_defrags: DefragMetrics::register(r),
             scrub: ScrubMetrics::register(r),
+            backup: BackupMetrics::register(r),
             kv_keys: gauge("mmapd_kv_keys", "Keys stored"),
             quota_rejections: quotas::rejections(r),
             kv_revision: gauge("mmapd_kv_revision", "Revision of the newest change"),
