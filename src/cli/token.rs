@@ -40,7 +40,7 @@ pub(super) fn token(args: &TokenArgs) -> Result<(), Fatal> {
     print(&format!(
         "# Give this to {name}; it is shown once:\n{token}\n\n\
          # Add this to the file that auth.tokens names, and send SIGHUP:\n[[tokens]]\n{entry}\n\
-         # Roles look like this; verbs are read, write, lease, lock, observe, operate:\n\
+         # Roles look like this; verbs are read, write, lease, lock, observe, operate, backup:\n\
          # [[roles]]\n# name = {role:?}\n\
          # rights = [{{ verbs = [\"read\", \"write\"], prefix = \"app/\" }}, {{ verbs = [\"lease\"] }}]\n",
         name = args.name,

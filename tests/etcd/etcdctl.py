@@ -477,6 +477,46 @@ def check_perf(ctl: Client, _: Store) -> None:
     ctl.prints("get --prefix '' --keys-only", "")
 
 
+ACCOUNT_COMMANDS = """
+    auth enable; auth disable; user add root:pw; user add root:pw; user add bob:pw; user add cert --no-password
+    user list; user get nobody; user delete nobody; role add app; role add app; role add ''; role get nothing
+    role grant-permission app readwrite app/ --prefix; role grant-permission app write motd
+    role grant-permission app read motd; role grant-permission app read c e; role grant-permission app read e g
+    role grant-permission app write x --from-key; role grant-permission app read z a
+    role grant-permission nothing read a; role get app; role revoke-permission app app/
+    role add all; role grant-permission all read '' --prefix; role get all; role revoke-permission all '' --prefix
+    user grant-role bob app; user grant-role bob app; user grant-role bob nothing; user revoke-role bob all
+    user get bob --detail; auth enable; get motd; user list; --user=bob:wrong get motd; --user=nobody:pw get motd
+    BOB put app/a 1; BOB get app/ --prefix; BOB put motd 1; BOB get d f; BOB get d h; BOB put y 1; BOB get y
+    BOB user get bob; BOB role get app; BOB user get root; BOB role get all; BOB user list; BOB role list
+    BOB user grant-role bob root; BOB user passwd bob --interactive=false; BOB auth disable
+    ROOT auth enable; ROOT role list; ROOT role get root; ROOT user delete root; ROOT role delete root
+    ROOT user revoke-role root root; ROOT role revoke-permission app app/ --prefix; BOB get app/a
+    ROOT role delete app; ROOT user get bob; ROOT user passwd bob --interactive=false; BOB user get bob
+    --user=bob:new user get bob
+"""
+
+
+@scenario
+def users_roles_and_auth(ctl: Client, _: Store) -> None:
+    """Each command prints what it prints on etcd."""
+
+    def outcome(client: Client, command: str) -> tuple[int, str, list[str]]:
+        done = client.attempt(command.replace("BOB", "--user=bob:pw").replace("ROOT", "--user=root:pw"), "new\n")
+        return done.returncode, done.stdout, re.findall(r"^Error: .*|code = \w+", done.stderr, re.MULTILINE)
+
+    try:
+        with Etcd(install.etcd(), settings={"ETCD_BCRYPT_COST": "4"}) as other:
+            different = [command for command in re.split("[;\n]", ACCOUNT_COMMANDS.strip())
+                         if outcome(ctl, command) != outcome(Client(other.urls), command)]
+        assert not different, different
+        for command in ("member list", "endpoint health", "endpoint status", "lease grant 5"):
+            ctl.run(f"--user=bob:new {command}")
+        assert "Authentication Status: true" in ctl.run("--user=root:pw auth status")
+    finally:
+        ctl.run("--user=root:pw auth disable")
+
+
 # Last, since a failure leaves another cluster behind.
 @scenario
 def member_add_and_remove(_: Client, store: Store) -> None:

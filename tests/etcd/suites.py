@@ -32,15 +32,10 @@ OUTCOMES = ("passed", "failed", "skipped")
 # One of OUTCOMES, by the name of the test.
 Results = dict[str, str]
 
-USERS = "users, roles and `auth enable` answer Unimplemented"
 # What may pass on etcd alone, and why.
 EXPECTED = {
-    ("aetcd", "test_auth.test_auth"): USERS,
-    ("etcd-client", "test_auth"): USERS,
-    ("etcd-client", "test_auth_refresh_token"): USERS,
-    ("etcd-client", "test_auth_refresh_token_once_for_concurrent_calls"): USERS,
-    ("etcd-client", "test_role"): USERS,
-    ("etcd-client", "test_user"): USERS,
+    ("etcd-client", "test_auth_refresh_token_once_for_concurrent_calls"):
+        "it reads etcd's metric `grpc_server_handled_total`, without credentials",
 }
 
 
@@ -114,10 +109,9 @@ class Crate:
         return sorted(install.cached(f"crates/etcd-client-{self.version}-tests", build).glob("*.test"))
 
     def run(self, store: Store) -> Results:
-        if isinstance(store, Etcd):
-            # The tests of authentication take this user for granted.
-            for command in ("user add root:rootpwd", "role add root", "user grant-role root root"):
-                etcdctl.Client(store.urls).run(command)
+        # The tests of authentication take this user for granted.
+        for command in ("user add root:rootpwd", "role add root", "user grant-role root root"):
+            etcdctl.Client(store.urls).run(command)
         programs = {line.removesuffix(": test"): program for program in self.prepare()
                     for line in commands.run(program, "--list", "--format=terse").splitlines()}
         # Those come last, since one that fails leaves the store locked.
@@ -135,6 +129,43 @@ class Crate:
             return "failed"
         print(done.stdout)
         return "failed" if done.returncode else "passed" if " 1 passed;" in done.stdout else "skipped"
+
+
+class Npm:
+    """The user and role tests of npm's etcd3 0.2.13, whose package includes them, with the client of 1.1.2."""
+
+    nodes = 1
+    # The package lacks the tests' certificates, so the client connects without TLS.
+    ADAPTER = """
+        require("chai").use(require("chai-subset"));
+        const real = require("etcd3");
+        class Etcd3 extends real.Etcd3 { constructor({ credentials, ...options }) { super(options); } }
+        module.exports = { ...real, Etcd3 };
+    """
+
+    def prepare(self) -> Path:
+        def make(folder: Path) -> None:
+            (folder / "package.json").write_text("{}")
+            commands.run("npm", "install", "--ignore-scripts", "etcd3@1.1.2", "mocha@10", "chai@4", "chai-subset@1",
+                         cwd=folder)
+            (folder / "node_modules/grpc").symlink_to("@grpc/grpc-js")
+            archive = commands.run("npm", "pack", "etcd3@0.2.13", cwd=folder).strip()
+            commands.run("tar", "-xf", archive, "--strip-components=2", "package/lib/test", cwd=folder)
+            (folder / "src.js").write_text(self.ADAPTER)
+            for name in ("certs/ca.crt", "certs/etcd0.localhost.crt", "private/etcd0.localhost.key"):
+                path = folder / "test/certs" / name
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.touch()
+
+        return install.cached("npm/etcd3-1.1.2", make)
+
+    def run(self, store: Store) -> Results:
+        report = store.logs / "report.json"
+        subprocess.run(["node_modules/.bin/mocha", "--exit", f"--timeout={TEST_SECONDS}s", "--reporter=json",
+                        f"--reporter-option=output={report}", "test/roles.test.js"], cwd=self.prepare(), check=False)
+        lists = json.loads(report.read_text())
+        return {test["fullTitle"]: outcome
+                for key, outcome in zip(("passes", "failures", "pending"), OUTCOMES, strict=True) for test in lists[key]}
 
 
 class Scenarios:
@@ -164,6 +195,7 @@ SUITES: dict[str, Suite] = {
     "aetcd": Pytest("aetcd", "1.0.0", "tests",
                     ["grpcio==1.75.1", "protobuf==6.33.0", "pytest-asyncio==1.3.0", "pytest-mock==3.15.1"]),
     "etcd-client": Crate("0.21.1"),
+    "npm-etcd3": Npm(),
     "etcdctl": Scenarios(),
 }
 
@@ -180,7 +212,11 @@ def run_inside(name: str, kind: str, mmapd: Path) -> None:
         # The crate's tests wait for tokens to expire.
         store = Etcd(install.etcd(), suite.nodes, first_port=PORT, logs=logs, settings={"ETCD_AUTH_TOKEN_TTL": "2"})
     else:
-        store = Mmapd(mmapd, suite.nodes, first_port=PORT, logs=logs)
+        # Several members can enable authentication only if they authenticate each other.
+        secret = logs / "peer-secret"
+        secret.write_text(commands.run(mmapd, "token", "--peer"))
+        store = Mmapd(mmapd, suite.nodes, first_port=PORT, logs=logs,
+                      settings={"MMAPD_AUTH__LOGIN_TTL": "2s", "MMAPD_AUTH__PEER_SECRET": str(secret)})
     with store:
         before = revision(store)
         results = suite.run(store)

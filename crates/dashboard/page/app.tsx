@@ -2,6 +2,7 @@
 
 import { render, type VNode } from "preact";
 import { useEffect } from "preact/hooks";
+import { AccountsView } from "./accounts/AccountsView";
 import { caller, may, signingIn, signOut, token } from "./api/session";
 import { ClusterView } from "./cluster/ClusterView";
 import { Health } from "./cluster/Health";
@@ -23,6 +24,7 @@ const VIEWS = [
   { name: "load", title: "Load", icon: "load", right: "observe", View: LoadView },
   { name: "locks", title: "Locks", icon: "lock", right: "lock", View: LocksView },
   { name: "leases", title: "Leases", icon: "lease", right: "lease", View: LeasesView },
+  { name: "accounts", title: "Accounts", icon: "user", right: "operate", View: AccountsView },
 ] as const;
 
 function Banner(): VNode | null {

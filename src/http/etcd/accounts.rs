@@ -143,15 +143,10 @@ pub(super) async fn role_get(
     request: pb::AuthRoleGetRequest,
 ) -> Result<Reply<pb::AuthRoleGetResponse>> {
     let access = read(&call, |_, user| user.roles.contains(&request.role)).await?;
-    if !access.accounts().roles.contains_key(&request.role) {
-        return Err(Rejection::from(AccountError::NotFound(Kind::Role, request.role)).into());
-    }
-    let mut perm: Vec<_> =
-        access.accounts().rights_of_role(&request.role).iter().filter_map(to_permission).collect();
-    if request.role == ROOT {
-        // This is how etcdctl recognizes full access.
-        perm.iter_mut().for_each(|it| it.key.clear());
-    }
+    let role = access.accounts().roles.get(&request.role);
+    let role =
+        role.ok_or_else(|| Rejection::from(AccountError::NotFound(Kind::Role, request.role)))?;
+    let perm = role.granted().iter().filter_map(to_permission).collect();
     Ok(call.reply(&pb::AuthRoleGetResponse { header: call.newest_header(), perm }))
 }
 

@@ -103,6 +103,12 @@ pub struct Role {
 }
 
 impl Role {
+    /// What was granted, without the implicit permissions of [`ROOT`].
+    #[must_use]
+    pub fn granted(&self) -> &[Right] {
+        &self.rights
+    }
+
     pub fn grant(&mut self, right: &Right) {
         for verb in &right.verbs {
             let range = scope(*verb, &right.range);

@@ -61,7 +61,7 @@ export async function ask(call: Call, patience = 20_000, abort = new AbortContro
 /** Reads the node's own copy, so that the page also works without a majority. */
 export async function read<T>(path: string, abort?: AbortController): Promise<T> {
   const min_revision = performance.now() < written.until && written.revision;
-  const query = path.startsWith("/v1/cluster") ? {} : { consistency: "stale", min_revision };
+  const query = /^\/v1\/(cluster|auth)/.test(path) ? {} : { consistency: "stale", min_revision };
   const [text] = await ask({ path: url(path, query) }, undefined, abort);
   return JSON.parse(text);
 }
@@ -70,15 +70,17 @@ export async function write<T>(call: Call): Promise<T> {
   try {
     const [text, headers] = await ask(call);
     written = { revision: Number(headers.get("Mmapd-Revision")), until: performance.now() + OWN_WRITE_MS };
-    return JSON.parse(text);
+    return JSON.parse(text || "null");
   } finally {
     writes.value += 1;
   }
 }
 
-/** What the caller has a verb for. No prefix or key lies within another. */
+/** What the caller has a verb for. No prefix or key lies within another. Other ranges are left out. */
 export function granted(verb: Verb): { prefixes: Bytes[]; keys: Bytes[] } {
-  const rights = caller.value?.rights.filter((right) => right.verbs.includes(verb)) ?? [];
+  const rights =
+    caller.value?.rights.filter((right) => right.verbs.includes(verb) && (right.start ?? right.start_b64) == null) ??
+    [];
   const all = rights.filter((right) => !keyOf(right)).map((right) => nameOf(right.prefix, right.prefix_b64));
   const prefixes = all.filter((one) => !all.some((other) => other !== one && one.startsWith(other)));
   const keys = rights.map(keyOf).filter((key) => key && !all.some((prefix) => key.startsWith(prefix)));

@@ -34,6 +34,7 @@ const ALARMS: Record<string, string> = {
   "peer-silent": "A member has not answered it for five seconds. Check the network between them.",
   "snapshot-refused": "A member cannot take the snapshot that it needs. Its alarms and its log say why.",
   "apply-lag": "Committed entries wait to be applied. Check whether its disk is slow or full.",
+  "tokens-differ": "Another member has a different tokens file, or none. Copy one file to all nodes and reload them.",
   "clock-differs":
     "Its clock differs from the leader's, which matters for tokens and certificates. Check NTP on both machines.",
   "history-short":
