@@ -14,6 +14,7 @@ mod exit;
 mod export;
 mod import;
 mod logs;
+mod managed;
 pub mod mmapctl;
 mod node_files;
 mod notify;
@@ -94,6 +95,10 @@ struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Create a cluster with TLS and an administrator, and start its first node
+    Init(managed::InitArgs),
+    /// Join a cluster with a join token, and start the node
+    Join(managed::JoinArgs),
     /// Print the OpenAPI description of the HTTP interface
     Openapi,
     /// Verify the files of a node that is not running, without changing them
@@ -113,7 +118,8 @@ enum Command {
 }
 
 /// The commands as `--help` shows them.
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Setup", &["init", "join", "join-token", "ca", "login", "context"]),
     (
         "Keys",
         &[
@@ -180,8 +186,9 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     if !args.get(1).is_some_and(is_own) && mmapctl::is_client_command(&args) {
         return mmapctl::run("mmapd", args);
     }
-    let args: Vec<OsString> = args.into_iter().map(two_dashes).collect();
-    if let Some(why) = args.iter().find_map(|arg| why_hidden(&arg.to_string_lossy())) {
+    let mut args: Vec<OsString> = args.into_iter().map(two_dashes).collect();
+    let exempt = managed::hoist_join_token(&mut args);
+    if let Some(why) = args.iter().skip(exempt).find_map(|arg| why_hidden(&arg.to_string_lossy())) {
         let _ = stderr().write_all(format!("mmapd: {why}\n").as_bytes());
         finish();
         return Exit::Usage.into();
@@ -209,7 +216,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 fn why_hidden(arg: &str) -> Option<&'static str> {
     if is_secret(&arg.replace(['\n', '\r'], " ")) {
         return Some(
-            "an argument is a key or a token itself; write it into a file, and name that file",
+            "an argument looks like a key or token; store it in a file and pass that path",
         );
     }
     // Multi-line text may be a secret, unless a file has that name. Version 0.1.0 created such
@@ -217,11 +224,13 @@ fn why_hidden(arg: &str) -> Option<&'static str> {
     let value = arg.strip_prefix("--").and_then(|flag| flag.split_once('='));
     let value = value.map_or(arg, |(_, value)| value);
     (is_secret(arg) && !Path::new(value).exists())
-        .then_some("an argument has a control character, such as a line end; remove it")
+        .then_some("an argument has a control character, such as a line break; remove it")
 }
 
 fn dispatch(args: &Args) -> Result<Exit, Fatal> {
     match &args.command {
+        Some(Command::Init(args)) => start(managed::init(args)?),
+        Some(Command::Join(args)) => start(managed::join(args)?),
         Some(Command::Openapi) => openapi().map(|()| Exit::Normal),
         Some(Command::Check(args)) => check::check(args),
         Some(Command::Dump(args)) => dump::dump(args),
@@ -234,10 +243,20 @@ fn dispatch(args: &Args) -> Result<Exit, Fatal> {
     }
 }
 
+/// Runs the node that `init` or `join` has set up, unless it is started in another way.
+fn start(sources: Option<Sources>) -> Result<Exit, Fatal> {
+    if let Some(sources) = sources {
+        serve::serve(load(&sources)?, &sources)?;
+    }
+    Ok(Exit::Normal)
+}
+
 fn openapi() -> Result<(), Fatal> {
     match crate::http::openapi().to_pretty_json() {
         Ok(text) => print(&format!("{text}\n")),
-        Err(error) => Err(Fatal::failure(format!("the description has no JSON form: {error}"))),
+        Err(error) => {
+            Err(Fatal::failure(format!("cannot serialize the OpenAPI document: {error}")))
+        }
     }
 }
 
@@ -315,7 +334,8 @@ fn summary(loaded: &Loaded) -> String {
     let config = &loaded.config;
     let members = config.members().len();
     format!(
-        "the settings are sound: node {} of {members}, listening on {}, reached at {}\n",
+        "the configuration is valid: node {} of {members}, listening on {}, advertised as \
+         {}\n",
         config.node.id, config.node.listen, config.node.advertise
     )
 }

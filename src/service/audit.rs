@@ -142,7 +142,7 @@ impl AuditRecord {
 /// A request is dropped when its client disconnects. A write that it proposed may still be applied.
 impl Drop for AuditRecord {
     fn drop(&mut self) {
-        self.end(false, |_| Ending::Unknown("the client went away"));
+        self.end(false, |_| Ending::Unknown("the client disconnected"));
     }
 }
 
@@ -173,6 +173,9 @@ pub(super) fn proposing(context: &RequestContext, command: &Command) -> Option<B
         Command::Alarm { member, raised } => {
             let action = if *raised { "raise" } else { "clear" };
             describe(context, action, || format!("alarm NOSPACE of member {member}"));
+        }
+        Command::Quota { prefix, limit } => {
+            super::quotas::audit_storage(context, prefix, limit.is_some())
         }
         Command::Txn(txn) => return Some(Box::new(txn.clone())),
         Command::Put { .. }

@@ -1,6 +1,5 @@
 //! The context of a request: the node, the settings, and the caller.
 
-use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,10 +7,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
+use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
 use super::hashing_queue::HashingQueue;
+use super::quotas::RateLimiter;
 use super::revocation::Authorized;
 use super::timings::Timings;
 use crate::auth::{Caller, SharedAuthStore};
@@ -48,6 +49,8 @@ pub(crate) struct Shared {
     pub(crate) audit: Audit,
     pub(crate) budgets: Budgets,
     pub(crate) load: Load,
+    pub(crate) activity: Activity,
+    pub(super) rates: RateLimiter,
 }
 
 impl Deref for RequestContext {
@@ -72,6 +75,8 @@ impl RequestContext {
             budgets: Budgets::new(&config),
             config,
             load: Load::new(Instant::now()),
+            activity: Activity::new(Instant::now()),
+            rates: RateLimiter::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -105,7 +110,7 @@ impl RequestContext {
         let (timeout, most) = (given.unwrap_or(limits.request_timeout), limits.max_timeout);
         if given.is_some() && (timeout.is_zero() || timeout > most) {
             return Err(ApiError::BadRequest(format!(
-                "query parameter \"timeout\" lies between 1ms and {most:?}"
+                "query parameter \"timeout\" must be between 1ms and {most:?}"
             )));
         }
         Ok(timeout)
@@ -122,10 +127,13 @@ pub(crate) struct Origin {
     /// The first keys that the request was authorized for.
     pub(crate) range: OnceLock<KeyRange>,
     pub(crate) timings: Timings,
+    /// The request has been counted for its owner's rate quota, or is exempt.
+    pub(crate) is_rate_checked: AtomicBool,
+    /// Bytes of written keys and values that [`Activity`] has not recorded yet.
+    pub(crate) written_bytes: AtomicU64,
     pub(crate) disconnect: Option<Arc<dyn Disconnect>>,
     /// `None` for work that no request caused.
     pub(crate) trace: Option<Arc<Trace>>,
-    pub(crate) remote: Option<SocketAddr>,
     /// `None`: nothing about the request goes to an audit log.
     pub(crate) audit_record: Option<Box<AuditRecord>>,
     pub(crate) viewed: Viewed,

@@ -6,6 +6,7 @@
 //! cannot forget either.
 
 pub(crate) mod accounts;
+pub(crate) mod activity;
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod auth;
@@ -13,6 +14,7 @@ pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod cluster;
 mod context;
+pub(crate) mod enrollment;
 mod error;
 mod hashing_queue;
 pub(crate) mod keys;
@@ -22,10 +24,12 @@ pub(crate) mod maintenance;
 pub(crate) mod members;
 mod operation;
 mod pinned_view;
+pub(crate) mod quotas;
 pub(crate) mod reads;
 mod response_size;
 mod revocation;
 pub(crate) mod timings;
+pub(crate) mod usage;
 pub(crate) mod watches;
 mod writes;
 

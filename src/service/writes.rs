@@ -73,7 +73,9 @@ pub(super) async fn propose(
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
     request.accounts_version = context.accounts_version();
-    context.allow(&required_by(&request))?;
+    super::quotas::admit_write(context, &request.command, || {
+        context.allow(&required_by(&request))
+    })?;
     let txn = audit::proposing(context, &request.command);
     let _turn = match admission::write_turn(context, &request.command) {
         Ok(turn) => turn,
@@ -115,5 +117,8 @@ pub(super) async fn wait_for_rules(
     } else {
         "upgrade and start all members first"
     };
-    Err(ApiError::Unprocessable(format!("this request needs rules {}: {remedy}", rules.0)))
+    Err(ApiError::Unprocessable(format!(
+        "this request needs feature version {}: {remedy}",
+        rules.0
+    )))
 }

@@ -225,7 +225,7 @@ fn random_call(rng: &mut Rng) -> (String, Value) {
 }
 
 fn pick<'a, T>(rng: &mut Rng, all: &'a [T]) -> &'a T {
-    &all[usize::try_from(rng.below(all.len() as u64)).expect("an index")]
+    &all[rng.index(all.len())]
 }
 
 #[test]

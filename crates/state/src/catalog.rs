@@ -25,12 +25,15 @@ pub enum Table {
     Enrollment = 1,
     /// The state of continuous backups.
     Backups = 2,
+    /// The rate quotas of owners.
+    RateQuotas = 3,
     /// Recent logins with a password.
-    Logins = 3,
+    Logins = 4,
 }
 
 impl Table {
-    pub const ALL: [Self; 4] = [Self::Accounts, Self::Enrollment, Self::Backups, Self::Logins];
+    pub const ALL: [Self; 5] =
+        [Self::Accounts, Self::Enrollment, Self::Backups, Self::RateQuotas, Self::Logins];
 
     fn key(self) -> [u8; 2] {
         [b'C', self as u8]

@@ -16,6 +16,7 @@ use super::deletions::{Deletions, is_deletion};
 use super::history::{self, Before, Event, EventId, History};
 use super::leases::{Lease, attached_key, lease_expiry_key};
 use super::locks::{Claim, lease_lock_key};
+use super::quotas::{self, Quota};
 use super::record::Record;
 use super::state::key_expiry_key;
 use super::{digest, idempotency};
@@ -34,12 +35,12 @@ enum Kind {
 }
 
 const KINDS: [(Kind, &str); 7] = [
-    (Kind::KeyEnds, "when keys expire"),
-    (Kind::LeaseEnds, "when leases end"),
-    (Kind::LeaseKeys, "which keys hang on a lease"),
-    (Kind::Locks, "which locks a lease has"),
+    (Kind::KeyEnds, "key expiries"),
+    (Kind::LeaseEnds, "lease expiries"),
+    (Kind::LeaseKeys, "keys by lease"),
+    (Kind::Locks, "locks by lease"),
     (Kind::Events, "the newest event of each key"),
-    (Kind::Outcomes, "the order of named requests"),
+    (Kind::Outcomes, "idempotency keys by age"),
     (Kind::Replaced, "long values that were replaced"),
 ];
 
@@ -104,26 +105,34 @@ impl<'a> Indexes<'a> {
     pub fn wrong(&self) -> Vec<String> {
         let state = self.snapshot.state();
         let differs = |(sum, (_, what)): (&u128, &(Kind, &str))| {
-            (*sum != 0).then(|| format!("the index of {what} disagrees with what it is made from"))
+            (*sum != 0).then(|| format!("the index of {what} disagrees with the data"))
         };
         let mut wrong: Vec<String> = self.sums.iter().zip(&KINDS).filter_map(differs).collect();
         if let Some(foreign) = &self.foreign {
-            wrong.push(format!("{foreign} is nothing that the state machine writes"));
+            wrong.push(format!("{foreign} is an unknown record"));
         }
         if !self.usage.is_empty() {
-            wrong.push("the size of an owner's named requests is not counted".into());
+            wrong.push("the size of an owner's idempotency records is not counted".into());
         }
         let deletions = Deletions::of(self.snapshot).unwrap_or_default();
         if let Some(lease) = self.leases.iter().find(|id| !deletions.has_keys_of(**id)) {
-            wrong.push(format!("keys hang on lease {lease}, and there is none"));
+            wrong.push(format!("keys are attached to lease {lease}, which does not exist"));
         }
         for (what, is, should) in [
             ("the history", self.history_bytes, state.history_bytes),
-            ("named requests", self.session_bytes, state.session_bytes),
+            ("idempotency records", self.session_bytes, state.session_bytes),
         ] {
             if is != should {
                 wrong.push(format!("{what} take {is} bytes, and should take {should}"));
             }
+        }
+        match quotas::first_inaccurate(self.snapshot) {
+            Ok(None) => {}
+            Ok(Some(prefix)) => wrong.push(format!(
+                "the usage counter of quota \"{}\" disagrees with its keys",
+                prefix.escape_ascii()
+            )),
+            Err(error) => wrong.push(format!("quotas cannot be checked: {error}")),
         }
         match first_bad_link(self.snapshot) {
             Ok(None) => {}
@@ -267,6 +276,8 @@ impl<'a> Indexes<'a> {
             b'M' | b'R' if rest.is_empty() && value.len() == size_of::<u64>() => {}
             b'C' if !rest.is_empty() => {}
             b'D' if is_deletion(key, value) => {}
+            b'P' if rest.is_empty() && matches!(value, [0 | 1]) => {}
+            b'Q' if Quota::decode(key, value).is_some() => {}
             _ => return None,
         }
         Some(())

@@ -71,7 +71,7 @@ impl<Q: Message + Default> Requests<Q> {
             self.is_fresh = false;
             let Some(body) = &mut self.body else {
                 let is_whole = self.codec.is_blank(&self.unread);
-                let cut = || broken("the body ends within a message".into());
+                let cut = || broken("the last message is truncated".into());
                 return Poll::Ready(is_whole.then_some(None).ok_or_else(cut));
             };
             match ready!(Pin::new(body).poll_frame(context)) {
@@ -163,6 +163,15 @@ impl Messages {
 impl HttpBody for Messages {
     type Data = Bytes;
     type Error = Infallible;
+
+    /// A lower bound for a unary response. An exact size would add a `Content-Length`.
+    fn size_hint(&self) -> hyper::body::SizeHint {
+        let mut hint = hyper::body::SizeHint::new();
+        if self.sent.is_none() {
+            hint.set_lower(self.first.as_ref().map_or(0, |first| first.len() as u64));
+        }
+        hint
+    }
 
     fn poll_frame(
         mut self: Pin<&mut Self>,

@@ -7,6 +7,7 @@ pub(crate) mod batch;
 pub(crate) mod bootstrap;
 pub(crate) mod cluster;
 mod diff;
+mod enrollment;
 mod event_source;
 pub(crate) mod handover;
 pub(crate) mod history;
@@ -21,10 +22,13 @@ mod operator;
 pub(crate) mod ops;
 mod pages;
 mod pieces;
+mod quotas;
 pub(crate) mod raft;
 mod redirect;
+mod top;
 pub(crate) mod txn;
 mod upgrade;
+mod usage;
 pub(crate) mod waiting;
 pub(crate) mod watch;
 mod whoami;
@@ -46,8 +50,12 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
         locks::routes(),
         cluster::routes(),
         load::routes(),
+        top::routes(),
+        usage::routes(),
+        quotas::routes(),
         bootstrap::routes(),
         members::routes(),
+        enrollment::routes(),
         admin::routes(),
         log_filter::routes(),
         backup::routes(),
