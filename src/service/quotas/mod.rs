@@ -85,6 +85,7 @@ pub(crate) async fn set_rates(
         rows.extend(row.clone().map(|row| (name.clone(), row)));
         if rows.len() > QUOTAS_MAX { Err(TOO_MANY) } else { Ok(existed) }
     };
+    context.confirm(operation.time_left()).await?;
     let existed =
         catalog::update(&context.handle, Table::RateQuotas, operation.time_left(), change).await?;
     context.rates.reload(&context.handle.stale_view());
