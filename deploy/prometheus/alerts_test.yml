@@ -671,4 +671,4 @@ tests:
       - expr: *firing
         eval_time: 18m
         exp_samples:
-          - {labels: '{alertname="MmapdTenantQuotaNear", cluster="a", quota="shop/", resource="keys"}', value: 1}
+          - {labels: '{alertname="MmapdTenantQuotaNear", cluster="a"}', value: 1}

@@ -6,9 +6,7 @@ import { Button } from "./parts/controls";
 
 export function SignIn(): VNode {
   const field = useRef<HTMLInputElement>(null);
-  const [error, setError] = useState(
-    signingIn.value === "refused" ? "The node does not know this token, or it has expired." : "",
-  );
+  const [error, setError] = useState(signingIn.value === "refused" ? "The token is invalid or has expired." : "");
   useLayoutEffect(() => field.current?.focus(), []);
   const submit = (event: Event): void => {
     event.preventDefault();
@@ -17,18 +15,18 @@ export function SignIn(): VNode {
       .replace(/^(["'])(.*)\1$/, "$2")
       .replace(/^bearer\s+/i, "");
     if (/^[ -~]+$/.test(given)) signIn(given);
-    else setError("A token has only ASCII letters, digits and signs.");
+    else setError("A token contains only printable ASCII characters.");
   };
   return (
     <form class="card stack sign-in" onSubmit={submit}>
       <h2>Sign in</h2>
-      <p class="muted">The page can do what your token may do. It keeps the token until you close the tab.</p>
+      <p class="muted">The dashboard uses your token's permissions and keeps the token until you close the tab.</p>
       {error && (
         <p class="notice bad" role="alert">
           {error}
         </p>
       )}
-      {hasUnsaved() && <p class="notice">What you have typed is kept.</p>}
+      {hasUnsaved() && <p class="notice">Your unsaved changes are kept.</p>}
       <label class="field">
         Token
         <input ref={field} type="password" autocomplete="off" required />

@@ -29,15 +29,14 @@ function Banner(): VNode | null {
   if (silentSince.value) {
     return (
       <p class="banner" role="alert">
-        <strong>The node does not answer.</strong> What you see is from before {clock(silentSince.value)}. The page
-        keeps trying.
+        <strong>The node is unreachable.</strong> Showing data from before {clock(silentSince.value)}. Reconnecting…
       </p>
     );
   }
   if (!isCutOff.value) return null;
   return (
     <p class="banner" role="alert">
-      <strong>This node has no leader, or is behind.</strong> You see its own copy of the keys, which may be old.
+      <strong>This node has no leader or is lagging.</strong> Its data may be stale.
     </p>
   );
 }
@@ -77,7 +76,7 @@ function Content({ view }: { view: (typeof VIEWS)[number] }): VNode {
         <view.View />
       ) : (
         <Empty icon="lock">
-          This view needs a token with the right <code>{view.right}</code>.
+          This view requires the <code>{view.right}</code> permission.
         </Empty>
       )}
       {question.value && <Confirm asked={question.value} />}

@@ -19,7 +19,7 @@ export const bytesOf = (item: Value): Bytes => (isBinary(item) ? atob : fromText
 
 /** Why a text is not JSON, or null. */
 export function jsonError(text: string): string | null {
-  if (text.startsWith("\ufeff")) return "It begins with a byte order mark.";
+  if (text.startsWith("\ufeff")) return "The value starts with a byte order mark.";
   try {
     JSON.parse(text);
     return null;

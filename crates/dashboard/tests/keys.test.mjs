@@ -39,7 +39,7 @@ scenario("the first key is made in an empty store", async (open) => {
   await inspect(page, "empty");
   await follow(page, "New key");
   await press(page, "Save");
-  await shows(page, "[role=alert]", "at least one byte");
+  await shows(page, "[role=alert]", "must not be empty");
   await field(page, "Key").fill("made/ä");
   await type(page, '{"a": "ä"}');
   await field(page, "Time to live").fill("soon");
@@ -47,7 +47,7 @@ scenario("the first key is made in an empty store", async (open) => {
   await shows(page, "[role=alert]", /Not saved.*time to live/);
   await field(page, "Time to live").fill(" 1h ");
   await save(page);
-  await shows(page, ".facts", /application\/json.*Ends in/);
+  await shows(page, ".facts", /application\/json.*Expires in/);
   await row(page, "ä").waitFor();
   assert.equal(await node.get("made/ä"), '{"a": "ä"}');
 });
@@ -55,7 +55,7 @@ scenario("the first key is made in an empty store", async (open) => {
 scenario("the tree has counts and pages, follows the store, and works by keyboard", async (open) => {
   await node.fill(250, (n) => ({ key: `many/${String(n).padStart(3, "0")}`, value: `is ${n}` }));
   const page = await open(node);
-  await until(() => row(page, "many/").textContent(), "many/250");
+  await until(() => row(page, "many/").locator(".tag").textContent(), "250");
   const keys = async (...names) => {
     for (const name of names) await page.keyboard.press(name);
   };
@@ -74,7 +74,7 @@ scenario("the tree has counts and pages, follows the store, and works by keyboar
   await row(page, "250").click();
   await until(() => code(page), "new");
   await keys("ArrowLeft", "ArrowLeft");
-  await until(() => texts(page, "[aria-expanded=false]:focus"), ["many/251"]);
+  await until(() => texts(page, "[aria-expanded=false]:focus :is(.name, .tag)"), ["many/", "251"]);
   await page.goBack();
   await page.reload();
   await until(() => code(page), "is 1");
@@ -102,8 +102,8 @@ scenario("the tree takes another prefix and delimiter", async (open) => {
   await node.put("user::1::name", "Ann");
   const page = await open(node);
   await page.getByText("Prefix and delimiter").click();
-  await field(page, "Keys begin with").fill("user::");
-  await field(page, "Folders end in").fill("::");
+  await field(page, "Key prefix").fill("user::");
+  await field(page, "Folder delimiter").fill("::");
   await press(page, "Apply");
   await until(() => texts(page, ".tree .name"), ["user::", "1::"]);
 });
@@ -190,15 +190,15 @@ scenario("a conflict shows both versions and loses neither", async (open) => {
   await until(() => texts(page, ".diff > *"), ["theirs", "mine"]);
   await shows(page, "h3:focus", "Not saved");
   await inspect(page, "conflict");
-  await press(page, "Take the stored one");
+  await press(page, "Use the stored version");
   await until(() => code(page), "theirs");
-  await press(page, "Bring my version back");
+  await press(page, "Restore my draft");
   await node.put("color", "mine");
   await press(page, "Save");
   await shows(page, ".diff", "The values are the same");
   await node.json("DELETE", "/v1/keys/color");
-  await press(page, "Save mine over it");
-  await save(page, "Create it again with mine");
+  await press(page, "Overwrite with my version");
+  await save(page, "Recreate with my version");
   await follow(page, "New key");
   await field(page, "Key").fill("color");
   await press(page, "Save");
@@ -211,7 +211,7 @@ scenario("a save whose answer is lost happens once", async (open) => {
   await type(page, "unheard");
   await page.route("**/v1/keys/twice", (route) => route.fetch().then(() => route.abort()), { times: 1 });
   await press(page, "Save");
-  await shows(page, "[role=alert]", "not known whether it was saved");
+  await shows(page, "[role=alert]", "outcome of the save is unknown");
   await save(page);
   assert.equal((await node.json("GET", "/v1/keys/twice")).version, 2);
 });
@@ -223,7 +223,7 @@ scenario("a delete takes only the version that was shown", async (open) => {
   await inspect(page, "delete");
   await node.put("doomed", "2");
   await press(page.getByRole("dialog"), "Delete");
-  await shows(page, "dialog", "Nothing was done");
+  await shows(page, "dialog", "Not applied");
   await page.keyboard.press("Escape");
   await until(() => code(page), "2");
   await press(page, "Delete");

@@ -20,7 +20,8 @@ async function timed(t, what, work) {
 scenario("with a million keys the first view costs less than a page of them", async (open, t) => {
   const line = await proxy([node]);
   const page = await open(line);
-  await until(() => texts(page, "[role=treeitem]"), ["All keys1,000,000", "users/1,000,000"]);
+  await until(() => texts(page, ".tree .tag"), ["1,000,000", "1,000,000"]);
+  await timed(t, "folder sizes", () => node.json("GET", "/v1/usage?prefix=users/&timeout=1m"));
   await shows(page, ".line", "users/9/999999");
   const bytes = (pattern) =>
     line.seen.filter(({ path }) => pattern.test(path)).reduce((sum, one) => sum + one.bytes, 0);
@@ -94,7 +95,7 @@ scenario("every view works on a slow line, and the slider does not flood it", as
     }
     return slider.value;
   });
-  const listings = () => line.seen.filter(({ path }) => path.includes("delimiter"));
+  const listings = () => line.seen.filter(({ path }) => path.includes("counts"));
   await until(() => listings().at(-1).path.includes(`revision=${last}&`));
   assert.ok(listings().length < 50, `${listings().length} listings for 100 steps`);
   await follow(page, "New key");

@@ -51,7 +51,7 @@ scenario("a follower shows the death of the leader, and then of the majority", a
   await confirm(page, "Transfer");
   await member(page, second, "leader").waitFor();
   await shows(page, ".storage", /Mapped[\d.]+ MiB/);
-  await shows(page, ".finding", "All is well");
+  await shows(page, ".finding", "No problems detected");
   await inspect(page, "cluster");
   const killed = performance.now();
   await second.kill();
@@ -60,12 +60,12 @@ scenario("a follower shows the death of the leader, and then of the majority", a
   await shows(page, ".finding", /Node 2 is down.*one more failure/);
   await inspect(page, "dead-node");
   await follow(page, "Load");
-  await shows(page, ".notice", "Node 2 gives no figures");
+  await shows(page, ".notice", "Node 2 returned no statistics");
   await third.kill();
   await shows(page, ".health", "No leader");
-  await shows(page, ".banner", "may be old");
+  await shows(page, ".banner", "may be stale");
   await follow(page, "Keys");
-  await until(() => row(page, "load/").textContent(), "load/50");
+  await until(() => row(page, "load/").locator(".tag").textContent(), "50");
   await Promise.all([second.start(), third.start()]);
   await shows(page, ".health", "Healthy");
 });
@@ -81,7 +81,7 @@ scenario("a watch flashes, and misses nothing while it pauses or its node is dea
   await row(page, "web-2").locator(".flash").waitFor();
   await inspect(page, "watch");
   await first.kill();
-  await shows(page, ".banner", "does not answer");
+  await shows(page, ".banner", "is unreachable");
   await shows(page, ".health", "State unknown");
   await inspect(page, "silent");
   await nodes[1].put("seen/web-3", "meanwhile");
@@ -142,7 +142,7 @@ scenario("locks show who holds and who waits, and leases their keys", async (ope
   const waiting = [];
   for (const owner of ["pipeline 2", "pipeline 3"]) {
     waiting.push(first.ask("POST", "/v1/locks/deploy/checkout", JSON.stringify({ ttl: "5m", wait: "1m", owner })));
-    await shows(page, ".line", new RegExp(`waits.*${owner}for \\d+ s`));
+    await shows(page, ".line", new RegExp(`waiter.*${owner}for \\d+ s`));
   }
   await inspect(page, "locks");
   await press(page, "Remove: pipeline 2");
@@ -153,7 +153,7 @@ scenario("locks show who holds and who waits, and leases their keys", async (ope
     (await Promise.all(waiting)).map(({ status }) => status),
     [409, 200],
   );
-  await shows(page, ".line", "holdspipeline 3");
+  await shows(page, ".line", "holderpipeline 3");
   await follow(page, "Leases");
   await button(page, "Renew lease 7").waitFor();
   await inspect(page, "leases");
@@ -164,9 +164,9 @@ scenario("locks show who holds and who waits, and leases their keys", async (ope
   await press(page, "Renew lease 7");
   await confirm(page, "Renew");
   await until(async () => (await left()) > before);
-  await press(page, "End lease 7");
-  await confirm(page, "End");
-  await shows(page, ".empty", "has ended");
+  await press(page, "Revoke lease 7");
+  await confirm(page, "Revoke");
+  await shows(page, ".empty", "was revoked");
   assert.equal(await first.get("services/web"), null);
 });
 

@@ -41,7 +41,7 @@ for (const name of ["app/color", "motd", "secret"]) {
 scenario("a guest signs in, sees everything, and is offered no change", async (open) => {
   const page = await open(node, "keys?key=motd");
   await signIn(page, "wrong");
-  await shows(page, "[role=alert]", "does not know this token");
+  await shows(page, "[role=alert]", "token is invalid");
   await inspect(page, "sign-in");
   await signIn(page, " Bearer guest-token ");
   await until(() => code(page), "the motd");
@@ -51,7 +51,7 @@ scenario("a guest signs in, sees everything, and is offered no change", async (o
   assert.equal(shell(command, { MMAPD_TOKEN: "guest-token" }), "the motd");
   await follow(page, "Cluster");
   await page.reload();
-  await until(() => page.locator(".member", { hasText: /Up for\d/ }).count(), 3);
+  await until(() => page.locator(".member", { hasText: /Uptime\d/ }).count(), 3);
   assert.equal(await button(page, "Make leader").count(), 0);
   await press(page, "Sign out");
   await shows(page, "h2", "Sign in");
@@ -63,7 +63,7 @@ scenario("a team sees its part, and keeps its draft when its token expires", asy
   const forbidden = [];
   page.on("response", (response) => response.status() === 403 && forbidden.push(response.url()));
   await signIn(page, "team-token");
-  await shows(page, ".empty", "the right observe");
+  await shows(page, ".empty", "the observe permission");
   await follow(page, "Locks");
   await until(() => texts(page, "article h2"), ["app/color", "motd"]);
   await follow(page, "Keys");

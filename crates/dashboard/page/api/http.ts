@@ -69,8 +69,8 @@ export async function send(call: Call, token: string | null, signal: AbortSignal
 }
 
 export function explain(error: unknown): string {
-  if (error instanceof Unreachable) return "The node does not answer.";
-  if (error instanceof Problem) return `The node says: ${error.message} (${error.status}).`;
+  if (error instanceof Unreachable) return "The node is unreachable.";
+  if (error instanceof Problem) return `Request failed: ${error.message} (${error.status}).`;
   return error instanceof Error ? error.message : String(error);
 }
 

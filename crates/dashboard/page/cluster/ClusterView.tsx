@@ -13,10 +13,10 @@ import { Storage } from "./Storage";
 function transfer(to: number): void {
   confirm({
     title: `Make node ${to} the leader?`,
-    text: `Node ${to} takes over when it has caught up. Writes wait meanwhile.`,
+    text: `Node ${to} becomes the leader once it has caught up. Writes pause during the transfer.`,
     action: "Transfer",
     calls: [post("/v1/cluster/leader", { to })],
-    done: `Node ${to} leads.`,
+    done: `Node ${to} is now the leader.`,
   });
 }
 
@@ -54,7 +54,7 @@ function MemberCard({ member, of }: { member: Api["Member"]; of: Api["ClusterBod
           "Last contact": duration(state === "leader" ? null : member.last_contact_ms),
           Version: member.version ?? status?.version ?? "–",
           Database: size(status?.db_live_bytes),
-          "Up for": duration(status && 1000 * status.uptime_seconds),
+          Uptime: duration(status && 1000 * status.uptime_seconds),
         }}
       />
     </article>
@@ -66,18 +66,20 @@ function Findings({ of }: { of: Api["ClusterBody"] }): VNode | null {
   const { up, needed } = quorum(of);
   const advice =
     up > needed
-      ? `The cluster goes on serving if it loses ${plural(up - needed, "node")}.`
-      : "It takes three members to survive the loss of one.";
+      ? `The cluster keeps its quorum if it loses ${plural(up - needed, "node")}.`
+      : "Tolerating a node failure requires three members.";
   const found = findings(of, statuses.value);
   return (
     <>
-      {(found.length ? found : [{ kind: "good", title: "All is well", advice }]).map(({ kind, title, advice }) => (
-        <div key={title} class={`notice finding ${kind}`}>
-          <Icon name={kind === "good" ? "check" : "alert"} />
-          <h3>{title}</h3>
-          <p>{advice.split("`").map((part, at) => (at % 2 ? <code key={part}>{part}</code> : part))}</p>
-        </div>
-      ))}
+      {(found.length ? found : [{ kind: "good", title: "No problems detected", advice }]).map(
+        ({ kind, title, advice }) => (
+          <div key={title} class={`notice finding ${kind}`}>
+            <Icon name={kind === "good" ? "check" : "alert"} />
+            <h3>{title}</h3>
+            <p>{advice.split("`").map((part, at) => (at % 2 ? <code key={part}>{part}</code> : part))}</p>
+          </div>
+        ),
+      )}
     </>
   );
 }
@@ -89,7 +91,7 @@ export function ClusterView(): VNode {
   const { up, voters } = quorum(now);
   return (
     <div class="stack">
-      <section class="card overview" aria-label="State of the cluster">
+      <section class="card overview" aria-label="Cluster status">
         <Ring cluster={now} />
         <div class="stack">
           <div class="row">
@@ -105,11 +107,11 @@ export function ClusterView(): VNode {
               Term: count(now.term),
               Keys: count(own?.keys),
               Revision: count(own?.revision),
-              Rules: now.rules,
+              "Feature version": now.rules,
             }}
           />
           <Findings of={now} />
-          <p class="muted small">As node {now.told_by} sees it.</p>
+          <p class="muted small">Reported by node {now.told_by}.</p>
         </div>
       </section>
       <div class="members">

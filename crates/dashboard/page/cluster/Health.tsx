@@ -15,7 +15,7 @@ export function Health(): VNode | null {
       <span role="status">
         {worst?.title ?? (
           <>
-            Healthy<span class="wide">, node {now.leader} leads</span>
+            Healthy<span class="wide">, leader: node {now.leader}</span>
           </>
         )}
       </span>

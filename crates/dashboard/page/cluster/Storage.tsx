@@ -78,7 +78,7 @@ export function Storage(): VNode {
       open={isOpen}
       onToggle={(event) => replace(href({ files: event.currentTarget.open }))}
     >
-      <summary>Files and syncs of this node</summary>
+      <summary>Storage statistics for this node</summary>
       {isOpen && <Figures />}
     </details>
   );

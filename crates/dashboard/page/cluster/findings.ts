@@ -9,33 +9,33 @@ export type State = "leader" | "up" | "down" | "unknown";
 /** Under load a healthy follower is some thousand entries behind. */
 const LAG_MAX = 10_000;
 const REPAIRS =
-  "The node repairs that from the others. If the alarm stays, check that they answer. A single node needs a backup.";
+  "The node repairs itself from its peers. If the alarm persists, check that they are reachable. A single node needs a backup.";
 
 /** Commands and settings stand between backticks. */
 const ALARMS: Record<string, string> = {
   quota:
-    "The database has reached its quota, and writes are refused. Delete keys, or raise `storage.quota` on all nodes.",
-  audit: "The audit log cannot be written. The node's log says why. Correct that, and the node goes on by itself.",
-  "no-space": "Its disk is full. Free room or make the volume larger. In the data folder remove only `quarantine/`.",
-  "log-damaged": `Entries of its log are damaged. ${REPAIRS}`,
-  "log-lost": `It has lost entries, or its disk was set back. ${REPAIRS}`,
-  "database-damaged": "No other node can replace its database. Stop it, and save what can be read with `mmapd dump`.",
-  "database-rebuilding": "It rebuilds its database and answers no reads. Wait, and then check its disk.",
-  "disk-damage": "Run `mmapctl scrub` on it. If that finds more damage, replace the disk.",
+    "The database has reached its quota, and writes are rejected. Delete keys, or raise `storage.quota` on all nodes.",
+  audit: "The audit log cannot be written. Fix the cause shown in the node's log; no restart is needed.",
+  "no-space": "The disk is full. Free disk space or grow the volume. In the data directory, remove only `quarantine/`.",
+  "log-damaged": `Log entries are corrupt. ${REPAIRS}`,
+  "log-lost": `Log entries are missing, or the disk was rolled back. ${REPAIRS}`,
+  "database-damaged": "The database is corrupt and no peer can replace it. Stop the node and salvage its data with `mmapd dump`.",
+  "database-rebuilding": "The node is rebuilding its database and serves no reads. When it finishes, check its disk.",
+  "disk-damage": "Run `mmapctl scrub` on the node. If it finds more corruption, replace the disk.",
   "digest-mismatch":
-    "Its state differs from that of the majority. Run `mmapctl backup` on the leader now, and test this machine's memory.",
+    "The node's state differs from the majority's. Run `mmapctl backup` on the leader now, and test this machine's memory.",
   "entries-replaced":
-    "Acknowledged writes are gone from the cluster. `mmapctl status` names the node that still has them: keep its data folder.",
+    "Acknowledged writes are gone from the cluster. `mmapctl status` names the node that still has them: keep its data directory.",
   "not-a-member":
-    "The cluster has removed it, or knows it with another data folder. Save its folder, and then replace the node.",
-  "foreign-member": "A member runs with another data folder than the cluster knows. Mount its volume, or replace it.",
+    "The node was removed, or has a different data directory than the cluster expects. Keep a copy of the directory, then replace the node.",
+  "foreign-member": "A member has a different data directory than the cluster expects. Mount its volume, or replace it.",
   "other-cluster":
-    "Nodes of another cluster answer where members should be. `mmapctl status` with all endpoints shows which. Keep clients away from them.",
-  "peer-silent": "A member has not answered it for five seconds. Check the network between them.",
-  "snapshot-refused": "A member cannot take the snapshot that it needs. Its alarms and its log say why.",
-  "apply-lag": "Committed entries wait to be applied. Check whether its disk is slow or full.",
+    "Nodes of another cluster respond at members' addresses. `mmapctl status` with all endpoints shows which. Keep clients away from them.",
+  "peer-silent": "A member has been unreachable from this node for five seconds. Check the network between them.",
+  "snapshot-refused": "A member cannot install a snapshot. See that member's alarms and log.",
+  "apply-lag": "Committed entries are waiting to be applied. Check whether the disk is slow or full.",
   "clock-differs":
-    "Its clock differs from the leader's, which matters for tokens and certificates. Check NTP on both machines.",
+    "The node's clock differs from the leader's, which affects token and certificate expiry. Check NTP on both machines.",
   "history-short":
     "Changes younger than storage.history_age were dropped for their size. Raise storage.history_bytes, or free disk space.",
 };
@@ -64,41 +64,41 @@ export function findings(cluster: Api["ClusterBody"], statuses: Api["StatusBody"
   if (cluster.leader == null) {
     const advice =
       up < needed
-        ? "Bring machines back, or mend the network to this one. Each keeps what it has acknowledged."
-        : "If this lasts, check the addresses, firewalls and certificates between the nodes.";
-    add("bad", "No leader", `No client can write here. ${advice}`);
+        ? "Restore the quorum: restart the failed nodes or repair the network. Acknowledged writes are kept."
+        : "If this persists, check the addresses, firewalls and certificates between the nodes.";
+    add("bad", "No leader", `This node rejects writes. ${advice}`);
   } else if (cluster.told_by !== cluster.leader) {
     add(
       "warn",
-      "The leader does not answer",
-      "If it is down, the others elect a new one. If this lasts, check the network to it.",
+      "The leader is unreachable",
+      "If it is down, the others elect a new one. If this persists, check the network to it.",
     );
   }
   const down = cluster.members.filter((member) => member.answers === false);
   for (const { id, voter } of down) {
-    const risk = voter && up === needed ? "The cluster serves, but one more failure would stop it. " : "";
+    const risk = voter && up === needed ? "The cluster is available, but one more failure would lose the quorum. " : "";
     add(
       "bad",
       `Node ${id} is down`,
-      `${risk}Look at \`systemctl status mmapd\` on its machine, and at the network. If the machine is lost, replace the member.`,
+      `${risk}Check \`systemctl status mmapd\` on that machine, and the network. If the machine is lost, replace the member.`,
     );
   }
   for (const { id, alarms } of statuses) {
     for (const alarm of alarms.filter((alarm) => alarm !== "peer-silent" || !down.length)) {
-      add("bad", `Node ${id}: ${alarm}`, ALARMS[alarm] ?? "The node's log says more.");
+      add("bad", `Node ${id}: ${alarm}`, ALARMS[alarm] ?? "See the node's log.");
     }
   }
   for (const { id, lag, knows_rules, waits_for } of cluster.members.filter((member) => member.answers)) {
     if ((knows_rules ?? cluster.rules) < cluster.rules)
-      add("bad", `Node ${id} is too old`, "It gets no entries until you upgrade its program.");
+      add("bad", `Node ${id} is too old`, "Replication to this node is paused until you upgrade its binary.");
     else if ((lag ?? 0) > LAG_MAX)
       add(
         "warn",
-        `Node ${id} lags`,
-        `It lacks ${count(lag)} entries. If that does not shrink, check its disk and its network. Restart no other node meanwhile.`,
+        `Node ${id} is lagging`,
+        `The node is ${count(lag)} entries behind. If the lag persists, check its disk and network. Do not restart other nodes meanwhile.`,
       );
     if (waits_for === "third-member")
-      add("warn", `Node ${id} has no vote yet`, "Add a third member: two voters would be less available than one.");
+      add("warn", `Node ${id} is not a voter yet`, "Add a third member: two voters would be less available than one.");
   }
   const versions = new Set(cluster.members.flatMap((member) => member.version ?? []));
   if (versions.size > 1)
@@ -108,6 +108,6 @@ export function findings(cluster: Api["ClusterBody"], statuses: Api["StatusBody"
       "Finish the upgrade, the leader last. `mmapctl cluster upgrade` shows what is left.",
     );
   if (cluster.changing)
-    add("warn", "Members are changing", "Keep the old and the new members running until the change is complete.");
+    add("warn", "Membership change in progress", "Keep the old and the new members running until the change is complete.");
   return found.sort((a, b) => a.kind.localeCompare(b.kind));
 }

@@ -26,8 +26,7 @@ function Conflict({ stored, mine, onInsist, onTake }: Versions & { onInsist: () 
   return (
     <section class="notice stack" aria-label="Conflict">
       <h3 ref={heading} tabIndex={-1}>
-        Not saved:{" "}
-        {stored ? `this key is now at revision ${count(stored.mod_revision)}` : "this key was deleted meanwhile"}
+        Not saved: {stored ? `this key is now at revision ${count(stored.mod_revision)}` : "this key has been deleted"}
       </h3>
       <div class="change">
         <div class="row">
@@ -38,9 +37,9 @@ function Conflict({ stored, mine, onInsist, onTake }: Versions & { onInsist: () 
       </div>
       <div class="row">
         <Button kind="danger" onClick={onInsist}>
-          {stored ? "Save mine over it" : "Create it again with mine"}
+          {stored ? "Overwrite with my version" : "Recreate with my version"}
         </Button>
-        {stored && <Button onClick={onTake}>Take the stored one</Button>}
+        {stored && <Button onClick={onTake}>Use the stored version</Button>}
       </div>
     </section>
   );
@@ -81,7 +80,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
     else
       confirm({
         title: "Discard your changes?",
-        text: "What you have typed is not saved.",
+        text: "Your unsaved changes will be lost.",
         action: "Discard",
         calls: [],
         done: "",
@@ -91,7 +90,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
   const failed = async (error: unknown): Promise<typeof state> => {
     if (statusOf(error) === 412) return { conflict: { stored: await current(keyIn(draft)), mine: asValue(draft) } };
     if (!isUnknown(error)) throw error;
-    return { error: `It is not known whether it was saved. ${explain(error)} Save again: it cannot happen twice.` };
+    return { error: `The outcome of the save is unknown. ${explain(error)} It is safe to retry.` };
   };
   const save = async (wanted: Draft): Promise<void> => {
     if (state.isBusy) return;
@@ -103,7 +102,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
       announce(`${showKey(keyIn(wanted))} is saved.`);
       const now = drafts.peek().get(id);
       if (now?.sent === sent) close(linkTo({ key: keyIn(wanted) }));
-      else setState({ error: "It is saved, but without what you have typed since." });
+      else setState({ error: "Saved, but without the changes you typed while saving." });
     } catch (error) {
       setState(await failed(error).catch((cause) => ({ error: `Not saved. ${explain(cause)}` })));
     }
@@ -111,7 +110,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
   const convert = (as: Notation): void => {
     try {
       const next = typed(valueIn(draft), as);
-      if (next.as !== as) throw new Error("These bytes are not UTF-8, or they mix kinds of line ends.");
+      if (next.as !== as) throw new Error("The value is not UTF-8 or has mixed line endings.");
       change(next);
       setState({});
     } catch (error) {
@@ -158,12 +157,12 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
       <div class="row">
         <p class={invalid ? "grow small bad" : "grow small muted"} role="status">
           {language === "json" && (invalid ? `Not JSON: ${invalid} ` : "Valid JSON. ")}
-          {draft.hasCrlf && "Lines end in CRLF."}
+          {draft.hasCrlf && "CRLF line endings."}
         </p>
         {language === "json" && (
           <>
             <Check checked={draft.isCompact} onChange={(isCompact) => change({ isCompact })}>
-              Save without white space
+              Save minified
             </Check>
             <Button disabled={!canFormat(draft.text)} onClick={() => change({ text: formatJson(draft.text) })}>
               Format
@@ -177,7 +176,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
         <Field
           label="Time to live"
           value={draft.ttl}
-          placeholder={draft.base?.lease ? `as long as lease ${leaseOf(draft.base)}` : "none, or 30s, 5m, 1h"}
+          placeholder={draft.base?.lease ? `expires with lease ${leaseOf(draft.base)}` : "none, or 30s, 5m, 1h"}
           onInput={(ttl) => change({ ttl })}
         />
       </div>
@@ -203,7 +202,7 @@ export function Editor({ id, draft }: { id: Bytes; draft: Draft }): VNode {
               putAside(null);
             }}
           >
-            Bring my version back
+            Restore my draft
           </Button>
         )}
         <span class="grow" />

@@ -3,6 +3,7 @@ import { url } from "../api/http";
 import { mayAll } from "../api/session";
 import type { Bytes } from "../bytes";
 import { count } from "../format";
+import { FolderQuotas } from "../load/Quotas";
 import { CopyCurl, Tabs } from "../parts/controls";
 import { Comparison, RestoreFolder } from "../past/Comparison";
 import { Timeline } from "../past/Timeline";
@@ -19,6 +20,7 @@ function Present({ prefix }: { prefix: Bytes }): VNode {
         <Title name={prefix} />
         <CopyCurl of={url(isWatching ? "/v1/watch" : "/v1/history", { prefix })} />
       </div>
+      <FolderQuotas prefix={prefix} />
       <Tabs
         label="Folder"
         tabs={[

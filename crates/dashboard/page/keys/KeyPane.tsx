@@ -41,8 +41,8 @@ function Value({ name, item }: { name: Bytes; item: Item }): VNode {
       <div class="row">
         <p class="muted small grow">
           {item.size === 0 && "The value is empty. "}
-          {isBinary(item) && "These bytes are not UTF-8. "}
-          {!isText && item.size > DUMP_MAX && `You see the first ${size(DUMP_MAX)} of ${size(item.size)}.`}
+          {isBinary(item) && "The value is not UTF-8. "}
+          {!isText && item.size > DUMP_MAX && `Showing the first ${size(DUMP_MAX)} of ${size(item.size)}.`}
         </p>
         <Select<Form> label="Show as" value={as} options={["formatted", "text", "hex", "base64"]} onChange={setAs} />
       </div>
@@ -53,7 +53,7 @@ function Value({ name, item }: { name: Bytes; item: Item }): VNode {
 function remove(name: Bytes, item: Item): void {
   confirm({
     title: "Delete this key?",
-    text: `${showKey(name)} is deleted, unless it has changed since revision ${count(item.mod_revision)}.`,
+    text: `${showKey(name)} will be deleted, unless it has changed since revision ${count(item.mod_revision)}.`,
     action: "Delete",
     calls: [{ method: "DELETE", path: named("keys", name), headers: onlyAt(item.mod_revision) }],
     done: `${showKey(name)} is deleted.`,
@@ -89,7 +89,7 @@ export function KeyPane({ name }: { name: Bytes }): VNode {
   const absent =
     statusOf(answer.error) === 404 ? (
       <Empty icon="key">
-        {then === undefined ? "There is no such key." : `There was no such key at revision ${count(then)}.`}
+        {then === undefined ? "Key not found." : `The key did not exist at revision ${count(then)}.`}
       </Empty>
     ) : (
       <Pending of={answer} />
@@ -134,7 +134,7 @@ export function KeyPane({ name }: { name: Bytes }): VNode {
             Revision: count(item.mod_revision),
             "Created at revision": count(item.create_revision),
             Changed: item.changed_at && clock(item.changed_at),
-            "Ends in": then === undefined && about?.ttl && duration(millis(about.ttl)),
+            "Expires in": then === undefined && about?.ttl && duration(millis(about.ttl)),
             Lease: about?.lease && <a href={url("#/leases", { lease: leaseOf(about) })}>{leaseOf(about)}</a>,
           }}
         />

@@ -59,7 +59,7 @@ function TreeOptions(): VNode {
   const submit = (event: Event): void => {
     event.preventDefault();
     const root = parse(form.text, form.as);
-    if (root === null) announce("The prefix is not hex.");
+    if (root === null) announce("The prefix is not valid hex.");
     else go(linkTo({ root: root || null, delimiter: form.end === "/" ? null : fromText(form.end) }));
   };
   return (
@@ -67,7 +67,7 @@ function TreeOptions(): VNode {
       <summary>Prefix and delimiter</summary>
       <form class="stack tight" onSubmit={submit}>
         <div class="row bottom">
-          <Field label="Keys begin with" value={form.text} onInput={(text) => setForm({ ...form, text })} />
+          <Field label="Key prefix" value={form.text} onInput={(text) => setForm({ ...form, text })} />
           <Select<Notation>
             label="Prefix as"
             value={form.as}
@@ -76,7 +76,7 @@ function TreeOptions(): VNode {
           />
         </div>
         <div class="row bottom">
-          <Field label="Folders end in" value={form.end} onInput={(end) => setForm({ ...form, end })} />
+          <Field label="Folder delimiter" value={form.end} onInput={(end) => setForm({ ...form, end })} />
           <button type="submit">Apply</button>
         </div>
       </form>
@@ -88,7 +88,7 @@ function Pane(): VNode {
   const [key, prefix] = [param("key"), folder()];
   if (key) return <KeyPane key={key} name={key} />;
   if (param("tab") === "new") return <NewKey prefix={prefix ?? ""} />;
-  return prefix === undefined ? <Empty icon="key">Choose a key.</Empty> : <FolderPane key={prefix} prefix={prefix} />;
+  return prefix === undefined ? <Empty icon="key">Select a key.</Empty> : <FolderPane key={prefix} prefix={prefix} />;
 }
 
 export function KeysView(): VNode {

@@ -1,4 +1,4 @@
-// The tree of keys. It asks for one page of each open folder, so its cost does not depend on the size of the store.
+// The tree of keys. It asks for one page of each open folder, and fills in sizes when they are measured.
 
 import { signal } from "@preact/signals";
 import { createContext, type VNode } from "preact";
@@ -15,6 +15,7 @@ import { Flash } from "../watch/Watch";
 import { isUnsaved } from "./drafts";
 import { delimiter, folder, foldersOf, linkTo, revision, roots } from "./place";
 import { Row } from "./Row";
+import { useSizes } from "./sizes";
 
 const PAGE = 100;
 
@@ -22,6 +23,9 @@ const PAGE = 100;
 const opened = signal(new Map<Bytes, boolean>());
 /** In the past: what has happened to keys since. */
 const Since = createContext(new Map<Bytes, "changed" | "deleted">());
+
+/** The sizes that the enclosing folder has measured. */
+const Sizes = createContext(new Map<Bytes, number>());
 
 function setOpen(prefixes: Bytes[], isOpen: boolean): void {
   opened.value = new Map([...opened.peek(), ...prefixes.map((prefix) => [prefix, isOpen] as const)]);
@@ -78,6 +82,8 @@ function KeyRow({ name, parent, level, item }: Entry & { item?: Api["Envelope"] 
 function Folder({ name, parent, level, keys }: Entry & { keys?: number }): VNode {
   const isOpen = opened.value.get(name) ?? level === 1;
   const isSelected = !param("key") && folder() === name;
+  const sizes = useSizes(name, isOpen && keys !== undefined, keys);
+  const bytes = useContext(Sizes).get(name) ?? sizes.get(name);
   const choose = (): void => {
     setOpen([name], level === 1 || !(isSelected && isOpen));
     go(linkTo({ folder: name, tab: param("tab") === "watch" && "watch" }));
@@ -89,10 +95,13 @@ function Folder({ name, parent, level, keys }: Entry & { keys?: number }): VNode
         <Icon name="right" />
         <Icon name="folder" />
         {name ? <Name of={name.slice(parent.length)} /> : <span class="name">All keys</span>}
+        {bytes !== undefined && <span class="muted small">{size(bytes)}</span>}
         <span class="tag">{count(keys)}</span>
       </Row>
       {isOpen && (
-        <Page key={JSON.stringify([param("search"), param("values"), delimiter()])} prefix={name} level={level + 1} />
+        <Sizes.Provider value={sizes}>
+          <Page key={JSON.stringify([param("search"), param("values"), delimiter()])} prefix={name} level={level + 1} />
+        </Sizes.Provider>
       )}
     </>
   );

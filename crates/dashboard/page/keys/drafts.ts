@@ -64,7 +64,7 @@ export function draftOf(name: Bytes, base?: Api["Envelope"]): Draft {
 export function valueIn({ text, as, hasCrlf, isCompact }: Draft): Bytes {
   if (isCompact && jsonError(text) === null) return fromText(compactJson(text));
   const value = parse(hasCrlf ? text.replaceAll("\n", "\r\n") : text, as);
-  if (value === null) throw new Error(`The value is not ${as}.`);
+  if (value === null) throw new Error(`The value is not valid ${as}.`);
   return value;
 }
 
@@ -77,14 +77,14 @@ export function typeIn({ type, as, text }: Draft): string {
 /** Throws what is wrong with it. */
 export function keyIn({ name }: Draft): Bytes {
   const key = parse(name.text, name.as);
-  if (!key) throw new Error(key === null ? "The key is not hex." : "A key has at least one byte.");
+  if (!key) throw new Error(key === null ? "The key is not valid hex." : "The key must not be empty.");
   return key;
 }
 
 /** The request that saves a draft. Throws what is wrong with it. */
 export function saving(draft: Draft): Call {
   const [type, ttl] = [typeIn(draft), fromText(draft.ttl.trim())];
-  if (/[^ -~]/.test(type)) throw new Error("A content type has only ASCII letters, digits and signs.");
+  if (/[^ -~]/.test(type)) throw new Error("The content type must be printable ASCII.");
   const path = named("keys", keyIn(draft), ttl ? { ttl } : { lease: leaseOf(draft.base) });
   return {
     method: "PUT",

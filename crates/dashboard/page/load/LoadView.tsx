@@ -8,6 +8,8 @@ import { latency, perSecond } from "../format";
 import { CopyCurl, Empty, Pending, Tabs } from "../parts/controls";
 import { href, numberParam, param } from "../route";
 import { Chart, type Line } from "./Chart";
+import { Quotas } from "./Quotas";
+import { Top } from "./Top";
 
 const SPANS = [
   { last: "3m", text: "3 minutes", pause: 1000 },
@@ -20,7 +22,7 @@ function Charts({ load: { samples, step_seconds: step } }: { load: Api["LoadBody
     () => samples.map((_, at) => Math.floor(Date.now() / 1000) - step * (samples.length - 1 - at)),
     [samples, step],
   );
-  if (samples.length < 2) return <Empty icon="load">There are no figures for this time yet.</Empty>;
+  if (samples.length < 2) return <Empty icon="load">No data for this period yet.</Empty>;
   const rate = (name: string, color: string, of: (sample: Api["LoadSample"]) => number): Line[] => [
     { name, color, values: samples.map((sample) => of(sample) / step) },
   ];
@@ -75,10 +77,12 @@ export function LoadView(): VNode {
       </div>
       {answer.data?.missing.map((id) => (
         <p key={id} class="notice">
-          Node {id} gives no figures, so the charts lack its requests.
+          Node {id} returned no statistics, so its requests are missing here.
         </p>
       ))}
       {answer.data ? <Charts load={answer.data} /> : <Pending of={answer} />}
+      <Top node={node} />
+      <Quotas />
     </div>
   );
 }

@@ -19,24 +19,24 @@ function Lease({ lease }: { lease: Api["LeaseInfo"] }): VNode {
   const renew = (): void =>
     confirm({
       title: `Renew lease ${id}?`,
-      text: `It then lasts for ${duration(ttl)} from now.`,
+      text: `The lease will expire ${duration(ttl)} from now.`,
       action: "Renew",
       calls: [{ method: "POST", path: `/v1/leases/${id}/keepalive` }],
-      done: `Lease ${id} is renewed.`,
+      done: `Lease ${id} renewed.`,
     });
   const end = (): void =>
     confirm({
-      title: `End lease ${id}?`,
+      title: `Revoke lease ${id}?`,
       text: `This deletes ${plural(keys, "key")}, and releases the locks that the lease holds.`,
-      action: "End",
+      action: "Revoke",
       calls: [{ method: "DELETE", path: `/v1/leases/${id}` }],
-      done: `Lease ${id} has ended.`,
+      done: `Lease ${id} revoked.`,
     });
   return (
     <div class="line lease">
       <a href={href({ lease: id })}>Lease {id}</a>
       <span class="muted">{plural(keys, "key")}</span>
-      <progress class="grow" aria-label={`Time left of lease ${id}`} max={ttl} value={left} />
+      <progress class="grow" aria-label={`Remaining time of lease ${id}`} max={ttl} value={left} />
       <span class="left">
         {duration(left)} <span class="muted">of {duration(ttl)}</span>
       </span>
@@ -44,8 +44,8 @@ function Lease({ lease }: { lease: Api["LeaseInfo"] }): VNode {
         Renew
       </Button>
       {(keys === 0 || may("write")) && (
-        <Button kind="danger" label={`End lease ${id}`} onClick={end}>
-          End
+        <Button kind="danger" label={`Revoke lease ${id}`} onClick={end}>
+          Revoke
         </Button>
       )}
     </div>
@@ -74,7 +74,7 @@ function Page({ after }: { after?: number | string }): VNode {
 function Single({ path }: { path: string }): VNode {
   const answer = useQuery<Api["LeaseInfo"]>(path, REFRESH_MS);
   if (statusOf(answer.error) === 404)
-    return <Empty icon="lease">This lease has ended, or it belongs to another owner.</Empty>;
+    return <Empty icon="lease">This lease has expired, was revoked, or belongs to another owner.</Empty>;
   if (!answer.data) return <Pending of={answer} />;
   return (
     <>
@@ -96,7 +96,7 @@ export function LeasesView(): VNode {
       <div class="row">
         <p class="muted grow">
           {id === undefined ? (
-            "When a lease ends, the cluster deletes its keys and releases its locks."
+            "When a lease expires or is revoked, the cluster deletes its keys and releases its locks."
           ) : (
             <a href="#/leases">All leases</a>
           )}

@@ -29,19 +29,19 @@ function Claim({
 }): VNode {
   const [owner, action] = [visible(claim.owner) || "An unnamed client", place ? "Remove" : "Release"];
   const effect = place
-    ? "loses its place, or the lock if it has got it meanwhile."
-    : "may go on working. Only its writes with Mmapd-Fence are refused.";
+    ? "loses its place in the queue, or the lock if it has acquired it since."
+    : "may keep running. Only its writes with Mmapd-Fence are rejected.";
   const ask = (): void =>
     confirm({
       title: place ? "Remove this client from the queue?" : `Release ${showKey(name)}?`,
-      text: `${owner} ${effect} A lease that was made for the lock ends, and its keys are deleted.`,
+      text: `${owner} ${effect} A lease created for the lock is revoked, and its keys are deleted.`,
       action,
       calls: [{ method: "DELETE", path: named("locks", name, { ticket: claim.ticket }) }],
-      done: place ? "The client has left the queue." : "The lock is released.",
+      done: place ? "Client removed from the queue." : "Lock released.",
     });
   return (
     <div class="line">
-      <span class={place ? "tag place" : "tag place good"}>{place ? `waits, no. ${place}` : "holds"}</span>
+      <span class={place ? "tag place" : "tag place good"}>{place ? `waiter ${place}` : "holder"}</span>
       <span class="grow">{owner}</span>
       {age && <span class="muted">for {duration(millis(age))}</span>}
       {may("lease") && <a href={url("#/leases", { lease: leaseOf(claim) })}>lease {leaseOf(claim)}</a>}
@@ -81,7 +81,8 @@ function Page({ prefix, after }: { prefix: Bytes; after?: Bytes }): VNode {
     <>
       {!locks.length && !after && (
         <Empty icon="lock">
-          No lock{prefix && ` in ${showKey(prefix)}`} is held. <code>mmapctl lock run NAME -- COMMAND</code> takes one.
+          No lock{prefix && ` in ${showKey(prefix)}`} is held. <code>mmapctl lock run NAME -- COMMAND</code> acquires
+          one.
         </Empty>
       )}
       {locks.map((lock) => (
@@ -108,7 +109,7 @@ export function LocksView(): VNode {
   return (
     <div class="stack narrow">
       <div class="row">
-        <p class="muted grow">Clients get a lock in the order in which they asked for it.</p>
+        <p class="muted grow">Clients acquire a lock in request order.</p>
         <CopyCurl of={() => paths.map((path) => ({ path }))} />
       </div>
       {prefixes.map((prefix) => (

@@ -28,8 +28,8 @@ export function confirm(asked: Question): void {
 }
 
 function failure(error: unknown): string {
-  if (statusOf(error) === 412) return "Nothing was done, because another client has changed the key meanwhile.";
-  return `${isUnknown(error) ? "It is not known whether it happened. " : ""}${explain(error)}`;
+  if (statusOf(error) === 412) return "Not applied: another client has modified the key.";
+  return `${isUnknown(error) ? "The outcome is unknown. " : ""}${explain(error)}`;
 }
 
 export function Confirm({ asked }: { asked: Question }): VNode {

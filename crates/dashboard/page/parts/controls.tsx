@@ -57,7 +57,7 @@ async function copy(text: string): Promise<void> {
   document.addEventListener("copy", fill);
   const isCopied = document.execCommand("copy");
   document.removeEventListener("copy", fill);
-  if (!isCopied) throw new Error("This browser does not let the page copy.");
+  if (!isCopied) throw new Error("The browser denied access to the clipboard.");
 }
 
 /** `of` is the path of a read, or makes the requests when they are wanted. */
@@ -66,7 +66,7 @@ export function CopyCurl({ of }: { of: string | (() => Call[]) }): VNode {
   const onClick = async (): Promise<void> => {
     try {
       await copy((typeof of === "string" ? [{ path: of }] : of()).map(curl).join("\n"));
-      announce("The command is copied.");
+      announce("Command copied.");
       setCopied(true);
       setTimeout(() => setCopied(false), 1500);
     } catch (error) {

@@ -45,7 +45,7 @@ function linesOf(from?: Value | null, to?: Value | null): Line[] {
   if (from.value === to.value) return [...type, ["em", "The values are the same."]];
   return [
     ...type,
-    ["em", isBinary(to) ? "The values differ behind the bytes that the page shows." : "Only the white space differs."],
+    ["em", isBinary(to) ? "The values differ beyond the displayed bytes." : "Only whitespace differs."],
   ];
 }
 

@@ -21,7 +21,7 @@ export function Timeline({ prefix, before }: { prefix: Bytes; before?: number })
   if (!data.items.length)
     return (
       <Empty icon="past">
-        {data.oldest_revision ? "The history has no change of these keys." : "Nothing has been written here yet."}
+        {data.oldest_revision ? "The history has no changes to these keys." : "Nothing has been written here yet."}
       </Empty>
     );
   return (

@@ -38,7 +38,7 @@ export async function restoreKey(key: Bytes, then: Value, revision: number): Pro
     const call = single(key, then, now);
     const sent = once(call);
     const life =
-      now?.lease || now?.ttl ? "It keeps its lease or its time to live." : "It will have no lease and no time to live.";
+      now?.lease || now?.ttl ? "The key keeps its lease or TTL." : "The key will have no lease or TTL.";
     confirm({
       title: "Restore this version?",
       text: `${showKey(key)} gets the value of revision ${count(revision)} as a new version. ${life}`,
@@ -111,7 +111,7 @@ function sender(parts: Difference[][], calls: Call[]): () => Promise<void> {
       backToNow();
     } catch (error) {
       const done = `${count(parts.slice(0, -left.length).flat().length)} of ${plural(parts.flat().length, "key")} restored`;
-      if (isUnknown(error)) throw new Error(`At least ${done}. ${explain(error)} Try again: nothing happens twice.`);
+      if (isUnknown(error)) throw new Error(`At least ${done}. ${explain(error)} It is safe to retry.`);
       throw new Error(`${done}. ${statusOf(error) === 412 ? changed : explain(error)}`);
     }
   };
@@ -130,7 +130,7 @@ export async function restoreFolder(prefix: Bytes, revision: number): Promise<vo
     const how =
       parts.length === 1
         ? "all at once or not at all"
-        : `in ${parts.length} transactions, so clients can see a part of it`;
+        : `in ${parts.length} transactions, so clients may see a partial restore`;
     confirm({
       title: `Restore ${showKey(prefix) || "all keys"} to revision ${count(revision)}?`,
       text: `This writes ${plural(puts, "key")} and deletes ${plural(lasting.length - puts, "key")}, ${how}. ${note}`,

@@ -123,7 +123,7 @@ function Live({ prefix, page, setGaps }: Props & { page: Api["Page"] }): VNode {
         ))}
       </div>
       {(page.more || board.tiles.size >= TILES) && (
-        <p class="muted small">Up to {TILES} keys have a tile. The list has the changes of all keys.</p>
+        <p class="muted small">Tiles show up to {TILES} keys. The list shows changes to all keys.</p>
       )}
       <div class="lines">
         {board.changes.map((change, at) => (
@@ -152,7 +152,7 @@ export function Watch({ prefix }: { prefix: Bytes }): VNode {
     <>
       {gaps > 0 && (
         <p class="notice" role="alert">
-          The page missed changes that the history no longer has. It has read the keys again.
+          The watch missed changes that have been compacted, so the keys were reloaded.
         </p>
       )}
       <Listed key={gaps} prefix={prefix} setGaps={setGaps} />
