@@ -44,9 +44,29 @@ enum Command {
     Man(Man),
 }
 
+fn parser() -> clap::Command {
+    let command = Cli::command();
+    let key =
+        command.get_arguments().find(|arg| arg.get_id() == "cert_key").expect("a global option");
+    let key = key.clone().long("cert-key").alias(None);
+    with_cert_key(command, &key)
+}
+
+/// In subcommands that have their own `--key`, the global one is only available as `--cert-key`.
+fn with_cert_key(command: clap::Command, key: &Arg) -> clap::Command {
+    command.mut_subcommands(|command| {
+        let has_own = command.get_arguments().any(|arg| arg.get_long() == Some("key"));
+        if has_own {
+            command.arg(without_empty_variable(key.clone()))
+        } else {
+            with_cert_key(command, key)
+        }
+    })
+}
+
 /// Whether this `mmapd` command line names a client command, possibly after client options.
 pub(super) fn is_client_command(args: &[OsString]) -> bool {
-    let command = Cli::command();
+    let command = parser();
     let takes_value = |option: &str| {
         let options = command.get_arguments().filter(|arg| arg.get_action().takes_values());
         let mut names = options.flat_map(|arg| {
@@ -75,10 +95,12 @@ pub(super) fn is_client_command(args: &[OsString]) -> bool {
 
 /// The commands that `mmapd` has as well.
 pub(super) fn client_commands() -> Vec<clap::Command> {
-    let command = Cli::command();
+    let command = parser();
     let common = || Common::augment_args(clap::Command::new("common"));
     let with_options = |command: &clap::Command| {
-        let command = command.clone().args(common().get_arguments()).after_help(ctl::HELP);
+        let is_new = |arg: &&Arg| command.get_arguments().all(|own| own.get_id() != arg.get_id());
+        let command =
+            command.clone().args(common().get_arguments().filter(is_new)).after_help(ctl::HELP);
         // `mmapd backup` is about the files of a node.
         let is_backup = command.get_name() == "backup";
         if is_backup { command.name("save").visible_alias(None) } else { command }
@@ -97,7 +119,7 @@ pub fn run(program: &'static str, args: Vec<OsString>) -> ExitCode {
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::other(format!("no runtime: {error}")).report(),
+        Err(error) => return Failure::other(format!("cannot start the runtime: {error}")).report(),
     };
     match runtime.block_on(perform(cli)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -107,7 +129,7 @@ pub fn run(program: &'static str, args: Vec<OsString>) -> ExitCode {
 
 /// Reads the command line. If that fails, it prints why, and returns the exit code.
 fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
-    let command = Cli::command().name(ctl::program()).bin_name(ctl::program());
+    let command = parser().name(ctl::program()).bin_name(ctl::program());
     let mut command = command.mut_args(without_empty_variable);
     if ctl::program() == "mmapd" {
         command =
@@ -115,7 +137,7 @@ fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
     }
     let mut matches = command.try_get_matches_from_mut(args).map_err(|error| report(&error))?;
     if let Some(name) = misplaced_secret(&command, &matches) {
-        let why = "this is a key or a token itself, or has a line break; name a file that has it";
+        let why = "expected a file path, but this looks like a key or token, or has a line break";
         return Err(Failure::usage(format!("{name}: {why}")).report());
     }
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| report(&error))
@@ -229,7 +251,9 @@ impl Backup {
         let older = is_file.then(|| BackupReader::open(file).ok()).flatten();
         older.map(|backup| Some(backup.description().clone())).ok_or_else(|| {
             let file = self.file.display();
-            Failure::usage(format!("{file} is there already, and it is no backup; name another"))
+            Failure::usage(format!(
+                "{file} already exists and is not a backup; choose another name"
+            ))
         })
     }
 
@@ -255,7 +279,7 @@ impl Backup {
         let part = draft.path().to_owned();
         let done = apart(move || verify_transfer(&part)).await?.map_err(failure)?;
         if done.revision != revision {
-            return Err(Failure::other("the backup has another revision than its header says"));
+            return Err(Failure::other("the backup's revision does not match its header"));
         }
         match older {
             // A cluster that lost everything must not overwrite its last backup.
@@ -306,7 +330,7 @@ async fn fetch<W: Write>(
                     Ok(_) | Err(_) => return Err(Failure::of_read(broken)),
                 };
                 progress.reset();
-                show::aside(&format!("the transfer broke off and starts again: {broken}"));
+                show::aside(&format!("the transfer was interrupted; retrying: {broken}"));
             }
         }
     }
@@ -335,14 +359,14 @@ impl Verify {
         let done = verify(&self.file).map_err(failure)?;
         show::either(common.output, &summary(&self.file, &done), || {
             let (cluster, size) = (done.cluster, show::size(done.bytes));
-            format!("whole: revision {} of cluster {cluster:032x}, {size}", done.revision)
+            format!("intact: revision {} of cluster {cluster:032x}, {size}", done.revision)
         })
     }
 }
 
 /// All commands of this program.
 fn all_commands() -> clap::Command {
-    if ctl::program() == "mmapd" { super::all_commands() } else { Cli::command() }
+    if ctl::program() == "mmapd" { super::all_commands() } else { parser() }
 }
 
 /// Arguments of `completions`.

@@ -73,7 +73,9 @@ impl AuditRecord {
 
     fn is_written(&self, permission: &Permission) -> bool {
         match permission.verb {
-            Verb::Write | Verb::Lease | Verb::Lock | Verb::Operate => !self.request.is_relayed,
+            Verb::Write | Verb::Lease | Verb::Lock | Verb::Operate | Verb::Backup => {
+                !self.request.is_relayed
+            }
             Verb::Read => self.reads && !self.request.is_relayed,
             Verb::Observe | Verb::Peer | Verb::Probe => false,
         }
@@ -140,7 +142,7 @@ impl AuditRecord {
 /// A request is dropped when its client disconnects. A write that it proposed may still be applied.
 impl Drop for AuditRecord {
     fn drop(&mut self) {
-        self.end(false, |_| Ending::Unknown("the client went away"));
+        self.end(false, |_| Ending::Unknown("the client disconnected"));
     }
 }
 

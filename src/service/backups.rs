@@ -28,13 +28,19 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) type Piece = io::Result<Bytes>;
 
 /// A backup holds all keys.
-pub(crate) fn permissions() -> [Permission; 2] {
-    [Permission::all(Verb::Read), Permission::all(Verb::Operate)]
+pub(crate) fn permissions() -> [Permission; 1] {
+    [Permission::all(Verb::Backup)]
 }
 
 /// Checks the permissions for a backup, and records it in the audit log.
 pub(crate) fn authorize(context: &RequestContext) -> Result<(), ApiError> {
-    context.allow(&permissions())?;
+    // The audit log names the permissions that the caller has.
+    let implying = Permission::implying_backup();
+    if implying.iter().all(|permission| context.has(permission)) {
+        context.allow(&implying)?;
+    } else {
+        context.allow(&permissions())?;
+    }
     audit::describe(context, "backup", || format!("member {}", context.handle.id()));
     Ok(())
 }
@@ -88,15 +94,15 @@ async fn send(
             };
             match tokio::time::timeout(STALL_LIMIT, sender.send(Ok(piece))).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Some("the client went away".to_owned()),
-                Err(_) => return Some("the client took nothing for too long".to_owned()),
+                Ok(Err(_)) => return Some("the client disconnected".to_owned()),
+                Err(_) => return Some("the client stopped reading".to_owned()),
             }
         }
     };
     let failed = tokio::select! {
         failed = sending => failed,
         () = handle.stopped() => Some("this node is shutting down".to_owned()),
-        _ = revoked => Some("its client may not read it any more".to_owned()),
+        _ = revoked => Some("the client's permission was revoked".to_owned()),
     };
     if let Some(why) = failed {
         log_late!(warn, handle.trace(), %why, "a backup was not sent completely");

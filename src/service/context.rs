@@ -1,6 +1,5 @@
 //! The context of a request: the node, the settings, and the caller.
 
-use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,7 +11,9 @@ use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
+use super::hashing_queue::HashingQueue;
 use super::quotas::RateLimiter;
+use super::revocation::Authorized;
 use super::timings::Timings;
 use crate::auth::{Caller, SharedAuthStore};
 use crate::config::Config;
@@ -40,6 +41,9 @@ pub(crate) struct RequestContext {
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) access: SharedAuthStore,
+    pub(crate) hashing: HashingQueue,
+    /// Another member's tokens file differs from this node's.
+    pub(crate) tokens_differ: AtomicBool,
     pub(crate) certificates: Tls,
     pub(crate) log_filter: Switch,
     pub(crate) audit: Audit,
@@ -63,6 +67,8 @@ impl RequestContext {
             resources;
         let shared = Shared {
             access,
+            hashing: HashingQueue::default(),
+            tokens_differ: AtomicBool::new(false),
             certificates,
             log_filter,
             audit,
@@ -104,7 +110,7 @@ impl RequestContext {
         let (timeout, most) = (given.unwrap_or(limits.request_timeout), limits.max_timeout);
         if given.is_some() && (timeout.is_zero() || timeout > most) {
             return Err(ApiError::BadRequest(format!(
-                "query parameter \"timeout\" lies between 1ms and {most:?}"
+                "query parameter \"timeout\" must be between 1ms and {most:?}"
             )));
         }
         Ok(timeout)
@@ -115,6 +121,7 @@ impl RequestContext {
 #[derive(Debug, Default)]
 pub(crate) struct Origin {
     pub(crate) caller: Caller,
+    pub(crate) authorized: Authorized,
     /// Whose share of the node the request uses.
     pub(crate) tenant: admission::Caller,
     /// The first keys that the request was authorized for.
@@ -127,7 +134,6 @@ pub(crate) struct Origin {
     pub(crate) disconnect: Option<Arc<dyn Disconnect>>,
     /// `None` for work that no request caused.
     pub(crate) trace: Option<Arc<Trace>>,
-    pub(crate) remote: Option<SocketAddr>,
     /// `None`: nothing about the request goes to an audit log.
     pub(crate) audit_record: Option<Box<AuditRecord>>,
     pub(crate) viewed: Viewed,

@@ -5,6 +5,7 @@
 //! about headers, URIs or response bodies. Every change is authorized and audited here, so an API
 //! cannot forget either.
 
+pub(crate) mod accounts;
 pub(crate) mod activity;
 pub(crate) mod admission;
 pub(crate) mod audit;
@@ -13,7 +14,9 @@ pub(crate) mod backups;
 pub(crate) mod catalog;
 pub(crate) mod cluster;
 mod context;
+pub(crate) mod enrollment;
 mod error;
+mod hashing_queue;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
@@ -24,6 +27,7 @@ mod pinned_view;
 pub(crate) mod quotas;
 pub(crate) mod reads;
 mod response_size;
+mod revocation;
 pub(crate) mod timings;
 pub(crate) mod usage;
 pub(crate) mod watches;

@@ -53,6 +53,16 @@ impl<'a> Operation<'a> {
         Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
     }
 
+    /// For a caller whose join token has been verified.
+    pub(super) fn of_join_token(context: &'a RequestContext) -> Result<Self, ApiError> {
+        if let Some(audit_record) = &context.origin.audit_record {
+            let permissions = [Permission::all(Verb::Operate)];
+            audit_record.check(&permissions)?;
+            audit_record.allowed(&permissions);
+        }
+        Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
+    }
+
     pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Result<Self, ApiError> {
         self.context.timeout(timeout)?;
         Ok(Self { timeout, ..self })
@@ -90,7 +100,7 @@ impl<'a> Operation<'a> {
                 }
                 Ok(_) | Err(RelayError::NotSent) => {}
                 Err(RelayError::Lost) => {
-                    return Err(ApiError::OutcomeUnknown("the leader did not answer"));
+                    return Err(ApiError::OutcomeUnknown("the leader did not respond"));
                 }
             }
         }

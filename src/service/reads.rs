@@ -52,14 +52,14 @@ pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Resu
     context.origin.viewed.set(view.revision());
     // The token may have expired while we waited, so check it again.
     if consistency != Consistency::Stale || min_revision.is_some() {
-        context.check(&[])?;
+        context.recheck(&view)?;
     }
     // A linearizable view holds everything that was acknowledged before the request came.
     if let Some(revision) = min_revision
         && view.applied().0 < revision
     {
         return Err(ApiError::Unprocessable(format!(
-            "min_revision {revision} is still to come; {} is the newest",
+            "min_revision {revision} is in the future; {} is the newest",
             view.revision()
         )));
     }

@@ -72,6 +72,7 @@ pub(super) async fn propose(
         key,
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
+    request.accounts_version = context.accounts_version();
     super::quotas::admit_write(context, &request.command, || {
         context.allow(&required_by(&request))
     })?;
@@ -86,7 +87,7 @@ pub(super) async fn propose(
     request.owner = context.owner();
     let _timer = context.origin.timings.start(Phase::Raft);
     wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
-    let (mut result, position) = context.handle.propose_with_position(request, timeout).await?;
+    let (mut result, position) = context.propose_authorized(request, timeout).await?;
     if let Applied::Replayed(first) = result {
         let replay;
         (result, replay) = if let Applied::WithoutValues(rest) = *first {
@@ -116,5 +117,8 @@ pub(super) async fn wait_for_rules(
     } else {
         "upgrade and start all members first"
     };
-    Err(ApiError::Unprocessable(format!("this request needs rules {}: {remedy}", rules.0)))
+    Err(ApiError::Unprocessable(format!(
+        "this request needs feature version {}: {remedy}",
+        rules.0
+    )))
 }

@@ -5,12 +5,14 @@
 mod support;
 
 mod abuse;
+mod accounts;
 mod answers;
 mod audit;
 mod auth;
 mod browse;
 mod cli;
 mod client;
+mod client_certificates;
 mod dumps;
 mod etcd_calls;
 mod etcd_clients;

@@ -3,6 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod accounts;
 mod addresses;
 mod backup;
 mod clocks;
@@ -11,12 +12,14 @@ mod connections;
 mod ctl;
 mod ctl_load;
 mod database_disk;
+mod enrollment;
 mod etcd_api;
 mod faults;
 mod files;
 mod founding;
 mod full_disk;
 mod greedy;
+mod hostile;
 mod hung_connection;
 mod hung_node;
 mod load;

@@ -188,7 +188,7 @@ fn a_program_that_is_too_old_for_its_cluster_ends_and_says_so() {
     // The node may end before it answers.
     drop(node.client().ask("POST", "/v1/raft/append", &[], &packet));
     assert_eq!(node.exit_code(), Some(78), "{}", node.log_tail());
-    let said = "the cluster needs a newer mmapd than this one: it goes by rules 9";
+    let said = "the cluster needs a newer mmapd than this one: it uses feature version 9";
     assert!(node.log_tail().contains(said), "{}", node.log_tail());
 }
 
@@ -339,6 +339,40 @@ fn rolling_upgrade(release: Release) {
     node.program = today();
     node.start();
     cluster.settle();
+}
+
+#[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn a_tokens_file_grants_the_same_throughout_an_upgrade() {
+    use crate::accounts::{ask, ok, set_tokens};
+
+    let ([.., release], mut cluster) = (RELEASES, Cluster::new(3, ""));
+    for node in &mut cluster.nodes {
+        set_tokens(node, &["admin", "ci"]);
+        node.program = release.binary();
+    }
+    cluster.start_all();
+    let behaviour = |node: &Node| {
+        let requests =
+            ["DELETE /v1/keys/app/a", "GET /v1/keys", "GET /v1/status", "GET /v1/backup"];
+        let statuses = ["", "unknown", "ci", "admin"]
+            .map(|token| requests.map(|line| ask(node, token, line).status));
+        let login =
+            ok(node, "", "POST /v3/auth/authenticate", json!({"name": "any", "password": "ci"}));
+        assert!(!ask(node, "admin", "GET /v1/status").text().contains("tokens-differ"));
+        (statuses, login, ["ci", "admin"].map(|token| ask(node, token, "GET /v1/whoami").json()))
+    };
+    let before = behaviour(&cluster.nodes[0]);
+    assert_eq!(before.0[2], [200, 403, 403, 403]);
+    for at in 0..3 {
+        restart(&mut cluster.nodes[at], today());
+        cluster.nodes.iter().for_each(|node| assert_eq!(behaviour(node), before));
+    }
+    let token = ok(&cluster.nodes[0], "admin", "POST /v1/auth/tokens", json!({"name": "new"}));
+    for node in &cluster.nodes {
+        assert_eq!(ask(node, &token, "GET /v1/whoami").status, 200);
+        assert_eq!(behaviour(node), before);
+    }
 }
 
 fn hold(node: &mut Node, is_held: bool) {

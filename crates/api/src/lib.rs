@@ -2,8 +2,10 @@
 
 #![warn(missing_docs)]
 
+pub mod accounts;
 pub mod answers;
 pub mod encoding;
+pub mod enrollment;
 pub mod exported;
 pub mod quotas;
 pub mod requests;

@@ -28,10 +28,12 @@
 
 #![warn(missing_docs)]
 
+pub mod accounts;
 mod batch;
 mod body;
 mod clock;
 mod cluster;
+mod enrollment;
 mod error;
 mod guard;
 mod history;
@@ -40,6 +42,7 @@ mod leases;
 mod locks;
 mod names;
 mod path;
+mod pin;
 mod programs;
 mod quotas;
 mod ranges;
@@ -58,6 +61,7 @@ pub use api::quotas::{QuotaChanged, Quotas, RateLimits, RateQuota, StorageLimits
 pub use api::usage::{FolderUsage, TopOrder, TopReport, TopRow, UsageReport};
 pub use batch::{Batch, BatchResult, Done, If};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};
+pub use enrollment::{ClusterCa, Enrolled, Enrollment, JoinTokenBody};
 pub use error::{Error, Outcome, Problem};
 pub use guard::LockGuard;
 pub use history::{Change, DatedHistory, History, Past};

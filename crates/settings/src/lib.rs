@@ -330,7 +330,7 @@ pub struct Limits {
     pub in_flight: u32,
     /// Memory for the bodies of in-flight requests and responses.
     ///
-    /// One IP address may use three quarters of it. At the limit, requests get 429 before anything
+    /// One caller may use three quarters of it. At the limit, requests get 429 before anything
     /// is written. etcd API writes first wait for capacity.
     #[serde(with = "units::size")]
     pub in_flight_bytes: u64,
@@ -456,10 +456,17 @@ fn listed(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// `[auth]`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Auth {
-    /// Path of the file with tokens and roles. If empty, every client has full access.
+    /// Require client authentication, also without a tokens file and after the database is lost.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub required: bool,
+    /// How long the token from a password login stays valid without being used.
+    #[serde(with = "units::duration")]
+    pub login_ttl: Duration,
+    /// Path of a file with tokens and roles, beside the cluster's accounts. If set, clients must
+    /// authenticate.
     pub tokens: PathBuf,
     /// Path of the file with the shared secret that authenticates nodes to each other.
     pub peer_secret: PathBuf,
@@ -467,6 +474,26 @@ pub struct Auth {
     /// the port may then have full access.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub open: bool,
+}
+
+impl Auth {
+    /// Whether these settings require clients to authenticate.
+    #[must_use]
+    pub fn is_required(&self) -> bool {
+        self.required || !self.tokens.as_os_str().is_empty()
+    }
+}
+
+impl Default for Auth {
+    fn default() -> Self {
+        Self {
+            required: false,
+            login_ttl: Duration::from_mins(5),
+            tokens: PathBuf::new(),
+            peer_secret: PathBuf::new(),
+            open: false,
+        }
+    }
 }
 
 /// `[tls]`
@@ -491,9 +518,26 @@ pub struct TlsFiles {
     /// HTTPS](tls.md#enable-tls-on-a-running-cluster).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub also_plain: bool,
+    /// Reject connections without a client certificate signed by `tls.ca`, like etcd's
+    /// `--client-cert-auth`.
+    ///
+    /// See [client certificates](tls.md#require-client-certificates).
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub require_client_cert: bool,
+    /// The cluster issues and renews the certificates itself. Set by `mmapd init` and `mmapd join`.
+    ///
+    /// See [the cluster's CA](tls.md#the-clusters-ca).
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub managed: bool,
 }
 
 impl TlsFiles {
+    /// The file with the members' public keys, if `managed` is set.
+    #[must_use]
+    pub fn roster(&self) -> PathBuf {
+        self.cert.with_file_name("roster.json")
+    }
+
     /// The names in `names`.
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {
@@ -642,7 +686,7 @@ impl Config {
     /// Whether both clients and nodes have to authenticate.
     #[must_use]
     pub fn is_guarded(&self) -> bool {
-        !self.auth.tokens.as_os_str().is_empty() && self.knows_nodes()
+        self.auth.is_required() && self.knows_nodes()
     }
 
     /// Whether nodes may have a URL with this scheme, according to the current certificates.

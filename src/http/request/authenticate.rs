@@ -7,10 +7,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
 use super::access_log::RequestLog;
 use super::is_probe;
-use crate::auth::{AuthStore, Caller, is_same_host};
+use crate::auth::{AuthStore, Caller, Hash, bearer_token, is_account_token, is_same_host};
 use crate::http::connection::Arrival;
 use crate::node::wall_ms;
-use crate::service::{ApiError, RequestContext};
+use crate::service::{ApiError, RequestContext, accounts, admission};
 
 /// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -55,11 +55,11 @@ pub(crate) fn validate(
     }
     let use_of_answer = headers.get(FETCH_DEST).map_or("", text);
     if CODE.iter().any(|code| use_of_answer.eq_ignore_ascii_case(code)) && !is_public(path) {
-        return Err(ApiError::FromPage("stored data may not be run as code or style of a page"));
+        return Err(ApiError::FromPage("stored data may not be loaded as a script or stylesheet"));
     }
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if !is_safe && !is_of_this_origin(headers, host) {
-        return Err(ApiError::FromPage("pages of other origins may not change anything here"));
+        return Err(ApiError::FromPage("cross-origin requests may not change data"));
     }
     check_body(request.method(), headers)
 }
@@ -71,8 +71,8 @@ fn check_body(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
     }
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(ApiError::BadRequest(
-            "Content-Range says that the body is a part, and only whole bodies are taken; send all \
-             of it, with curl without -C"
+            "partial uploads with Content-Range are not supported; send the entire body \
+             (with curl, omit -C)"
                 .into(),
         ));
     }
@@ -116,6 +116,7 @@ fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
 ///
 /// # Errors
 /// `Unauthenticated`: the credentials are unknown, expired or missing.
+/// [`ApiError::ACCOUNTS_BEHIND`]: call [`look_up`], and try again.
 pub(crate) fn caller(
     access: &AuthStore,
     request: &Request,
@@ -128,11 +129,41 @@ pub(crate) fn caller(
         }
         ApiError::Unauthenticated
     };
-    let caller = identify(access, request).map_err(|()| refused("unknown credentials"))?;
+    let caller = identify(access, request);
+    if !caller.as_ref().is_ok_and(Caller::has_token)
+        && account_token(request).is_some()
+        && request.extensions().get::<LookedUp>().is_none()
+        && !is_probe(request.uri().path())
+    {
+        return Err(ApiError::ACCOUNTS_BEHIND);
+    }
+    let caller = caller.map_err(|()| refused("unknown credentials"))?;
     if access.has_no_rights(&caller) && !is_public(request.uri().path()) {
         return Err(refused("no credentials"));
     }
     Ok(caller)
+}
+
+/// Marks a request whose token this node would know by now.
+#[derive(Clone, Copy)]
+struct LookedUp;
+
+fn account_token(request: &Request) -> Option<&str> {
+    bearer_token(text(request.headers().get(header::AUTHORIZATION)?))
+        .filter(|it| is_account_token(it))
+}
+
+/// Catches up with the cluster for a token that this node does not know.
+pub(crate) async fn look_up(
+    server: &RequestContext,
+    request: &mut Request,
+) -> Result<(), ApiError> {
+    let address = Arrival::address(request.extensions()).map(|it| it.ip());
+    let tenant = admission::Caller::of(&server.access.now(), &Caller::Anonymous, address);
+    let _permit = admission::admit(server, &tenant, admission::Class::Control)?;
+    let token = Hash::of(account_token(request).unwrap_or_default().as_bytes());
+    request.extensions_mut().insert(LookedUp);
+    accounts::look_up(server, &token).await
 }
 
 /// Identifies the caller by its credentials, or else by the certificate of its connection.
@@ -156,13 +187,14 @@ fn is_public(path: &str) -> bool {
         path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     let is_description = matches!(path, "/openapi.json" | "/v1/openapi.json");
-    is_probe(path) || is_description || is_login(path) || below("/ui") || below("/docs")
+    let has_credentials_in_body = is_login(path) || path == "/v1/cluster/enroll";
+    is_probe(path) || is_description || has_credentials_in_body || below("/ui") || below("/docs")
 }
 
-/// Whether a client of etcd asks for a token here. Its credentials are in the body.
+/// Whether a client asks for a token here. Its credentials are in the body.
 pub(crate) fn is_login(path: &str) -> bool {
     matches!(path.strip_suffix("/auth/authenticate"), Some("/v3" | "/v3beta" | "/v3alpha"))
-        || path == "/etcdserverpb.Auth/Authenticate"
+        || matches!(path, "/etcdserverpb.Auth/Authenticate" | "/v1/auth/login")
 }
 
 /// Whether the host is the one in the URL of this node or of another member.

@@ -1,11 +1,13 @@
 //! The resources of the API. Each has one file or directory with its routes, types and handlers.
 
+mod accounts;
 pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod bootstrap;
 pub(crate) mod cluster;
 mod diff;
+mod enrollment;
 mod event_source;
 pub(crate) mod handover;
 pub(crate) mod history;
@@ -53,10 +55,12 @@ pub(super) fn all() -> impl Iterator<Item = Declared> {
         quotas::routes(),
         bootstrap::routes(),
         members::routes(),
+        enrollment::routes(),
         admin::routes(),
         log_filter::routes(),
         backup::routes(),
         whoami::routes(),
+        accounts::routes(),
         ops::probes(),
         ops::routes(),
         ui::routes(),

@@ -29,7 +29,7 @@ impl AuthStore {
     /// has no token.
     #[must_use]
     pub fn accepts_any_host(&self) -> bool {
-        self.hosts.names.is_empty() && (self.has_tokens || self.hosts.is_open)
+        self.hosts.names.is_empty() && (self.has_tokens() || self.hosts.is_open)
     }
 
     /// Whether a request may address the node by this host, which may have a port.
@@ -50,11 +50,11 @@ impl AuthStore {
 
     /// Warns if the node is more open than its configuration suggests.
     pub fn warn(&self) {
-        if self.nodes.as_ref().is_some_and(|nodes| nodes.0.is_empty()) {
+        if self.nodes.as_ref().is_some_and(|nodes| nodes.include_all()) {
             telemetry::log!(
                 WARN,
-                "tls.ca: everyone with a certificate of this authority is taken for a node, which \
-                 may do everything; set tls.names to the names in the certificates of nodes"
+                "tls.ca: anyone with a certificate from this CA is trusted as a node and has \
+                 full access; set tls.names to the names in the nodes' certificates"
             );
         }
         let has =
@@ -67,15 +67,15 @@ impl AuthStore {
             telemetry::log!(
                 WARN,
                 token = %token.name,
-                "auth.tokens: the leases of this token belong to everyone; give it an owner"
+                "auth.tokens: other tokens can change this token's leases; give it an owner"
             );
         }
-        if !self.has_tokens && self.accepts_any_host() {
+        if !self.has_tokens() && self.accepts_any_host() {
             telemetry::log!(
                 WARN,
-                "auth.open: a page in the browser of anyone who reaches this node can read and \
-                 change everything here, if its owner lets a name point to this node; set \
-                 http.hosts to the names that clients use"
+                "auth.open: through DNS rebinding, a web page can read and change all data \
+                 from any browser that reaches this node; set http.hosts to the names that \
+                 clients use"
             );
         }
     }

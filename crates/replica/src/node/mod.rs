@@ -11,6 +11,7 @@
 //!
 //! [`open()`] makes the files consistent before the core starts.
 
+mod accounts;
 mod alarm;
 mod backlog;
 pub mod backup;
@@ -37,6 +38,7 @@ use tokio::sync::{self, mpsc};
 pub use self::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
 pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
+pub use accounts::AccountsMirror;
 pub use alarm::Alarm;
 pub use clock::wall_ms;
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
@@ -133,7 +135,7 @@ impl Node {
         };
         let peers = Peers::new(us, config, credentials, Arc::new(observer), runtime.clone())
             .map_err(|error| {
-                StoreError::io("make the HTTP client of", "peers")(std::io::Error::other(error))
+                StoreError::io("create the HTTP client of", "peers")(std::io::Error::other(error))
             })?;
         let mut core = Core::new(parts, core_options(config));
         core.locate(us.node, us.incarnation, config.node.advertise.clone());
@@ -160,6 +162,7 @@ impl Node {
         let recent = config.watch.recent;
         let changes = Changes::new(&core, applied.clone(), &metrics.watch, recent);
         tasks::spawn_on(&runtime, Arc::clone(&changes).run());
+        let accounts = Arc::new(AccountsMirror::new(core.published(), credentials.access.clone()));
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,
@@ -192,6 +195,7 @@ impl Node {
                 time_ms: core.time_ms(),
                 read_time_ms: core.read_time_ms(),
                 renewals: Renewals::default(),
+                accounts: Arc::clone(&accounts),
             }),
             trace: None,
         };
@@ -207,6 +211,7 @@ impl Node {
             term: Arc::clone(&handle.shared.term),
             unavailable: unavailable_sender,
             applied: applied_sender,
+            accounts,
             peers,
             runtime,
             recorder,
@@ -306,23 +311,23 @@ fn check_cluster_id(parts: &Parts, config: &Config) -> Result<(), StoreError> {
 /// Logs what was found in the files.
 fn log_recovery(parts: &Parts, recovered: &Recovered, metrics: &Metrics) {
     if let Some(cut) = &recovered.cut {
-        telemetry::log!(WARN, %cut, "a torn tail of the log was cut off; nothing of it was acknowledged");
+        telemetry::log!(WARN, %cut, "truncated a torn tail of the log; none of it was acknowledged");
     }
     if !recovered.damaged.is_empty() {
         let entries = &recovered.damaged;
         telemetry::log!(
             ERROR,
             ?entries,
-            "entries of the log are damaged; other nodes are asked for them"
+            "log entries are corrupt; requesting them from other nodes"
         );
     }
     if let Some(lost) = &recovered.lost {
         let kept = &recovered.quarantined;
-        telemetry::log!(ERROR, %lost, ?kept, "entries of the log are lost; the leader has them");
+        telemetry::log!(ERROR, %lost, ?kept, "log entries are lost; fetching them from the leader");
     }
     if let Some(lost) = &parts.lost {
         metrics.lost_databases.increment(1);
-        telemetry::log!(ERROR, %lost, "the database is damaged and is being rebuilt");
+        telemetry::log!(ERROR, %lost, "the database is corrupt and is being rebuilt");
     }
     telemetry::log!(
         INFO,

@@ -177,6 +177,10 @@ impl Applied {
                 rest.put(out);
             }
             Self::TooLarge => out.push(24),
+            Self::AccountsChanged { version } => {
+                out.push(40);
+                version.put(out);
+            }
             Self::Postponed => out.push(26),
             Self::QuotaSet { existed } => {
                 out.push(30);
@@ -246,6 +250,7 @@ impl Applied {
             22 => Self::Replayed(Box::new(Self::parse(input, deeper)?)),
             23 => Self::WithoutValues(Box::new(Self::parse(input, deeper)?)),
             24 => Self::TooLarge,
+            40 => Self::AccountsChanged { version: u64::parse(input)? },
             26 => Self::Postponed,
             30 => Self::QuotaSet { existed: bool::parse(input)? },
             31 => Self::OverQuota(Box::new(OverQuota {
@@ -342,6 +347,7 @@ mod tests {
             Applied::TooMany { actual: 100_001 },
             Applied::Unknown,
             Applied::TooLarge,
+            Applied::AccountsChanged { version: 7 },
             Applied::Postponed,
             Applied::Alarmed { changed: true },
             Applied::Cataloged { version: 7 },

@@ -2,6 +2,7 @@
 //! and its result returns through a channel. A follower forwards writes to the leader, and its
 //! reads wait for a read index.
 
+mod accounts;
 mod handover;
 mod leader_probe;
 mod maintenance;
@@ -29,6 +30,7 @@ pub use maintenance::{BackupUnavailable, DefragRequestError};
 pub use reads::{Consistency, ReadError};
 pub use writes::FORWARDED_MAX;
 
+use super::accounts::AccountsMirror;
 use super::bootstrap::InitialMember;
 use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
@@ -97,6 +99,7 @@ pub(super) struct Shared {
     /// See [`super::Core::read_time_ms`].
     pub(super) read_time_ms: Arc<AtomicU64>,
     pub(super) renewals: Renewals,
+    pub(super) accounts: Arc<AccountsMirror>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -231,7 +234,7 @@ pub enum PeerError {
     #[error("{0}")]
     Damaged(String),
     /// The disk of this node has no space for a snapshot: 507.
-    #[error("the disk of this node has no room for the snapshot")]
+    #[error("the disk of this node has no space for the snapshot")]
     NoSpace,
     /// The node cannot do it now, for the given reason: 503.
     #[error("{0}")]
