@@ -83,6 +83,7 @@ mod tests {
             ("post", "/v1/batch") => bodies(&[r#"{"put":{"key":"a","value":"1"}}"#]),
             ("post", "/set/{key}") => bodies(&["value=1"]),
             ("delete", "/v1/history") => vec![(bare + "?before=0", String::new())],
+            (_, "/v1/quotas/storage") => vec![(bare + "?prefix=a", r#"{"keys":1}"#.into())],
             ("delete", "/v1/keys") => vec![(bare + "?prefix=a", String::new())],
             ("delete", "/v1/locks/{name}") => vec![(bare + "?token=1", String::new())],
             (_, _) => {

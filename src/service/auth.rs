@@ -110,7 +110,7 @@ impl RequestContext {
         if let Some(audit_record) = &self.origin.audit_record {
             audit_record.allowed(permissions);
         }
-        super::quotas::admit_read(self, permissions)
+        super::rates::admit_read(self, permissions)
     }
 
     /// An early, partial [`Self::allow`] that rejects a request before its body is read or it is

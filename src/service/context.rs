@@ -12,7 +12,7 @@ use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
 use super::hashing_queue::HashingQueue;
-use super::quotas::RateLimiter;
+use super::rates::RateLimiter;
 use super::revocation::Authorized;
 use super::timings::Timings;
 use crate::auth::{Caller, SharedAuthStore};

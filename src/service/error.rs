@@ -2,7 +2,7 @@
 //! `http/etcd/error.rs` to etcd's status. Neither has a wildcard arm, so a new error does not
 //! compile until both APIs handle it.
 
-use super::quotas::Exceeded;
+use super::quota_error::Exceeded;
 use crate::node::{PeerError, ReadError, Unavailable, WriteError};
 use api::answers::Outcome;
 use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};

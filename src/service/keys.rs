@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::writes::{Committed, WriteOptions, propose, typed};
-use super::{admission, audit, quotas};
+use super::{admission, audit, rates};
 use state::{
     Applied, Command, Conditions, Content, Keep, KeyRange, Op, OpResult, OwnedRecord, Txn, Write,
     Written,
@@ -155,7 +155,7 @@ pub(crate) async fn batch(
     options: WriteOptions,
     mut writes: Vec<Write>,
 ) -> Result<Vec<Result<BatchWrite, ApiError>>, ApiError> {
-    let Err(rejection) = quotas::admit_batch(context, &writes) else {
+    let Err(rejection) = rates::admit_batch(context, &writes) else {
         return propose_batch(context, options, writes).await;
     };
     let are_puts: Vec<bool> = writes.iter().map(|write| write.put.is_some()).collect();

@@ -73,9 +73,7 @@ pub(super) async fn propose(
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
     request.accounts_version = context.accounts_version();
-    super::quotas::admit_write(context, &request.command, || {
-        context.allow(&required_by(&request))
-    })?;
+    super::rates::admit_write(context, &request.command, || context.allow(&required_by(&request)))?;
     let txn = audit::proposing(context, &request.command);
     let _turn = match admission::write_turn(context, &request.command) {
         Ok(turn) => turn,

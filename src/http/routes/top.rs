@@ -9,7 +9,8 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
 use crate::node::RELAYED;
-use crate::service::{ApiError, RequestContext, activity};
+use crate::service::top::report;
+use crate::service::{ApiError, RequestContext};
 use api::usage::TopReport;
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -52,5 +53,5 @@ pub(crate) async fn top(
     let node =
         if request.headers().contains_key(RELAYED) { Some(context.handle.id()) } else { node };
     let limit = row_limit(limit.unwrap_or(10))?;
-    Ok(Json(activity::top(&context, node, order.unwrap_or_default(), limit).await?))
+    Ok(Json(report(&context, node, order.unwrap_or_default(), limit).await?))
 }

@@ -19,7 +19,8 @@ const ALARMS: Record<string, string> = {
   "no-space": "The disk is full. Free disk space or grow the volume. In the data directory, remove only `quarantine/`.",
   "log-damaged": `Log entries are corrupt. ${REPAIRS}`,
   "log-lost": `Log entries are missing, or the disk was rolled back. ${REPAIRS}`,
-  "database-damaged": "The database is corrupt and no peer can replace it. Stop the node and salvage its data with `mmapd dump`.",
+  "database-damaged":
+    "The database is corrupt and no peer can replace it. Stop the node and salvage its data with `mmapd dump`.",
   "database-rebuilding": "The node is rebuilding its database and serves no reads. When it finishes, check its disk.",
   "disk-damage": "Run `mmapctl scrub` on the node. If it finds more corruption, replace the disk.",
   "digest-mismatch":
@@ -28,7 +29,8 @@ const ALARMS: Record<string, string> = {
     "Acknowledged writes are gone from the cluster. `mmapctl status` names the node that still has them: keep its data directory.",
   "not-a-member":
     "The node was removed, or has a different data directory than the cluster expects. Keep a copy of the directory, then replace the node.",
-  "foreign-member": "A member has a different data directory than the cluster expects. Mount its volume, or replace it.",
+  "foreign-member":
+    "A member has a different data directory than the cluster expects. Mount its volume, or replace it.",
   "other-cluster":
     "Nodes of another cluster respond at members' addresses. `mmapctl status` with all endpoints shows which. Keep clients away from them.",
   "peer-silent": "A member has been unreachable from this node for five seconds. Check the network between them.",
@@ -108,6 +110,10 @@ export function findings(cluster: Api["ClusterBody"], statuses: Api["StatusBody"
       "Finish the upgrade, the leader last. `mmapctl cluster upgrade` shows what is left.",
     );
   if (cluster.changing)
-    add("warn", "Membership change in progress", "Keep the old and the new members running until the change is complete.");
+    add(
+      "warn",
+      "Membership change in progress",
+      "Keep the old and the new members running until the change is complete.",
+    );
   return found.sort((a, b) => a.kind.localeCompare(b.kind));
 }

@@ -43,10 +43,7 @@ function linesOf(from?: Value | null, to?: Value | null): Line[] {
     from.content_type === to.content_type ? [] : [["em", `${from.content_type} → ${to.content_type}`]];
   if (before !== after) return [...type, ...compare(before, after)];
   if (from.value === to.value) return [...type, ["em", "The values are the same."]];
-  return [
-    ...type,
-    ["em", isBinary(to) ? "The values differ beyond the displayed bytes." : "Only whitespace differs."],
-  ];
+  return [...type, ["em", isBinary(to) ? "The values differ beyond the displayed bytes." : "Only whitespace differs."]];
 }
 
 export function Diff({ from, to }: { from?: Value | null; to?: Value | null }): VNode {

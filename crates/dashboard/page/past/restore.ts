@@ -37,8 +37,7 @@ export async function restoreKey(key: Bytes, then: Value, revision: number): Pro
     const now = await current(key);
     const call = single(key, then, now);
     const sent = once(call);
-    const life =
-      now?.lease || now?.ttl ? "The key keeps its lease or TTL." : "The key will have no lease or TTL.";
+    const life = now?.lease || now?.ttl ? "The key keeps its lease or TTL." : "The key will have no lease or TTL.";
     confirm({
       title: "Restore this version?",
       text: `${showKey(key)} gets the value of revision ${count(revision)} as a new version. ${life}`,

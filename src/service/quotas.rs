@@ -1,8 +1,5 @@
 //! Sets and lists quotas. The state machine enforces storage quotas, and each node enforces rates.
 
-mod exceeded;
-mod rates;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,9 +17,6 @@ use crate::metrics::{self, QuotaResource};
 use api::encoding::encode_key;
 use api::quotas::{Quotas, RateLimits, StorageLimits, StorageQuota};
 use state::{Applied, Command, KeyRange, QUOTA_PREFIX_MAX, QUOTAS_MAX, Quota, Table, Usage};
-
-pub(crate) use exceeded::Exceeded;
-pub(super) use rates::{RateLimiter, admit_batch, admit_read, admit_write};
 
 const TOO_MANY: ApiError =
     ApiError::Beyond { what: "quotas", limit: QUOTAS_MAX as u64, actual: QUOTAS_MAX as u64 + 1 };

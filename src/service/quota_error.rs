@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use super::error::ApiError;
 use crate::metrics::{self, QuotaResource};
-use crate::service::auth::quoted;
-use crate::service::error::ApiError;
 use state::OverQuota;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,9 +30,9 @@ impl Exceeded {
         } else {
             "delete keys or raise the quota"
         };
-        let (prefix, unit) = (quoted(&prefix), resource.as_str());
+        let (prefix, unit) = (String::from_utf8_lossy(&prefix), resource.as_str());
         let detail = format!(
-            "quota of prefix {prefix} exceeded: {used} of {limit} {unit} are used and the write \
+            "quota of prefix {prefix:?} exceeded: {used} of {limit} {unit} are used and the write \
              adds {growth}; {remedy}"
         );
         let (actual, retry_after) = (used.saturating_add(growth), is_reclaiming.then_some(1));
@@ -48,9 +47,10 @@ impl Exceeded {
         wait: Duration,
     ) -> ApiError {
         let unit = if resource == QuotaResource::Requests { "requests" } else { "written bytes" };
-        let (owner, seconds) = (quoted(owner), wait.as_secs() + u64::from(wait.subsec_nanos() > 0));
+        let (owner, seconds) =
+            (String::from_utf8_lossy(owner), wait.as_secs() + u64::from(wait.subsec_nanos() > 0));
         let detail = format!(
-            "quota of owner {owner} exceeded: {actual} {unit} against a limit of {limit} per \
+            "quota of owner {owner:?} exceeded: {actual} {unit} against a limit of {limit} per \
              second on this node; retry in {seconds}s"
         );
         Self { resource, detail, limit, actual, retry_after: Some(seconds) }.counted()

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::exceeded::Exceeded;
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::quota_error::Exceeded;
 use crate::auth::{Permission, Verb};
 use crate::metrics::QuotaResource;
 use crate::node::wall_ms;
-use crate::service::context::RequestContext;
-use crate::service::error::ApiError;
 use api::quotas::{RateLimits, RateQuota};
 use state::{Command, Table, View, Write};
 

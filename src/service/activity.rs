@@ -1,7 +1,6 @@
 //! Counts this node's recent requests and open watches by caller and by key prefix, for `top`.
 
 mod counters;
-mod report;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -10,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use super::admission::Caller;
 use super::context::Origin;
+use crate::metrics::lossy;
+use api::usage::TopRow;
 use counters::Counters;
 
 pub(crate) use counters::Counts;
-pub(crate) use report::top;
 
 /// Rates cover the current window and the one before it.
 const WINDOW: Duration = Duration::from_secs(5);
@@ -111,6 +111,58 @@ impl Drop for OpenWatch {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => drop(watches.remove(&self.name)),
         }
+    }
+}
+
+pub(super) type Rows = BTreeMap<String, TopRow>;
+
+pub(super) fn merge(rows: &mut Rows, row: TopRow) {
+    let Some(sum) = rows.get_mut(&row.name) else {
+        rows.insert(row.name.clone(), row);
+        return;
+    };
+    sum.requests += row.requests;
+    sum.bytes += row.bytes;
+    sum.rejections += row.rejections;
+    sum.watches = sum.watches.saturating_add(row.watches);
+}
+
+impl Activity {
+    /// This node's rows of callers and of prefixes.
+    pub(super) fn rows(&self, now: Instant) -> [Rows; 2] {
+        self.lock().advance(now);
+        let Recent { start, previous, current, watches, .. } = self.lock().clone();
+        let rate = |count| lossy(count) / (now - start).as_secs_f64().max(1.0);
+        let row = |name, Counts { requests, bytes, rejections }, watches| TopRow {
+            name,
+            requests: rate(requests),
+            bytes: rate(bytes),
+            rejections: rate(rejections),
+            watches,
+        };
+        let (mut callers, mut prefixes) = (Rows::new(), Rows::new());
+        let mut add_folder = |name: &[u8], counts, watches| {
+            // A folder whose name is not UTF-8 counts for its parent.
+            let text = name.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+            let [parent, own] = [1, 2].map(|depth| &text[..folder(text.as_bytes(), depth).len()]);
+            merge(&mut prefixes, row(own.to_owned(), counts, watches));
+            if parent != own {
+                merge(&mut prefixes, row(parent.to_owned(), counts, watches));
+            }
+        };
+        for window in [previous, current] {
+            for (caller, counts) in window.callers.0 {
+                merge(&mut callers, row(caller.to_string(), counts, 0));
+            }
+            for (name, counts) in window.folders.0.into_iter().chain(window.parents.0) {
+                add_folder(&name, counts, 0);
+            }
+        }
+        for ((caller, name), open) in watches {
+            merge(&mut callers, row(caller.to_string(), Counts::default(), open));
+            add_folder(&name, Counts::default(), open);
+        }
+        [callers, prefixes]
     }
 }
 
