@@ -44,7 +44,7 @@ scenario("the first key is made in an empty store", async (open) => {
   await type(page, '{"a": "ä"}');
   await field(page, "Time to live").fill("soon");
   await press(page, "Save");
-  await shows(page, "[role=alert]", /Not saved.*time to live/);
+  await shows(page, "[role=alert]", /Not saved.*TTL/i);
   await field(page, "Time to live").fill(" 1h ");
   await save(page);
   await shows(page, ".facts", /application\/json.*Expires in/);
