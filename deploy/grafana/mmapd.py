@@ -182,6 +182,15 @@ ROWS = {
         graph("Alarms", "none", "Number of nodes raising each alarm.",
               (f"sum by (alarm) ({metric('mmapd_alarm')})", "{{alarm}}")),
     ],
+    "Backups": [
+        graph("Backup lag", "s", "What losing all nodes would lose.",
+              (f"max({metric('mmapd_backup_lag_seconds')})", "lag")),
+        graph("Backup ages", "s", "The newest restorable range, and its last verification.",
+              *((f"(time() - max({metric(f'mmapd_backup_{name}_timestamp_seconds')} > 0)) or vector(0)", name)
+                for name in ("oldest", "newest", "verified"))),
+        graph("Backup uploads", "Bps", "Log and full backups.",
+              (rate("mmapd_backup_uploaded_bytes_total", NODE), "{{instance}}")),
+    ],
     "Watches": [
         graph("Open watches", "none", "Compared with limits.watches.",
               (metric("mmapd_watch_streams"), "{{instance}}"),

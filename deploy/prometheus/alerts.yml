@@ -230,6 +230,15 @@ groups:
             restart is needed.
           runbook: docs/runbook.md#mmapddiskfull
 
+      - alert: MmapdBackupFailing
+        expr: max by (cluster) (mmapd_alarm{job="mmapd", alarm="backup"}) == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Continuous backups of {{ $labels.cluster }} are failing"
+          description: Recent writes may not be restorable. `mmapctl backups` shows the cause.
+          runbook: docs/runbook.md#mmapdbackupfailing
+
       - alert: MmapdAuditLog
         expr: mmapd_alarm{job="mmapd", alarm="audit"} == 1
         labels: {severity: page}

@@ -637,6 +637,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="MmapdNotScrubbed", cluster="a", instance="1"}', value: 1}
 
+  # The alarm moves with the leadership.
+  - name: MmapdBackupFailing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="1", alarm="backup"}', values: '1x3 0x11'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="2", alarm="backup"}', values: '0x3 1x5 0x5'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="MmapdBackupFailing", cluster="a"}', value: 1}
+      - expr: *firing
+        eval_time: 14m
+
   # A tenth is live on 1, half on 2; 3 is small.
   - name: MmapdFragmented
     interval: 1m

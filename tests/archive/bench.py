@@ -13,7 +13,14 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.archive.harness import SeaweedFs, archived, endpoints, isolate, read, restore_command
+from tests.archive.harness import (
+    SeaweedFs,
+    archived,
+    endpoints,
+    isolate,
+    read,
+    restore_command,
+)
 from tests.support.commands import run
 from tests.support.nodes import DIRECT, Mmapd
 

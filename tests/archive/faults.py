@@ -8,7 +8,15 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.archive.harness import ENDPOINT, SeaweedFs, archived, endpoints, isolate, read, restore_command
+from tests.archive.harness import (
+    ENDPOINT,
+    SeaweedFs,
+    archived,
+    endpoints,
+    isolate,
+    read,
+    restore_command,
+)
 from tests.support.commands import Running, run
 from tests.support.nodes import Mmapd, wait_for
 

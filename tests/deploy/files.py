@@ -244,7 +244,8 @@ SUFFIXES = ("_bucket", "_sum", "_count")
 
 
 def declared():
-    source = (ROOT / "crates/telemetry/src/metrics/mod.rs").read_text()
+    files = (ROOT / "crates/telemetry/src/metrics").glob("*.rs")
+    source = "".join(file.read_text() for file in files if file.name != "tests.rs")
     return set(re.findall(r'"(mmapd_\w+)"', source))
 
 

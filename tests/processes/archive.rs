@@ -160,7 +160,6 @@ fn a_failover_during_an_outage_leaves_no_gap_and_a_lost_cluster_is_restored() {
     for revision in revisions {
         old.restores(&["--revision", &revision.to_string()], revision);
     }
-    old.churn();
     wait("the uploaded log is dropped", || {
         old.churn();
         let mut running = old.cluster.nodes.iter().filter(|node| node.runs());
@@ -321,4 +320,16 @@ fn a_node_rejects_an_invalid_or_private_encryption_key() {
         assert_eq!(node.exit_code(), Some(78));
         assert!(node.log_tail().contains("backup.encrypt_to") && !node.log_tail().contains(key));
     }
+}
+
+#[test]
+fn a_single_node_uploads_its_last_writes_when_it_shuts_down() {
+    let mut it = Fixture::new(1, "");
+    it.cluster.nodes[0].env.push(("MMAPD_BACKUP__INTERVAL".into(), "1h".into()));
+    it.cluster.start_all();
+    it.archived(1);
+    let last = it.put("k", "v");
+    it.cluster.nodes[0].signal(rustix::process::Signal::TERM);
+    assert_eq!(it.cluster.nodes[0].exit_code(), Some(0));
+    has(&it.restore(&[], 0).0, &format!("--revision {last}\n"));
 }

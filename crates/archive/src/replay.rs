@@ -66,7 +66,7 @@ impl Replay {
         check_rules(db.state().rules)?;
         let reached = Point { index: db.state().applied.index.0, time_ms };
         if let Target::Time(at) = target
-            && View::new(db.published().snapshot()).changes_around(at)?.1.is_some()
+            && View::new(db.published().snapshot()).changes_around(at, &mut || true)?.1.is_some()
         {
             return Err(Error::NotCovered(format!(
                 "the full backup at {reached} has a change stamped after that time, because a \

@@ -9,6 +9,6 @@ use api::answers::BackupsBody;
 impl Client {
     /// Reads what the cluster's continuous backups can restore, and how current they are.
     pub async fn backups(&self) -> Result<BackupsBody, Error> {
-        self.json(Call::new(Method::GET, "/v1/backups", Kind::Read)).await
+        self.json(Call::of_node(Method::GET, "/v1/backups", Kind::Read)).await
     }
 }

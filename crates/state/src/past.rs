@@ -37,9 +37,14 @@ pub fn is_stamped_after(stamp_ms: u64, time_ms: u64) -> bool {
 
 impl View {
     /// The revision before the history's first change that [`is_stamped_after`] `time_ms`, and that
-    /// change's revision. Each is `None` if the history has no such change.
-    pub fn changes_around(&self, time_ms: u64) -> Result<(Option<u64>, Option<u64>), StoreError> {
-        const PAGE: usize = 4096;
+    /// change's revision. Each is `None` if the history has no such change. The search ends
+    /// early, with a meaningless result, once `proceed` returns `false`.
+    pub fn changes_around(
+        &self,
+        time_ms: u64,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<(Option<u64>, Option<u64>), StoreError> {
+        const PAGE: usize = 512;
         let (all, mut before) = (KeyRange::prefix(&[]), None);
         loop {
             let page = self.revisions(&all, (before.unwrap_or(0), u64::MAX), false, PAGE)?;
@@ -49,7 +54,7 @@ impl View {
                 }
                 before = Some(change.revision);
             }
-            if page.len() < PAGE {
+            if page.len() < PAGE || !proceed() {
                 return Ok((before, None));
             }
         }

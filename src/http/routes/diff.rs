@@ -62,12 +62,15 @@ parameters! {
 )]
 pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let uri = request.uri();
-    let (wanted, reading) = query::<(DiffParameters, Reading)>(uri)?;
+    let (mut wanted, reading) = query::<(DiffParameters, Reading)>(uri)?;
     moment::exclude(wanted.at, "from", wanted.from)?;
     let limit = page_limit(&context, wanted.limit)?;
     let range = KeyRange::prefix(wanted.prefix.as_deref().unwrap_or_default());
     let rest = range.after(wanted.after.as_deref().unwrap_or_default());
     context.allow(&[Permission::new(Verb::Read, range)])?;
+    if let Some(at) = wanted.at {
+        wanted.from = Some(at.resolve(&context, &reading).await?);
+    }
     read_page(&context, uri, &reading, move |view, share| page(view, &rest, &wanted, limit, share))
         .await
 }
@@ -80,8 +83,7 @@ fn page(
     share: &mut ByteShare,
 ) -> Result<DiffPage, ApiError> {
     let to = wanted.to.unwrap_or(view.revision());
-    let at = wanted.at.map(|at| at.revision(view)).transpose()?;
-    let from = wanted.from.or(at).unwrap_or(to.saturating_sub(1));
+    let from = wanted.from.unwrap_or(to.saturating_sub(1));
     let (older, newer) = (from.min(to), from.max(to));
     if newer > view.revision() {
         return Err(ApiError::Beyond { what: "revision", limit: view.revision(), actual: newer });

@@ -90,9 +90,14 @@ impl HistoryParameters {
     }
 
     /// The exclusive upper bound that `before` and `at` put on revisions.
-    fn end(&self, view: &View) -> Result<Option<u64>, ApiError> {
-        let last = self.at.map(|at| at.revision(view)).transpose()?;
-        Ok(last.map(|revision| revision + 1).into_iter().chain(self.before).min())
+    async fn end(
+        &self,
+        context: &RequestContext,
+        reading: &Reading,
+    ) -> Result<Option<u64>, ApiError> {
+        let Some(at) = self.at else { return Ok(self.before) };
+        let end = at.resolve(context, reading).await? + 1;
+        Ok(Some(self.before.map_or(end, |before| before.min(end))))
     }
 }
 
@@ -125,10 +130,11 @@ pub(crate) async fn history(
     let limit = paging.page_size(&context)?;
     context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
     let value_max = context.config.limits.value;
+    let before = paging.end(&context, &reading).await?;
     read_page(&context, uri, &reading, move |view, share| {
         // The first value may be larger than a page.
         share.reserve(value_max.max(PAGE_BYTES as u64))?;
-        page(view, &key, paging.end(view)?, limit)
+        page(view, &key, before, limit)
     })
     .await
 }
@@ -191,9 +197,10 @@ pub(crate) async fn revisions(
     let limit = paging.page_size(&context)?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
     context.allow(&[Permission::new(Verb::Read, range.clone())])?;
+    let before = paging.end(&context, &reading).await?;
     read_page(&context, uri, &reading, move |view, share| {
         after.map_or(Ok(()), |after| view.kept(after))?;
-        let between = (after.unwrap_or(0), paging.end(view)?.unwrap_or(u64::MAX).saturating_sub(1));
+        let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
         let found = view.revisions(&range, between, after.is_none(), limit + 1)?;
         let keys = found.iter().flat_map(|summary| &summary.example);
         share.reserve(keys.map(|(key, _)| key.len() as u64).sum())?;

@@ -3,9 +3,8 @@
 use tokio::time::Instant;
 
 use crate::http::request::parameters::{FromQuery, Query, Reading};
-use crate::service::reads::{self, check_readable, long_read};
+use crate::service::reads::{self, check_readable, sliced_read};
 use crate::service::{ApiError, RequestContext};
-use state::View;
 
 /// A point in time, in Unix milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -21,14 +20,7 @@ impl FromQuery for Option<Moment> {
 }
 
 impl Moment {
-    /// The revision before the first change that is stamped later. This is a long read.
-    pub(crate) fn revision(self, view: &View) -> Result<u64, ApiError> {
-        // Without an earlier change, the time precedes the history, or the cluster's first write.
-        let revision = view.changes_around(self.0)?.0.unwrap_or(0);
-        check_readable(view, revision).map(|()| revision)
-    }
-
-    /// Runs [`Moment::revision`] on the threads for long reads.
+    /// The revision before the first change that is stamped later.
     pub(crate) async fn resolve(
         self,
         context: &RequestContext,
@@ -37,7 +29,13 @@ impl Moment {
         let options = reading.options(context)?;
         let until = Instant::now() + options.timeout;
         let view = reads::view(context, options).await?;
-        long_read(context, until, move || self.revision(&view)).await
+        sliced_read(context, until, move |slice| {
+            let (before, _) = view.changes_around(self.0, &mut || slice.proceed())?;
+            // Without an earlier change, the time precedes the history or the first write.
+            let revision = before.unwrap_or(0);
+            check_readable(&view, revision).map(|()| revision)
+        })
+        .await
     }
 }
 

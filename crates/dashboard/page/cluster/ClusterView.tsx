@@ -5,6 +5,7 @@ import { count, duration, plural, size } from "../format";
 import { confirm } from "../parts/Confirm";
 import { Button, CopyCurl, Facts } from "../parts/controls";
 import { Icon } from "../parts/Icon";
+import { Backups } from "./Backups";
 import { findings, quorum, stateOf } from "./findings";
 import { cluster, silentSince, statuses } from "./pulse";
 import { Ring } from "./Ring";
@@ -117,6 +118,7 @@ export function ClusterView(): VNode {
           <MemberCard key={member.id} member={member} of={now} />
         ))}
       </div>
+      <Backups />
       <Storage />
     </div>
   );

@@ -11,6 +11,7 @@ import { revision } from "../keys/place";
 import { announce, Button } from "../parts/controls";
 import { Icon } from "../parts/Icon";
 import { go, href, replace } from "../route";
+import { GoToTime, TimeScale } from "./TimeScale";
 
 export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
   const then = revision();
@@ -50,9 +51,7 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
       </p>
       <div class="row nowrap slider">
         <span class="muted small">{count(oldest)}</span>
-        <input
-          type="range"
-          class="grow"
+        <div class="grow track"><input type="range"
           aria-label="Revision"
           min={oldest}
           max={newest}
@@ -64,8 +63,8 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
             held.current = data;
           }}
           onPointerUp={release}
-          onPointerCancel={release}
-        />
+          onPointerCancel={release} />
+<TimeScale prefix={prefix} oldest={oldest} newest={data ? newest : oldest} /></div>
         <span class="muted small">{count(newest)}</span>
       </div>
       <div class="row nowrap">
@@ -87,6 +86,7 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
           Now
         </Button>
       </div>
-    </section>
+    <GoToTime prefix={prefix} />
+</section>
   );
 }

@@ -1,0 +1,28 @@
+// Continuous backups and the time scale.
+
+import { inspect, press, scenario, shows, texts } from "./browser.mjs";
+import { cluster, until } from "./nodes.mjs";
+
+const [node] = await cluster(1, () => 'backup.url = "archive"\nbackup.interval = "100ms"');
+
+scenario("the cluster view shows what the backups can restore", async (open) => {
+  await until(async () => (await node.json("GET", "/v1/backups")).verified !== null);
+  const page = await open(node, "cluster");
+  await shows(page, ".backups", "Restorable from");
+  await inspect(page, "backups");
+});
+
+scenario("the time machine shows times and jumps to one", async (open) => {
+  const then = await node.put("color", "blue");
+  const second = 1000 * Math.ceil(Date.now() / 1000);
+  await until(() => Date.now() > second);
+  await node.put("color", "green");
+  const page = await open(node, "keys?key=color");
+  await until(async () => (await texts(page, ".time-scale time")).map((text) => /\d:\d\d/.test(text)), [true, true]);
+  await page.getByLabel("Local time").evaluate((field, time) => {
+    field.valueAsNumber = time - 60_000 * new Date(time).getTimezoneOffset();
+  }, second);
+  await press(page, "Go to time");
+  await shows(page, ".moment", `Revision ${then}`);
+  await inspect(page, "time-scale");
+});
