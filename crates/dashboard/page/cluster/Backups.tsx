@@ -12,7 +12,11 @@ function Archive({ of }: { of: Api["BackupsBody"] }): VNode {
   return (
     <>
       <p>{spans.length ? `Restorable ${spans.join(" and, after a gap, ")}.` : "Nothing can be restored yet."}</p>
-      {of.error && <p><strong>Backups are failing:</strong> {of.error}</p>}
+      {of.error && (
+        <p>
+          <strong>Backups are failing:</strong> {of.error}
+        </p>
+      )}
       {of.corrupt.length > 0 && <p>Verification excluded {plural(of.corrupt.length, "corrupt object")}.</p>}
       <Facts
         of={{
@@ -32,8 +36,16 @@ export function Backups(): VNode {
   return (
     <section class="card stack backups" aria-label="Backups" style={{ overflowWrap: "anywhere" }}>
       <h2>Backups</h2>
-      {error ? <p class="muted">{explain(error)}</p> : data?.url ? <Archive of={data} /> : data && (
-        <p class="muted">Continuous backups are disabled. Set <code>backup.url</code> to enable them.</p>
+      {error ? (
+        <p class="muted">{explain(error)}</p>
+      ) : data?.url ? (
+        <Archive of={data} />
+      ) : (
+        data && (
+          <p class="muted">
+            Continuous backups are disabled. Set <code>backup.url</code> to enable them.
+          </p>
+        )
       )}
     </section>
   );

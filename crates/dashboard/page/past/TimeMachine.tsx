@@ -51,20 +51,24 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
       </p>
       <div class="row nowrap slider">
         <span class="muted small">{count(oldest)}</span>
-        <div class="grow track"><input type="range"
-          aria-label="Revision"
-          min={oldest}
-          max={newest}
-          value={then ?? newest}
-          disabled={!data}
-          style={{ "--part": `${100 * part}%` }}
-          onInput={(event) => slide(event.currentTarget.valueAsNumber)}
-          onPointerDown={() => {
-            held.current = data;
-          }}
-          onPointerUp={release}
-          onPointerCancel={release} />
-<TimeScale prefix={prefix} oldest={oldest} newest={data ? newest : oldest} /></div>
+        <div class="grow track">
+          <input
+            type="range"
+            aria-label="Revision"
+            min={oldest}
+            max={newest}
+            value={then ?? newest}
+            disabled={!data}
+            style={{ "--part": `${100 * part}%` }}
+            onInput={(event) => slide(event.currentTarget.valueAsNumber)}
+            onPointerDown={() => {
+              held.current = data;
+            }}
+            onPointerUp={release}
+            onPointerCancel={release}
+          />
+          <TimeScale prefix={prefix} oldest={oldest} newest={data ? newest : oldest} />
+        </div>
         <span class="muted small">{count(newest)}</span>
       </div>
       <div class="row nowrap">
@@ -86,7 +90,7 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
           Now
         </Button>
       </div>
-    <GoToTime prefix={prefix} />
-</section>
+      <GoToTime prefix={prefix} />
+    </section>
   );
 }

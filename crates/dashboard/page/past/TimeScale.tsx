@@ -12,7 +12,10 @@ import { go, href } from "../route";
 
 /** The time of the folder's first change from a revision on. */
 function Tick({ prefix, revision }: { prefix: Bytes; revision: number }): VNode {
-  const { data } = useQuery<Api["RevisionPage"]>(url("/v1/history", { prefix, limit: 1, after: revision - 1 }), "still");
+  const { data } = useQuery<Api["RevisionPage"]>(
+    url("/v1/history", { prefix, limit: 1, after: revision - 1 }),
+    "still",
+  );
   return <time>{clock(data?.items[0]?.at)}</time>;
 }
 
@@ -42,7 +45,14 @@ export function GoToTime({ prefix }: { prefix: Bytes }): VNode {
   };
   return (
     <div class="row">
-      <input ref={field} type="datetime-local" step={1} required aria-label="Local time" onKeyDown={(event) => event.key === "Enter" && jump()} />
+      <input
+        ref={field}
+        type="datetime-local"
+        step={1}
+        required
+        aria-label="Local time"
+        onKeyDown={(event) => event.key === "Enter" && jump()}
+      />
       <Button onClick={jump}>Go to time</Button>
     </div>
   );
