@@ -61,7 +61,7 @@ export async function ask(call: Call, patience = 20_000, abort = new AbortContro
 /** Reads the node's own copy, so that the page also works without a majority. */
 export async function read<T>(path: string, abort?: AbortController): Promise<T> {
   const min_revision = performance.now() < written.until && written.revision;
-  const query = path.startsWith("/v1/cluster") ? {} : { consistency: "stale", min_revision };
+  const query = /^\/v1\/(cluster|backups)/.test(path) ? {} : { consistency: "stale", min_revision };
   const [text] = await ask({ path: url(path, query) }, undefined, abort);
   return JSON.parse(text);
 }

@@ -4,13 +4,13 @@ import type { VNode } from "preact";
 import { useRef } from "preact/hooks";
 import { type Api, explain, url } from "../api/http";
 import { useQuery } from "../api/query";
-import { read } from "../api/session";
+import { granted, read } from "../api/session";
 import type { Bytes } from "../bytes";
 import { clock } from "../format";
 import { announce, Button } from "../parts/controls";
 import { go, href } from "../route";
 
-/** The time of the folder's first change from a revision on. */
+/** The time of the first readable change from a revision on. */
 function Tick({ prefix, revision }: { prefix: Bytes; revision: number }): VNode {
   const { data } = useQuery<Api["RevisionPage"]>(
     url("/v1/history", { prefix, limit: 1, after: revision - 1 }),
@@ -20,12 +20,13 @@ function Tick({ prefix, revision }: { prefix: Bytes; revision: number }): VNode 
 }
 
 export function TimeScale({ prefix, oldest, newest }: { prefix: Bytes; oldest: number; newest: number }): VNode {
+  const scope = granted("read").prefixes.find((one) => prefix.startsWith(one)) ?? prefix;
   // Rounding keeps the ticks in place while the store is written, so they are rarely read again.
   const step = 2 ** Math.max(0, Math.floor(Math.log2(Math.max(1, newest - oldest))) - 5);
   const tick = (part: number): number => step * Math.ceil((oldest + 1 + part * (newest - oldest - 1)) / step);
   return (
     <div class="time-scale muted small">
-      {newest > oldest && [0, 0.5].map((part) => <Tick key={part} prefix={prefix} revision={tick(part)} />)}
+      {newest > oldest && [0, 0.5].map((part) => <Tick key={part} prefix={scope} revision={tick(part)} />)}
       <span>now</span>
     </div>
   );
