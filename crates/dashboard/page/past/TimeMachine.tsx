@@ -11,6 +11,7 @@ import { revision } from "../keys/place";
 import { announce, Button } from "../parts/controls";
 import { Icon } from "../parts/Icon";
 import { go, href, replace } from "../route";
+import { GoToTime, TimeScale } from "./TimeScale";
 
 export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
   const then = revision();
@@ -50,22 +51,24 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
       </p>
       <div class="row nowrap slider">
         <span class="muted small">{count(oldest)}</span>
-        <input
-          type="range"
-          class="grow"
-          aria-label="Revision"
-          min={oldest}
-          max={newest}
-          value={then ?? newest}
-          disabled={!data}
-          style={{ "--part": `${100 * part}%` }}
-          onInput={(event) => slide(event.currentTarget.valueAsNumber)}
-          onPointerDown={() => {
-            held.current = data;
-          }}
-          onPointerUp={release}
-          onPointerCancel={release}
-        />
+        <div class="grow track">
+          <input
+            type="range"
+            aria-label="Revision"
+            min={oldest}
+            max={newest}
+            value={then ?? newest}
+            disabled={!data}
+            style={{ "--part": `${100 * part}%` }}
+            onInput={(event) => slide(event.currentTarget.valueAsNumber)}
+            onPointerDown={() => {
+              held.current = data;
+            }}
+            onPointerUp={release}
+            onPointerCancel={release}
+          />
+          <TimeScale prefix={prefix} oldest={oldest} newest={data ? newest : oldest} />
+        </div>
         <span class="muted small">{count(newest)}</span>
       </div>
       <div class="row nowrap">
@@ -87,6 +90,7 @@ export function TimeMachine({ prefix }: { prefix: Bytes }): VNode {
           Now
         </Button>
       </div>
+      <GoToTime prefix={prefix} />
     </section>
   );
 }
