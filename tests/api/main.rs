@@ -12,7 +12,6 @@ mod auth;
 mod browse;
 mod cli;
 mod client;
-mod client_certificates;
 mod dumps;
 mod etcd_calls;
 mod etcd_clients;

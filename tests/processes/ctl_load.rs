@@ -18,6 +18,7 @@ use support::process::{Cluster, wait};
 fn mmapctl(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
     command.args(args).env_remove("MMAPD_ENDPOINTS").env_remove("MMAPD_TOKEN");
+    command.env("XDG_CONFIG_HOME", "/nonexistent");
     command
 }
 

@@ -6,6 +6,7 @@ mod support;
 mod accounts;
 mod addresses;
 mod backup;
+mod client_certificates;
 mod clocks;
 mod cluster;
 mod connections;

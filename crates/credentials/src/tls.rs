@@ -19,6 +19,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
+use crate::auth::Certificate;
 use crate::pki::{Authority, PrivateKey, host_of};
 use api::text::read_pem;
 use diagnosis::explained;
@@ -347,4 +348,12 @@ impl Tls {
             *mine = next;
         }
     }
+}
+
+/// The first certificate of a PEM chain, unverified. A corrupt one counts as expired.
+#[must_use]
+pub fn leaf(chain: &str) -> Certificate {
+    CertificateDer::from_pem_slice(chain.as_bytes())
+        .map(|der| Certificate::read(&der))
+        .unwrap_or_default()
 }

@@ -13,9 +13,9 @@ use crate::cli::exit::Fatal;
 use crate::config::TlsFiles;
 use crate::node::{Consistency, Handle, NodeId, wall_ms};
 use crate::service::enrollment::{PeerCredentials, Records};
-use crate::tls::{Files, Tls, TlsIdentity};
+use crate::tls::{Files, Tls, TlsIdentity, leaf};
 use crate::{Credentials, metrics};
-use credentials::pki::{Authority, CLOCK_SKEW, PrivateKey, Roster, Rotation, leaf};
+use credentials::pki::{Authority, CLOCK_SKEW, PrivateKey, Roster, Rotation};
 use state::Table;
 
 const ROUND: Duration = Duration::from_millis(200);

@@ -66,7 +66,7 @@ pub(crate) async fn enroll(
     let signer = context.certificates.key_of(&roster.ca).ok_or_else(cannot_sign)?;
     let certificate = roster.issue(&signer, id, &member)?;
     // The new node's next request comes here, with this certificate.
-    let (parsed, mut access) = (credentials::pki::leaf(&certificate), context.access.changes());
+    let (parsed, mut access) = (credentials::tls::leaf(&certificate), context.access.changes());
     let accepted =
         tokio::time::timeout(operation.time_left(), access.wait_for(|it| it.is_node(&parsed)));
     if accepted.await.is_err() {

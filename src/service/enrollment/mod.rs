@@ -51,7 +51,15 @@ pub(crate) async fn create_token(
     operation: &Operation<'_>,
     expires_ms: u64,
 ) -> Result<JoinToken, ApiError> {
-    let token = update(operation, |records| records.add_token(expires_ms)).await?;
+    let token = update(operation, |records| {
+        // A member has full access. This check follows the refresh of the accounts in `update`.
+        operation.context.precheck(&Permission::administer()).map_err(|error| {
+            let ApiError::Forbidden(why) = error else { return error };
+            ApiError::Forbidden(format!("{why}; creating a join token needs all permissions"))
+        })?;
+        records.add_token(expires_ms)
+    })
+    .await?;
     audit::describe(operation.context, "create", || {
         format!("join token {}", token_id(&token_hash(&token)))
     });

@@ -15,6 +15,7 @@ const PROGRAMS: [&str; 2] = [env!("CARGO_BIN_EXE_mmapctl"), env!("CARGO_BIN_EXE_
 fn command(program: &str, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(args).env_remove("MMAPD_ENDPOINTS").env_remove("MMAPD_TOKEN");
+    command.env("XDG_CONFIG_HOME", "/nonexistent");
     command.stdin(Stdio::null());
     command
 }

@@ -55,7 +55,7 @@ fn under_load(site: &Site, work: impl FnOnce()) {
 }
 
 fn wait_for_expiry(site: &Site, file: &str, seconds: u64) {
-    let end = u64::from(credentials::pki::leaf(&site.read(file)).end());
+    let end = u64::from(credentials::tls::leaf(&site.read(file)).end());
     assert_ne!(end, 0);
     wait_at_most(PATIENCE + Duration::from_secs(seconds), "the certificate expires", || {
         (mmapd::node::wall_ms() / 1000 > end + 1).then_some(())

@@ -58,7 +58,11 @@ fn a_join_token_works_once_and_survives_mistakes() {
     for invalid in [used, &expired, &revoked["token"].to_string()] {
         site.fails(&join(invalid), "expired, revoked or already used");
     }
-    assert_eq!(site.ok("mmapctl join-token list").lines().count(), 2);
+
+    site.ok("mmapctl role set ops --verbs operate,observe");
+    let ops = site.ok("mmapctl token create ops --role ops");
+    site.fails(&format!("mmapctl --token {ops} join-token create"), "needs all permissions");
+    assert_eq!(site.ok(&format!("mmapctl --token {ops} join-token list")).lines().count(), 2);
     site.fails("mmapctl join-token create --ttl 31d", "30d");
     site.fails(&format!("mmapctl join-token revoke {token}"), "not shown");
 

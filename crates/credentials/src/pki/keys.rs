@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{PkiError, random};
-use crate::auth::Hash;
 
 const CA_LIFETIME: Duration = Duration::from_hours(20 * 365 * 24);
 /// Certificates are backdated by this much, for machines whose clocks are behind.
@@ -40,7 +39,7 @@ impl PublicKey {
     /// [`Self::pin`] in hexadecimal.
     #[must_use]
     pub fn fingerprint(&self) -> String {
-        Hash::of(&self.subject_public_key_info()).to_string()
+        self.pin().map(|byte| format!("{byte:02x}")).concat()
     }
 
     /// A CA's name is derived from its key, so signing needs only the key.

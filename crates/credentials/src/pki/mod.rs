@@ -6,10 +6,8 @@
 mod keys;
 mod roster;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 
-use crate::auth::Certificate;
 pub use keys::{CLOCK_SKEW, PrivateKey, PublicKey};
 pub use roster::{Authority, Member, Roster, Rotation};
 
@@ -44,12 +42,4 @@ pub fn is_certifiable(url: &str) -> bool {
         && !url.ends_with(":0")
         && ServerName::try_from(host).is_ok()
         && !host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
-}
-
-/// The first certificate of a PEM chain, unverified. A corrupt one counts as expired.
-#[must_use]
-pub fn leaf(chain: &str) -> Certificate {
-    CertificateDer::from_pem_slice(chain.as_bytes())
-        .map(|der| Certificate::read(&der))
-        .unwrap_or_default()
 }
