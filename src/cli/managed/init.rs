@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::setup::{Setup, SetupArgs, block_on, conflict};
 use super::{failure, files, systemd};
 use crate::cli::exit::Fatal;
@@ -78,11 +80,25 @@ async fn start_alone(config: &Config) -> Result<Node, Fatal> {
     Ok(Node::start(config, &credentials, metrics::install())?)
 }
 
+/// A starting node's status lists no members yet, so this waits until it leads or shows a peer.
+async fn check_alone(handle: &Handle) -> Result<(), Fatal> {
+    let deadline = Instant::now() + TIMEOUT;
+    while Instant::now() < deadline {
+        let status = handle.status();
+        if status.members.iter().any(|it| !it.is_self) {
+            return Err(has_peers());
+        }
+        if status.leader == Some(handle.id()) {
+            return Ok(());
+        }
+        handle.wait_for_leader_change(deadline).await;
+    }
+    Err(Fatal::failure("the node did not start in time; check its data with `mmapd check`"))
+}
+
 /// Creates all credentials, and returns the instructions for the operator.
 async fn create(args: &InitArgs, setup: &Setup<'_>, handle: &Handle) -> Result<String, Fatal> {
-    if handle.status().members.iter().any(|it| !it.is_self) {
-        return Err(has_peers());
-    }
+    check_alone(handle).await?;
     let (id, url) = (handle.id(), &args.setup.advertise);
     let (key, (ca, ca_key)) = (PrivateKey::generate()?, Authority::generate(None)?);
     let member = Member { key: key.public(), url: url.clone(), token: None };
