@@ -8,6 +8,7 @@ pub mod command;
 pub mod etcd;
 pub mod exported;
 pub mod frame;
+pub mod migration;
 pub mod page;
 pub mod segment;
 pub mod snapshot;
@@ -91,5 +92,6 @@ pub fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("command", command::seeds()),
         ("etcd", etcd::seeds()),
         ("exported", exported::seeds()),
+        ("migration", migration::seeds()),
     ]
 }

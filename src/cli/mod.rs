@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod as_etcd;
 mod audit;
 mod backup;
 mod check;
@@ -22,6 +23,7 @@ mod open_files;
 mod private;
 mod reload;
 mod restore;
+mod restore_etcd;
 mod serve;
 mod token;
 mod trim;
@@ -99,6 +101,8 @@ enum Command {
     Init(managed::InitArgs),
     /// Join a cluster with a join token, and start the node
     Join(managed::JoinArgs),
+    /// Run a node with etcd's flags, variables or config file
+    Etcd(as_etcd::EtcdArgs),
     /// Print the OpenAPI description of the HTTP interface
     Openapi,
     /// Verify the files of a node that is not running, without changing them
@@ -119,7 +123,7 @@ enum Command {
 
 /// The commands as `--help` shows them.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Setup", &["init", "join", "join-token", "ca", "login", "context"]),
+    ("Setup", &["init", "join", "etcd", "join-token", "ca", "login", "context"]),
     (
         "Keys",
         &[
@@ -182,6 +186,7 @@ fn parser() -> clap::Command {
 /// Executes the command line. Returns when the process should end.
 // Not generic, like `mmapctl::run`: each program would compile everything below it once more.
 pub fn run(args: Vec<OsString>) -> ExitCode {
+    let args = as_etcd::by_program_name(args);
     let is_own = |arg: &OsString| Args::command().find_subcommand(arg).is_some();
     if !args.get(1).is_some_and(is_own) && mmapctl::is_client_command(&args) {
         return mmapctl::run("mmapd", args);
@@ -231,6 +236,7 @@ fn dispatch(args: &Args) -> Result<Exit, Fatal> {
     match &args.command {
         Some(Command::Init(args)) => start(managed::init(args)?),
         Some(Command::Join(args)) => start(managed::join(args)?),
+        Some(Command::Etcd(args)) => as_etcd::run(args).map(|()| Exit::Normal),
         Some(Command::Openapi) => openapi().map(|()| Exit::Normal),
         Some(Command::Check(args)) => check::check(args),
         Some(Command::Dump(args)) => dump::dump(args),

@@ -36,7 +36,8 @@ struct CredentialFiles(Vec<(PathBuf, Stamp)>);
 impl CredentialFiles {
     fn of(config: &Config) -> Self {
         let named = config.paths().into_iter().filter(|(key, path)| {
-            (key.starts_with("auth.") || key.starts_with("tls.")) && !path.as_os_str().is_empty()
+            ["auth.", "tls.", "clients."].iter().any(|section| key.starts_with(section))
+                && !path.as_os_str().is_empty()
         });
         Self(named.map(|(_, path)| (path.to_owned(), stamp(path))).collect())
     }
@@ -133,6 +134,10 @@ impl Reloader {
     fn apply(&mut self, next: &Loaded) {
         self.resources.credentials.access.replace_with(&next.credentials.access);
         self.resources.credentials.certificates.replace_with(&next.credentials.certificates);
+        self.resources
+            .credentials
+            .client_certificates
+            .replace_with(&next.credentials.client_certificates);
         private::warn_of_readable(&next.config);
         export_expiry(&next.credentials);
         (self.files, self.unfit) = (CredentialFiles::of(&next.config), None);
@@ -152,8 +157,10 @@ fn load_again(
 
 /// Exports the expiry of this node's certificate as a metric.
 fn export_expiry(credentials: &Credentials) {
-    if let Some(identity) = credentials.certificates.now() {
-        let end = Certificate::read(identity.certificate()).end();
+    let identities = [credentials.certificates.now(), credentials.client_certificates.now()];
+    if let Some(end) =
+        identities.iter().flatten().map(|it| Certificate::read(it.certificate()).end()).min()
+    {
         metrics::install().certificate_end.set(end);
     }
 }

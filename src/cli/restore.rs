@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, NodeFiles, bar};
+use super::restore_etcd::{Import, is_snapshot};
+use crate::config::etcd::{DataDir, InitialCluster};
 use crate::config::{Config, Flag, FlagKind};
 use crate::node::backup::{BackupError, BackupReader};
 use crate::node::offline::import::ImportError;
@@ -21,7 +23,7 @@ use store::StoreError;
 /// start. The members are those given here, or else those in the configuration at that start.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup; - for standard input
+    /// The backup, or a snapshot of etcd; - for standard input
     #[arg(value_name = "FILE", required_unless_present = "from")]
     #[arg(conflicts_with_all = ["from", "at", "revision", "identity"])]
     file: Option<PathBuf>,
@@ -46,6 +48,18 @@ pub(crate) struct RestoreArgs {
     /// URL at which other nodes and clients reach this node
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
+    /// The data directory for `mmapd etcd`
+    #[arg(long, value_name = "DIR", conflicts_with = "db")]
+    data_dir: Option<String>,
+    /// This member's name in --initial-cluster
+    #[arg(long, requires = "initial_cluster")]
+    name: Option<String>,
+    /// The new cluster's members and their peer URLs, as for `mmapd etcd`
+    #[arg(long, value_name = "NAME=URL,...", requires = "name", conflicts_with_all = ["id", "peer"])]
+    initial_cluster: Option<String>,
+    /// Accept an etcd database without a checksum, such as a copy of member/snap/db
+    #[arg(long, conflicts_with = "from")]
+    skip_hash_check: bool,
     /// The minimum number of revisions to skip after the backup's last one; must exceed what the
     /// old cluster wrote after the backup. New revisions start at the current time in microseconds
     /// since 1970 if that is higher, as it usually is
@@ -61,9 +75,21 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
     if !args.peer.is_empty() {
         flags.push(Flag { name: "--peer", kind: FlagKind::Peers(args.peer.clone()) });
     }
-    let config = args.node_files.load_and(flags)?;
+    if let Some(dir) = &args.data_dir {
+        let DataDir { db, log } = DataDir::new(dir, None)?;
+        flags.extend([
+            Flag::key("--data-dir", "storage.db", db),
+            Flag::key("--data-dir", "storage.log", log),
+        ]);
+    }
+    let mut config = args.node_files.load_and(flags)?;
+    if let Some((list, name)) = args.initial_cluster.as_ref().zip(args.name.as_ref()) {
+        // After loading, because https URLs would require certificates, which a restore does not use.
+        let InitialCluster { own, peers } = InitialCluster::parse(list, name)?;
+        (config.node.id, config.node.advertise, config.cluster.peers) = (own.id, own.url, peers);
+    }
     let (done, hint) = match &args.file {
-        Some(file) => (from_file(&config, file, args.bump)?, None),
+        Some(file) => (from_file(&config, file, args)?, None),
         None => {
             from_archive(&config, args).map(|(done, hint)| (done, Some(hint))).map_err(|error| {
                 let Fatal { exit, message } = error.into();
@@ -91,7 +117,9 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
     Ok(Exit::Normal)
 }
 
-fn from_file(config: &Config, path: &Path, bump: u64) -> Result<Restored, Fatal> {
+fn from_file(config: &Config, path: &Path, args: &RestoreArgs) -> Result<Restored, Fatal> {
+    let import =
+        is_snapshot(path).then(|| Import::open(path, config, args.skip_hash_check)).transpose()?;
     let name = path.display().to_string();
     let unreadable = |error: &dyn std::fmt::Display| Fatal {
         exit: Exit::Io,
@@ -106,7 +134,10 @@ fn from_file(config: &Config, path: &Path, bump: u64) -> Result<Restored, Fatal>
     };
     let progress = bar(bytes, "restoring");
     let input = BufReader::with_capacity(1 << 18, Counted { input, progress: progress.clone() });
-    let outcome = restore_node(config, bump, |draft| draft.unpack(&mut BackupReader::open(input)?));
+    let outcome = restore_node(config, args.bump, |draft| match import {
+        Some(import) => import.write(draft, &progress),
+        None => draft.unpack(&mut BackupReader::open(input)?),
+    });
     progress.finish_and_clear();
     remove_leftovers(config, outcome.as_ref().err());
     outcome.map(|(done, ())| done).map_err(|error| match error {

@@ -28,12 +28,14 @@ use super::exit::Fatal;
 use super::notify::notify;
 use super::reload::Reloader;
 use super::{open_files, private, trim};
+use crate::auth::Port;
 use crate::config::{Config, Loaded, Sources};
-use crate::http::{Probes, serve_apart};
+use crate::http::{Listeners, Probes, serve_apart};
 use crate::logs::Audit;
 use crate::metrics::{self, Metrics};
 use crate::node::bootstrap::{StartupAction, Waiting, settle, startup_action};
 use crate::node::{Node, offline};
+use crate::tls::Tls;
 use crate::{Credentials, Resources, tasks};
 use store::StoreError;
 
@@ -80,7 +82,7 @@ pub(super) fn warn_of_settings(warnings: &[String]) {
     }
 }
 
-fn start_threads(name: &str, workers: usize) -> Result<Runtime, Fatal> {
+pub(super) fn start_threads(name: &str, workers: usize) -> Result<Runtime, Fatal> {
     tokio::runtime::Builder::new_multi_thread()
         .thread_name(name)
         .worker_threads(workers)
@@ -99,7 +101,7 @@ async fn run(
     let credentials = &resources.credentials;
     let mut signals = Signals::new(&config, resources)?;
     let backups = archive::Prepared::new(&config.backup)?;
-    let listener = bind(&mut config)?;
+    let bound = bind(&mut config, credentials)?;
     let numbers = metrics::install();
     let probes = start_probes(&config)?;
     store::refuse_foreign_files(&config.storage.db, &config.storage.log)?;
@@ -109,14 +111,15 @@ async fn run(
     tasks::spawn(run_upkeep(resources.audit.clone()));
     let action = startup_action(&config)?;
     let is_new = !matches!(action, StartupAction::Nothing);
-    let listener = tokio::select! {
-        listener = wait_for_cluster(listener, action, &config, credentials, probes.as_ref()) => listener?,
+    tokio::select! {
+        waited = wait_for_cluster(&bound, action, &config, credentials, probes.as_ref()) => waited?,
         () = signals.stop(sources, &config) => return Ok(()),
-    };
-    let listener = {
+    }
+    let listeners = {
         let _context = nodes.enter();
-        listener.into_std().and_then(TcpListener::from_std).map_err(port_failure)?
+        bound.try_clone().map_err(port_failure)?
     };
+    drop(bound);
     let mut node = tokio::select! {
         node = start(&config, credentials, numbers, nodes) => {
             node.map_err(|error| super::check::explain(error, &config))?
@@ -141,9 +144,10 @@ async fn run(
     let server = tasks::spawn_on(nodes, {
         let (handle, config, clients) = (handle.clone(), config.clone(), Handle::current());
         let resources = resources.clone();
-        async move { serve_apart(listener, handle, config, resources, stopping, Some(&clients)).await }
+        async move { serve_apart(listeners, handle, config, resources, stopping, Some(&clients)).await }
     });
-    let url = &config.node.advertise;
+    let client_urls = config.clients.urls();
+    let url = client_urls.first().unwrap_or(&config.node.advertise);
     let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     tracing::info!(
         dashboard = %format_args!("{url}/ui"),
@@ -155,7 +159,7 @@ async fn run(
     tracing::info!(
         node = config.node.id,
         listen = %config.node.listen,
-        advertise = url,
+        advertise = config.node.advertise,
         members = config.members().len(),
         version = metrics::VERSION,
         "serving"
@@ -221,12 +225,12 @@ async fn start(
 /// Waits until the node may start. Meanwhile its port answers requests with the reason for the
 /// wait.
 async fn wait_for_cluster(
-    listener: TcpListener,
+    listeners: &Listeners,
     mut action: StartupAction,
     config: &Config,
     credentials: &Credentials,
     probes: Option<&Probes>,
-) -> Result<TcpListener, Fatal> {
+) -> Result<(), Fatal> {
     let waits = match action {
         StartupAction::Nothing | StartupAction::Alone { listens: false } => false,
         StartupAction::Join
@@ -237,14 +241,12 @@ async fn wait_for_cluster(
     let waiting = Arc::new(Waiting::begin(&mut action, config)?);
     if !waits {
         settle(action, config, credentials, &waiting).await?;
-        return Ok(listener);
+        return Ok(());
     }
     if let Some(probes) = probes {
         probes.show_waiting(waiting.clone(), config, credentials);
     }
-    let listener = listener.into_std().map_err(port_failure)?;
-    let other =
-        TcpListener::from_std(listener.try_clone().map_err(port_failure)?).map_err(port_failure)?;
+    let other = listeners.try_clone().map_err(port_failure)?;
     let (stop, stopping) = watch::channel(false);
     let answers = crate::http::serve_waiting(
         other,
@@ -260,19 +262,31 @@ async fn wait_for_cluster(
     let _ = stop.send(true);
     // Finish the current requests, but do not wait for streams.
     let _ = tokio::time::timeout(LAST_ANSWERS, answers).await;
-    TcpListener::from_std(listener).map_err(port_failure)
+    Ok(())
 }
 
 fn port_failure(error: std::io::Error) -> Fatal {
     Fatal::failure(format!("the port: {error}"))
 }
 
-fn bind(config: &mut Config) -> Result<TcpListener, Fatal> {
+fn bind(config: &mut Config, credentials: &Credentials) -> Result<Listeners, Fatal> {
     let address = config.node.listen;
     let problem = |error| cannot_listen(address, &error, "node.listen");
     let listener = listen(address).map_err(problem)?;
     config.bound_to(listener.local_addr().map_err(problem)?);
-    Ok(listener)
+    let port = if config.clients.listen.is_empty() { Port::Shared } else { Port::Peer };
+    let open =
+        |address, setting| listen(address).map_err(|error| cannot_listen(address, &error, setting));
+    let mut listeners = Listeners::default();
+    listeners.add(listener, port, &credentials.certificates);
+    for address in &config.node.also_listen {
+        listeners.add(open(*address, "node.also_listen")?, port, &credentials.certificates);
+    }
+    for url in &config.clients.listen {
+        let tls = if url.is_tls { &credentials.client_certificates } else { &Tls::default() };
+        listeners.add(open(url.address, "clients.listen")?, Port::Client, tls);
+    }
+    Ok(listeners)
 }
 
 /// Listens with a large backlog.
@@ -286,10 +300,12 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 /// Answers probes on `http.probe_listen`, if it is set.
 fn start_probes(config: &Config) -> Result<Option<Probes>, Fatal> {
     let Some(address) = config.http.probe_listen else { return Ok(None) };
-    std::net::TcpListener::bind(address)
-        .and_then(|listener| Probes::start(listener, config))
-        .map(Some)
-        .map_err(|error| cannot_listen(address, &error, "http.probe_listen"))
+    let open = |address: &SocketAddr| {
+        std::net::TcpListener::bind(address)
+            .map_err(|error| cannot_listen(*address, &error, "http.probe_listen"))
+    };
+    let sockets = std::iter::once(&address).chain(&config.http.probe_also_listen).map(open);
+    Probes::start(sockets.collect::<Result<_, _>>()?, config).map(Some).map_err(port_failure)
 }
 
 fn cannot_listen(address: SocketAddr, error: &std::io::Error, setting: &str) -> Fatal {

@@ -24,6 +24,7 @@ use tokio::net::TcpListener;
 use tokio::runtime;
 use tokio::sync::watch;
 
+use crate::auth::Port;
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::bootstrap::Waiting;
@@ -34,6 +35,8 @@ use router::{overload_router, router};
 use routes::waiting;
 
 pub(crate) use connection::BEYOND_LIMIT;
+pub use connection::Listeners;
+pub(crate) use etcd::{VERSION as ETCD_VERSION, right_of as etcd_right};
 pub use openapi::{client_openapi, openapi};
 pub use probes::Probes;
 
@@ -46,13 +49,15 @@ pub async fn serve(
     resources: Resources,
     stopping: watch::Receiver<bool>,
 ) {
-    serve_apart(listener, handle, config, resources, stopping, None).await;
+    let mut listeners = Listeners::default();
+    listeners.add(listener, Port::Shared, &resources.credentials.certificates);
+    serve_apart(listeners, handle, config, resources, stopping, None).await;
 }
 
 /// Like [`serve`], with the connections of clients on the runtime `clients`. Those of nodes stay on
 /// the runtime of the caller.
 pub async fn serve_apart(
-    listener: TcpListener,
+    listeners: Listeners,
     handle: Handle,
     config: Config,
     resources: Resources,
@@ -70,11 +75,13 @@ pub async fn serve_apart(
     let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
     let compare_task =
         tasks::spawn(crate::service::accounts::compare_tokens_files(context.clone()));
+    let publish_task = tasks::spawn(crate::service::member_names::publish(context.clone()));
     let graceful =
-        accept(listener, &context.config, &resources.credentials, &admission, stopping, clients)
+        accept(listeners, &context.config, &resources.credentials, &admission, stopping, clients)
             .await;
     refresh_task.abort();
     compare_task.abort();
+    publish_task.abort();
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.
     let drained = async {
@@ -86,7 +93,7 @@ pub async fn serve_apart(
 
 /// Answers requests on a node that has not joined a cluster yet, until `stopping` turns true.
 pub async fn serve_waiting(
-    listener: TcpListener,
+    listeners: Listeners,
     waiting: Arc<Waiting>,
     config: Config,
     credentials: Credentials,
@@ -94,5 +101,5 @@ pub async fn serve_waiting(
 ) {
     let router = waiting::router(waiting, &config, credentials.access.clone());
     let admission = Admission::new(&config, router.clone(), router);
-    accept(listener, &config, &credentials, &admission, stopping, None).await.shutdown().await;
+    accept(listeners, &config, &credentials, &admission, stopping, None).await.shutdown().await;
 }

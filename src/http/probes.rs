@@ -14,16 +14,18 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-use super::connection::{Admission, accept};
+use super::connection::{Admission, Listeners, accept};
 use super::request::is_probe;
 use super::request::layer::{REQUEST_ID, request_id};
 use super::request::problem::write_problem;
 use super::router::router;
 use super::routes::waiting;
+use crate::auth::{Port, SharedAuthStore};
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::bootstrap::Waiting;
 use crate::service::{ApiError, RequestContext};
+use crate::tls::Tls;
 use crate::{Credentials, Resources};
 
 /// The connection limit. At the limit, the longest idle connection is evicted.
@@ -42,7 +44,7 @@ impl Probes {
     ///
     /// # Errors
     /// The thread or its runtime cannot be started.
-    pub fn start(listener: std::net::TcpListener, config: &Config) -> io::Result<Self> {
+    pub fn start(sockets: Vec<std::net::TcpListener>, config: &Config) -> io::Result<Self> {
         let mut config = config.clone();
         config.limits.connections = CONNECTIONS;
         config.limits.connections_per_address = 0;
@@ -57,15 +59,16 @@ impl Probes {
         let router = Router::new().fallback(answer).layer(from_fn(only_probes));
         let (stop, stopping) = watch::channel(false);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        listener.set_nonblocking(true)?;
-        let listener = {
+        let mut listeners = Listeners::default();
+        for socket in sockets {
             let _context = runtime.enter();
-            TcpListener::from_std(listener)?
-        };
+            socket.set_nonblocking(true)?;
+            listeners.add(TcpListener::from_std(socket)?, Port::Shared, &Tls::default());
+        }
         std::thread::Builder::new().name("probes".into()).spawn(move || {
             let admission = Admission::new(&config, router.clone(), router);
             runtime.block_on(accept(
-                listener,
+                listeners,
                 &config,
                 &Credentials::default(),
                 &admission,
@@ -82,7 +85,10 @@ impl Probes {
     }
 
     /// From now on, probes show a node that runs.
-    pub fn show_node(&self, handle: Handle, config: Config, resources: Resources) {
+    pub fn show_node(&self, handle: Handle, config: Config, mut resources: Resources) {
+        if config.etcd.access_rules {
+            resources.credentials.access = SharedAuthStore::default();
+        }
         self.show(router(RequestContext::new(handle, config, resources)));
     }
 

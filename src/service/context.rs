@@ -65,7 +65,7 @@ impl Deref for RequestContext {
 impl RequestContext {
     pub(crate) fn new(handle: Handle, config: Config, resources: Resources) -> Self {
         let Resources {
-            credentials: Credentials { access, certificates },
+            credentials: Credentials { access, certificates, .. },
             log_filter,
             audit,
             archiver,

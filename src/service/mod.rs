@@ -21,6 +21,7 @@ pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod maintenance;
+pub(crate) mod member_names;
 pub(crate) mod members;
 mod operation;
 mod pinned_view;

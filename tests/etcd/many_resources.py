@@ -26,12 +26,16 @@ from tests.support.nodes import Mmapd, get
 CRDS = 1000
 
 
-def kubeadm_preflight(cluster: Cluster) -> None:
+def install_kubeadm() -> Path:
     def fetch(folder: Path) -> None:
         commands.run("micromamba", "create", "-y", "-p", folder / "env", "--override-channels", "-c", "conda-forge",
                      f"kubernetes-node={kubernetes.KUBERNETES}")
 
-    kubeadm = install.cached(f"conda/kubeadm-{kubernetes.KUBERNETES}", fetch) / "env/bin/kubeadm"
+    return install.cached(f"conda/kubeadm-{kubernetes.KUBERNETES}", fetch) / "env/bin/kubeadm"
+
+
+def kubeadm_preflight(cluster: Cluster) -> None:
+    kubeadm = install_kubeadm()
     api = {"apiVersion": "kubeadm.k8s.io/v1beta4"}
     documents = [
         {**api, "kind": "InitConfiguration", "localAPIEndpoint": {"advertiseAddress": "192.0.2.1"},

@@ -137,7 +137,7 @@ def named(name: str, **fields: object) -> dict[str, Any]:
 
 def start(cluster: Cluster, compaction: str = "15s",
           # That controller would put a ConfigMap among ours.
-          controllers: str = "*,-root-ca-certificate-publisher-controller") -> None:
+          controllers: str = "*,-root-ca-certificate-publisher-controller", flags: tuple[str, ...] = ()) -> None:
     cluster.spawn(
         "kube-apiserver", f"--etcd-servers={','.join(cluster.store.urls)}",
         f"--etcd-compaction-interval={compaction}", "--bind-address=127.0.0.1", f"--secure-port={cluster.port}",
@@ -145,7 +145,7 @@ def start(cluster: Cluster, compaction: str = "15s",
         "--service-account-key-file=cert", "--service-account-signing-key-file=key",
         f"--service-account-issuer=https://127.0.0.1:{cluster.port}", "--service-cluster-ip-range=10.0.0.0/24",
         # An endpoint of a service may not be on loopback.
-        "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none")
+        "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", *flags)
     cluster.wait(lambda: cluster.get("/readyz"), "the API server is ready")
     cluster.spawn(
         "kube-controller-manager", "--kubeconfig=config", "--secure-port=0", "--flex-volume-plugin-dir=plugins",

@@ -13,4 +13,6 @@ pub mod tls;
 pub struct Credentials {
     pub access: auth::SharedAuthStore,
     pub certificates: tls::Tls,
+    /// The certificates of the separate ports for clients.
+    pub client_certificates: tls::Tls,
 }

@@ -83,6 +83,7 @@ pub struct Files {
     pub also_plain: bool,
     /// Whether handshakes without a client certificate fail.
     pub require_client_cert: bool,
+    pub require_tls13: bool,
     /// The node renews the certificate itself, so it may start with an expired one.
     pub managed: bool,
 }
@@ -114,6 +115,16 @@ impl TlsIdentity {
     /// A file has the wrong content, the key belongs to another certificate, or
     /// the certificate is expired, not valid yet or not signed by the authority.
     pub fn read(files: &Files) -> Result<Self, TlsError> {
+        Self::build(files, !files.managed)
+    }
+
+    /// Like [`Self::read`], where the CA verifies only clients and need not have signed the server's certificate.
+    pub fn read_for_clients(files: &Files) -> Result<Self, TlsError> {
+        Self::read(&Files { ca: None, ..files.clone() })?;
+        Self::build(files, false)
+    }
+
+    fn build(files: &Files, checks_chain: bool) -> Result<Self, TlsError> {
         let chain = certificates(CERT, &files.cert)?;
         let key = PrivateKeyDer::from_pem_slice(pem(KEY, &files.key)?.as_bytes())
             .map_err(|error| malformed(KEY, "private key", &error))?;
@@ -136,10 +147,12 @@ impl TlsIdentity {
                 format!("the key is corrupt or of an unsupported type: {}", diagnosis::KEY_TYPES),
             )
         })?;
-        let client_problem = if files.managed { None } else { check_chain(files, &chain, &roots)? };
+        let client_problem = if checks_chain { check_chain(files, &chain, &roots)? } else { None };
+        let tls13 = [&rustls::version::TLS13];
+        let offered = if files.require_tls13 { &tls13 } else { rustls::DEFAULT_VERSIONS };
         let versions = "the versions of TLS that rustls has by default are sound";
         let server = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(offered)
             .expect(versions);
         let server = match &files.ca {
             Some(_) => {
@@ -160,7 +173,7 @@ impl TlsIdentity {
         server.alpn_protocols = vec![ALPN.to_vec()];
         let certificate = chain.first().cloned().ok_or_else(|| wrong(CERT, "is empty"))?;
         let mut client = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(offered)
             .expect(versions)
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)

@@ -14,17 +14,17 @@ pub const META_END: usize = 80;
 /// How each file begins: page 0 is a meta page.
 pub const START: [u8; 10] = [0, 0, 0, 0, 0, 0, 0, 0, Kind::Meta as u8, 0];
 
-const MAGIC: u32 = 0xed0c_daed;
-const VERSION: u32 = 2;
+pub(crate) const MAGIC: u32 = 0xed0c_daed;
+pub(crate) const VERSION: u32 = 2;
 /// Two meta pages, and the list of free pages.
 const HEAD_PAGES: u64 = 3;
 /// Bytes of the header of a page, and of that of each element in it.
-const HEADER: usize = 16;
+pub(crate) const HEADER: usize = 16;
 /// Maximum children of a branch. This many etcd keys fit in one page.
 const CHILDREN: usize = 120;
 
 #[derive(Clone, Copy)]
-enum Kind {
+pub(crate) enum Kind {
     Branch = 1,
     Leaf = 2,
     Meta = 4,
@@ -161,7 +161,7 @@ fn short(number: impl TryInto<u32, Error: std::fmt::Debug>) -> u32 {
     number.try_into().expect("values are below 4 GiB, and stores below 16 TiB")
 }
 
-fn fnv1a(bytes: &[u8]) -> u64 {
+pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }

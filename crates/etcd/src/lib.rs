@@ -6,11 +6,13 @@
 
 mod authority;
 pub mod bolt;
+mod bolt_reader;
 mod codec;
 mod field;
 mod message;
 pub mod messages;
 pub mod reflection;
+pub mod snapshot;
 
 pub use authority::AuthorityRepair;
 pub use codec::Codec;

@@ -19,7 +19,7 @@ const ENTRY_OVERHEAD: u64 = 64 << 10;
 /// The largest value, since a log entry holds 16 MiB.
 const VALUE_MAX: u64 = (16 << 20) - ENTRY_OVERHEAD;
 /// The largest transaction. Its log entry is at most a quarter larger than its JSON.
-const TXN_MAX: u64 = 12 << 20;
+pub(super) const TXN_MAX: u64 = 12 << 20;
 /// The smallest log file. A batch that is larger than this gets a larger file.
 const SEGMENT_MIN: u64 = 64 << 10;
 /// Files grow in multiples of this.
@@ -52,6 +52,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
     check_members(loaded)?;
     check_tls(loaded)?;
     check_address(loaded)?;
+    super::listeners::check(loaded)?;
     check_hosts(loaded)?;
     check_limits(loaded)?;
     check_storage(loaded)?;
@@ -92,7 +93,7 @@ fn check_log(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 /// Reports a failed check, for the first of `keys` that was set, or else for the first.
-fn rule(
+pub(super) fn rule(
     loaded: &Loaded,
     holds: bool,
     keys: &[&str],
@@ -154,7 +155,7 @@ fn check_address(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 /// Checks that this address is safe to listen on.
-fn check_guard(loaded: &Loaded, address: SocketAddr) -> Result<(), ConfigError> {
+pub(super) fn check_guard(loaded: &Loaded, address: SocketAddr) -> Result<(), ConfigError> {
     let config = &loaded.config;
     let keys = ["node.listen", "auth.tokens", "auth.peer_secret"];
     let is_safe = address.ip().is_loopback() || config.is_guarded() || config.auth.open;
@@ -168,7 +169,10 @@ fn check_guard(loaded: &Loaded, address: SocketAddr) -> Result<(), ConfigError> 
 }
 
 /// Checks that this address is safe for metrics. `/livez` and `/readyz` need no protection.
-fn check_probes(loaded: &Loaded, address: Option<SocketAddr>) -> Result<(), ConfigError> {
+pub(super) fn check_probes(
+    loaded: &Loaded,
+    address: Option<SocketAddr>,
+) -> Result<(), ConfigError> {
     let Some(address) = address else { return Ok(()) };
     let auth = &loaded.config.auth;
     let is_safe = address.ip().is_loopback() || auth.is_required() || auth.open;
@@ -226,6 +230,7 @@ pub(super) fn check_change(
     )?;
     // The new settings may have other addresses, which take effect only after a restart.
     check_guard(loaded, running.node.listen)?;
+    super::listeners::check_guards(loaded, running)?;
     check_probes(loaded, running.http.probe_listen)
 }
 

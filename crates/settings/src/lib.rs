@@ -13,6 +13,8 @@
 
 mod address;
 mod check;
+pub mod etcd;
+mod listeners;
 mod load;
 #[cfg(test)]
 mod manual;
@@ -36,6 +38,7 @@ use telemetry::logs::Filter;
 use api::units;
 pub use api::{parse_duration, parse_size, show_duration, show_size};
 pub use check::url_problem;
+pub use listeners::ListenUrl;
 pub use load::{Flag, FlagKind, Loaded, Sources, load};
 
 /// Why the settings cannot be used, as a complete message for the operator.
@@ -49,6 +52,8 @@ pub struct ConfigError(pub(crate) String);
 pub struct Config {
     /// The identity and the addresses of this node.
     pub node: Node,
+    /// Separate ports for clients.
+    pub clients: Clients,
     /// The paths and sizes of the stored data.
     pub storage: Storage,
     /// The members of the cluster.
@@ -90,6 +95,32 @@ pub struct Node {
     /// URL at which other nodes and clients reach this node. Defaults to this node's entry in
     /// `cluster.peers`, or else to `node.listen`.
     pub advertise: String,
+    /// Comma-separated further addresses that serve the same as `node.listen`.
+    #[serde(with = "listeners::commas")]
+    pub also_listen: Vec<SocketAddr>,
+    /// This member's name in `etcdctl member list`. Defaults to `node` followed by its ID.
+    pub name: String,
+}
+
+/// `[clients]`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Clients {
+    /// Comma-separated URLs to bind for clients, such as `https://10.0.0.1:2379`. If set,
+    /// `node.listen`, `node.advertise` and `[tls]` describe a separate peer port.
+    #[serde(with = "listeners::commas")]
+    pub listen: Vec<ListenUrl>,
+    /// Comma-separated URLs at which clients reach this node. Defaults to `clients.listen`.
+    #[serde(deserialize_with = "spelling::list")]
+    pub advertise: String,
+    /// PEM file with the certificate for the `https` URLs in `clients.listen`.
+    pub cert: PathBuf,
+    /// PEM file with that certificate's private key.
+    pub key: PathBuf,
+    /// PEM file with a CA. If set, the `https` URLs require a client certificate signed by it.
+    ///
+    /// Once authentication is enabled, the certificate's CN is the user.
+    pub ca: PathBuf,
 }
 
 /// `[storage]`
@@ -457,6 +488,13 @@ pub struct Etcd {
     /// This also limits the size of one range response, and of one revision in a watch.
     #[serde(with = "units::size")]
     pub answer_bytes: u64,
+    /// Also export [etcd's metrics](replace-etcd.md#monitoring).
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub metrics: bool,
+    /// As in etcd, trust everyone on a peer port that has no authentication, and serve metrics on
+    /// `http.probe_listen` without a token. Requires `clients.listen`.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub access_rules: bool,
 }
 
 /// `[http]`
@@ -493,6 +531,9 @@ pub struct Http {
     /// See [probes](#probes).
     #[serde(with = "address")]
     pub probe_listen: Option<SocketAddr>,
+    /// Comma-separated further addresses that serve the same as `http.probe_listen`.
+    #[serde(with = "listeners::commas")]
+    pub probe_also_listen: Vec<SocketAddr>,
     /// Comma-separated host names that clients use to reach this node.
     ///
     /// See [host names](security.md#host-names).
@@ -582,6 +623,9 @@ pub struct TlsFiles {
     /// See [client certificates](tls.md#require-client-certificates).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub require_client_cert: bool,
+    /// Reject TLS 1.2 on all ports.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub require_tls13: bool,
     /// The cluster issues and renews the certificates itself. Set by `mmapd init` and `mmapd join`.
     ///
     /// See [the cluster's CA](tls.md#the-clusters-ca).
@@ -713,8 +757,8 @@ impl Config {
 
     /// The settings that name a file or a folder, and what they say.
     #[must_use]
-    pub fn paths(&self) -> [(&'static str, &Path); 9] {
-        let Self { storage, log, backup, auth, tls, .. } = self;
+    pub fn paths(&self) -> [(&'static str, &Path); 12] {
+        let Self { storage, log, backup, auth, tls, clients, .. } = self;
         [
             ("storage.db", &storage.db),
             ("storage.log", &storage.log),
@@ -725,11 +769,14 @@ impl Config {
             ("tls.cert", &tls.cert),
             ("tls.key", &tls.key),
             ("tls.ca", &tls.ca),
+            ("clients.cert", &clients.cert),
+            ("clients.key", &clients.key),
+            ("clients.ca", &clients.ca),
         ]
     }
 
-    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 9] {
-        let Self { storage, log, backup, auth, tls, .. } = self;
+    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 12] {
+        let Self { storage, log, backup, auth, tls, clients, .. } = self;
         [
             ("storage.db", &mut storage.db),
             ("storage.log", &mut storage.log),
@@ -740,6 +787,9 @@ impl Config {
             ("tls.cert", &mut tls.cert),
             ("tls.key", &mut tls.key),
             ("tls.ca", &mut tls.ca),
+            ("clients.cert", &mut clients.cert),
+            ("clients.key", &mut clients.key),
+            ("clients.ca", &mut clients.ca),
         ]
     }
 
@@ -788,7 +838,13 @@ impl Config {
 
 impl Default for Node {
     fn default() -> Self {
-        Self { id: 1, listen: SocketAddr::from(([127, 0, 0, 1], 3001)), advertise: String::new() }
+        Self {
+            id: 1,
+            listen: SocketAddr::from(([127, 0, 0, 1], 3001)),
+            advertise: String::new(),
+            also_listen: Vec::new(),
+            name: String::new(),
+        }
     }
 }
 
@@ -865,7 +921,13 @@ impl Default for Watch {
 
 impl Default for Etcd {
     fn default() -> Self {
-        Self { enabled: true, streams: 131_072, answer_bytes: 512 << 20 }
+        Self {
+            enabled: true,
+            streams: 131_072,
+            answer_bytes: 512 << 20,
+            metrics: false,
+            access_rules: false,
+        }
     }
 }
 
@@ -879,6 +941,7 @@ impl Default for Http {
             drain_timeout: Duration::from_secs(10),
             workers: 0,
             probe_listen: None,
+            probe_also_listen: Vec::new(),
             hosts: String::new(),
         }
     }

@@ -100,6 +100,7 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
         layers.add_file(path)?;
     }
     layers.add_environment(&sources.env)?;
+    layers.warnings.extend(super::etcd::ignored_variables(&sources.env));
     for flag in &sources.flags {
         layers.add(flag.name, &flag.kind)?;
     }
@@ -145,6 +146,10 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
         }
         loaded.credentials.certificates = Tls::new(identity);
     }
+    loaded.credentials.client_certificates = super::listeners::read_certificates(&loaded)?;
+    if loaded.config.etcd.access_rules {
+        access.trust_peer_port();
+    }
     let hosts = loaded.config.http.host_names();
     loaded.credentials.access =
         SharedAuthStore::new(access.with_hosts(hosts, loaded.config.auth.open));
@@ -182,7 +187,7 @@ pub(super) fn host_problem(config: &Config, identity: &TlsIdentity) -> Option<St
 }
 
 /// An error that names a setting and its file.
-fn blame(loaded: &Loaded, key: &str, path: &Path, why: &str) -> ConfigError {
+pub(super) fn blame(loaded: &Loaded, key: &str, path: &Path, why: &str) -> ConfigError {
     // The value may be a secret given instead of a path. Show it only if it exists or is too short
     // for one.
     let is_path = path.exists() || path.as_os_str().len() < SECRET_MIN;
@@ -191,7 +196,7 @@ fn blame(loaded: &Loaded, key: &str, path: &Path, why: &str) -> ConfigError {
 }
 
 /// Reads the file that a setting names.
-fn read(loaded: &Loaded, key: &str, path: &Path) -> Result<Vec<u8>, ConfigError> {
+pub(super) fn read(loaded: &Loaded, key: &str, path: &Path) -> Result<Vec<u8>, ConfigError> {
     std::fs::read(path).map_err(|error| {
         let why = format!("the file cannot be read: {error}; correct the path or its permissions");
         blame(loaded, key, path, &why)
@@ -234,6 +239,7 @@ fn read_certificates(loaded: &Loaded) -> Result<Option<TlsIdentity>, ConfigError
         ca: has_ca.then(|| read(loaded, "tls.ca", &tls.ca)).transpose()?,
         also_plain: tls.also_plain,
         require_client_cert: tls.require_client_cert,
+        require_tls13: tls.require_tls13,
         managed: tls.managed,
     };
     TlsIdentity::read(&files).map(Some).map_err(|TlsError { setting, why }| {

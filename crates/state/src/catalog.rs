@@ -29,11 +29,19 @@ pub enum Table {
     RateQuotas = 3,
     /// Recent logins with a password.
     Logins = 4,
+    /// The names and client URLs of members.
+    Members = 5,
 }
 
 impl Table {
-    pub const ALL: [Self; 5] =
-        [Self::Accounts, Self::Enrollment, Self::Backups, Self::RateQuotas, Self::Logins];
+    pub const ALL: [Self; 6] = [
+        Self::Accounts,
+        Self::Enrollment,
+        Self::Backups,
+        Self::RateQuotas,
+        Self::Logins,
+        Self::Members,
+    ];
 
     fn key(self) -> [u8; 2] {
         [b'C', self as u8]

@@ -367,7 +367,12 @@ impl<'t, 'd> State<'t, 'd> {
         self.set(Tree::Kv, key, &bytes, Some(&stored))
     }
 
-    fn attach(&mut self, key: &[u8], lease: u64, expiry_ms: u64) -> Result<(), StoreError> {
+    pub(super) fn attach(
+        &mut self,
+        key: &[u8],
+        lease: u64,
+        expiry_ms: u64,
+    ) -> Result<(), StoreError> {
         if expiry_ms != 0 {
             self.set(Tree::Ttl, &key_expiry_key(expiry_ms, key), &[], None)?;
         }

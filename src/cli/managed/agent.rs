@@ -202,6 +202,7 @@ impl<'a> Agent<'a> {
             ca: Some(self.roster.trusted().into()),
             also_plain: false,
             require_client_cert: false,
+            require_tls13: self.tls.require_tls13,
             managed: true,
         });
         let identity = identity.map_err(|error| Fatal::failure(error.to_string()))?;

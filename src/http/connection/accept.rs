@@ -15,7 +15,7 @@ use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulShutdown;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tower::ServiceExt;
@@ -27,7 +27,8 @@ use super::limits::{ConnectionPermit, MemberAddresses, PerAddress, TotalPermit};
 use super::origin::is_from_node;
 use super::stream::{Stream, set_options};
 use super::waiting::WaitingConnections;
-use super::{forbid_embedding, http2};
+use super::{Listeners, forbid_embedding, http2};
+use crate::auth::Port;
 use crate::config::Config;
 use crate::metrics;
 use crate::node::Unavailable;
@@ -53,7 +54,7 @@ pub(crate) const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
 /// `clients` is the runtime that serves the connections of clients, if it is another one than that of
 /// the caller.
 pub(crate) async fn accept(
-    listener: TcpListener,
+    mut listeners: Listeners,
     config: &Config,
     credentials: &Credentials,
     admission: &Admission,
@@ -66,15 +67,15 @@ pub(crate) async fn accept(
         .max_headers(usize::try_from(config.limits.headers).unwrap_or(100))
         .max_buf_size(buffer_size(config))
         .half_close(true);
-    let Credentials { access, certificates: tls } = credentials;
+
     let settings = Arc::new(config.clone());
     let graceful = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = listeners.accept() => accepted,
             _ = stopping.wait_for(|stopping| *stopping) => break,
         };
-        let (stream, remote) = match accepted {
+        let (stream, remote, port, tls) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
@@ -89,7 +90,7 @@ pub(crate) async fn accept(
         let watcher = graceful.watcher();
         let (router, http, settings, identity) =
             (router.clone(), http.clone(), Arc::clone(&settings), tls.now());
-        let access = access.clone();
+        let access = credentials.access.clone();
         let connection = permit.connection();
         let (mut stops, mut availability) = (stopping.clone(), admission.availability.clone());
         let serve = async move |stream| {
@@ -107,8 +108,9 @@ pub(crate) async fn accept(
                 }
             };
             let certificate = stream.certificate().map(Arc::new);
-            let is_node = certificate.as_ref().is_some_and(|it| access.now().is_node(it));
-            let client = Client { address: remote, certificate, streams: None };
+            let is_node = port != Port::Client
+                && certificate.as_ref().is_some_and(|it| access.now().is_node(it));
+            let client = Client { address: remote, port, certificate, streams: None };
             if is_http2 {
                 let stopped = async move {
                     tokio::select! {
@@ -142,7 +144,7 @@ pub(crate) async fn accept(
             None => tasks::spawn(serve(stream)),
             Some(clients) => {
                 let (limit, connection) = (config.http.header_timeout, connection.clone());
-                let is_member = admission.members.contains(remote.ip());
+                let is_member = port != Port::Client && admission.members.contains(remote.ip());
                 let mut stopping = stopping.clone();
                 tasks::spawn(async move {
                     let is_from_node = tokio::select! {

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use axum::http::Extensions;
 
 use super::{CutHead, DisconnectSignal, InFlightPermit, Streams};
-use crate::auth::Certificate;
+use crate::auth::{Certificate, Port};
 
 /// The other end of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) address: SocketAddr,
+    pub(crate) port: Port,
     pub(crate) certificate: Option<Arc<Certificate>>,
     /// Set if it speaks HTTP/2.
     pub(crate) streams: Option<Arc<Streams>>,

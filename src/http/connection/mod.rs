@@ -8,6 +8,7 @@ mod framing;
 mod http2;
 mod in_flight;
 mod limits;
+mod listeners;
 mod origin;
 mod stream;
 mod streams;
@@ -20,6 +21,7 @@ pub(crate) use arrival::Arrival;
 pub(crate) use deadlines::{DisconnectSignal, WriteStall};
 pub(crate) use framing::CutHead;
 pub(crate) use in_flight::InFlightPermit;
+pub use listeners::Listeners;
 pub(crate) use streams::Streams;
 
 /// Forbids cross-origin embedding of any response.

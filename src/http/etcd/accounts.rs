@@ -262,6 +262,12 @@ fn to_range(key: &Bytes, range_end: &Bytes) -> Option<KeyRange> {
     Some(range)
 }
 
+/// `None` if the permission covers no keys. Older versions of etcd stored an empty key for "all keys".
+pub(crate) fn right_of(pb::Permission { kind, key, range_end }: &pb::Permission) -> Option<Right> {
+    let key = if range_end.is_empty() { key.clone() } else { key.clone().max(NUL) };
+    Some(to_right(*kind, to_range(&key, range_end)?))
+}
+
 fn to_right(kind: PermissionType, range: KeyRange) -> Right {
     let verbs = match kind {
         PermissionType::Read => vec![Verb::Read],

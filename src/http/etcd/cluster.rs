@@ -7,7 +7,7 @@ use super::error::{
 };
 use crate::auth::{Permission, Verb};
 use crate::node::{MemberChange, NodeId};
-use crate::service::{ApiError, Operation, cluster, members};
+use crate::service::{ApiError, Operation, cluster, member_names, members};
 use api::answers::ClusterBody;
 use etcd::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -25,7 +25,7 @@ pub(super) async fn list(
     }
     Ok(call.reply(&MemberListResponse {
         header: call.newest_header(),
-        members: to_proto(cluster::local(&call)),
+        members: to_proto(&call, cluster::local(&call)),
     }))
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn move_leader(
 /// The members, for a caller that wants to change them.
 async fn current(call: &Call) -> Result<Vec<Member>> {
     call.handle.wait_for_members(call.timeout).await?;
-    Ok(to_proto(cluster::local(call)))
+    Ok(to_proto(call, cluster::local(call)))
 }
 
 async fn member(call: &Call, id: u64) -> Result<Member> {
@@ -127,7 +127,7 @@ async fn change(
         })?;
     // The next MemberList on this node should include the change. That fails if this node was removed.
     drop(call.handle.wait_for_members(call.config.raft.election_timeout).await);
-    Ok(to_proto(cluster))
+    Ok(to_proto(call, cluster))
 }
 
 fn only_url(call: &Call, urls: &[String]) -> Result<String> {
@@ -138,15 +138,26 @@ fn only_url(call: &Call, urls: &[String]) -> Result<String> {
     url.map_err(|error| Error::from(error).with_status(BAD_URLS))
 }
 
-fn to_proto(cluster: ClusterBody) -> Vec<Member> {
+fn to_proto(call: &Call, cluster: ClusterBody) -> Vec<Member> {
     let to_proto = |member: api::answers::Member| {
         let (id, peer_urls) = (member.id, vec![member.url.clone()]);
         let unstarted = Member { id, peer_urls, is_learner: !member.voter, ..Member::default() };
         // In etcd a member gets its name and its client URLs when it starts.
-        if member.incarnation.is_none() && id != cluster.node {
+        let published = member_names::of(call, id);
+        let has_started = if call.config.etcd.access_rules {
+            published.is_some()
+        } else {
+            member.incarnation.is_some() || id == cluster.node
+        };
+        if !has_started {
             return unstarted;
         }
-        Member { name: format!("node{id}"), client_urls: vec![member.url], ..unstarted }
+        let member_names::Published { name, client_urls, .. } = published.unwrap_or_default();
+        Member {
+            name: if name.is_empty() { format!("node{id}") } else { name },
+            client_urls: if client_urls.is_empty() { vec![member.url] } else { client_urls },
+            ..unstarted
+        }
     };
     cluster.members.into_iter().map(to_proto).collect()
 }

@@ -7,6 +7,7 @@ mod call;
 mod cluster;
 mod election;
 mod error;
+mod grpc_metrics;
 mod kv;
 mod lease;
 mod lock;
@@ -25,6 +26,7 @@ use axum::Router;
 
 use crate::auth::{Permission, Verb};
 use crate::service::RequestContext;
+pub(crate) use accounts::right_of;
 use call::Call;
 use error::Result;
 use etcd::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};
@@ -34,7 +36,7 @@ use streams::{Replies, Requests};
 
 /// The version of etcd whose API this is. Clients choose their features by it: Kubernetes sends
 /// progress requests from 3.5.13 on, and kubeadm rejects versions before 3.5.24.
-const VERSION: &str = "3.5.30";
+pub(crate) const VERSION: &str = "3.5.30";
 const CLUSTER_VERSION: &str = "3.5.0";
 
 /// All calls, with their paths in the gateway.

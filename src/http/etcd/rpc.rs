@@ -152,7 +152,12 @@ impl Rpc {
     }
 
     pub(super) fn over_grpc(&self, context: &RequestContext) -> MethodRouter<RequestContext> {
-        self.over(Codec::Grpc, &self.method.path(), context)
+        let route = self.over(Codec::Grpc, &self.method.path(), context);
+        if context.config.etcd.metrics {
+            super::grpc_metrics::measured(route, &self.method)
+        } else {
+            route
+        }
     }
 
     fn over(

@@ -38,6 +38,9 @@ pub(crate) fn validate(
     is_own: impl Fn(&str) -> bool,
 ) -> Result<(), ApiError> {
     let (headers, path) = (request.headers(), request.uri().path());
+    if let Some(arrival) = request.extensions().get::<Arrival>() {
+        super::ports::check(arrival.client.port, path, request.method().is_safe())?;
+    }
     // RFC 9112, 3.2. With two hosts, a proxy may have routed by the one that this server ignores.
     let mut hosts = headers.get_all(header::HOST).iter();
     let host = hosts.next();
@@ -173,9 +176,10 @@ pub(crate) fn identify(access: &AuthStore, request: &Request) -> Result<Caller, 
     if given.next().is_some() {
         return Err(());
     }
-    let certificate =
-        request.extensions().get().and_then(|it: &Arrival| it.client.certificate.as_ref());
-    access.identify(credentials, certificate, wall_ms()).map_err(drop)
+    let client = request.extensions().get().map(|it: &Arrival| &it.client);
+    let (port, certificate) =
+        client.map(|it| (it.port, it.certificate.as_ref())).unwrap_or_default();
+    access.identify_on(port, credentials, certificate, wall_ms()).map_err(drop)
 }
 
 /// Whether the content is the same on every node of every cluster. These routes check only
@@ -201,7 +205,9 @@ pub(crate) fn is_login(path: &str) -> bool {
 pub(crate) fn is_own_host(context: &RequestContext, host: &str) -> bool {
     let is_of = |url: &str| is_host_of(url, host);
     let status = context.handle.status();
-    is_of(&context.config.node.advertise) || status.members.iter().any(|it| is_of(&it.url))
+    is_of(&context.config.node.advertise)
+        || status.members.iter().any(|it| is_of(&it.url))
+        || context.config.clients.urls().iter().any(|url| is_of(url))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub(crate) mod json_body;
 pub(crate) mod layer;
 pub(crate) mod lazy_body;
 pub(crate) mod parameters;
+mod ports;
 pub(crate) mod problem;
 
 use std::io::Write as _;

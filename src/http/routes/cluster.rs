@@ -97,5 +97,10 @@ pub(crate) async fn leader(
     let status = context.handle.status();
     let member = status.members.iter().find(|member| Some(member.id) == status.leader);
     let member = member.ok_or(ApiError::NoLeader("this node knows no leader"))?;
-    Ok(Json(Leader { id: member.id, url: member.url.clone(), term: status.term }))
+    let url = crate::service::member_names::client_url(&context, member.id);
+    Ok(Json(Leader {
+        id: member.id,
+        url: url.unwrap_or_else(|| member.url.clone()),
+        term: status.term,
+    }))
 }

@@ -121,13 +121,16 @@ pub(crate) async fn scrape(
     let alarms = cluster::alarms(&context);
     let raised: Vec<&str> = alarms.iter().map(|alarm| alarm.as_str()).collect();
     metrics::install().alarms.set(&raised);
+    let mut text = metrics::render();
+    if context.config.etcd.metrics {
+        let status = context.handle.status();
+        let pending = status.last_log_index.saturating_sub(status.commit_index);
+        text += &metrics::etcd::render(&text, status.leader == Some(context.handle.id()), pending);
+    }
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     // Behind a load balancer, this header tells which node the numbers belong to.
     let node = (HeaderName::from_static("mmapd-node"), context.handle.id().into());
-    Ok((
-        [(header::CONTENT_TYPE, kind), node],
-        metrics::render() + &quotas::render_metrics(&context),
-    )
+    Ok(([(header::CONTENT_TYPE, kind), node], text + &quotas::render_metrics(&context))
         .into_response())
 }
 

@@ -4,7 +4,7 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::http::request::extract::redirect_target;
-use crate::service::{ApiError, RequestContext};
+use crate::service::{ApiError, RequestContext, member_names};
 
 /// The redirect to the leader, if the client asked for one. Requests with a token are never
 /// redirected, because clients drop the token when they change hosts.
@@ -19,9 +19,10 @@ pub(crate) fn leader_redirect(
     {
         return Ok(None);
     }
-    let leader = context
-        .handle
-        .leader_url()
+    let client_url =
+        context.handle.status().leader.and_then(|id| member_names::client_url(context, id));
+    let leader = client_url
+        .or_else(|| context.handle.leader_url())
         .ok_or(ApiError::NoLeader("there is no leader to redirect to"))?;
     let target = redirect_target(uri);
     let location = format!("{}{target}", leader.trim_end_matches('/'));

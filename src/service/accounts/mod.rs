@@ -125,11 +125,15 @@ impl<'a> Administration<'a> {
                        set auth.peer_secret or tls.ca on all nodes first";
             return Err(ApiError::Unprocessable(why.into()).into());
         }
+        // With client certificates, a user needs no password.
+        let by_certificate = !self.context.config.clients.ca.as_os_str().is_empty();
+        let has_administrator = |accounts: &Accounts| {
+            accounts.has_administrator(now_ms)
+                || by_certificate
+                    && accounts.users.values().any(|it| it.roles.contains(crate::auth::ROOT))
+        };
         let is_only_way_in = (after.enabled || access.is_required()) && access.is_empty();
-        if is_only_way_in
-            && !after.has_administrator(now_ms)
-            && (enables || before.has_administrator(now_ms))
-        {
+        if is_only_way_in && !has_administrator(after) && (enables || has_administrator(before)) {
             return Err(AccountError::NoAdministrator.into());
         }
         Ok(())

@@ -9,6 +9,7 @@ use crate::pki::{PublicKey, Roster};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
     names: Vec<String>,
+    common_name: Option<String>,
     end: u32,
     key: Option<PublicKey>,
 }
@@ -21,6 +22,7 @@ impl Certificate {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else { return Self::default() };
         let common = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
         let mut names: Vec<String> = common.map(str::to_owned).collect();
+        let common_name = names.last().cloned();
         if let Ok(Some(others)) = certificate.subject_alternative_name() {
             names.extend(others.value.general_names.iter().filter_map(|name| {
                 let GeneralName::DNSName(name) = name else { return None };
@@ -29,7 +31,7 @@ impl Certificate {
         }
         let end = certificate.validity().not_after.timestamp().max(0);
         let key = PublicKey::new(&certificate.public_key().subject_public_key.data);
-        Self { names, key, end: u32::try_from(end).unwrap_or(u32::MAX) }
+        Self { names, common_name, key, end: u32::try_from(end).unwrap_or(u32::MAX) }
     }
 
     /// The public key, if it is of the kind that the cluster's CA signs.
@@ -52,6 +54,10 @@ impl Certificate {
     #[must_use]
     pub fn names(&self) -> &[String] {
         &self.names
+    }
+
+    pub(super) fn common_name(&self) -> Option<&str> {
+        self.common_name.as_deref()
     }
 }
 

@@ -50,6 +50,8 @@ pub struct AuthStore {
     pub(super) nodes: Option<Nodes>,
     /// Some nodes have no certificate yet, because the cluster is moving from http to https.
     pub(super) is_moving: bool,
+    /// Reaching the peer port identifies a node.
+    pub(super) trusts_peer_port: bool,
     pub(super) hosts: Hosts,
     /// The peer secret that this node sends.
     own_secret: Option<Secret>,

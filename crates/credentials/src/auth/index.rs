@@ -12,8 +12,15 @@ pub(super) struct AccountIndex {
     pub(super) records: Accounts,
     /// By the hash of the secret. The time of a lookup can reveal only bits of a hash.
     tokens: BTreeMap<Hash, Token>,
-    /// By [`super::PasswordHash::id`], which is no credential.
+    /// By [`user_id`], which is no credential.
     users: BTreeMap<Hash, Token>,
+}
+
+/// Changes with the password, which ends the user's logins.
+fn user_id(name: &str, user: &Account) -> Hash {
+    user.password
+        .as_ref()
+        .map_or_else(|| Hash::of(format!("user/{name}").as_bytes()), super::PasswordHash::id)
 }
 
 impl AccountIndex {
@@ -32,11 +39,8 @@ impl AccountIndex {
             .iter()
             .filter_map(|(name, it)| Some(entry(name, it, it.sha256.clone()?)))
             .collect();
-        let users = records
-            .users
-            .iter()
-            .filter_map(|(name, it)| Some(entry(name, it, it.password.as_ref()?.id())))
-            .collect();
+        let users =
+            records.users.iter().map(|(name, it)| entry(name, it, user_id(name, it))).collect();
         Self { version, records, tokens, users }
     }
 
@@ -77,6 +81,12 @@ impl Logins {
 }
 
 impl AuthStore {
+    /// The user with this name, for a caller whose certificate has been verified.
+    pub(super) fn user(&self, name: &str) -> Option<Caller> {
+        let id = user_id(name, self.accounts().users.get(name)?);
+        Some(Caller::Account { name: name.into(), id, is_user: true })
+    }
+
     #[must_use]
     pub fn accounts(&self) -> &Accounts {
         &self.accounts.records

@@ -21,6 +21,7 @@ mod file;
 mod hosts;
 mod index;
 mod password;
+mod port;
 mod rows;
 mod secret;
 mod token;
@@ -35,6 +36,7 @@ pub use file::{AuthError, AuthStore, SECRET_MIN, read_name, read_owner, read_sec
 use file::{Client, Token};
 pub use hosts::is_same_host;
 pub use password::PasswordHash;
+pub use port::Port;
 pub use secret::{is_secret, without_quotes};
 pub use token::{Hash, bearer_token, is_account_token, new_account_token, new_token};
 
@@ -202,6 +204,8 @@ pub enum Caller {
     Peer(Hash),
     /// A node with a certificate.
     CertifiedPeer(Arc<Certificate>),
+    /// Anyone on a peer port that is trusted without credentials.
+    OnPeerPort,
 }
 
 impl Caller {
@@ -213,7 +217,7 @@ impl Caller {
             Self::Token { name, .. }
             | Self::Account { name, .. }
             | Self::Certificate { name, .. } => name,
-            Self::Peer(_) | Self::CertifiedPeer(_) => "peer",
+            Self::Peer(_) | Self::CertifiedPeer(_) | Self::OnPeerPort => "peer",
         }
     }
 
@@ -363,6 +367,7 @@ impl AuthStore {
             }
             // A node can put any command into the log anyway.
             Caller::Peer(hash) => self.secrets.contains(hash).then_some(Rights::OfNode),
+            Caller::OnPeerPort => self.trusts_peer_port.then_some(Rights::OfNode),
             Caller::CertifiedPeer(certificate) => {
                 self.is_node(certificate).then_some(Rights::OfNode)
             }
@@ -403,7 +408,9 @@ impl AuthStore {
                 let client = self.client(certificate);
                 client.map(|client| Arc::clone(&client.owner)).unwrap_or_default()
             }
-            Caller::Anonymous | Caller::Peer(_) | Caller::CertifiedPeer(_) => Arc::default(),
+            Caller::Anonymous | Caller::Peer(_) | Caller::CertifiedPeer(_) | Caller::OnPeerPort => {
+                Arc::default()
+            }
         }
     }
 
@@ -447,13 +454,13 @@ impl AuthStore {
     /// Whether all members can authenticate, as they must once clients do.
     #[must_use]
     pub fn authenticates_all_nodes(&self) -> bool {
-        !self.secrets.is_empty() || self.nodes.is_some() && !self.is_moving
+        self.trusts_peer_port || !self.secrets.is_empty() || self.nodes.is_some() && !self.is_moving
     }
 
     /// Whether another node could take part in the protocol.
     #[must_use]
     pub fn allows_peers(&self) -> bool {
-        self.knows_nodes() || !self.has_tokens()
+        self.trusts_peer_port || self.knows_nodes() || !self.has_tokens()
     }
 
     /// Whether nodes can be identified, by a peer secret or a certificate.

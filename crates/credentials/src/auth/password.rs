@@ -17,6 +17,12 @@ const PASSWORD_MAX: usize = 72;
 pub struct PasswordHash(String);
 
 impl PasswordHash {
+    /// A hash from etcd. `None` if it is malformed, or empty as for a user without a password.
+    #[must_use]
+    pub fn from_bcrypt(hash: &str) -> Option<Self> {
+        hash.parse::<bcrypt::HashParts>().is_ok().then(|| Self(hash.into()))
+    }
+
     pub fn new(password: &str) -> Result<Self, AccountError> {
         if !is_valid(password) {
             return Err(AccountError::Invalid(format!(

@@ -339,7 +339,7 @@ fn skip_database(input: &mut impl Read, at: &mut u64) -> Result<Sha256, BackupEr
     let mut start = [0; bolt::META_END];
     start[..HEAD].copy_from_slice(&bolt::START);
     fill(input, at, &mut start[HEAD..])?;
-    let why = "mmapd did not write this etcd database: restore it with etcd's tools, and mirror that etcd";
+    let why = "this is a snapshot that etcd wrote: only `mmapd restore FILE` reads it, and not from a pipe";
     let len = bolt::len(&start).ok_or_else(|| damaged(0, why))?;
     let (mut hash, mut page, mut read) =
         (Sha256::new_with_prefix(start), [0; bolt::PAGE], start.len());

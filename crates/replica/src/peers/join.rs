@@ -23,6 +23,9 @@ pub struct JoinRequest {
     pub role: &'static str,
     /// The incarnation of its data directory, in hexadecimal.
     pub incarnation: String,
+    /// If an operator has added this node, the role chosen then overrides `role`, as in etcd.
+    #[serde(skip)]
+    pub keeps_role: bool,
 }
 
 /// The cluster rejects this node, and will do so until the configuration changes.
@@ -41,6 +44,7 @@ struct Member {
     id: u64,
     url: String,
     voter: bool,
+    incarnation: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -79,6 +83,18 @@ async fn ask(
     url: &str,
     request: &JoinRequest,
 ) -> Result<Result<(u128, Membership), String>, JoinError> {
+    if request.keeps_role {
+        let is_added = |it: &Member| it.id == request.id && !it.voter && it.incarnation.is_none();
+        match fetch_cluster(client, url).await {
+            // The leader learns the incarnation from this node's first message.
+            Ok(cluster) if cluster.members.iter().any(is_added) => {
+                return Ok(cluster.into_membership(request.id).ok_or("invalid cluster id".into()));
+            }
+            Ok(cluster) if cluster.members.iter().any(|it| it.id == request.id) => {}
+            Ok(_) => return Ok(Err("this node has not been added as a member".into())),
+            Err(why) => return Ok(Err(why)),
+        }
+    }
     let sent = client
         .post(format!("{url}/v1/cluster/members"))
         .timeout(TIMEOUT)
@@ -107,12 +123,42 @@ async fn ask(
     if is_temporary { Ok(Err(why)) } else { Err(JoinError(format!("{url} refuses: {why}"))) }
 }
 
+/// The id of the member that was added with `own_url` and has not started yet.
+pub async fn find_member_id(
+    urls: &[String],
+    own_url: &str,
+    credentials: &Credentials,
+) -> Result<u64, JoinError> {
+    let client = Dialer::new(credentials).map_err(|error| JoinError(error.to_string()))?;
+    let mut reasons = Vec::new();
+    for url in urls {
+        let cluster = fetch_cluster(&client, url).await;
+        let why = match cluster.map(|it| it.members.into_iter().find(|it| it.url == own_url)) {
+            Ok(Some(Member { id, incarnation: None, .. })) => return Ok(id),
+            Ok(Some(Member { id, .. })) => format!(
+                "member {id:x} has started before; mount its data, or remove it and add it again"
+            ),
+            Ok(None) => format!("no member has the URL {own_url}; run `etcdctl member add` first"),
+            Err(why) => why,
+        };
+        reasons.push(format!("\n  {url}: {why}"));
+    }
+    Err(JoinError(reasons.concat()))
+}
+
+async fn fetch_cluster(client: &Dialer, url: &str) -> Result<Cluster, String> {
+    let request =
+        client.request(reqwest::Method::GET, format!("{url}/v1/cluster")).timeout(TIMEOUT);
+    let fetch = async { request.send().await?.error_for_status()?.json().await };
+    fetch.await.map_err(|error| super::dialer::describe(&error))
+}
+
 impl Cluster {
     fn into_membership(self, us: u64) -> Option<(u128, Membership)> {
         let cluster = u128::from_str_radix(&self.cluster_id, 16).ok()?;
         let mut membership = Membership::default();
         let mut addresses = BTreeMap::new();
-        for Member { id, url, voter } in self.members {
+        for Member { id, url, voter, .. } in self.members {
             // An initial member that joins late is already a voter.
             let list = if voter { &mut membership.voters } else { &mut membership.learners };
             if voter || id == us {

@@ -38,7 +38,7 @@ use tokio::sync::mpsc;
 pub use bootstrap::{Asked, BootstrapClient};
 pub use forward::{LeaderPosition, RelayError, Relayed, decode_forwarded, encode_reply};
 pub use handover::{TransferError, decode_wish, encode_handover};
-pub use join::{JoinError, JoinRequest, join};
+pub use join::{JoinError, JoinRequest, find_member_id, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
 pub use snapshot::{Incoming, IncomingError, SnapshotHead, SnapshotOutcome, split_head};
 
@@ -53,6 +53,7 @@ use settings::Config;
 use state::Applied;
 use store::PinnedCheckpoint;
 use telemetry::logs::Trace;
+use telemetry::metrics::etcd::Traffic;
 use wire::Address;
 
 /// Packets that can wait for the connection of a control lane.
@@ -241,12 +242,16 @@ impl Peers {
     pub fn send(&self, to: NodeId, channel: Channel, head: Vec<u8>, frames: Vec<Bytes>) {
         let Some(peer) = self.peer(to) else { return };
         let packet = packet_parts(head, frames);
+        let bytes = packet.iter().map(Bytes::len).sum();
         let is_queued = match channel {
             Channel::Control => peer.control.push(packet),
             Channel::Bulk => peer.bulk.push(packet),
             Channel::Vote => peer.vote.try_send(packet).is_ok(),
         };
         self.inner.lost.counted(to, is_queued);
+        if is_queued {
+            Traffic::To(to.0).count(bytes);
+        }
         if !is_queued && channel == Channel::Bulk {
             self.inner.lost.lost(to);
         }

@@ -10,6 +10,7 @@
 //! No label has a value that a client can choose. Routes are patterns, and peers are members.
 
 mod backup;
+pub mod etcd;
 pub mod load;
 mod quotas;
 mod requests;
@@ -187,6 +188,7 @@ pub fn render() -> String {
 /// Moves the samples of histograms into their buckets.
 pub fn upkeep() {
     registry().handle.run_upkeep();
+    etcd::upkeep();
 }
 
 /// The metrics of `method` on `route`, which is a pattern such as `/v1/keys/{key}`.

@@ -116,7 +116,11 @@ impl Handle {
     /// member of that cluster.
     fn decode(&self, buffer: &mut BytesMut) -> Result<Option<wire::Packet>, WireError> {
         let us = self.shared.us;
+        let before = buffer.len();
         let decoded = wire::decode(us, buffer);
+        if let Ok(Some(packet)) = &decoded {
+            telemetry::metrics::etcd::Traffic::From(packet.from.0).count(before - buffer.len());
+        }
         if let Err(WireError::Misdirected { .. }) = &decoded
             && let Some((cluster, to)) = wire::addressee(buffer)
             && cluster != us.cluster

@@ -9,12 +9,14 @@ mod dump;
 pub mod import;
 mod json;
 pub mod restore;
+mod stored_id;
 
 #[cfg(test)]
 mod tests;
 
 pub use backup::{OfflineError, Saved};
 pub use dump::{Line, Wanted};
+pub use stored_id::stored_id;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -121,6 +121,12 @@ impl Draft {
         receive(&self.disk, reader, &self.options, self.identity)
     }
 
+    /// Replaces the draft with an empty database.
+    pub fn create(&mut self) -> Result<Db, StoreError> {
+        store::db::discard(&*self.disk, &self.options.path)?;
+        self.open()
+    }
+
     /// Opens the database at its last checkpoint.
     pub fn open(&self) -> Result<Db, StoreError> {
         Db::take_over(self.disk.clone(), self.options.clone(), self.identity)

@@ -1,0 +1,54 @@
+//! What credentials mean on each kind of port.
+
+use std::sync::Arc;
+
+use super::{AuthStore, Caller, Certificate, Denied};
+
+/// Whom a port serves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Port {
+    /// Clients and nodes.
+    #[default]
+    Shared,
+    /// No certificate counts as a node's here, so one CA can sign both kinds.
+    Client,
+    Peer,
+}
+
+impl AuthStore {
+    /// Trusts everyone on the peer port, unless nodes have credentials.
+    pub fn trust_peer_port(&mut self) {
+        self.trusts_peer_port = !self.knows_nodes();
+    }
+
+    /// Like [`Self::identify`], for a request on this port.
+    pub fn identify_on(
+        &self,
+        port: Port,
+        credentials: Option<&str>,
+        certificate: Option<&Arc<Certificate>>,
+        now_ms: u64,
+    ) -> Result<Caller, Denied> {
+        match port {
+            Port::Peer if self.trusts_peer_port => Ok(Caller::OnPeerPort),
+            Port::Shared | Port::Peer => self.identify(credentials, certificate, now_ms),
+            Port::Client => Ok(match (self.identify(credentials, None, now_ms)?, certificate) {
+                (Caller::Anonymous, Some(certificate)) => {
+                    self.holder(certificate).unwrap_or_default()
+                }
+                (caller, _) => caller,
+            }),
+        }
+    }
+
+    /// The certificate's entry in the tokens file, or else the user that its CN names.
+    fn holder(&self, certificate: &Arc<Certificate>) -> Option<Caller> {
+        match self.client(certificate) {
+            Some(client) => Some(Caller::Certificate {
+                name: Arc::clone(&client.name),
+                certificate: Arc::clone(certificate),
+            }),
+            None => self.user(certificate.common_name()?),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! What each of etcd's flags means here. The help and the manual's table are generated from it.
+
+/// A flag, etcd's default for it, and the settings that it determines.
+pub(super) type Mapping = (&'static str, &'static str, &'static [&'static str]);
+
+pub(super) const MAPPED: &[Mapping] = &[
+    ("--name", "default", &["node.name", "node.id"]),
+    ("--data-dir", "", &["storage.db", "storage.log"]),
+    ("--wal-dir", "", &["storage.log"]),
+    ("--initial-cluster", "", &["cluster.peers"]),
+    ("--initial-cluster-state", "new", &["cluster.join"]),
+    ("--initial-cluster-token", "etcd-cluster", &["cluster.name"]),
+    ("--listen-client-urls", "http://localhost:2379", &["clients.listen"]),
+    ("--advertise-client-urls", "http://localhost:2379", &["clients.advertise"]),
+    ("--listen-peer-urls", "http://localhost:2380", &["node.listen", "node.also_listen"]),
+    ("--initial-advertise-peer-urls", "http://localhost:2380", &["node.advertise"]),
+    ("--listen-metrics-urls", "", &["http.probe_listen", "http.probe_also_listen"]),
+    ("--cert-file", "", &["clients.cert"]),
+    ("--key-file", "", &["clients.key"]),
+    ("--trusted-ca-file", "", &["clients.ca"]),
+    ("--client-cert-auth", "false", &["clients.ca"]),
+    ("--peer-cert-file", "", &["tls.cert"]),
+    ("--peer-key-file", "", &["tls.key"]),
+    ("--peer-trusted-ca-file", "", &["tls.ca", "tls.require_client_cert"]),
+    ("--peer-client-cert-auth", "false", &["tls.require_client_cert"]),
+    ("--tls-min-version", "TLS1.2", &["tls.require_tls13"]),
+    ("--auth-token-ttl", "300", &["auth.login_ttl"]),
+    ("--quota-backend-bytes", "0", &["storage.quota", "storage.map_max"]),
+    ("--auto-compaction-mode", "periodic", &["storage.history", "storage.history_age"]),
+    ("--auto-compaction-retention", "0", &["storage.auto_compaction"]),
+    ("--election-timeout", "1000", &["raft.election_timeout"]),
+    ("--heartbeat-interval", "100", &["raft.heartbeat", "raft.tick"]),
+    ("--watch-progress-notify-interval", "10m", &["watch.progress"]),
+    ("--max-request-bytes", "1572864", &["limits.value", "limits.txn_bytes"]),
+    ("--max-txn-ops", "128", &["limits.txn_operations"]),
+    ("--log-level", "info", &["log.level"]),
+];
+
+/// Flags that stop the start unless they have this harmless value, and the alternative.
+pub(super) const REJECTED: &[(&str, &str, &str)] = &[
+    (
+        "--auto-tls --peer-auto-tls",
+        "false",
+        "use `--cert-file` and `--peer-cert-file`, or let `mmapd init` create a CA",
+    ),
+    ("--client-crl-file --peer-crl-file", "", "delete the certificate's user, or replace the CA"),
+    (
+        "--peer-cert-allowed-cn --peer-cert-allowed-hostname",
+        "",
+        "list the names in `MMAPD_TLS__NAMES`",
+    ),
+    (
+        "--client-cert-allowed-hostname",
+        "",
+        "create a user for each CN, and run `etcdctl auth enable`",
+    ),
+    (
+        "--peer-client-cert-file --peer-client-key-file",
+        "",
+        "use one `--peer-cert-file` for both directions",
+    ),
+    ("--cipher-suites", "", "remove it; only ECDHE with AES-GCM or ChaCha20 is offered"),
+    ("--tls-max-version", "TLS1.3", "remove it; TLS 1.3 is always offered"),
+    ("--host-whitelist", "*", "list the names in `MMAPD_HTTP__HOSTS`"),
+    ("--listen-client-http-urls", "", "add the URLs to `--listen-client-urls`"),
+    (
+        "--discovery --discovery-srv --discovery-endpoints",
+        "",
+        "list the members in `--initial-cluster`",
+    ),
+    ("--force-new-cluster", "false", "use `mmapd backup` and `mmapd restore`"),
+    ("--proxy", "off", "connect clients to the members"),
+];
+
+/// Flags with a value that have no meaning here.
+const IGNORED: &str = "--snapshot-count --snapshot-catchup-entries --feature-gates --metrics \
+    --auth-token --bcrypt-cost --max-snapshots --max-wals --max-learners --max-concurrent-streams \
+    --backend-batch-interval --backend-batch-limit --backend-bbolt-freelist-type --cors --logger \
+    --log-outputs --log-format --log-package-levels --log-rotation-config-json --v2-deprecation \
+    --grpc-keepalive-min-time --grpc-keepalive-interval --grpc-keepalive-timeout \
+    --raft-read-timeout --raft-write-timeout --corrupt-check-time --compact-hash-check-time \
+    --compaction-batch-limit --compaction-sleep-interval --warning-apply-duration \
+    --warning-unary-request-duration --bootstrap-defrag-threshold-megabytes --discovery-fallback \
+    --self-signed-cert-validity --client-cert-file --client-key-file";
+
+/// Boolean flags that have no meaning here.
+const IGNORED_SWITCHES: &str = "--initial-election-tick-advance --initial-corrupt-check --pre-vote \
+    --strict-reconfig-check --enable-v2 --enable-pprof --enable-grpc-gateway --enable-log-rotation \
+    --enable-lease-checkpoint --enable-lease-checkpoint-persist --compact-hash-check-enabled \
+    --enable-distributed-tracing --peer-skip-client-san-verification --socket-reuse-port \
+    --socket-reuse-address --memory-mlock --unsafe-no-fsync --debug";
+
+#[derive(Clone, Copy)]
+pub(super) struct Known {
+    pub(super) flag: &'static str,
+    /// It is boolean, so the next argument is not its value.
+    pub(super) is_switch: bool,
+    pub(super) is_ignored: bool,
+}
+
+/// Looks up a flag by its name without dashes.
+pub(super) fn find(name: &str) -> Option<Known> {
+    let name = name.strip_prefix("experimental-").unwrap_or(name);
+    let mapped = MAPPED.iter().map(|(flag, default, _)| (*flag, *default == "false", false));
+    let rejected = REJECTED.iter().map(|(flags, off, _)| (*flags, *off == "false", false));
+    let others = [
+        ("--config-file", false, false),
+        ("--help --h --version --print-config", true, false),
+        (IGNORED, false, true),
+        (IGNORED_SWITCHES, true, true),
+    ];
+    mapped.chain(rejected).chain(others).find_map(|(flags, is_switch, is_ignored)| {
+        let flag = flags.split(' ').find(|flag| flag.strip_prefix("--") == Some(name))?;
+        Some(Known { flag, is_switch, is_ignored })
+    })
+}
+
+/// All flags as a Markdown table.
+#[must_use]
+pub fn table() -> String {
+    let code = |words: &str| {
+        words.split_whitespace().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
+    };
+    let mut text = String::from("| etcd's flag | default | in mmapd |\n|---|---|---|\n");
+    for (flag, default, settings) in MAPPED {
+        text += &format!("| `{flag}` | {} | {} |\n", code(default), code(&settings.join(" ")));
+    }
+    for (flags, off, alternative) in REJECTED {
+        text += &format!("| {} | {} | unsupported: {alternative} |\n", code(flags), code(off));
+    }
+    text + &format!("| {}, {} | | ignored with a note |\n", code(IGNORED), code(IGNORED_SWITCHES))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_manual_has_the_table_of_flags() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/replace-etcd.md");
+        let page = std::fs::read_to_string(path).unwrap();
+        let new = page[..page.find("| etcd's flag |").unwrap()].to_owned() + &super::table();
+        if std::env::var_os("UPDATE").is_some() {
+            return std::fs::write(path, new).unwrap();
+        }
+        assert!(page == new, "docs/replace-etcd.md: UPDATE=1 cargo test --lib manual");
+    }
+}

@@ -1,0 +1,66 @@
+//! A member's data directory, and the ids of the initial members.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::input::invalid;
+use crate::{ConfigError, Peer, listed, url_problem};
+
+/// The paths of a node's files below `--data-dir` and `--wal-dir`.
+#[derive(Clone, Debug)]
+pub struct DataDir {
+    pub db: String,
+    pub log: String,
+}
+
+impl DataDir {
+    /// Fails if the directory holds etcd's files.
+    pub fn new(dir: &str, wal_dir: Option<&str>) -> Result<Self, ConfigError> {
+        if Path::new(dir).join("member").exists() {
+            return Err(ConfigError(format!(
+                "{dir} holds etcd's data, and was not changed. To migrate (docs/replace-etcd.md):\n  \
+                 etcdctl snapshot save snapshot.db    # once, while etcd runs\n  \
+                 mv {dir} {dir}.old    # on each member, after stopping etcd\n  \
+                 mmapd restore snapshot.db --data-dir {dir} --name NAME --initial-cluster NAME=URL,...",
+                dir = dir.trim_end_matches('/'),
+            )));
+        }
+        Ok(Self {
+            db: format!("{dir}/db.mmapd"),
+            log: wal_dir.map_or_else(|| format!("{dir}/log"), str::to_owned),
+        })
+    }
+}
+
+/// The members of `--initial-cluster`, numbered from 1 in the order of their names.
+#[derive(Clone, Debug)]
+pub struct InitialCluster {
+    pub own: Peer,
+    pub peers: Vec<Peer>,
+}
+
+impl InitialCluster {
+    /// Parses `NAME=URL,...`, which must include the member `own_name`.
+    pub fn parse(list: &str, own_name: &str) -> Result<Self, ConfigError> {
+        let wrong = |why: String| invalid("--initial-cluster", why);
+        let mut urls = BTreeMap::new();
+        for entry in listed(list) {
+            let (name, url) =
+                entry.split_once('=').ok_or_else(|| wrong(format!("{entry:?} is not NAME=URL")))?;
+            if let Some(problem) = url_problem(url) {
+                return Err(wrong(problem));
+            }
+            // `etcdctl member add` prints no name for other members that have not started.
+            if urls.insert(name, url).is_some() && !name.is_empty() {
+                return Err(wrong(format!("member {name:?} has several peer URLs; keep one")));
+            }
+        }
+        let at = urls.keys().position(|name| *name == own_name);
+        let at = at.ok_or_else(|| {
+            wrong(format!("no member is named {own_name:?}; add it, or correct --name"))
+        })?;
+        let peers: Vec<Peer> =
+            (1..).zip(urls.into_values()).map(|(id, url)| Peer { id, url: url.into() }).collect();
+        Ok(Self { own: peers[at].clone(), peers })
+    }
+}

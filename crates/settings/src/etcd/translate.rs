@@ -1,0 +1,273 @@
+//! Converts the values of etcd's options. [`crate::load`] validates the result.
+
+use super::flags::MAPPED;
+use super::input::invalid;
+use super::{DataDir, InitialCluster, Options};
+use crate::check::TXN_MAX;
+use crate::{ConfigError, Flag, FlagKind, ListenUrl, Sources, Storage, listed, parse_duration};
+
+const PEER_URL: &str = "--initial-advertise-peer-urls";
+
+impl Options {
+    pub fn data_dir(&self) -> Result<DataDir, ConfigError> {
+        let default = format!("{}.etcd", self.get("--name"));
+        DataDir::new(self.given("--data-dir").unwrap_or(&default), self.given("--wal-dir"))
+    }
+
+    /// The equivalent settings, which `MMAPD_*` variables override. `stored_id` is the node id in
+    /// the data directory, if that has data.
+    pub fn translate(
+        &mut self,
+        stored_id: Option<u64>,
+        env: &[(String, String)],
+    ) -> Result<Sources, ConfigError> {
+        let mode = ["etcd.metrics", "etcd.access_rules", "auth.open"]
+            .map(|key| Flag::key("mmapd etcd", key, "true"));
+        let mut out = Translation { options: self, flags: mode.into(), warnings: Vec::new() };
+        out.identity(stored_id)?;
+        out.listeners()?;
+        out.storage()?;
+        out.tuning()?;
+        let Translation { mut flags, warnings, .. } = out;
+        self.warnings.extend(warnings);
+        let env: Vec<_> = env
+            .iter()
+            .filter(|(name, it)| name.starts_with("MMAPD_") && !it.is_empty())
+            .cloned()
+            .collect();
+        flags.retain(|flag| {
+            let FlagKind::Key(key, _) = flag.kind else { return true };
+            let variable = format!("MMAPD_{}", key.replace('.', "__").to_uppercase());
+            env.iter().all(|(name, _)| *name != variable)
+        });
+        Ok(Sources { files: Vec::new(), env, flags })
+    }
+
+    /// Zero selects the default.
+    fn number(&self, flag: &str) -> Result<u64, ConfigError> {
+        match self.get(flag).parse::<u64>() {
+            Ok(0) => Ok(Self::default().get(flag).parse().unwrap_or(0)),
+            parsed => parsed.map_err(|_| invalid(flag, "expected a non-negative integer")),
+        }
+    }
+
+    fn urls(&self, flag: &str) -> Result<Vec<ListenUrl>, ConfigError> {
+        let parse = |url: &str| {
+            url.replace("://localhost:", "://127.0.0.1:").parse().map_err(|why| invalid(flag, why))
+        };
+        let urls: Vec<ListenUrl> = listed(self.get(flag)).map(parse).collect::<Result<_, _>>()?;
+        if urls.is_empty() && self.given(flag).is_some() {
+            return Err(invalid(flag, "expected a URL"));
+        }
+        // kubeadm repeats the loopback URL if that is the advertised address.
+        Ok((0..urls.len())
+            .filter(|at| !urls[..*at].contains(&urls[*at]))
+            .map(|at| urls[at])
+            .collect())
+    }
+}
+
+struct Translation<'a> {
+    options: &'a Options,
+    flags: Vec<Flag>,
+    warnings: Vec<String>,
+}
+
+impl Translation<'_> {
+    /// Assigns the values to the flag's settings, in the order of [`MAPPED`].
+    fn set(&mut self, flag: &str, values: &[&dyn ToString]) {
+        let (flag, _, keys) =
+            MAPPED.iter().find(|it| it.0 == flag).expect("the flag is in the table");
+        self.flags.extend(
+            keys.iter().zip(values).map(|(key, value)| Flag::key(flag, key, value.to_string())),
+        );
+    }
+
+    fn copy(&mut self, flags: &[&str]) {
+        for flag in flags {
+            self.set(flag, &[&self.options.get(flag)]);
+        }
+    }
+
+    fn identity(&mut self, stored_id: Option<u64>) -> Result<(), ConfigError> {
+        let options = self.options;
+        let name = options.get("--name");
+        let is_new = match options.get("--initial-cluster-state") {
+            "new" => true,
+            "existing" => false,
+            _ => return Err(invalid("--initial-cluster-state", "expected new or existing")),
+        };
+        if options.get(PEER_URL).contains(',') {
+            return Err(invalid(PEER_URL, "a member has one peer URL; keep one"));
+        }
+        let alone = format!("{name}={}", options.get(PEER_URL));
+        let initial =
+            InitialCluster::parse(options.given("--initial-cluster").unwrap_or(&alone), name);
+        // As in etcd, a member with data does not depend on the list.
+        let InitialCluster { own, peers } = match initial {
+            Err(_) if stored_id.is_some() => InitialCluster::parse(&alone, name)?,
+            initial => initial?,
+        };
+        let (id, url) = (stored_id.unwrap_or(own.id), options.given(PEER_URL).unwrap_or(&own.url));
+        self.set("--name", &[&name, &id]);
+        self.set(PEER_URL, &[&url]);
+        self.copy(&["--initial-cluster-token"]);
+        if stored_id.is_none() && url != own.url {
+            return Err(invalid(
+                PEER_URL,
+                format!("--initial-cluster has {} for this member; make them equal", own.url),
+            ));
+        }
+        if stored_id.is_none() && !is_new {
+            if peers.len() == 1 {
+                return Err(invalid(
+                    "--initial-cluster",
+                    "there is no data and no other member to join; use the list that `etcdctl member add` prints",
+                ));
+            }
+            self.set(
+                "--initial-cluster-state",
+                &[&joined(peers.iter().filter(|it| it.id != id).map(|it| &it.url))],
+            );
+        } else if peers.len() > 1 && (id, url) == (own.id, &own.url) {
+            let peers = peers.iter().map(|it| format!("{}={}", it.id, it.url)).collect();
+            self.flags.push(Flag { name: "--initial-cluster", kind: FlagKind::Peers(peers) });
+        }
+        Ok(())
+    }
+
+    fn listeners(&mut self) -> Result<(), ConfigError> {
+        let options = self.options;
+        let clients = options.urls("--listen-client-urls")?;
+        if options.given("--listen-client-urls").is_some()
+            && options.given("--advertise-client-urls").is_none()
+        {
+            return Err(invalid("--advertise-client-urls", "required with --listen-client-urls"));
+        }
+        self.set("--listen-client-urls", &[&joined(&clients)]);
+        self.copy(&["--advertise-client-urls"]);
+        self.tls("--", &clients)?;
+        let peers = self.addresses("--listen-peer-urls")?;
+        if peers.iter().any(|it| it.is_tls != peers[0].is_tls) {
+            return Err(invalid("--listen-peer-urls", "use either http or https for all URLs"));
+        }
+        self.tls("--peer-", &peers)?;
+        if self.addresses("--listen-metrics-urls")?.iter().any(|it| it.is_tls) {
+            return Err(invalid(
+                "--listen-metrics-urls",
+                "https is not supported here; use http, or scrape a client URL",
+            ));
+        }
+        match options.get("--tls-min-version") {
+            version @ ("TLS1.2" | "TLS1.3") => {
+                self.set("--tls-min-version", &[&(version == "TLS1.3")])
+            }
+            _ => return Err(invalid("--tls-min-version", "expected TLS1.2 or TLS1.3")),
+        }
+        Ok(())
+    }
+
+    fn addresses(&mut self, flag: &str) -> Result<Vec<ListenUrl>, ConfigError> {
+        let urls = self.options.urls(flag)?;
+        if let Some((first, others)) = urls.split_first() {
+            self.set(flag, &[&first.address, &joined(others.iter().map(|it| it.address))]);
+        }
+        Ok(urls)
+    }
+
+    /// Translates the TLS flags with this prefix. As in etcd, they do not apply to http URLs.
+    fn tls(&mut self, prefix: &str, urls: &[ListenUrl]) -> Result<(), ConfigError> {
+        let [cert, key, ca, auth] =
+            ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth"]
+                .map(|name| format!("{prefix}{name}"));
+        let trusted = self.options.given(&ca);
+        let until = if prefix == "--" {
+            "has full access until `etcdctl auth enable`"
+        } else {
+            "is trusted as a member"
+        };
+        for url in urls.iter().filter(|url| !url.is_tls || trusted.is_none()) {
+            self.warnings
+                .push(format!("{url} requires no certificate: anyone who can connect {until}"));
+        }
+        if !urls.iter().any(|url| url.is_tls) {
+            return Ok(());
+        }
+        if self.options.given(&cert).is_none() {
+            return Err(invalid(&cert, "required for an https URL"));
+        }
+        self.copy(&[&cert, &key]);
+        match trusted {
+            Some(path) => self.set(&ca, &[&path, &true]),
+            None if self.options.is_on(&auth) => {
+                return Err(invalid(&auth, format!("requires {ca}")));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn storage(&mut self) -> Result<(), ConfigError> {
+        const RETENTION: &str = "--auto-compaction-retention";
+        const MODE: &str = "--auto-compaction-mode";
+        const QUOTA: &str = "--quota-backend-bytes";
+        let (options, defaults) = (self.options, Storage::default());
+        let DataDir { db, log } = options.data_dir()?;
+        self.set("--data-dir", &[&db, &log]);
+        let is_unlimited = options.get(QUOTA).parse::<i64>().is_ok_and(i64::is_negative);
+        let quota = if is_unlimited { defaults.map_max } else { options.number(QUOTA)? };
+        if quota > 0 {
+            self.set(QUOTA, &[&quota, &defaults.map_max.max(quota.saturating_mul(2))]);
+        }
+        let retention = options.get(RETENTION);
+        let is_on = !parse_duration(retention)
+            .ok_or_else(|| invalid(RETENTION, "expected a number, or a duration such as 30m"))?
+            .is_zero();
+        self.set(RETENTION, &[&is_on]);
+        match options.get(MODE) {
+            "periodic" | "revision" if !is_on => {}
+            "periodic" if retention.parse::<u64>().is_ok() => {
+                self.set(MODE, &[&1, &format!("{retention}h")])
+            }
+            "periodic" => self.set(MODE, &[&1, &retention]),
+            "revision" => self.set(MODE, &[&options.number(RETENTION)?, &"0s"]),
+            _ => return Err(invalid(MODE, "expected periodic or revision")),
+        }
+        Ok(())
+    }
+
+    fn tuning(&mut self) -> Result<(), ConfigError> {
+        const PROGRESS: &str = "--watch-progress-notify-interval";
+        let options = self.options;
+        let (heartbeat, election) =
+            (options.number("--heartbeat-interval")?, options.number("--election-timeout")?);
+        let tick = (1..=25)
+            .rfind(|tick| heartbeat.is_multiple_of(*tick) && election.is_multiple_of(*tick))
+            .unwrap_or(1);
+        self.set("--heartbeat-interval", &[&format!("{heartbeat}ms"), &format!("{tick}ms")]);
+        self.set("--election-timeout", &[&format!("{election}ms")]);
+        let bytes = options.number("--max-request-bytes")?;
+        if bytes > TXN_MAX {
+            self.warnings
+                .push(format!("--max-request-bytes is lowered to mmapd's maximum of {TXN_MAX}"));
+        }
+        self.set("--max-request-bytes", &[&bytes.min(TXN_MAX), &bytes.min(TXN_MAX)]);
+        // etcd limits the comparisons and each branch separately, and mmapd their sum.
+        self.set("--max-txn-ops", &[&options.number("--max-txn-ops")?.saturating_mul(3)]);
+        self.set("--auth-token-ttl", &[&format!("{}s", options.number("--auth-token-ttl")?)]);
+        if parse_duration(options.get(PROGRESS)).is_some_and(|it| it.is_zero()) {
+            self.set(PROGRESS, &[&Options::default().get(PROGRESS)]);
+        } else {
+            self.copy(&[PROGRESS]);
+        }
+        match options.get("--log-level") {
+            "panic" | "fatal" => self.set("--log-level", &[&"error"]),
+            _ => self.copy(&["--log-level"]),
+        }
+        Ok(())
+    }
+}
+
+fn joined(items: impl IntoIterator<Item: ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,77 @@
+//! `mmapd etcd`, and the binary under the name `etcd`: runs a node from etcd's configuration.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use super::exit::{Exit, Fatal};
+use super::{environment, print, serve, warn};
+use crate::config::etcd::{Options, table};
+use crate::config::{Flag, Loaded, load};
+use crate::http::ETCD_VERSION;
+use crate::metrics::VERSION;
+use crate::node::offline::stored_id;
+use crate::peers::find_member_id;
+
+const USAGE: &str = "\
+Run a node with etcd's flags, ETCD_* variables or config file
+
+Usage: mmapd etcd [FLAGS]
+
+  --config-file FILE  Read etcd's YAML file instead of flags and variables
+  --print-config      Print the equivalent mmapd config file and exit
+  --version           Print the version and exit
+";
+
+#[derive(Debug, clap::Args)]
+#[command(disable_help_flag = true)]
+pub(super) struct EtcdArgs {
+    /// etcd's flags; --help lists them
+    #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+    flags: Vec<String>,
+}
+
+/// Inserts the subcommand if the binary was started under the name `etcd`.
+pub(super) fn by_program_name(mut args: Vec<OsString>) -> Vec<OsString> {
+    if args.first().is_some_and(|program| Path::new(program).ends_with("etcd")) {
+        args.insert(1, "etcd".into());
+    }
+    args
+}
+
+pub(super) fn run(args: &EtcdArgs) -> Result<(), Fatal> {
+    let flags = Options::parse(&args.flags)
+        .map_err(|error| Fatal { exit: Exit::Usage, message: error.to_string() })?;
+    if flags.is_on("--help") || flags.is_on("--h") {
+        return print(&format!("{USAGE}\n{}", table()));
+    }
+    if flags.is_on("--version") {
+        return print(&format!("etcd Version: {ETCD_VERSION}\nmmapd Version: {VERSION}\n"));
+    }
+    let (only_prints, env) = (flags.is_on("--print-config"), environment());
+    let mut options = flags.complete(&env)?;
+    let dir = options.data_dir()?;
+    let stored_id = stored_id(dir.db.as_ref(), dir.log.as_ref())?;
+    let mut sources = options.translate(stored_id, &env)?;
+    let mut loaded = load(&sources)?;
+    if stored_id.is_none() && !loaded.config.cluster.join.is_empty() {
+        sources.flags.push(Flag::key(
+            "etcdctl member add",
+            "node.id",
+            assigned_id(&loaded)?.to_string(),
+        ));
+        loaded = load(&sources)?;
+    }
+    loaded.warnings.extend(options.warnings);
+    if only_prints {
+        warn(&loaded);
+        return print(&loaded.print());
+    }
+    serve::serve(loaded, &sources)
+}
+
+/// The id that the cluster gave this node's peer URL.
+fn assigned_id(Loaded { config, credentials, .. }: &Loaded) -> Result<u64, Fatal> {
+    serve::start_threads("join", 1)?
+        .block_on(find_member_id(&config.cluster.join_urls(), &config.node.advertise, credentials))
+        .map_err(|error| Fatal::failure(format!("cannot join the cluster: {error}")))
+}
