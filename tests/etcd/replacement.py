@@ -162,7 +162,7 @@ def migration(mmapd: Path) -> None:
         for copy in "abc":
             store.shell(f"mmapd restore snapshot.db --data-dir {copy}")
             report = store.shell(f"mmapd check {copy}/db.mmapd {copy}/log")
-            digests.add(re.findall(r"digest\W+(\w{32})", report)[0])
+            digests.add(re.findall(r"digest of the keys: (\w{32})", report)[0])
         assert len(digests) == 1
 
         store.replace(install.etcd())
