@@ -30,8 +30,3 @@ use replica::{repoll, tasks};
 pub use resources::Resources;
 pub use settings as config;
 pub use telemetry::{logs, metrics};
-
-/// The examples of the manual compile.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/client.md")]
-struct Manual;

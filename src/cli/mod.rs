@@ -117,12 +117,12 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Create the files of a new cluster's node from a backup
     Restore(RestoreArgs),
-    /// Generate a token or a peer secret, and print the entry for the files of `auth`
+    /// Generate a peer secret or an entry for the tokens file; `mmapctl token` manages replicated tokens
     Token(token::TokenArgs),
 }
 
 /// The commands as `--help` shows them.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Setup", &["init", "join", "etcd", "join-token", "ca", "login", "context"]),
     (
         "Keys",
@@ -142,16 +142,18 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "bootstrap",
             "save",
             "verify",
+            "backups",
             "compact",
             "scrub",
             "log",
             "debug",
         ],
     ),
+    ("Teams", &["role", "user", "auth", "quota", "du", "top"]),
     ("Try it out", &["playground", "bench", "torture"]),
     (
         "Files of a node that is not running",
-        &["check", "dump", "export", "import", "backup", "backups", "restore"],
+        &["check", "dump", "export", "import", "backup", "restore"],
     ),
     ("Others", &["token", "openapi", "completions", "man", "version"]),
 ];

@@ -80,3 +80,8 @@ pub use transport::{Builder, Client, tls_config, url_without_user};
 pub use txn::{Cmp, Compare, Op, OpResult, Txn, TxnResult};
 pub use types::{Consistency, Deleted, Entry, Touched, Written};
 pub use watch::{Event, Watch, WatchRequest};
+
+/// The examples of the manual compile.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/client.md")]
+struct Manual;

@@ -23,25 +23,18 @@ pub enum Table {
     Accounts = 0,
     /// Join tokens, and the certificates of the cluster's CA.
     Enrollment = 1,
-    /// The state of continuous backups.
-    Backups = 2,
+
     /// The rate quotas of owners.
-    RateQuotas = 3,
+    RateQuotas = 2,
     /// Recent logins with a password.
-    Logins = 4,
+    Logins = 3,
     /// The names and client URLs of members.
-    Members = 5,
+    Members = 4,
 }
 
 impl Table {
-    pub const ALL: [Self; 6] = [
-        Self::Accounts,
-        Self::Enrollment,
-        Self::Backups,
-        Self::RateQuotas,
-        Self::Logins,
-        Self::Members,
-    ];
+    pub const ALL: [Self; 5] =
+        [Self::Accounts, Self::Enrollment, Self::RateQuotas, Self::Logins, Self::Members];
 
     fn key(self) -> [u8; 2] {
         [b'C', self as u8]

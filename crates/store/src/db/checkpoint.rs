@@ -31,6 +31,9 @@
 //! some of these pages, and [`Db::finish_checkpoint`] counts them (`count.rs`).
 //!
 //! A [`Throttle`] limits how fast the job writes, and lets it wait when the disk is full.
+//!
+//! Under random writes to a large store, nearly every put dirties a leaf of its own, and free pages
+//! are scattered. So a checkpoint writes about one page per put, which limits the write rate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
