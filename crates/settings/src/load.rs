@@ -100,7 +100,7 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
         layers.add_file(path)?;
     }
     layers.add_environment(&sources.env)?;
-    layers.warnings.extend(super::etcd::ignored_variables(&sources.env));
+    layers.warnings.extend(super::etcd::flags::ignored_variables(&sources.env));
     for flag in &sources.flags {
         layers.add(flag.name, &flag.kind)?;
     }

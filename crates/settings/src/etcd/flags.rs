@@ -115,6 +115,20 @@ pub(super) fn find(name: &str) -> Option<Known> {
     })
 }
 
+pub(super) fn of_variable(name: &str) -> Option<Known> {
+    // Container images set ETCD_VERSION to a version number.
+    find(&name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"))
+        .filter(|it| it.flag != "--version")
+}
+
+/// A warning if the environment configures an etcd member.
+pub(crate) fn ignored_variables(env: &[(String, String)]) -> Option<String> {
+    let names: Vec<&str> =
+        env.iter().map(|(name, _)| &**name).filter(|name| of_variable(name).is_some()).collect();
+    (!names.is_empty())
+        .then(|| format!("ignoring {}: only `mmapd etcd` reads etcd's variables", names.join(", ")))
+}
+
 /// All flags as a Markdown table.
 #[must_use]
 pub fn table() -> String {

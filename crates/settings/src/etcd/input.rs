@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::flags::{Known, MAPPED, REJECTED, find};
+use super::flags::{Known, MAPPED, REJECTED, find, of_variable};
 use crate::ConfigError;
 use api::text::read_text;
 
@@ -169,18 +169,4 @@ fn text_of(value: &Yaml) -> Option<String> {
         Yaml::Array(list) => Some(list.iter().map(text_of).collect::<Option<Vec<_>>>()?.join(",")),
         Yaml::Hash(_) | Yaml::Alias(_) | Yaml::Null | Yaml::BadValue => None,
     }
-}
-
-fn of_variable(name: &str) -> Option<Known> {
-    // Container images set ETCD_VERSION to a version number.
-    find(&name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"))
-        .filter(|it| it.flag != "--version")
-}
-
-/// A warning if the environment configures an etcd member.
-pub(crate) fn ignored_variables(env: &[(String, String)]) -> Option<String> {
-    let names: Vec<&str> =
-        env.iter().map(|(name, _)| &**name).filter(|name| of_variable(name).is_some()).collect();
-    (!names.is_empty())
-        .then(|| format!("ignoring {}: only `mmapd etcd` reads etcd's variables", names.join(", ")))
 }
