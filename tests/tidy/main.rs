@@ -13,7 +13,7 @@ const UNSAFE_FILES: [(&str, usize); 2] =
 
 /// Files outside of the store that may touch the file system.
 const FILES_OUTSIDE_STORE: &[&str] =
-    &["crates/settings", "src/cli", "crates/ctl", "crates/dashboard/build.rs"];
+    &["crates/settings", "src/cli", "crates/ctl", "crates/archive", "crates/dashboard/build.rs"];
 
 /// What the protocol does without, so that it answers the same twice and lives a year in a second.
 const IMPURE: &[&str] = &["std::time", "std::thread", "std::fs", "std::net", "std::env", "std::io"];

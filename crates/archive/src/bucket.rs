@@ -15,7 +15,9 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::destination::{Destination, Service};
-use crate::{Error, layout, s3};
+use crate::error::Error;
+use crate::layout;
+use crate::s3;
 use replica::tasks;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

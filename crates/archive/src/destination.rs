@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use object_store::path::Path;
 use reqwest::Url;
 
-use crate::Error;
+use crate::error::Error;
 
 /// Where an archive is stored.
 #[derive(Debug)]

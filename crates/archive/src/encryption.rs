@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::Error;
+use crate::error::Error;
 use crate::layout::{self, ENCRYPTED};
 
 type Recipient = Box<dyn age::Recipient + Send + Sync>;

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::bucket::{Bucket, Listed};
+use crate::error::Error;
 use crate::layout::{Manifest, Segment, index_in};
-use crate::{Error, moment};
+use crate::moment;
 use api::answers::{BackupRange, BackupsBody, FullBackup};
 
 #[derive(Clone, Debug)]

@@ -17,6 +17,7 @@ mod archiver;
 mod bucket;
 mod destination;
 mod encryption;
+mod error;
 mod inventory;
 pub mod layout;
 pub mod moment;
@@ -26,47 +27,6 @@ mod s3;
 
 pub use archiver::{Archiver, Prepared};
 pub use destination::Destination;
+pub use error::Error;
 pub use replay::{Point, Target};
 pub use restore::{Archive, Progress};
-
-use replica::node::offline::restore::RestoreError;
-use store::StoreError;
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The location, the credentials or a key is invalid.
-    #[error("{0}")]
-    Config(String),
-    /// A retry may succeed.
-    #[error("{0}")]
-    Unavailable(String),
-    /// An object is missing, truncated or corrupt.
-    #[error("object {object} {why}")]
-    Corrupt { object: String, why: String },
-    /// The archive does not cover the requested point.
-    #[error("{0}")]
-    NotCovered(String),
-    /// The local files failed.
-    #[error(transparent)]
-    Local(#[from] RestoreError),
-}
-
-impl Error {
-    fn corrupt(object: &str, why: impl std::fmt::Display) -> Self {
-        Self::Corrupt { object: object.to_owned(), why: format!("is corrupt: {why}") }
-    }
-
-    fn missing(object: &str) -> Self {
-        Self::Corrupt { object: object.to_owned(), why: "is missing".into() }
-    }
-
-    fn unavailable(why: impl std::fmt::Display) -> Self {
-        Self::Unavailable(why.to_string())
-    }
-}
-
-impl From<StoreError> for Error {
-    fn from(error: StoreError) -> Self {
-        Self::Local(error.into())
-    }
-}

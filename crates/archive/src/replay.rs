@@ -3,7 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::{Error, moment};
+use crate::error::Error;
+use crate::moment;
 use state::{Limits, Request, View, is_stamped_after};
 use store::{Db, Entry, StoreError};
 

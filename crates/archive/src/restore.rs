@@ -6,11 +6,13 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 
 use crate::bucket::Bucket;
+use crate::destination::Destination;
 use crate::encryption::Identities;
+use crate::error::Error;
 use crate::inventory::{Full, Inventory, Span};
 use crate::layout::Segment;
+use crate::moment;
 use crate::replay::{Point, Replay, Target};
-use crate::{Destination, Error, moment};
 use api::answers::BackupsBody;
 use replica::node::backup::BackupReader;
 use replica::node::offline::restore::{Draft, RestoreError};

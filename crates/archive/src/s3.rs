@@ -12,8 +12,8 @@ use object_store::client::{
 };
 use object_store::{ClientOptions, RetryConfig};
 
-use crate::Error;
 use crate::destination::{Credentials, S3};
+use crate::error::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::{Job, Phase, Shared};
-use crate::Error;
 use crate::bucket::runtime;
+use crate::error::Error;
 use crate::inventory::{Full, Inventory};
 use crate::layout::{self, FORMAT, Manifest, OBJECT_BYTES};
 use crate::restore::read_full;

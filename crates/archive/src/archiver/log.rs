@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use super::{Job, Phase, Shared};
-use crate::Error;
 use crate::bucket::runtime;
+use crate::error::Error;
 use crate::layout::{OBJECT_BYTES, Segment};
 
 pub(super) fn run(shared: &Shared) {

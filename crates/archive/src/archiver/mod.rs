@@ -15,10 +15,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::bucket::{Bucket, runtime};
+use crate::destination::Destination;
 use crate::encryption::Recipients;
+use crate::error::Error;
 use crate::inventory::Inventory;
 use crate::layout::Segment;
-use crate::{Destination, Error};
 use api::answers::BackupsBody;
 use replica::node::{Handle, RoleName};
 use replica::tasks;

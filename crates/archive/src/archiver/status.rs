@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::{Job, Shared, State};
-use crate::{Error, moment};
+use crate::error::Error;
+use crate::moment;
 use api::answers::{BackupVerification, BackupsBody};
 use replica::node::NodeId;
 

@@ -2,7 +2,7 @@
 
 use super::Core;
 use super::checkpoints::Usage;
-use crate::node::ArchiveLog;
+use crate::node::archive_log::ArchiveLog;
 use crate::node::messages::{Actions, Answer, Arrived, SnapshotTransfer};
 use crate::write::WriteError;
 use raft::message::{Input, SnapshotMeta};

@@ -138,7 +138,7 @@ pub struct Core<W> {
     program_rules: Rules,
     hold: Option<rules::Hold>,
     backlog: Arc<Backlog>,
-    archive_log: Option<super::ArchiveLog>,
+    archive_log: Option<super::archive_log::ArchiveLog>,
     options: CoreOptions,
     raft: Raft,
     log: Log,

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
-use crate::node::ArchiveLog;
+use crate::node::archive_log::ArchiveLog;
 use crate::node::backup::Backup;
 use crate::node::core::defrag_job::{DefragError, Defragmented};
 use crate::node::messages::Event;

@@ -67,7 +67,7 @@ pub(super) struct Shared {
     pub(super) term: Arc<AtomicU64>,
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) published: Published,
-    pub(super) archive_log: super::ArchiveLog,
+    pub(super) archive_log: super::archive_log::ArchiveLog,
     /// The last applied index that is visible to readers.
     pub(super) applied: watch::Receiver<u64>,
     /// The highest revision in a leader's response. This replica may be behind it.

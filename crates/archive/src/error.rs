@@ -1,0 +1,43 @@
+//! Why an operation on an archive failed.
+
+use replica::node::offline::restore::RestoreError;
+use store::StoreError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The location, the credentials or a key is invalid.
+    #[error("{0}")]
+    Config(String),
+    /// A retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An object is missing, truncated or corrupt.
+    #[error("object {object} {why}")]
+    Corrupt { object: String, why: String },
+    /// The archive does not cover the requested point.
+    #[error("{0}")]
+    NotCovered(String),
+    /// The local files failed.
+    #[error(transparent)]
+    Local(#[from] RestoreError),
+}
+
+impl Error {
+    pub(crate) fn corrupt(object: &str, why: impl std::fmt::Display) -> Self {
+        Self::Corrupt { object: object.to_owned(), why: format!("is corrupt: {why}") }
+    }
+
+    pub(crate) fn missing(object: &str) -> Self {
+        Self::Corrupt { object: object.to_owned(), why: "is missing".into() }
+    }
+
+    pub(crate) fn unavailable(why: impl std::fmt::Display) -> Self {
+        Self::Unavailable(why.to_string())
+    }
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        Self::Local(error.into())
+    }
+}
