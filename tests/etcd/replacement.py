@@ -131,8 +131,13 @@ def learner_with_authentication(mmapd: Path) -> None:
         assert "isLearner" not in store.ctl("member list")["members"][1]
 
 
-def migration(mmapd: Path) -> None:
-    with Deployment(mmapd, install.etcd()) as store:
+def migration_from_the_distribution(mmapd: Path) -> None:
+    """Debian 12 has etcd 3.4."""
+    migration(mmapd, install.debian("etcd-server") / "usr/bin/etcd")
+
+
+def migration(mmapd: Path, etcd: Path | None = None) -> None:
+    with Deployment(mmapd, etcd or install.etcd()) as store:
         for batch in range(20):
             puts = [{"request_put": {"key": b"app/%d\xff" % (batch * 50 + n), "value": bytes([batch]) * 10 * n}} for n in range(100)]
             store.post("/v3/kv/txn", {"success": puts})
@@ -218,7 +223,7 @@ def certificates(mmapd: Path) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    for check in configuration, members, learner_with_authentication, migration, certificates:
+    for check in configuration, members, learner_with_authentication, migration, migration_from_the_distribution, certificates:
         if check.__name__ in sys.argv[2:] or not sys.argv[2:]:
             began = time.monotonic()
             check(Path(sys.argv[1]).resolve())
