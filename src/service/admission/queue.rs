@@ -27,7 +27,8 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct State {
     lanes: BTreeMap<CallerId, Lane>,
-    /// When one caller last arrived while another had work in progress.
+    last: Option<CallerId>,
+    /// When two consecutive requests last came from different callers.
     contended: Option<Instant>,
 }
 
@@ -67,7 +68,7 @@ impl Queue {
         cost: u64,
     ) -> Result<Turn, oneshot::Receiver<Turn>> {
         let (mut state, cost) = (self.state(), cost.max(1));
-        if !state.lanes.is_empty() && !state.lanes.contains_key(&caller) {
+        if state.last.replace(caller).is_some_and(|last| last != caller) {
             state.contended = Some(Instant::now());
         }
         let window = self.window(&mut state);

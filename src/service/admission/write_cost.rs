@@ -8,7 +8,7 @@ pub(super) const ALONE: u64 = 2048;
 /// The sum of the windows of several callers. It trades their latency against the size of batches.
 pub(super) const SHARED: u64 = 256;
 
-const BYTES_PER_UNIT: usize = 8 << 10;
+const BYTES_PER_UNIT: usize = 4 << 10;
 /// An operation on a range, whose number of keys is not known in advance.
 const RANGE: u64 = 32;
 
