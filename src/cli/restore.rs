@@ -23,8 +23,8 @@ use store::StoreError;
 /// start. The members are those given here, or else those in the configuration at that start.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup, or a snapshot of etcd; - for standard input
-    #[arg(value_name = "FILE", required_unless_present = "from")]
+    /// The backup, or a snapshot of etcd; - for standard input. Omit it with --from
+    #[arg(value_name = "FILE", required = true)]
     #[arg(conflicts_with_all = ["from", "at", "revision", "identity"])]
     file: Option<PathBuf>,
     /// Restore from this archive of continuous backups: s3://BUCKET/PREFIX or a directory
@@ -32,13 +32,13 @@ pub(crate) struct RestoreArgs {
     from: Option<String>,
     /// Restore the state at this time, such as "2026-12-26 14:05" (local) or 10m (ago), instead of
     /// the archive's latest
-    #[arg(long, value_name = "TIME", value_parser = moment::parse_local)]
+    #[arg(long, value_name = "TIME", value_parser = moment::parse_local, requires = "from")]
     at: Option<u64>,
     /// Restore the state at this revision
-    #[arg(long, value_name = "N", conflicts_with = "at")]
+    #[arg(long, value_name = "N", conflicts_with = "at", requires = "from")]
     revision: Option<u64>,
     /// The private age key file of an encrypted archive
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "from")]
     identity: Option<PathBuf>,
     #[command(flatten)]
     node_files: NodeFiles,

@@ -16,6 +16,14 @@ pub enum QuotaResource {
 
 const RESOURCES: [&str; 4] = ["bytes", "keys", "requests", "write_bytes"];
 
+const GAUGES: [(&str, &str); 2] = [
+    (
+        "mmapd_quota_used",
+        "Storage used below a prefix, or an owner's rate on this node in the last second",
+    ),
+    ("mmapd_quota_limit", "The quota of a prefix or owner"),
+];
+
 impl QuotaResource {
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -34,16 +42,18 @@ pub(super) fn rejections(r: &Declare<'_>) -> [Counter; 4] {
 #[must_use]
 pub fn render_quotas(quotas: &[(String, QuotaResource, u64, u64)]) -> String {
     if quotas.is_empty() {
-        return String::new();
+        // Declared without samples, so that the names can be discovered.
+        return GAUGES
+            .map(|(name, help)| format!("# HELP {name} {help}\n# TYPE {name} gauge\n"))
+            .concat();
     }
     let recorder = PrometheusBuilder::new().build_recorder();
     for (name, resource, used, limit) in quotas {
         let (r, labels) =
             (Declare(&recorder), [("quota", &**name), ("resource", resource.as_str())]);
-        let help =
-            "Storage used below a prefix, or an owner's rate on this node in the last second";
-        r.gauge("mmapd_quota_used", help, &labels).set(lossy(*used));
-        r.gauge("mmapd_quota_limit", "The quota of a prefix or owner", &labels).set(lossy(*limit));
+        for ((name, help), value) in GAUGES.into_iter().zip([used, limit]) {
+            r.gauge(name, help, &labels).set(lossy(*value));
+        }
     }
     recorder.handle().render()
 }
