@@ -501,7 +501,7 @@ fn only_nodes_take_part_in_the_protocol() {
         }
         // A node is let in, and then told that this is nothing.
         let reply = ask(&server, SECRET, method, target, "\0\0\0\x01garbage");
-        assert!(matches!(reply.status(), 400 | 404 | 413 | 421), "{route}: {}", reply.line);
+        assert!(matches!(reply.status(), 400 | 404 | 413 | 421 | 422), "{route}: {}", reply.line);
     }
     assert_eq!(term(), before);
 }

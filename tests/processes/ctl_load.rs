@@ -296,7 +296,7 @@ fn torture_ends_when_somebody_insists() {
     node.signal(Signal::CONT);
     let mut said = String::new();
     child.stderr.take().expect("it is piped").read_to_string(&mut said).expect("text");
-    assert!(said.contains("left behind: interrupted"), "{said}");
+    assert!(said.contains("could not be removed: interrupted"), "{said}");
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn a_service_gets_the_folder_of_another_user_as_it_says() {
     fs::set_permissions(&data, Permissions::from_mode(0o700)).expect("it is ours");
     node.spawn();
     assert_eq!(node.exit_code(), Some(74));
-    let command = told(&node, "chown -R", '`').replace("FOLDER", "data");
+    let command = told(&node, "chown -R", '`').replace("DIRECTORY", "data");
     shell(&node.dir, &command);
     node.start();
 }

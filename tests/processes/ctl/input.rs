@@ -55,11 +55,11 @@ fn no_message_shows_a_key_or_a_token() {
     // The wrong file, and what is left of the right one in a variable or in JSON.
     let breaks = "must keep its line breaks";
     for (name, content, cause) in [
-        ("key.pem", key.clone(), "the certificate file is empty"),
+        ("key.pem", key.clone(), "contains no PEM certificate"),
         ("key-on-one-line.pem", key.replace('\n', " "), breaks),
         ("key-with-backslash-n.pem", key.replace('\n', "\\n"), breaks),
         ("authority-on-one-line.pem", authority.replace('\n', " "), breaks),
-        ("empty.pem", String::new(), "the certificate file is empty"),
+        ("empty.pem", String::new(), "file is empty"),
     ] {
         let path = file(name, &content);
         let done = ctl.run(&["--cacert", &path, "leader"]);

@@ -74,7 +74,7 @@ fn a_join_token_works_once_and_survives_mistakes() {
         ("--replace 2", "still running"),
         ("--replace 9", "no other member 9"),
         ("--listen $M0", "cannot listen"),
-        (token, "token itself"),
+        (token, "looks like a key or token"),
     ] {
         site.fails(&format!("{} {mistake}", join(token)), cause);
     }
