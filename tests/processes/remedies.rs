@@ -508,7 +508,8 @@ fn named_in_runbook() -> Vec<String> {
 
 #[test]
 fn every_command_of_the_runbook_for_a_running_node_works() {
-    let cluster = Cluster::start(1, "");
+    let archive = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::start(1, &format!("[backup]\nurl = {:?}\n", archive.path()));
     let node = &cluster.nodes[0];
     write(node, &["PREFIX/a"]);
     let url = format!("http://{}", node.addr);

@@ -71,7 +71,7 @@ fn no_message_shows_a_key_or_a_token() {
     let token = format!("mmapd_{}", "0123456789abcdef".repeat(4));
     for secret in [&key, &token] {
         for name in ["MMAPD_CACERT", "MMAPD_ENDPOINTS"] {
-            check_hidden(&with(&ctl, (name, secret), &["leader"]), secret, "itself");
+            check_hidden(&with(&ctl, (name, secret), &["leader"]), secret, "key or token");
         }
         for args in [
             &[&format!("--cacert={secret}"), "leader"][..],
@@ -80,7 +80,7 @@ fn no_message_shows_a_key_or_a_token() {
             &["verify", "--", secret],
             &["member", "add", "4", "--", secret],
         ] {
-            check_hidden(&ctl.run(args), secret, "itself");
+            check_hidden(&ctl.run(args), secret, "key or token");
         }
         check_hidden(&ctl.run(&["get", "k", secret]), secret, "is not shown");
     }
