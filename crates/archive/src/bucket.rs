@@ -1,7 +1,10 @@
 //! Blocking access to the objects below one prefix. Every operation has a deadline.
+//!
+//! The calling thread both allocates and frees the buffer of an object. The allocator is slow to
+//! reuse large blocks that another thread has freed, so memory would grow with the backup.
 
 use std::fs::DirBuilder;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{GetResult, GetResultPayload, ObjectStore, ObjectStoreExt};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::destination::{Destination, Service};
@@ -88,7 +91,8 @@ impl Bucket {
                     Error::unavailable(format!("cannot write to {}: {why}", self.url))
                 })?;
         }
-        wait(self.store.put(&self.path(name), content.into()))?
+        let content = Bytes::from(content);
+        wait(self.store.put(&self.path(name), content.clone().into()))?
             .map(drop)
             .map_err(Error::unavailable)
     }
@@ -102,11 +106,11 @@ impl Bucket {
         if found.meta.size > layout::OBJECT_MAX {
             return Err(Error::corrupt(name, "it is too large"));
         }
-        let content = wait(found.bytes())?.map_err(Error::unavailable)?;
+        let content = wait(download(found))?.map_err(Error::unavailable)?;
         if !layout::matches_hash(name, &content) {
             return Err(Error::corrupt(name, "its content does not match its hash"));
         }
-        Ok(content)
+        Ok(content.into())
     }
 
     pub(crate) fn list(&self) -> Result<Vec<Listed>, Error> {
@@ -149,4 +153,23 @@ fn prepare(directory: &std::path::Path, bytes: u64) -> io::Result<()> {
         return Err(io::Error::other("the disk is almost full"));
     }
     Ok(())
+}
+
+async fn download(found: GetResult) -> io::Result<Vec<u8>> {
+    let size = found.meta.size;
+    let mut content = Vec::with_capacity(size.try_into().unwrap_or(0));
+    match found.payload {
+        GetResultPayload::File(file, _) => {
+            tasks::spawn_blocking(move || {
+                file.take(size).read_to_end(&mut content).map(|_| content)
+            })
+            .await?
+        }
+        GetResultPayload::Stream(mut chunks) => {
+            while let Some(chunk) = chunks.try_next().await? {
+                content.extend_from_slice(&chunk);
+            }
+            Ok(content)
+        }
+    }
 }
