@@ -38,7 +38,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         lease: 0,
         expiry_ms: 9,
         wall_ms: 7,
-            accounts_version: Some(0),
         content_type: "text/plain",
         value: b"value",
     };
@@ -55,6 +54,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         }
         .encode(),
         Request {
+            accounts_version: Some(0),
             wall_ms: 7,
             owner: Some(key.clone()),
             idempotency: Some(Idempotency { key: key.clone(), fingerprint: 7 }),

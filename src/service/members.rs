@@ -212,3 +212,14 @@ impl From<HandoverError> for ApiError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn link_local_addresses_of_both_families_are_recognized() {
+        assert_eq!(
+            ["169.254.1.1", "fe80::1", "10.0.0.1"].map(super::is_link_local),
+            [true, true, false]
+        );
+    }
+}
