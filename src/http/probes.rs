@@ -89,7 +89,7 @@ impl Probes {
         if config.etcd.access_rules {
             resources.credentials.access = SharedAuthStore::default();
         }
-        self.show(router(RequestContext::new(handle, config, resources)));
+        self.show(router(RequestContext::new(handle, config, resources)).router);
     }
 
     fn show(&self, router: Router) {

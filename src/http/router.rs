@@ -6,20 +6,23 @@ use axum::http::{HeaderValue, Method, Uri, header};
 use axum::middleware::map_response;
 use axum::response::Response;
 
+use super::connection::Routes;
 use super::request::layer::{RouteLayer, unmatched};
 use super::routes::{ops, raft};
 use super::{docs, etcd, routes, ui};
 use crate::service::{ApiError, RequestContext};
 
-pub(super) fn router(context: RequestContext) -> Router {
-    routes::all()
+pub(super) fn router(context: RequestContext) -> Routes {
+    let (etcd, shortcuts) = etcd::routes(&context);
+    let router = routes::all()
         .fold(Router::new(), |router, declared| declared.route(router, &context))
-        .merge(etcd::router(&context))
+        .merge(etcd)
         .merge(ui::slash(&context))
         .merge(docs::router(&context).layer(RouteLayer::any(&context)))
         .fallback(no_route.layer(RouteLayer::any(&context)))
         .method_not_allowed_fallback(no_method.layer(RouteLayer::any(&context)))
-        .with_state(context)
+        .with_state(context);
+    Routes::new(router, shortcuts)
 }
 
 /// The routes for connections beyond the limit: probes, metrics and the routes between nodes. Every
@@ -133,7 +136,7 @@ mod tests {
             handle.view(Consistency::Linearizable, timeout).await.expect("it leads");
             let mut context = RequestContext::new(handle, config, resources);
             context.denies = true;
-            let router = router(context);
+            let router = router(context).router;
             let description = serde_json::to_value(openapi()).expect("plain data");
             for (path, methods) in description["paths"].as_object().expect("paths") {
                 for method in methods.as_object().expect("methods").keys() {

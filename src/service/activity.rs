@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::admission::Caller;
+use super::admission::Tenant;
 use super::context::Origin;
 use crate::metrics::lossy;
 use api::usage::TopRow;
@@ -27,7 +27,7 @@ fn folder(key: &[u8], depth: usize) -> &[u8] {
 
 #[derive(Clone, Debug, Default)]
 struct Window {
-    callers: Counters<Caller>,
+    callers: Counters<Tenant>,
     folders: Counters<Vec<u8>>,
     /// What `folders` evicted, by top-level folder. A folder with very many subfolders stays visible.
     parents: Counters<Vec<u8>>,
@@ -41,7 +41,7 @@ struct Recent {
     previous: Window,
     current: Window,
     /// Open watches by caller and folder. `limits.watches` bounds their number.
-    watches: BTreeMap<(Caller, Vec<u8>), u64>,
+    watches: BTreeMap<(Tenant, Vec<u8>), u64>,
 }
 
 impl Recent {
@@ -91,7 +91,7 @@ impl Activity {
     }
 
     /// Counts a watch of `key` until the result is dropped.
-    pub(crate) fn watch(&self, caller: &Caller, key: &[u8]) -> OpenWatch {
+    pub(crate) fn watch(&self, caller: &Tenant, key: &[u8]) -> OpenWatch {
         let name = (caller.clone(), folder(key, 2).to_vec());
         *self.lock().watches.entry(name.clone()).or_default() += 1;
         OpenWatch { activity: self.clone(), name }
@@ -101,7 +101,7 @@ impl Activity {
 #[derive(Debug)]
 pub(crate) struct OpenWatch {
     activity: Activity,
-    name: (Caller, Vec<u8>),
+    name: (Tenant, Vec<u8>),
 }
 
 impl Drop for OpenWatch {
@@ -177,7 +177,7 @@ mod tests {
         let activity = Activity::new(start);
         let request = |caller: &str, key: &str, bytes| {
             let (tenant, range) =
-                (Caller::Token(caller.into()), KeyRange::key(key.as_bytes()).into());
+                (Tenant::Token(caller.into()), KeyRange::key(key.as_bytes()).into());
             let counts = Counts { requests: 1, bytes, rejections: 0 };
             activity.record(start, &Origin { tenant, range, ..Origin::default() }, counts);
         };

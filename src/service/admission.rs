@@ -1,13 +1,13 @@
 //! Admission control: every scarce resource of a request is acquired here, for both APIs, and is
-//! shared fairly among [`Caller`]s. What a request holds comes from a [`Pool`], which rejects. What
+//! shared fairly among [`Tenant`]s. What a request holds comes from a [`Pool`], which rejects. What
 //! it passes through has a [`Queue`], where it waits.
 
 mod byte_budget;
-mod caller;
 mod limit_log;
 mod long_reads;
 mod pool;
 mod queue;
+mod tenant;
 mod write_cost;
 
 use std::sync::Arc;
@@ -22,17 +22,17 @@ use super::timings::Phase;
 use crate::config::Config;
 use crate::node::watch::{HISTORY_READERS, Selector, WatchAdmission, WatchPermit};
 use crate::node::{RENEWALS_MAX, WriteError};
-use caller::CallerId;
 use long_reads::LongReads;
 use pool::{Pool, counter};
 use queue::{Queue, Turn};
 use state::Command;
+use tenant::TenantId;
 
 pub(crate) use byte_budget::{ByteBudget, ByteShare};
-pub(crate) use caller::{Caller, address_group};
 pub(crate) use limit_log::{limit_reached, sample};
 pub(crate) use long_reads::{SLICE, Slice};
 pub(crate) use pool::Permit;
+pub(crate) use tenant::{Tenant, address_group};
 
 /// The least capacity for each [`Class`] other than data.
 const RESERVE: u64 = 64;
@@ -46,6 +46,8 @@ pub(crate) enum Class {
     Liveness,
     /// Status, metrics, administration, and the start of a stream.
     Control,
+    /// Health checks, which must not fail because of their caller's other requests.
+    Probe,
 }
 
 /// The resources that all requests of a node share.
@@ -55,6 +57,7 @@ pub(crate) struct Budgets {
     in_flight: Arc<Pool>,
     liveness: Arc<Pool>,
     control: Arc<Pool>,
+    probes: Arc<Pool>,
     /// Unlimited. It only lets a shutdown wait for the holders.
     shutdown: Arc<Pool>,
     /// `limits.in_flight_bytes`
@@ -81,6 +84,7 @@ impl Budgets {
             in_flight: counter(limits.in_flight),
             liveness: counter(reserve),
             control: counter(reserve),
+            probes: counter(reserve),
             shutdown: counter(u64::MAX),
             bytes: ByteBudget::new("limits.in_flight_bytes", limits.in_flight_bytes),
             etcd_bytes: ByteBudget::new("etcd.answer_bytes", etcd.answer_bytes),
@@ -95,7 +99,7 @@ impl Budgets {
     }
 }
 
-fn caller(context: &RequestContext) -> CallerId {
+fn caller(context: &RequestContext) -> TenantId {
     context.origin.tenant.id()
 }
 
@@ -110,15 +114,16 @@ fn overloaded(context: &RequestContext, setting: &'static str) -> ApiError {
 /// Admits a request that has no context of its own yet.
 pub(crate) fn admit(
     server: &RequestContext,
-    caller: &Caller,
+    caller: &Tenant,
     class: Class,
 ) -> Result<Permit, ApiError> {
     let pool = match class {
         Class::Data => &server.budgets.in_flight,
         Class::Liveness => &server.budgets.liveness,
         Class::Control => &server.budgets.control,
+        Class::Probe => &server.budgets.probes,
     };
-    if class != Class::Control {
+    if matches!(class, Class::Data | Class::Liveness) {
         check_cluster(server)?;
     }
     pool.acquire(caller.id()).ok_or_else(|| overloaded(server, "limits.in_flight"))
@@ -226,7 +231,7 @@ pub(crate) fn check_available(context: &RequestContext) -> Result<(), ApiError> 
 struct AdmittedWatch {
     _counted: super::activity::OpenWatch,
     _permit: Permit,
-    caller: CallerId,
+    caller: TenantId,
     catch_ups: Arc<Queue>,
 }
 

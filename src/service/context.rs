@@ -129,7 +129,7 @@ pub(crate) struct Origin {
     pub(crate) caller: Caller,
     pub(crate) authorized: Authorized,
     /// Whose share of the node the request uses.
-    pub(crate) tenant: admission::Caller,
+    pub(crate) tenant: admission::Tenant,
     /// The first keys that the request was authorized for.
     pub(crate) range: OnceLock<KeyRange>,
     pub(crate) timings: Timings,

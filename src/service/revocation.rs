@@ -43,7 +43,7 @@ impl RequestContext {
     /// Proposes a request that [`Self::allow`] has accepted.
     pub(super) async fn propose_authorized(
         &self,
-        request: Request,
+        request: Box<Request>,
         timeout: Duration,
     ) -> Result<(Applied, LeaderPosition), ApiError> {
         let reauthorize = |request: &mut Request| {

@@ -60,18 +60,28 @@ pub(super) use typed;
 
 /// Replicates `command` on behalf of the caller. Memory for the response is reserved first, because
 /// an applied write can no longer be rejected.
-pub(super) async fn propose(
+pub(super) fn propose(
     context: &RequestContext,
     options: WriteOptions,
     command: Command,
-) -> Result<Committed<Applied>, ApiError> {
-    let WriteOptions { mut timeout, fence, idempotency_key, share } = options;
-    let mut request = Request { fence, ..command.into() };
+) -> impl Future<Output = Result<Committed<Applied>, ApiError>> {
+    let WriteOptions { timeout, fence, idempotency_key, share } = options;
+    let mut request = Box::new(Request { fence, ..command.into() });
     // The fingerprint detects the reuse of a key for a different request.
     request.idempotency = idempotency_key.map(|key| Idempotency {
         key,
         fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
     });
+    replicate(context, request, timeout, share)
+}
+
+/// Separate from [`propose`] to keep the future small, because it is copied for every request.
+async fn replicate(
+    context: &RequestContext,
+    mut request: Box<Request>,
+    mut timeout: Duration,
+    share: Option<ByteShare>,
+) -> Result<Committed<Applied>, ApiError> {
     request.accounts_version = context.accounts_version();
     super::rates::admit_write(context, &request.command, || context.allow(&required_by(&request)))?;
     let txn = audit::proposing(context, &request.command);

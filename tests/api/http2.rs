@@ -269,6 +269,20 @@ fn resets_buy_no_further_streams() {
 }
 
 #[test]
+fn probes_succeed_when_their_caller_has_used_up_its_other_requests() {
+    let server = server(|config| config.limits.in_flight = 1);
+    let (mut raw, client) = (Raw::to(server.address), Http2::to(server.address));
+    // These wait for their bodies.
+    let status = head("POST", "/v3/maintenance/status", &[]);
+    for nth in 0..64 {
+        raw.send(&frame(HEADERS, END_HEADERS, 2 * nth + 1, &status));
+    }
+    raw.until(DATA).expect("a rejection");
+    assert_eq!(client.ask("GET", "/v1/status", "").0, 429);
+    assert_eq!(client.ask("GET", "/livez", "").0, 200);
+}
+
+#[test]
 fn idle_and_unfinished_connections_end() {
     let brief = Duration::from_millis(300);
     let server =

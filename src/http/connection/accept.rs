@@ -27,7 +27,7 @@ use super::limits::{ConnectionPermit, MemberAddresses, PerAddress, TotalPermit};
 use super::origin::is_from_node;
 use super::stream::{Stream, set_options};
 use super::waiting::WaitingConnections;
-use super::{Listeners, forbid_embedding, http2};
+use super::{Listeners, Routes, forbid_embedding, http2};
 use crate::auth::Port;
 use crate::config::Config;
 use crate::metrics;
@@ -83,13 +83,13 @@ pub(crate) async fn accept(
                 continue;
             }
         };
-        let Some((permit, router)) = admission.admit(remote.ip()) else { continue };
+        let Some((permit, routes)) = admission.admit(remote.ip()) else { continue };
         if set_options(&stream).is_err() {
             continue;
         }
         let watcher = graceful.watcher();
-        let (router, http, settings, identity) =
-            (router.clone(), http.clone(), Arc::clone(&settings), tls.now());
+        let (routes, http, settings, identity) =
+            (routes.clone(), http.clone(), Arc::clone(&settings), tls.now());
         let access = credentials.access.clone();
         let connection = permit.connection();
         let (mut stops, mut availability) = (stopping.clone(), admission.availability.clone());
@@ -120,7 +120,7 @@ pub(crate) async fn accept(
                 };
                 // Boxed, so that connections of HTTP/1.1 do not pay for its size.
                 let served =
-                    Box::pin(http2::serve(stream, router, client, settings, permit, stopped));
+                    Box::pin(http2::serve(stream, routes, client, settings, permit, stopped));
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a connection ended early");
                 }
@@ -133,7 +133,7 @@ pub(crate) async fn accept(
                 let progress = InProgress::begin(&progress);
                 let (cut, disconnect) = (progress.cut(), progress.disconnect_signal());
                 let permit = Arrival::mark(request.extensions_mut(), &client, cut, disconnect);
-                answer(router.clone(), request, progress, permit)
+                answer(routes.router.clone(), request, progress, permit)
             });
             let connection = pin!(watcher.watch(http.serve_connection(io, service)));
             if let Err(error) = repolled(connection).await {
@@ -201,13 +201,13 @@ pub(crate) struct Admission {
     /// An unavailable node rejects HTTP/2, because gRPC clients keep using every node that accepts
     /// their connection, even if all calls fail.
     pub(crate) availability: watch::Receiver<Option<Unavailable>>,
-    router: Router,
-    overload_router: Router,
+    routes: Routes,
+    overload_routes: Routes,
     refused: ::metrics::Counter,
 }
 
 impl Admission {
-    pub(crate) fn new(config: &Config, router: Router, overload_router: Router) -> Self {
+    pub(crate) fn new(config: &Config, routes: impl Into<Routes>, overload_router: Router) -> Self {
         let limits = &config.limits;
         Self {
             connections: semaphore(limits.connections),
@@ -217,23 +217,23 @@ impl Admission {
             members: MemberAddresses::default(),
             availability: watch::channel(None).1,
             addresses: PerAddress::new(limits.connections_per_address),
-            router,
-            overload_router,
+            routes: routes.into(),
+            overload_routes: overload_router.into(),
             refused: metrics::install().refused_connections.clone(),
         }
     }
 
     /// A permit for one more connection from `address`, and its routes. `None`: a limit is reached
     /// and the connection is closed.
-    fn admit(&self, address: IpAddr) -> Option<(ConnectionPermit, &Router)> {
+    fn admit(&self, address: IpAddr) -> Option<(ConnectionPermit, &Routes)> {
         let is_member = self.members.contains(address);
         let address_permit = self.addresses.acquire(address, is_member);
         if address_permit.is_none() {
             limit_reached("limits.connections_per_address");
         }
         let admitted = address_permit.and_then(|address_permit| {
-            let (total, router) = self.total(is_member)?;
-            Some((ConnectionPermit::new(total, address_permit), router))
+            let (total, routes) = self.total(is_member)?;
+            Some((ConnectionPermit::new(total, address_permit), routes))
         });
         if admitted.is_none() {
             self.refused.increment(1);
@@ -241,20 +241,20 @@ impl Admission {
         admitted
     }
 
-    fn total(&self, is_member: bool) -> Option<(TotalPermit, &Router)> {
+    fn total(&self, is_member: bool) -> Option<(TotalPermit, &Routes)> {
         let acquire = |semaphore: &Arc<Semaphore>| semaphore.clone().try_acquire_owned().ok();
         let usual = acquire(&self.connections).or_else(|| {
             limit_reached("limits.connections");
             self.waiting.close_longest()
         });
         if let Some(permit) = usual {
-            return Some((TotalPermit::Usual(self.waiting.add(permit)), &self.router));
+            return Some((TotalPermit::Usual(self.waiting.add(permit)), &self.routes));
         }
         // If all connections have a request in progress, a new one may still probe the node, and
         // nodes may still replicate: clients alone must not be able to stop the cluster.
         let reserved = is_member.then(|| acquire(&self.reserved)).flatten();
         let permit = reserved.or_else(|| acquire(&self.spare))?;
-        Some((TotalPermit::Beyond(permit), &self.overload_router))
+        Some((TotalPermit::Beyond(permit), &self.overload_routes))
     }
 }
 

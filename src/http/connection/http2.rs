@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderName, HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
@@ -30,16 +29,15 @@ use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use hyper::body::Frame;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tower::ServiceExt as _;
 
 use super::arrival::{Arrival, Client};
 use super::cork::{Corked, Flusher, cork};
 use super::deadlines::{AHEAD_MAX, DisconnectSignal, LINGER, WriteStall, read_by};
-use super::forbid_embedding;
 use super::framing::CutHead;
 use super::limits::ConnectionPermit;
 use super::stream::Stream;
 use super::streams::{Streams, WINDOWS};
+use super::{Routes, forbid_embedding};
 use crate::config::Config;
 use crate::logs::REQUEST_ID;
 use crate::node::wall_ms;
@@ -62,7 +60,7 @@ const ANSWERS: usize = 16;
 /// resolves and all requests are answered.
 pub(super) async fn serve(
     mut stream: Stream,
-    router: Router,
+    routes: Routes,
     client: Client,
     config: Arc<Config>,
     permit: ConnectionPermit,
@@ -72,14 +70,14 @@ pub(super) async fn serve(
     stream.limit_silence(Some(config.http.write_timeout + AHEAD_MAX));
     stream.repair_authority();
     let (stream, flusher) = cork(stream);
-    let requests = pin!(take_requests(stream, &flusher, router, client, config, permit, stopped));
+    let requests = pin!(take_requests(stream, &flusher, routes, client, config, permit, stopped));
     flusher.run(repolled(requests)).await
 }
 
 async fn take_requests(
     stream: Corked<Stream>,
     flusher: &Flusher<Stream>,
-    router: Router,
+    routes: Routes,
     mut client: Client,
     config: Arc<Config>,
     permit: ConnectionPermit,
@@ -139,7 +137,7 @@ async fn take_requests(
                         tracing::debug!("too many requests without credentials on one connection");
                         break Ok(());
                     }
-                    handlers.push(answer(&router, &client, &config, request, respond));
+                    handlers.push(answer(&routes, &client, &config, Box::new(request), respond));
                     permit.is_beyond() || unauthenticated > total / 4
                 }
                 Some(Ok(_)) | None => break Ok(()),
@@ -170,11 +168,12 @@ async fn take_requests(
     ending
 }
 
+/// The request is boxed, because the future would otherwise have room for it until it ends.
 async fn answer(
-    router: &Router,
+    routes: &Routes,
     client: &Client,
     config: &Config,
-    mut request: Request<RecvStream>,
+    mut request: Box<Request<RecvStream>>,
     mut respond: SendResponse<Bytes>,
 ) {
     let disconnect = DisconnectSignal::default();
@@ -188,16 +187,33 @@ async fn answer(
         }
     }
     let is_post = request.method() == Method::POST;
-    let mut handler = pin!(router.clone().oneshot(request.map(RequestBody)));
-    let Ok(response) = tokio::select! {
-        biased;
-        response = &mut handler => response,
-        _ = poll_fn(|context| respond.poll_reset(context)) => {
-            disconnect.raise();
-            let _abandoned = client.streams.as_deref().map(Streams::abandon);
-            return drop(handler.await);
+    let mut handler = routes.call({ request }.map(|body| Body::new(RequestBody(body))));
+    let mut abandoned = None;
+    let head_sent = poll_fn(|context| {
+        if let Poll::Ready(Ok(response)) = handler.as_mut().poll(context) {
+            let wanted = abandoned.is_none().then_some(response);
+            return Poll::Ready(wanted.and_then(|it| send_head(it, is_post, config, &mut respond)));
         }
-    };
+        if abandoned.is_none() && respond.poll_reset(context).is_ready() {
+            disconnect.raise();
+            abandoned = client.streams.as_deref().map(Streams::abandon);
+        }
+        Poll::Pending
+    });
+    let Some((body, mut stream, stall)) = head_sent.await else { return };
+    drop(handler);
+    if let Err(error) = send(body, &mut stream, &stall).await {
+        stream.send_reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR));
+    }
+}
+
+/// Returns the arguments of [`send`], unless there is no body or the stream was reset.
+fn send_head(
+    response: Response<Body>,
+    is_post: bool,
+    config: &Config,
+    respond: &mut SendResponse<Bytes>,
+) -> Option<(Body, SendStream<Bytes>, WriteStall)> {
     let (mut head, body) = response.into_parts();
     let stall = head.extensions.remove().unwrap_or_else(|| WriteStall {
         limit: config.http.write_timeout,
@@ -218,16 +234,10 @@ async fn answer(
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms());
         let date = HeaderValue::try_from(httpdate::fmt_http_date(now));
         head.headers.extend(date.map(|date| (header::DATE, date)));
-    } else {
-        head.headers.remove(header::CACHE_CONTROL);
     }
     let is_empty = body.is_end_stream();
-    if let Ok(mut stream) = respond.send_response(Response::from_parts(head, ()), is_empty)
-        && !is_empty
-        && let Err(error) = send(body, &mut stream, &stall).await
-    {
-        stream.send_reset(error.reason().unwrap_or(Reason::INTERNAL_ERROR));
-    }
+    let stream = respond.send_response(Response::from_parts(head, ()), is_empty).ok()?;
+    (!is_empty).then_some((body, stream, stall))
 }
 
 /// Sends a body as fast as the client opens its window.
@@ -256,7 +266,8 @@ async fn send(
             let mut room = stream.capacity();
             if room == 0 {
                 let opened = poll_fn(|context| stream.poll_capacity(context));
-                let opened = timeout_at(due.max(Instant::now()) + stall.limit, opened).await;
+                let opened =
+                    Box::pin(timeout_at(due.max(Instant::now()) + stall.limit, opened)).await;
                 let opened = opened.inspect_err(|_| stall.cut_off.increment(1));
                 // After CANCEL, the clients of etcd would not resume their watches.
                 room = opened.map_err(|_| Reason::INTERNAL_ERROR)?.ok_or(Reason::CANCEL)??;

@@ -10,6 +10,7 @@ mod in_flight;
 mod limits;
 mod listeners;
 mod origin;
+mod routes;
 mod stream;
 mod streams;
 mod waiting;
@@ -22,6 +23,7 @@ pub(crate) use deadlines::{DisconnectSignal, WriteStall};
 pub(crate) use framing::CutHead;
 pub(crate) use in_flight::InFlightPermit;
 pub use listeners::Listeners;
+pub(crate) use routes::{Endpoint, ResponseFuture, Routes};
 pub(crate) use streams::Streams;
 
 /// Forbids cross-origin embedding of any response.

@@ -7,23 +7,17 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::HeaderMap;
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
-use axum::routing::MethodRouter;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
 use super::error::GRPC_STATUS;
+use crate::http::connection::{Endpoint, ResponseFuture};
 use crate::metrics::etcd::GrpcSeries;
-use crate::service::RequestContext;
 use etcd::reflection::Method;
 
-pub(super) fn measured(
-    route: MethodRouter<RequestContext>,
-    method: &Method,
-) -> MethodRouter<RequestContext> {
+pub(super) fn measured(endpoint: Endpoint, method: &Method) -> Endpoint {
     let kind = match (method.request.1, method.response.1) {
         (true, _) => "bidi_stream",
         (false, true) => "server_stream",
@@ -31,18 +25,21 @@ pub(super) fn measured(
     };
     let path = method.path();
     let (service, name) = path[1..].split_once('/').expect("the path is /service/method");
-    route.layer(from_fn_with_state(Arc::new(GrpcSeries::new(kind, service, name)), measure))
+    let series = Arc::new(GrpcSeries::new(kind, service, name));
+    Arc::new(move |request| measure(Arc::clone(&series), request, &endpoint))
 }
 
-async fn measure(State(series): State<Arc<GrpcSeries>>, request: Request, next: Next) -> Response {
+fn measure(series: Arc<GrpcSeries>, request: Request, endpoint: &Endpoint) -> ResponseFuture {
     series.started.increment(1);
     let (received, sent) = (series.received_bytes.clone(), series.sent_bytes.clone());
     let mut call = OpenCall { series, start: Instant::now(), code: None };
-    let response = next
-        .run(request.map(|body| Body::new(Counted { body, bytes: received, call: None })))
-        .await;
-    call.note_status(response.headers());
-    response.map(|body| Body::new(Counted { body, bytes: sent, call: Some(call) }))
+    let response =
+        endpoint(request.map(|body| Body::new(Counted { body, bytes: received, call: None })));
+    Box::pin(async move {
+        let response = response.await?;
+        call.note_status(response.headers());
+        Ok(response.map(|body| Body::new(Counted { body, bytes: sent, call: Some(call) })))
+    })
 }
 
 /// Counts its call as handled when it is dropped.

@@ -29,7 +29,8 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<Ran
     {
         return reply(&call, found, call.answer_share());
     }
-    call.metered(move |meter| view.query(&query, revision, meter), reply).await
+    // Boxed, so that reads of one key do not pay for its size.
+    Box::pin(call.metered(move |meter| view.query(&query, revision, meter), reply)).await
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>> {

@@ -25,13 +25,14 @@ use std::sync::LazyLock;
 use axum::Router;
 
 use crate::auth::{Permission, Verb};
+use crate::http::connection::Endpoint;
 use crate::service::RequestContext;
 pub(crate) use accounts::right_of;
 use call::Call;
 use error::Result;
 use etcd::reflection::{Descriptors, ServerReflectionRequest, ServerReflectionResponse};
 use rpc::Kind::{Other, Read, Release, Write};
-use rpc::Rpc;
+use rpc::{Rpc, post_to};
 use streams::{Replies, Requests};
 
 /// The version of etcd whose API this is. Clients choose their features by it: Kubernetes sends
@@ -128,16 +129,23 @@ fn calls() -> Vec<Rpc> {
     ]
 }
 
-/// All routes, or none without `etcd.enabled`.
-pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
+/// All routes, and the gRPC endpoints by path. Both are empty without `etcd.enabled`.
+pub(super) fn routes(
+    context: &RequestContext,
+) -> (Router<RequestContext>, Vec<(String, Endpoint)>) {
     if !context.config.etcd.enabled {
-        return Router::new();
+        return Default::default();
     }
     let reflection = Rpc::both_ways("ServerReflection/ServerReflectionInfo", &[], reflect);
     let older = reflection.method.path().replace(".v1.", ".v1alpha.");
-    let router = probes::router(context).route(&older, reflection.over_grpc(context));
-    let router = rpc::refuse_others(router, context);
-    calls().iter().chain([&reflection]).fold(router, |router, call| call.route(router, context))
+    let router = probes::router(context).route(&older, post_to(reflection.over_grpc(context)));
+    let (mut router, mut endpoints) = (rpc::refuse_others(router, context), Vec::new());
+    for call in calls().iter().chain([&reflection]) {
+        let (path, endpoint) = (call.method.path(), call.over_grpc(context));
+        router = call.route_gateway(router, context).route(&path, post_to(endpoint.clone()));
+        endpoints.push((path, endpoint));
+    }
+    (router, endpoints)
 }
 
 async fn reflect(

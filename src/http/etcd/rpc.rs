@@ -1,5 +1,6 @@
 //! Adapts a handler to a route: decodes its request and encodes its replies.
 
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use super::streams;
 use super::streams::{Replies, Requests, SHORT_REQUEST};
 use crate::auth::Verb;
 use crate::config::Limits;
+use crate::http::connection::Endpoint;
 use crate::http::request::counted_body::{WhenFull, read_body_into};
 use crate::http::request::json_body;
 use crate::http::request::layer::{Protocol, RouteLayer, Waited};
@@ -134,49 +136,49 @@ impl Rpc {
         Self { method: method::<Q, A>(name, [true, true]), gateway, kind: Kind::Other, answer }
     }
 
-    /// Adds all its paths. The metrics have one name for gRPC, and one for the gateway.
-    pub(super) fn route(
+    /// Adds the gateway's paths, which share one name in the metrics.
+    pub(super) fn route_gateway(
         &self,
         mut router: Router<RequestContext>,
         context: &RequestContext,
     ) -> Router<RequestContext> {
-        if let Some(first) = self.gateway.first() {
-            let route = self.over(Codec::Json, &format!("/v3/{first}"), context);
-            for path in self.gateway {
-                for prefix in PREFIXES {
-                    router = router.route(&format!("{prefix}/{path}"), route.clone());
-                }
+        let Some(first) = self.gateway.first() else { return router };
+        let route = post_to(self.over(Codec::Json, &format!("/v3/{first}"), context));
+        for path in self.gateway {
+            for prefix in PREFIXES {
+                router = router.route(&format!("{prefix}/{path}"), route.clone());
             }
         }
-        router.route(&self.method.path(), self.over_grpc(context))
+        router
     }
 
-    pub(super) fn over_grpc(&self, context: &RequestContext) -> MethodRouter<RequestContext> {
-        let route = self.over(Codec::Grpc, &self.method.path(), context);
+    pub(super) fn over_grpc(&self, context: &RequestContext) -> Endpoint {
+        let endpoint = self.over(Codec::Grpc, &self.method.path(), context);
         if context.config.etcd.metrics {
-            super::grpc_metrics::measured(route, &self.method)
+            super::grpc_metrics::measured(endpoint, &self.method)
         } else {
-            route
+            endpoint
         }
     }
 
-    fn over(
-        &self,
-        codec: Codec,
-        name: &str,
-        context: &RequestContext,
-    ) -> MethodRouter<RequestContext> {
+    fn over(&self, codec: Codec, name: &str, context: &RequestContext) -> Endpoint {
         let answer = Arc::clone(&self.answer);
-        let handler = move |context: RequestContext, request: Request| async move {
+        let begin = move |context, request: Request| -> Result<Answer> {
             if codec == Codec::Grpc && !is_grpc(&request) {
                 let wanted = "application/grpc over HTTP/2";
                 return Err(ApiError::UnsupportedType { wanted, header: "accept-post" }.into());
             }
             let (mut head, body) = request.into_parts();
-            answer(Call::new(context, codec, &mut head)?, head.headers, body).await
+            Ok(answer(Call::new(context, codec, &mut head)?, head.headers, body))
         };
-        post(handler).layer(layer(context, name, codec, self.kind))
+        layer(context, name, codec, self.kind).endpoint(move |context, request| {
+            begin(context, request).unwrap_or_else(|error| Box::pin(ready(Err(error))))
+        })
     }
+}
+
+pub(super) fn post_to(endpoint: Endpoint) -> MethodRouter<RequestContext> {
+    post(move |request: Request| endpoint(request))
 }
 
 fn is_grpc(request: &Request) -> bool {
@@ -190,6 +192,7 @@ fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Kind) -> Rout
         prepare: as_bearer,
         reject: if codec == Codec::Grpc { write_grpc } else { write_json },
         only_reads: kind == Kind::Read,
+        meets_caches: codec == Codec::Json,
     };
     let liveness = (kind == Kind::Release).then_some(axum::http::Method::POST);
     RouteLayer::with_protocol(context, name, protocol, liveness, kind != Kind::Other)
@@ -235,9 +238,11 @@ async fn read(
     into: &mut dyn Message,
 ) -> Result<ByteShare> {
     let (limits, mut most) = (&call.config.limits, SHORT_REQUEST as u64);
-    if kind == Kind::Write {
+    if matches!(kind, Kind::Write | Kind::Release) {
         // The keys are in the body. A caller without any permission need not send it.
         call.precheck_any(&[Verb::Write, Verb::Read, Verb::Lease, Verb::Operate])?;
+    }
+    if kind == Kind::Write {
         most = request_max(limits) / 3 * if call.codec == Codec::Json { 4 } else { 3 };
     }
     // Clients of etcd do not retry a write that was rejected.

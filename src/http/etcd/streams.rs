@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker, ready};
 
 use axum::body::{Body, HttpBody};
@@ -131,6 +132,10 @@ impl<A: Message> Replies<A> {
     }
 }
 
+/// The trailers of a successful call.
+static OK: LazyLock<HeaderMap> =
+    LazyLock::new(|| HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]));
+
 type Handler = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
 
 /// The body of a response: its messages, and then how the call ended.
@@ -180,7 +185,7 @@ impl HttpBody for Messages {
         if let Some(message) = ready!(self.poll_message(context)) {
             return Poll::Ready(Some(Ok(Frame::data(message))));
         }
-        let ok = || HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]);
+        let ok = || HeaderMap::clone(&OK);
         Poll::Ready(match (self.codec, self.ending.take()) {
             (Codec::Grpc, Some(Ok(()))) => Some(Ok(Frame::trailers(ok()))),
             (Codec::Grpc, Some(Err(error))) => Some(Ok(Frame::trailers(error.trailers()))),
@@ -192,6 +197,8 @@ impl HttpBody for Messages {
 
 fn response(codec: Codec, body: Body) -> Response {
     let mut response = Response::new(body);
+    // Room for the request id too. The default capacity is twice as large.
+    *response.headers_mut() = HeaderMap::with_capacity(3);
     let kind = if codec == Codec::Grpc { GRPC } else { JSON };
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response

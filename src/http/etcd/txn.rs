@@ -30,7 +30,7 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
     let (mut past, mut past_share) = (Past::new(), None);
     if !survey.past.is_empty() {
         call.precheck(&required_by_txn(&txn))?;
-        (past, past_share) = read_past(&call, survey.past, serializable).await?;
+        (past, past_share) = Box::pin(read_past(&call, survey.past, serializable)).await?;
     }
     let reply = move |call: &Call, TxnResult { succeeded, revision, results }, share| {
         let answer = response(call.header(revision), &request, succeeded, results, &past);
@@ -40,12 +40,12 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
     if txn.is_read_only() {
         call.allow(&required_by_txn(&txn))?;
         let view = call.view(serializable).await?;
-        return call
-            .metered(
-                move |meter| state::read(&view, &txn, meter),
-                move |call, read, share| reply(call, read.try_into()?, share),
-            )
-            .await;
+        // Boxed, so that writes do not pay for its size.
+        return Box::pin(call.metered(
+            move |meter| state::read(&view, &txn, meter),
+            move |call, read, share| reply(call, read.try_into()?, share),
+        ))
+        .await;
     }
     let done = keys::transact(&call, call.write_options(), txn).await?;
     reply(&call, done.result, done.share)

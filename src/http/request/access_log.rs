@@ -27,6 +27,8 @@ pub(crate) struct RequestLog {
     trace: Arc<Trace>,
     method: Method,
     route: Option<MatchedPath>,
+    /// The name of the route, for requests that bypassed the router.
+    name: Option<Arc<str>>,
     is_probe: bool,
     start: Instant,
     audit: Audit,
@@ -34,12 +36,18 @@ pub(crate) struct RequestLog {
 
 impl RequestLog {
     /// Joins the trace that the headers name, under the request id `id`, and starts the clock.
-    pub(crate) fn begin(request: &Request, id: &HeaderValue, audit: &Audit) -> Self {
+    pub(crate) fn begin(
+        request: &Request,
+        id: &HeaderValue,
+        name: Option<&Arc<str>>,
+        audit: &Audit,
+    ) -> Self {
         Self {
             audit: audit.clone(),
             trace: Arc::new(trace(request.headers(), id)),
             method: request.method().clone(),
             route: request.extensions().get().cloned(),
+            name: name.cloned(),
             is_probe: is_probe(request.uri().path()),
             start: Instant::now(),
         }
@@ -140,7 +148,9 @@ impl RequestLog {
     /// The pattern of the route. A wildcard, which stands for a key, is written as a plain
     /// parameter.
     fn route(&self) -> tracing::field::DisplayValue<Pattern<'_>> {
-        tracing::field::display(Pattern(self.route.as_ref().map(MatchedPath::as_str)))
+        tracing::field::display(Pattern(
+            self.route.as_ref().map(MatchedPath::as_str).or(self.name.as_deref()),
+        ))
     }
 }
 

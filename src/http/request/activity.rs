@@ -14,6 +14,7 @@ use crate::service::{ApiError, Origin};
 /// Counts requests for data, and streams. The bytes of a stream count as they are sent.
 pub(super) fn record(
     activity: &Activity,
+    now: Instant,
     origin: &Arc<Origin>,
     is_data: bool,
     error: Option<&ApiError>,
@@ -25,7 +26,7 @@ pub(super) fn record(
         || matches!(error, Some(ApiError::OverQuota(_) | ApiError::QuotaExceeded { .. }));
     if is_data || is_stream || is_rejected {
         let counts = Counts { requests: 1, bytes: size.lower(), rejections: is_rejected.into() };
-        activity.record(Instant::now(), origin, counts);
+        activity.record(now, origin, counts);
     }
     if is_stream {
         let (activity, origin) = (activity.clone(), Arc::clone(origin));

@@ -29,6 +29,10 @@ const CODE: [&str; 8] = [
     "xslt",
 ];
 
+/// Every header other than `Host` for which [`validate`] may reject a request.
+static RESTRICTED: [HeaderName; 5] =
+    [FETCH_SITE, FETCH_DEST, header::ORIGIN, header::CONTENT_RANGE, header::CONTENT_ENCODING];
+
 /// Rejects a missing, repeated or foreign `Host`, cross-site writes, attempts to load stored data
 /// as code, and partial or compressed bodies. `is_own` recognizes the hosts of this node and of the
 /// other members.
@@ -55,6 +59,10 @@ pub(crate) fn validate(
         return Err(ApiError::Misdirected(format!(
             "{host:?} is not a name of this node; if clients use it, add it to http.hosts"
         )));
+    }
+    // Most requests have none of the remaining headers, and one pass is cheaper than five lookups.
+    if !headers.keys().any(|name| RESTRICTED.contains(name)) {
+        return Ok(());
     }
     let use_of_answer = headers.get(FETCH_DEST).map_or("", text);
     if CODE.iter().any(|code| use_of_answer.eq_ignore_ascii_case(code)) && !is_public(path) {
@@ -162,7 +170,7 @@ pub(crate) async fn look_up(
     request: &mut Request,
 ) -> Result<(), ApiError> {
     let address = Arrival::address(request.extensions()).map(|it| it.ip());
-    let tenant = admission::Caller::of(&server.access.now(), &Caller::Anonymous, address);
+    let tenant = admission::Tenant::of(&server.access.now(), &Caller::Anonymous, address);
     let _permit = admission::admit(server, &tenant, admission::Class::Control)?;
     let token = Hash::of(account_token(request).unwrap_or_default().as_bytes());
     request.extensions_mut().insert(LookedUp);

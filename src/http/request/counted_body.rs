@@ -55,7 +55,8 @@ pub(crate) async fn read_body_into(
                 (Err(_), WhenFull::Wait(timeout, streams)) => {
                     let start = Instant::now();
                     let pause = OptionFuture::from(streams.map(Streams::pause));
-                    share.wait_to_grow(bytes, pause, timeout.saturating_sub(waited)).await?;
+                    Box::pin(share.wait_to_grow(bytes, pause, timeout.saturating_sub(waited)))
+                        .await?;
                     waited += start.elapsed();
                 }
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Uri, header};
 use bytes::{Bytes, BytesMut};
+use futures_util::future::poll_immediate;
 use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout_at};
 
@@ -228,7 +229,11 @@ impl BodyReader {
         }
         let Some(body) = &mut self.body else { return Ok(None) };
         let earned = Duration::from_secs(before / BODY_RATE);
-        let frame = timeout_at(self.deadline + earned + waited, body.frame()).await;
+        // Most bodies arrive with their head, and need no timer.
+        let frame = match poll_immediate(body.frame()).await {
+            Some(frame) => Ok(frame),
+            None => Box::pin(timeout_at(self.deadline + earned + waited, body.frame())).await,
+        };
         let Some(frame) = frame.map_err(|_| ApiError::TooSlow)? else { return Ok(None) };
         let frame = frame
             .map_err(|error| ApiError::BadRequest(format!("the body is incomplete: {error}")))?;

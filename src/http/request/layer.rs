@@ -8,7 +8,7 @@
 use std::convert::Infallible;
 use std::future::ready;
 use std::net::SocketAddr;
-use std::pin::Pin;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::task::{Context, Poll};
@@ -18,14 +18,14 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
-use tower::{Layer, Service};
+use tower::{Layer, Service, service_fn};
 use tracing::Instrument;
 
 use super::access_log::RequestLog;
 use super::problem::{name_unreachable, write_problem};
 use super::{activity, authenticate, is_probe, short_value};
 use crate::auth::{AuthStore, Caller, Permission, Verb};
-use crate::http::connection::{Arrival, CutHead};
+use crate::http::connection::{Arrival, CutHead, Endpoint, ResponseFuture};
 use crate::metrics;
 use crate::metrics::HttpSeries;
 use crate::node::{RELAYED, wall_ms};
@@ -61,12 +61,15 @@ pub(crate) struct Protocol {
     pub(crate) reject: fn(&ApiError, &Problem, &mut Response),
     /// The route only reads, whatever its method says.
     pub(crate) only_reads: bool,
+    /// Responses may pass an HTTP cache.
+    pub(crate) meets_caches: bool,
 }
 
 const REST: Protocol = Protocol {
     prepare: |_| {},
     reject: |_, problem, response| write_problem(problem, response),
     only_reads: false,
+    meets_caches: true,
 };
 
 /// The layer of one route, or of several that are not measured one by one.
@@ -76,7 +79,7 @@ pub(crate) struct RouteLayer(Arc<Route>);
 struct Route {
     context: RequestContext,
     /// The name of the route in the metrics. `None`: the handler counts its requests itself.
-    name: Option<String>,
+    name: Option<Arc<str>>,
     series: RouteSeries,
     /// Requests with this method are of [`Class::Liveness`].
     liveness: Option<Method>,
@@ -98,7 +101,7 @@ impl RouteLayer {
         liveness: Option<Method>,
         is_data: bool,
     ) -> Self {
-        Self::new(context, Some(name.to_owned()), liveness, is_data, REST)
+        Self::new(context, Some(name.into()), liveness, is_data, REST)
     }
 
     /// The same for a route of another protocol.
@@ -109,12 +112,29 @@ impl RouteLayer {
         liveness: Option<Method>,
         is_data: bool,
     ) -> Self {
-        Self::new(context, Some(name.to_owned()), liveness, is_data, protocol)
+        Self::new(context, Some(name.into()), liveness, is_data, protocol)
+    }
+
+    /// Wraps a handler that needs none of axum's extractors.
+    pub(crate) fn endpoint<F>(
+        self,
+        handler: impl Fn(RequestContext, Request) -> F + Send + Sync + 'static,
+    ) -> Endpoint
+    where
+        F: Future<Output: IntoResponse> + Send + 'static,
+    {
+        let shared = Arc::new((self.0.context.clone(), handler));
+        let inner = service_fn(move |mut request: Request| {
+            let (server, handler) = &*shared;
+            let origin = request.extensions_mut().remove().unwrap_or_default();
+            handler(server.for_request(origin), request).map(Ok)
+        });
+        Arc::new(move |request| self.layer(inner.clone()).call(request))
     }
 
     fn new(
         context: &RequestContext,
-        name: Option<String>,
+        name: Option<Arc<str>>,
         liveness: Option<Method>,
         is_data: bool,
         protocol: Protocol,
@@ -147,7 +167,7 @@ where
 {
     type Response = Response;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(cx)
@@ -197,7 +217,7 @@ impl Exchange {
     fn begin(route: &Arc<Route>, request: &mut Request) -> Self {
         (route.protocol.prepare)(request);
         let id = request_id(request.headers());
-        let log = RequestLog::begin(request, &id, &route.context.audit);
+        let log = RequestLog::begin(request, &id, route.name.as_ref(), &route.context.audit);
         Self {
             route: Arc::clone(route),
             id,
@@ -229,7 +249,7 @@ impl Exchange {
                 let remote = arrival.map(|it| it.client.address);
                 let origin = Arc::new(Origin {
                     audit_record: self.audit_record(&access, request, &caller, remote),
-                    tenant: admission::Caller::of(&access, &caller, remote.map(|it| it.ip())),
+                    tenant: admission::Tenant::of(&access, &caller, remote.map(|it| it.ip())),
                     disconnect: arrival.map(|it| it.disconnect.for_service()),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),
@@ -246,7 +266,7 @@ impl Exchange {
         self.is_measured = self.route.series(request.method()).is_some();
         if let Some((origin, arrival)) = self.origin.as_ref().zip(arrival) {
             self.route
-                .take_permit(request.method(), origin, arrival)
+                .take_permit(request, origin, arrival)
                 .map_err(|error| Box::new(error.into_response()))?;
         }
         if let Some(origin) = &self.origin {
@@ -280,13 +300,15 @@ impl Exchange {
     fn end(self, mut response: Response) -> Response {
         let Self { route, id, log, learns_revision, origin, is_measured, has_credentials } = self;
         let (context, origin, status) = (&route.context, origin.as_ref(), response.status());
+        let now = Instant::now();
         if is_measured {
-            route.measure(&log, origin.map(Arc::as_ref), &response);
+            route.measure(now, &log, origin.map(Arc::as_ref), &response);
         }
         let error = response.extensions_mut().remove::<ApiError>();
         if let Some(origin) = origin {
             activity::record(
                 &context.activity,
+                now,
                 origin,
                 route.is_data,
                 error.as_ref(),
@@ -331,7 +353,9 @@ impl Exchange {
                 caching = HeaderValue::from_static("no-store");
             }
         }
-        headers.entry(header::CACHE_CONTROL).or_insert(caching);
+        if route.protocol.meets_caches {
+            headers.entry(header::CACHE_CONTROL).or_insert(caching);
+        }
         log.end(status);
         response
     }
@@ -382,10 +406,16 @@ impl Route {
     }
 
     /// Counts and times a request.
-    fn measure(&self, log: &RequestLog, origin: Option<&Origin>, response: &Response) {
+    fn measure(
+        &self,
+        now: Instant,
+        log: &RequestLog,
+        origin: Option<&Origin>,
+        response: &Response,
+    ) {
         let Some(series) = self.series(log.method()) else { return };
         let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
-        let (now, status) = (Instant::now(), response.status().as_u16());
+        let status = response.status().as_u16();
         let took = (now - log.start()).saturating_sub(waited);
         series.record(status, took.as_secs_f64());
         if self.is_data {
@@ -404,18 +434,18 @@ impl Route {
     /// Gives a request an in-flight permit, or rejects it if its caller has too many.
     fn take_permit(
         &self,
-        method: &Method,
+        request: &Request,
         origin: &Origin,
         arrival: &Arrival,
     ) -> Result<(), ApiError> {
-        let class = if self.liveness.as_ref() == Some(method) {
+        let class = if self.liveness.as_ref() == Some(request.method()) {
             Class::Liveness
         } else if self.is_data {
             Class::Data
         } else if arrival.client.streams.is_some() {
-            Class::Control
+            if is_probe(request.uri().path()) { Class::Probe } else { Class::Control }
         } else {
-            // Probes and other nodes use HTTP/1.1, where the limit on connections is enough.
+            // For HTTP/1.1, which other nodes use, the limit on connections is enough.
             return Ok(());
         };
         arrival.permit.hold(admission::admit(&self.context, &origin.tenant, class)?);
@@ -472,13 +502,13 @@ fn head_bytes(request: &Request) -> u64 {
 /// The client's own request id if it is short and printable, else a new one.
 pub(crate) fn request_id(headers: &HeaderMap) -> HeaderValue {
     static NEXT: AtomicU64 = AtomicU64::new(1);
-    static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
+    static PREFIX: LazyLock<String> = LazyLock::new(|| format!("{:x}-", std::process::id()));
     let given = headers.get(REQUEST_ID).filter(|id| {
         let visible = |byte: &u8| byte.is_ascii_graphic();
         !id.is_empty() && id.len() <= REQUEST_ID_MAX && id.as_bytes().iter().all(visible)
     });
     given.cloned().unwrap_or_else(|| {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        short_value(format_args!("{:x}-{number:x}", *PROCESS))
+        short_value(format_args!("{}{number:x}", *PREFIX))
     })
 }

@@ -178,8 +178,8 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    // A waiting request holds no in-flight permit. Otherwise, with many waiting clients, the holder
-    // could not release the lock.
+    // A waiting request holds no in-flight permit. Otherwise, waiters could use up their caller's
+    // share.
     let waiter = admission::rest_stream_permit(&context)?;
     let _shutdown = admission::shutdown_permit(&context)?;
     let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;

@@ -14,9 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::caller::CallerId;
 use super::limit_log::limit_reached;
 use super::pool::{Exhausted, Pool, counter};
+use super::tenant::TenantId;
 use crate::service::error::ApiError;
 
 /// A waiting body has about this many unread bytes in its connection.
@@ -42,13 +42,13 @@ impl ByteBudget {
     }
 
     /// An empty share for one request of this caller.
-    pub(super) fn share(self: &Arc<Self>, caller: CallerId) -> ByteShare {
+    pub(super) fn share(self: &Arc<Self>, caller: TenantId) -> ByteShare {
         ByteShare { of: self.clone(), caller, bytes: 0, excess: None }
     }
 
     #[cfg(test)]
     pub(crate) fn test_share(self: &Arc<Self>) -> ByteShare {
-        self.share(CallerId(0))
+        self.share(TenantId(0))
     }
 
     #[cfg(test)]
@@ -61,7 +61,7 @@ impl ByteBudget {
 #[derive(Debug)]
 pub(crate) struct ByteShare {
     of: Arc<ByteBudget>,
-    caller: CallerId,
+    caller: TenantId,
     bytes: u64,
     excess: Option<OwnedSemaphorePermit>,
 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::caller::CallerId;
 use super::pool::{Pool, counter};
 use super::queue::{Queue, Turn};
+use super::tenant::TenantId;
 use crate::service::error::ApiError;
 use crate::tasks;
 
@@ -47,14 +47,14 @@ impl LongReads {
         })
     }
 
-    async fn turn(&self, caller: CallerId) -> Option<Running> {
+    async fn turn(&self, caller: TenantId) -> Option<Running> {
         Some((self.queue.turn(caller).await, self.threads.clone().acquire_owned().await.ok()?))
     }
 
     /// Waits for the caller's turn and runs `read`, which keeps the turn until it returns.
     pub(super) async fn run<T: Send + 'static>(
         self: Arc<Self>,
-        caller: CallerId,
+        caller: TenantId,
         read: impl FnOnce(&mut Slice) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let running = self.turn(caller).await;
@@ -70,7 +70,7 @@ impl LongReads {
 #[derive(Debug)]
 pub(crate) struct Slice {
     reads: Arc<LongReads>,
-    caller: CallerId,
+    caller: TenantId,
     running: Option<Running>,
     start: Instant,
     /// Closed when the result is no longer wanted.
@@ -103,7 +103,7 @@ mod tests {
 
     #[tokio::test]
     async fn endless_reads_take_turns_and_stop_when_they_are_abandoned() {
-        let (reads, caller) = (LongReads::new(), CallerId(1));
+        let (reads, caller) = (LongReads::new(), TenantId(1));
         let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
         let mut requests = tokio::task::JoinSet::new();
         for _ in 0..=TURNS.1 {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use super::caller::CallerId;
+use super::tenant::TenantId;
 
 #[derive(Debug)]
 pub(crate) struct Pool {
@@ -26,7 +26,7 @@ pub(crate) struct Pool {
 struct State {
     /// The sum of [`Usage::charged`]. It never exceeds the limit.
     total: u64,
-    callers: BTreeMap<CallerId, Usage>,
+    callers: BTreeMap<TenantId, Usage>,
     is_closed: bool,
     /// A task may be waiting for [`Pool::freed`].
     is_awaited: bool,
@@ -56,12 +56,12 @@ impl Pool {
     }
 
     /// Takes one unit.
-    pub(super) fn acquire(self: &Arc<Self>, caller: CallerId) -> Option<Permit> {
+    pub(super) fn acquire(self: &Arc<Self>, caller: TenantId) -> Option<Permit> {
         self.grow(caller, 0, 1).ok().map(|()| Permit { pool: Arc::clone(self), caller })
     }
 
     /// Grows what one request holds. A caller's only request may use all that is available.
-    pub(super) fn grow(&self, caller: CallerId, from: u64, to: u64) -> Result<(), Exhausted> {
+    pub(super) fn grow(&self, caller: TenantId, from: u64, to: u64) -> Result<(), Exhausted> {
         let mut state = self.state();
         let usage = state.callers.get(&caller).copied().unwrap_or_default();
         let available = self.limit - (state.total - usage.charged);
@@ -76,7 +76,7 @@ impl Pool {
     }
 
     /// Changes what one request holds, regardless of the limit.
-    pub(super) fn set(&self, caller: CallerId, from: u64, to: u64) {
+    pub(super) fn set(&self, caller: TenantId, from: u64, to: u64) {
         let mut state = self.state();
         self.record(&mut state, caller, from, to);
         if to < from && std::mem::take(&mut state.is_awaited) {
@@ -85,7 +85,7 @@ impl Pool {
         }
     }
 
-    fn record(&self, state: &mut State, caller: CallerId, from: u64, to: u64) {
+    fn record(&self, state: &mut State, caller: TenantId, from: u64, to: u64) {
         let usage = state.callers.entry(caller).or_default();
         let others = state.total - usage.charged;
         usage.held = usage.held - from + to;
@@ -130,7 +130,7 @@ impl Pool {
 #[derive(Debug)]
 pub(crate) struct Permit {
     pool: Arc<Pool>,
-    caller: CallerId,
+    caller: TenantId,
 }
 
 impl Drop for Permit {
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     fn take_all(pool: &Arc<Pool>, caller: usize) -> Vec<Permit> {
-        std::iter::from_fn(|| pool.acquire(CallerId(caller as u64))).collect()
+        std::iter::from_fn(|| pool.acquire(TenantId(caller as u64))).collect()
     }
 
     #[test]
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn an_overdraft_blocks_only_its_caller() {
-        let (pool, one, other) = (Pool::new(100, 4), CallerId(1), CallerId(2));
+        let (pool, one, other) = (Pool::new(100, 4), TenantId(1), TenantId(2));
         assert_eq!(pool.grow(one, 0, 101), Err(Exhausted { limit: 100, actual: 101 }));
         assert_eq!(pool.grow(one, 0, 100), Ok(()));
         pool.set(one, 100, 500);

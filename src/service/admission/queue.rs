@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::caller::CallerId;
+use super::tenant::TenantId;
 
 /// For how long after its last request a caller still counts as present.
 const PRESENCE: Duration = Duration::from_secs(1);
@@ -26,8 +26,8 @@ pub(super) struct Queue {
 
 #[derive(Debug, Default)]
 struct State {
-    lanes: BTreeMap<CallerId, Lane>,
-    last: Option<CallerId>,
+    lanes: BTreeMap<TenantId, Lane>,
+    last: Option<TenantId>,
     /// When two consecutive requests last came from different callers.
     contended: Option<Instant>,
 }
@@ -64,7 +64,7 @@ impl Queue {
     /// Returns a turn now, or a receiver for it. Dropping the receiver leaves the queue.
     pub(super) fn join(
         self: &Arc<Self>,
-        caller: CallerId,
+        caller: TenantId,
         cost: u64,
     ) -> Result<Turn, oneshot::Receiver<Turn>> {
         let (mut state, cost) = (self.state(), cost.max(1));
@@ -85,7 +85,7 @@ impl Queue {
         Err(receiver)
     }
 
-    pub(super) async fn turn(self: &Arc<Self>, caller: CallerId) -> Turn {
+    pub(super) async fn turn(self: &Arc<Self>, caller: TenantId) -> Turn {
         match self.join(caller, 1) {
             Ok(turn) => turn,
             Err(later) => later.await.expect("a lane serves all that wait in it"),
@@ -97,7 +97,7 @@ impl Queue {
 #[derive(Debug)]
 pub(crate) struct Turn {
     queue: Arc<Queue>,
-    caller: CallerId,
+    caller: TenantId,
     cost: u64,
 }
 
@@ -132,10 +132,10 @@ mod tests {
 
     #[test]
     fn a_second_caller_passes_the_backlog_and_narrows_the_window() {
-        let (queue, busy) = (Queue::new(8, 4), CallerId(1));
+        let (queue, busy) = (Queue::new(8, 4), TenantId(1));
         let mut running: Vec<_> = (0..8).map(|_| queue.join(busy, 1).unwrap()).collect();
         let [gone, mut next, mut last] = [(); 3].map(|()| queue.join(busy, 1).unwrap_err());
-        let other = queue.join(CallerId(2), 100).unwrap();
+        let other = queue.join(TenantId(2), 100).unwrap();
         drop(gone);
         running.truncate(2);
         assert!(next.try_recv().is_err(), "half of the shared window is in use");

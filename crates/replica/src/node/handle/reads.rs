@@ -105,6 +105,9 @@ impl Handle {
 
     /// Waits until `predicate` holds for the local state. Returns `false` on timeout.
     pub async fn until(&self, timeout: Duration, predicate: impl Fn(&View) -> bool) -> bool {
+        if predicate(&self.stale_view()) {
+            return true;
+        }
         let (deadline, mut applied) = (Instant::now() + timeout, self.applied());
         while !predicate(&self.stale_view()) {
             if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {

@@ -47,17 +47,18 @@ impl Handle {
         request: impl Into<Request>,
         timeout: Duration,
     ) -> Result<(Applied, LeaderPosition), WriteError> {
-        self.propose_authorized(request.into(), timeout, &|_| false).await
+        self.propose_authorized(Box::new(request.into()), timeout, &|_| false).await
     }
 
     /// Like [`Handle::propose_with_position`]. If the accounts have changed since the request was
-    /// authorized, waits for them, and retries if `reauthorize` allows it.
+    /// authorized, waits for them, and retries if `reauthorize` allows it. The request is boxed, because
+    /// each nested future would otherwise have room for a copy.
     ///
     /// # Errors
     /// As [`Handle::propose`].
     pub async fn propose_authorized(
         &self,
-        request: Request,
+        request: Box<Request>,
         timeout: Duration,
         reauthorize: Reauthorize<'_>,
     ) -> Result<(Applied, LeaderPosition), WriteError> {
@@ -70,7 +71,7 @@ impl Handle {
     /// Sets `is_uncertain` when it retries a renewal whose outcome is unknown.
     async fn propose_until(
         &self,
-        mut request: Request,
+        mut request: Box<Request>,
         timeout: Duration,
         reauthorize: Reauthorize<'_>,
         is_uncertain: &mut bool,
@@ -256,7 +257,7 @@ impl Handle {
     ) -> WriteResult {
         match renewed {
             Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
-                self.renew_authorized(ids, authorized, deadline).await
+                Box::pin(self.renew_authorized(ids, authorized, deadline)).await
             }
             Some(_) | None => self.propose_here(payload, deadline).await,
         }

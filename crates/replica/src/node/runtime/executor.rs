@@ -145,18 +145,23 @@ impl<T: Runnable> Inbox<T> {
     ///
     /// A request that is dropped while it yields runs no step. No client waits for its task then,
     /// and the next step finds it, after a tick at the latest.
-    pub(crate) async fn submit(&self, task: Task) -> Result<(), SubmitError> {
+    ///
+    /// Not an `async fn`, whose future would have room for two tasks.
+    pub(crate) fn submit(&self, task: Task) -> impl Future<Output = Result<(), SubmitError>> {
         let batch = batch_of(&task);
-        self.put(task)?;
-        if self.can_wait(batch) {
-            return Ok(());
+        let queued = self.put(task);
+        async move {
+            queued?;
+            if self.can_wait(batch) {
+                return Ok(());
+            }
+            tokio::task::yield_now().await;
+            // An empty inbox means that another thread has taken the task and runs the step.
+            if self.sender.capacity() < self.sender.max_capacity() {
+                self.run_unless_batched(batch);
+            }
+            Ok(())
         }
-        tokio::task::yield_now().await;
-        // An empty inbox means that another thread has taken the task and runs the step.
-        if self.sender.capacity() < self.sender.max_capacity() {
-            self.run_unless_batched(batch);
-        }
-        Ok(())
     }
 
     /// Like [`Inbox::send`], for threads outside the runtime.

@@ -10,7 +10,7 @@ use crate::auth::{self, AuthStore};
 
 /// The owner of a token or certificate, else its name, else the client's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Caller {
+pub(crate) enum Tenant {
     Owner(Arc<str>),
     Token(Arc<str>),
     Address(IpAddr),
@@ -19,11 +19,11 @@ pub(crate) enum Caller {
     Node,
 }
 
-/// A hash of a [`Caller`], which is cheaper to copy and compare.
+/// A hash of a [`Tenant`], which is cheaper to copy and compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct CallerId(pub(crate) u64);
+pub(crate) struct TenantId(pub(crate) u64);
 
-impl Caller {
+impl Tenant {
     pub(crate) fn of(access: &AuthStore, caller: &auth::Caller, address: Option<IpAddr>) -> Self {
         if let auth::Caller::Anonymous = caller {
             return address.map(address_group).map_or(Self::Node, Self::Address);
@@ -32,8 +32,8 @@ impl Caller {
         if owner.is_empty() { Self::Token(caller.name().into()) } else { Self::Owner(owner) }
     }
 
-    pub(super) fn id(&self) -> CallerId {
-        CallerId(match self {
+    pub(super) fn id(&self) -> TenantId {
+        TenantId(match self {
             Self::Owner(name) => xxh3_64_with_seed(name.as_bytes(), 1),
             Self::Token(name) => xxh3_64_with_seed(name.as_bytes(), 2),
             Self::Address(IpAddr::V4(address)) => address.to_bits().into(),
@@ -43,7 +43,7 @@ impl Caller {
     }
 }
 
-impl fmt::Display for Caller {
+impl fmt::Display for Tenant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Owner(name) => write!(f, "owner:{name}"),

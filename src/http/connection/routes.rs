@@ -1,0 +1,46 @@
+//! What a connection passes its requests to.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::Method;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use tower::ServiceExt as _;
+
+pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
+
+/// A handler with its layers.
+pub(crate) type Endpoint = Arc<dyn Fn(Request) -> ResponseFuture + Send + Sync>;
+
+#[derive(Clone)]
+pub(crate) struct Routes {
+    pub(crate) router: Router,
+    /// POST routes that HTTP/2 connections call directly, by path. The router has the same
+    /// endpoints, but its boxing and cloning cost a seventh of a gRPC call.
+    shortcuts: Arc<[(String, Endpoint)]>,
+}
+
+impl Routes {
+    pub(crate) fn new(router: Router, shortcuts: Vec<(String, Endpoint)>) -> Self {
+        Self { router, shortcuts: shortcuts.into() }
+    }
+
+    pub(super) fn call(&self, request: Request) -> ResponseFuture {
+        let path = request.uri().path();
+        if request.method() == Method::POST
+            && let Some((_, endpoint)) = self.shortcuts.iter().find(|(name, _)| name == path)
+        {
+            return endpoint(request);
+        }
+        Box::pin(self.router.clone().oneshot(request))
+    }
+}
+
+impl From<Router> for Routes {
+    fn from(router: Router) -> Self {
+        Self::new(router, Vec::new())
+    }
+}
