@@ -1,5 +1,6 @@
 //! How entries flow to a follower: within a limit, and each of them once.
 
+use mmapd::node::Event;
 use mmapd::peers::Channel;
 use raft::message::{Envelope, Message};
 use wire::Content;
@@ -79,4 +80,18 @@ fn a_follower_that_lost_a_full_window_catches_up() {
     lab.no_entries.clear();
     lab.go_on(&ALL, 60);
     assert!(is_caught_up(&lab));
+}
+
+#[test]
+fn reads_that_arrive_together_share_one_round() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    for (node, peer) in [(1, 2), (2, 1)] {
+        let [alone, together] = [1, 50].map(|count| {
+            lab.tapped = Some(((node, peer), Vec::new()));
+            lab.event(node, Event::Read((1000..1000 + count).collect()));
+            lab.deliver(&ALL);
+            lab.tapped.take().expect("just set").1.len()
+        });
+        assert!(alone > 0 && together == alone, "{alone} and {together} packets");
+    }
 }

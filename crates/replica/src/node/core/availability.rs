@@ -53,7 +53,7 @@ impl<W> Core<W> {
             self.answer_committed(actions);
         }
         if self.unavailable().is_some() {
-            let unconfirmed = std::mem::take(&mut self.reads).into_values();
+            let unconfirmed = std::mem::take(&mut self.reads).into_values().flatten();
             let waiters = unconfirmed.chain(self.readable.drain(..).map(|(_, waiter)| waiter));
             actions.answers.extend(waiters.map(|waiter| (waiter, Answer::NotReadable(None))));
         }

@@ -170,7 +170,7 @@ pub struct Core<W> {
     /// In ascending order of their indexes.
     proposals: VecDeque<Proposal<W>>,
     /// Reads that the protocol has not decided yet, by token.
-    reads: BTreeMap<u64, W>,
+    reads: BTreeMap<u64, Vec<W>>,
     next_read: u64,
     /// Reads that can be answered once this entry is applied.
     readable: Vec<(Index, W)>,
@@ -452,12 +452,10 @@ impl<W> Core<W> {
             actions.answers.extend(waiters.into_iter().map(|it| (it, Answer::NotReadable(None))));
             return Ok(());
         }
-        for waiter in waiters {
-            self.next_read += 1;
-            self.reads.insert(self.next_read, waiter);
-            self.step_raft(input(self.next_read), actions)?;
-        }
-        Ok(())
+        // One token for all, or the first read would open a round that the others cannot join.
+        self.next_read += 1;
+        self.reads.insert(self.next_read, waiters);
+        self.step_raft(input(self.next_read), actions)
     }
 
     /// Completes a step: writes, sends and applies what the events since the last call led to. It
@@ -644,14 +642,14 @@ impl<W> Core<W> {
             if let ReadOutcome::At(index) = outcome {
                 self.readiness.confirmed(index, self.ticks);
             }
-            let Some(waiter) = self.reads.remove(&token) else { continue };
+            let waiters = self.reads.remove(&token).into_iter().flatten();
             match outcome {
                 ReadOutcome::At(index) if index <= self.applied && !self.is_rebuilding() => {
-                    actions.answers.push((waiter, Answer::Readable));
+                    actions.answers.extend(waiters.map(|it| (it, Answer::Readable)));
                 }
-                ReadOutcome::At(index) => self.readable.push((index, waiter)),
+                ReadOutcome::At(index) => self.readable.extend(waiters.map(|it| (index, it))),
                 ReadOutcome::Refused(leader) => {
-                    actions.answers.push((waiter, Answer::NotReadable(leader)));
+                    actions.answers.extend(waiters.map(|it| (it, Answer::NotReadable(leader))));
                 }
             }
         }
