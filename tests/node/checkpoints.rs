@@ -64,7 +64,7 @@ fn a_checkpoint_is_due_when_much_has_changed() {
     let changed = dirty_before_checkpoint(&mut lab, 10);
     assert!((DUE - WRITE..DUE).contains(&changed), "{changed}");
     // If the log has grown as much, it is cheap to write that early.
-    let changed = dirty_before_checkpoint(&mut lab, 3000);
+    let changed = dirty_before_checkpoint(&mut lab, 8000);
     assert!((DUE / 4 - WRITE..DUE / 4).contains(&changed), "{changed}");
 }
 

@@ -6,7 +6,7 @@ use store::disk::map::PAGE;
 /// A checkpoint starts early at 1/`CHEAP_PART` of [`Triggers::dirty_bytes`], if it writes at most
 /// `CHEAP_TIMES` times the bytes appended to the log since the last one.
 const CHEAP_PART: u64 = 4;
-const CHEAP_TIMES: u64 = 4;
+const CHEAP_TIMES: u64 = 2;
 
 /// A checkpoint starts early at 1/`CALM_PART` of [`Triggers::dirty_bytes`], if the log has been
 /// idle for 1/`CALM_PART` of [`Triggers::ticks`].
@@ -232,7 +232,7 @@ mod tests {
     fn checkpoint_starts_early_when_idle_or_cheap() {
         let (mut scheduler, usage) = (CheckpointScheduler::new(TRIGGERS, None), dirty(DIRTY / 4));
         assert!(!scheduler.is_due(usage, 20, 10) && scheduler.is_due(usage, 20, 11));
-        scheduler.log_written(DIRTY / 16);
+        scheduler.log_written(DIRTY / 8);
         assert!(scheduler.is_due(usage, 20, 0));
     }
 

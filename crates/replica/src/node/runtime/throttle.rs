@@ -21,6 +21,8 @@ const BUSY: Duration = Duration::from_millis(100);
 const BATCHES: u64 = 64;
 /// The fewest bytes between two syncs.
 const SYNC_EVERY_MIN: u64 = SYNC_EVERY / 4;
+/// Bytes between the syncs of a late checkpoint, when throughput matters more than latency.
+const SYNC_EVERY_LATE: u64 = 8 * SYNC_EVERY;
 /// Maximum pause between the writes of a background job.
 const REST_MAX: Duration = Duration::from_millis(100);
 /// How often a writer tries again when the disk is full.
@@ -293,7 +295,7 @@ impl Throttle for CheckpointThrottle {
     }
 
     fn sync_every(&self) -> u64 {
-        self.disk.sync_every().max(if self.is_late() { SYNC_EVERY } else { 0 })
+        self.disk.sync_every().max(if self.is_late() { SYNC_EVERY_LATE } else { 0 })
     }
 
     fn use_reserve(&self) -> bool {
@@ -373,7 +375,7 @@ mod tests {
         let throttle = CheckpointThrottle::new(Arc::clone(&disk));
         assert_eq!(throttle.sync_every(), SYNC_EVERY_MIN);
         throttle.set_late(true);
-        assert_eq!((throttle.sync_every(), disk.sync_every()), (SYNC_EVERY, SYNC_EVERY_MIN));
+        assert_eq!((throttle.sync_every(), disk.sync_every()), (SYNC_EVERY_LATE, SYNC_EVERY_MIN));
         let (rested, returned) = std::sync::mpsc::channel();
         let _ending = disk.ending.lock().expect("not poisoned");
         std::thread::spawn(move || {
