@@ -100,7 +100,13 @@ pub(crate) struct Mmapd {
 impl Mmapd {
     pub(crate) fn options(path: PathBuf) -> DbOptions {
         let shrink = Shrink::default();
-        DbOptions { path, map_max: MAP, grow_step: 16 << 20, shrink }
+        DbOptions {
+            path,
+            map_max: MAP,
+            patch_from: store::db::PATCH_FROM,
+            grow_step: 16 << 20,
+            shrink,
+        }
     }
 
     pub(crate) fn open(dir: &Path, observer: Option<Arc<dyn Observer>>) -> Self {

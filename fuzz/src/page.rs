@@ -31,7 +31,7 @@ pub(super) fn path() -> PathBuf {
 
 pub(super) fn open(disk: &SimDisk) -> Result<Db, StoreError> {
     let options =
-        DbOptions { path: path(), map_max: MAP_MAX, grow_step: 4096, shrink: Shrink::default() };
+        DbOptions { path: path(), map_max: MAP_MAX, patch_from: 0, grow_step: 4096, shrink: Shrink::default() };
     Db::open(Arc::new(disk.clone()), options, IDENTITY)
 }
 
@@ -57,8 +57,8 @@ fn change(db: &mut Db, model: &mut Model, applied: u64) {
     }
     let state = txn.state_mut();
     state.applied = LogId { term: Term(1), index: Index(applied) };
-    // Branches count the keys below them.
-    state.rules = Rules(2);
+    // Branches count the keys below them, and overwrites become patches.
+    state.rules = Rules(6);
     state.membership = vec![1; 40];
     txn.commit().expect("all changes were made");
 }

@@ -94,7 +94,13 @@ fn log_options() -> LogOptions {
 }
 
 fn db_options() -> DbOptions {
-    DbOptions { path: db_path(), map_max: MAP_MAX, grow_step: 4096, shrink: Shrink::default() }
+    DbOptions {
+        path: db_path(),
+        map_max: MAP_MAX,
+        patch_from: 0,
+        grow_step: 4096,
+        shrink: Shrink::default(),
+    }
 }
 
 fn open_log(disk: &SimDisk, identity: Identity) -> Result<(Log, Recovered), StoreError> {

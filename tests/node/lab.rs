@@ -29,7 +29,7 @@ use wire::{Address, Content, Maintenance, Packet};
 pub(crate) enum Files {
     /// The database is written when somebody asks for it, and the log is kept.
     Lazy,
-    /// Both at once, and a few kilobytes of log are kept.
+    /// Both at once, and a few kilobytes of log are kept. Overwrites become patches.
     Tiny,
 }
 
@@ -234,6 +234,7 @@ impl Lab {
             db: DbOptions {
                 path: db_path(),
                 map_max: 32 << 20,
+                patch_from: if self.files[&id] == Files::Tiny { 0 } else { store::db::PATCH_FROM },
                 grow_step: 256 << 10,
                 shrink: Shrink { least: 512 << 10, part: 4 },
             },

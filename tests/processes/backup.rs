@@ -426,3 +426,41 @@ fn a_node_alone_is_backed_up_without_being_started() {
     ends(&offline(&new.dir, &["c", "--db", "db", "--log", "log"]), 65, "db");
     assert!(files(&new.dir) == before, "what was refused left something");
 }
+
+/// Writes `value` to every `step`th key of a store that is large enough for patches.
+fn write_large_store(node: &Node, step: usize, value: &str) {
+    let line = |n| format!("{{\"put\":{{\"key\":\"k{n:06}\",\"value\":\"{value}\"}}}}\n");
+    let lines: Vec<String> = (0..store::db::PATCH_FROM).step_by(step).map(line).collect();
+    for batch in lines.chunks(1000) {
+        let headers = [("Content-Type", "application/x-ndjson")];
+        let reply = node.client().ask("POST", "/v1/batch", &headers, batch.concat().as_bytes());
+        let text = reply.expect("a response").text();
+        assert!(text.contains(&format!("\"applied\":{}", batch.len())), "{text}");
+    }
+}
+
+#[test]
+fn overwrites_in_a_large_store_survive_a_kill_and_a_restore() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let homes = ["old", "new"].map(|name| dir.path().join(name));
+    let [mut old, mut new] = homes.each_ref().map(|home| alone(home));
+    old.start();
+    write_large_store(&old, 1, "old");
+    // A backup forces a checkpoint, after which the leaves are clean.
+    backup(&mut old.client());
+    write_large_store(&old, 11, "new");
+    fs::write(homes[1].join("b"), backup(&mut old.client()).body).expect("a file");
+    old.kill();
+    ends(&restore(&homes[1], &["b", "--db", "db", "--log", "log"]), 0, "restored 200000 keys");
+    for (node, home) in [&mut old, &mut new].into_iter().zip(&homes) {
+        let file = fs::read(home.join("db")).expect("a database");
+        assert_eq!(file[8].max(file[16 * 4096 + 8]), 4, "the format with patches");
+        ends(&run(home, "verify", &["--db", "db", "--log", "log"]), 0, "");
+        node.start();
+        let mut client = node.client();
+        for n in (0..store::db::PATCH_FROM).step_by(97) {
+            let value = client.read(&format!("k{n:06}")).expect("a response").text();
+            assert_eq!(value, if n % 11 == 0 { "new" } else { "old" }, "key {n}");
+        }
+    }
+}

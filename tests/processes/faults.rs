@@ -93,6 +93,7 @@ fn open_options(dir: &Path) -> OpenOptions {
         db: DbOptions {
             path: dir.join("db.mmapd"),
             map_max: 32 << 20,
+            patch_from: 0,
             grow_step: 64 << 10,
             shrink: Shrink { least: 64 << 10, part: 4 },
         },

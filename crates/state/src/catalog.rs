@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::command::Applied;
+use super::marks::number;
 use super::state::{State, as_slices, prefix_bounds, tree_key};
 use super::view::View;
 use store::{StoreError, Tree};
@@ -23,7 +24,6 @@ pub enum Table {
     Accounts = 0,
     /// Join tokens, and the certificates of the cluster's CA.
     Enrollment = 1,
-
     /// The rate quotas of owners.
     RateQuotas = 2,
     /// Recent logins with a password.
@@ -49,12 +49,8 @@ pub struct Catalog {
     pub rows: BTreeMap<Bytes, Bytes>,
 }
 
-fn version(stored: Option<&[u8]>) -> u64 {
-    stored.and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_le_bytes(*bytes))
-}
-
 pub(super) fn accounts_version(txn: &mut store::Txn<'_>) -> Result<u64, StoreError> {
-    Ok(version(txn.get(Tree::Meta, &Table::Accounts.key())?.as_deref()))
+    Ok(number(txn.get(Tree::Meta, &Table::Accounts.key())?.as_deref()))
 }
 
 impl State<'_, '_> {
@@ -66,7 +62,7 @@ impl State<'_, '_> {
         changes: &[(Bytes, Option<Bytes>)],
     ) -> Result<Applied, StoreError> {
         let old = self.txn.get(Tree::Meta, &table.key())?;
-        let current = version(old.as_deref());
+        let current = number(old.as_deref());
         if current != expected {
             return Ok(Applied::ConditionFailed { current: Some(current) });
         }
@@ -86,7 +82,7 @@ impl State<'_, '_> {
 impl View {
     /// [`Catalog::version`], without reading the rows.
     pub fn catalog_version(&self, table: Table) -> Result<u64, StoreError> {
-        self.snapshot.get(Tree::Meta, &table.key()).map(version)
+        self.snapshot.get(Tree::Meta, &table.key()).map(number)
     }
 
     pub fn catalog_row(&self, table: Table, name: &[u8]) -> Result<Option<&[u8]>, StoreError> {
@@ -101,7 +97,7 @@ impl View {
         while let Some((key, row)) = scan.next()? {
             let name = &key[table.key().len()..];
             if name.is_empty() {
-                catalog.version = version(Some(row));
+                catalog.version = number(Some(row));
             } else {
                 catalog.rows.insert(Bytes::copy_from_slice(name), Bytes::copy_from_slice(row));
             }

@@ -34,6 +34,10 @@
 //! machine reads at most two older ones, and it never updates an event. The list ends at the first
 //! id whose revision has been removed from the history.
 //!
+//! Those two reads are random, and a key that is rarely written needs no jumps. So if the previous
+//! event is older than 1/[`RECENT_PART`] of the history, the depth starts at 1 again. A search
+//! crosses such a gap in one step, and few of them fit in the history.
+//!
 //! There is no index of events by key, because it would cost two random page accesses for each put.
 
 use std::collections::BTreeMap;
@@ -47,9 +51,10 @@ use super::deletion_reads::{Budgeted, Unfinished};
 use super::deletions::Deletions;
 use super::leases::corrupt;
 use super::record::{OwnedRecord, Record};
+use super::rules;
 use super::state::tree_key;
 use raft::types::Index;
-use store::{Snapshot, StoreError, Tree};
+use store::{DbState, Snapshot, StoreError, Tree};
 
 const HEAD: usize = 20;
 /// Added to the kind of an event if the record before is in the tree `Replaced`.
@@ -59,6 +64,10 @@ const TIMED: u8 = 16;
 /// How many events are read at once. Most of them then find the state after them in a later event
 /// of the same piece.
 const PIECE: usize = 64;
+/// An event is recent in the newest 1/`RECENT_PART` of the history's revisions, and in the newest
+/// `RECENT_MIN` revisions.
+const RECENT_PART: u64 = 16;
+const RECENT_MIN: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -276,6 +285,15 @@ impl Link {
         // If the depth overflows, a new list starts on top of the old one.
         Ok(Self { depth: self.depth.checked_add(1).unwrap_or(1), jump })
     }
+}
+
+/// A new event gets [`Link::FIRST`] unless its predecessor is newer than this revision.
+pub(super) fn link_horizon(state: &DbState) -> u64 {
+    if state.rules < rules::SPARSE_JUMPS {
+        return state.compact_revision;
+    }
+    let span = state.revision.saturating_sub(state.compact_revision);
+    state.compact_revision + span.saturating_sub(RECENT_MIN.max(span / RECENT_PART))
 }
 
 /// Write `depth` as a sum of numbers 2^k - 1. Does the smallest of them occur twice?

@@ -317,6 +317,9 @@ fn is_linked(history: &History<'_>, compact: u64, event: &Event<'_>) -> Result<b
         return Ok(link.depth > 0 && link.jump <= back);
     }
     let before = history.event(back)?;
+    if link == history::Link::FIRST {
+        return Ok(before.key == event.key);
+    }
     let wanted = before.link.next(back, |jump| {
         if jump.0 > compact { Ok(history.event(jump)?.link.jump) } else { Ok(jump) }
     })?;

@@ -14,7 +14,7 @@ pub(super) enum Mark {
     RemovedMember = b'M',
 }
 
-fn number(stored: Option<&[u8]>) -> u64 {
+pub(super) fn number(stored: Option<&[u8]>) -> u64 {
     stored.and_then(<[u8]>::first_chunk).map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 

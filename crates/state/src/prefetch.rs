@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 
 use super::command::{Command, Op};
-use super::history::{Event, NOWHERE, event_key};
+use super::history::{Event, NOWHERE, event_key, link_horizon};
 use super::record::Record;
 use store::{Tree, Txn};
 
@@ -35,8 +35,8 @@ pub(super) fn prefetch<'k>(txn: &mut Txn<'_>, keys: impl Iterator<Item = &'k [u8
     if keys.len() < 2 {
         return;
     }
-    let gone = txn.state().compact_revision;
-    let kept = |at: (u64, u32)| (at.0 > gone).then(|| event_key(at));
+    let horizon = link_horizon(txn.state());
+    let kept = |at: (u64, u32)| (at.0 > horizon).then(|| event_key(at));
     let (mut newest, mut jumps) = (Vec::with_capacity(keys.len()), Vec::with_capacity(keys.len()));
     txn.prefetch(Tree::Kv, &keys, |stored| {
         newest.extend(Record::decode(stored).and_then(|record| kept(record.written_at())));

@@ -422,7 +422,7 @@ impl<'t, 'd> State<'t, 'd> {
 
     /// Builds the link of a new event of a key whose newest event so far is `back`.
     fn link_after(&mut self, back: EventId) -> Result<Link, StoreError> {
-        if !self.is_kept(back) {
+        if back.0 <= history::link_horizon(self.txn.state()) {
             return Ok(Link::FIRST);
         }
         let link = self.link_of(back)?.next(back, |jump| {

@@ -8,11 +8,11 @@ use std::ops::Bound;
 
 use super::command::{Applied, Sweep};
 use super::deletions::{DeleteBudget, Deletions};
-use super::history::{self, Before, Kind, Reason};
+use super::history::{self, Before, EventId, Kind, Reason};
 use super::leases::corrupt;
 use super::state::State;
 use super::view::View;
-use super::{quotas, rules};
+use super::{digest, quotas, rules};
 use store::{DbState, Snapshot, StoreError, Tree};
 
 impl State<'_, '_> {
@@ -111,42 +111,79 @@ impl State<'_, '_> {
     /// Removes the oldest events, as long as they are surplus. Returns whether there are more to
     /// remove.
     fn trim_history(&mut self, sweep: &Sweep) -> Result<bool, StoreError> {
-        let mut events = self.limits.sweep_pairs;
-        let mut bytes = if self.defers() { self.limits.sweep_bytes } else { u64::MAX };
-        loop {
-            let end = surplus_end(self.txn.state(), self.txn.entries(Tree::History), sweep);
-            let end = history::event_key((end, 0));
-            // One at a time, because each may be long.
-            let surplus = (Bound::Unbounded, Bound::Excluded(&end[..]));
-            let first = self.txn.collect(Tree::History, surplus, 1)?.pop();
-            let Some((stored_key, value)) = first else { return Ok(false) };
-            if events == 0 || bytes == 0 {
-                return Ok(true);
-            }
-            events -= 1;
-            bytes = bytes.saturating_sub(self.drop_event(&stored_key, &value)?);
+        let mut trim = Trim {
+            state: self.txn.state().clone(),
+            events: self.txn.entries(Tree::History),
+            events_allowed: self.limits.sweep_pairs,
+            bytes_allowed: if self.defers() { self.limits.sweep_bytes } else { u64::MAX },
+            ..Trim::default()
+        };
+        let mut result = Ok(true);
+        self.txn.visit(
+            Tree::History,
+            (Bound::Unbounded, Bound::Unbounded),
+            false,
+            |key, value| {
+                result = trim.take(sweep, key, value);
+                matches!(result, Ok(true))
+            },
+        )?;
+        result?;
+        *self.txn.state_mut() = trim.state;
+        self.txn.delete_oldest_events(self.limits.sweep_pairs - trim.events_allowed)?;
+        for key in trim.replaced {
+            self.discard(Tree::Replaced, &key)?;
         }
-    }
-
-    /// Removes an event. Returns its weight.
-    fn drop_event(&mut self, stored_key: &[u8], value: &[u8]) -> Result<u64, StoreError> {
-        let (at, event) = history::decode(stored_key, value)?;
-        self.unset(Tree::History, stored_key, value)?;
-        if let Before::Moved { .. } = event.before {
-            self.discard(Tree::Replaced, &history::replaced_key(at, event.key))?;
-        }
-        if event.kind == Kind::Delete {
+        for (key, at) in trim.deleted {
             // The key may have been created again, or deleted by a later event.
             let id = history::encode_event_id(at);
-            let is_last = self.txn.with_value(Tree::Deleted, event.key, |it| it == id)?;
-            if is_last == Some(true) {
-                self.unset(Tree::Deleted, event.key, &id)?;
+            if self.txn.with_value(Tree::Deleted, &key, |it| it == id)? == Some(true) {
+                self.unset(Tree::Deleted, &key, &id)?;
             }
         }
-        let state = self.txn.state_mut();
+        Ok(trim.has_more)
+    }
+}
+
+/// Selects the events that one sweep removes, in a single pass over the history.
+#[derive(Default)]
+struct Trim {
+    /// The state and the number of events without those selected so far.
+    state: DbState,
+    events: u64,
+    events_allowed: usize,
+    bytes_allowed: u64,
+    /// What the selected events refer to in [`Tree::Replaced`] and [`Tree::Deleted`].
+    replaced: Vec<Vec<u8>>,
+    deleted: Vec<(Vec<u8>, EventId)>,
+    has_more: bool,
+}
+
+impl Trim {
+    /// Selects the next event if it is surplus and within the limits. Returns whether it did.
+    fn take(&mut self, sweep: &Sweep, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
+        let (at, event) = history::decode(key, value)?;
+        if at.0 >= surplus_end(&self.state, self.events, sweep) {
+            return Ok(false);
+        }
+        if self.events_allowed == 0 || self.bytes_allowed == 0 {
+            self.has_more = true;
+            return Ok(false);
+        }
+        self.events = self.events.saturating_sub(1);
+        self.events_allowed -= 1;
+        self.bytes_allowed = self.bytes_allowed.saturating_sub(event.weight());
+        if let Before::Moved { .. } = event.before {
+            self.replaced.push(history::replaced_key(at, event.key));
+        }
+        if event.kind == Kind::Delete {
+            self.deleted.push((event.key.to_vec(), at));
+        }
+        let state = &mut self.state;
+        state.digest = state.digest.wrapping_sub(digest(Tree::History, key, value));
         state.compact_revision = state.compact_revision.max(at.0);
         state.history_bytes = state.history_bytes.saturating_sub(event.weight());
-        Ok(event.weight())
+        Ok(true)
     }
 }
 

@@ -38,6 +38,7 @@ fn open(disk: &Arc<SimDisk>) -> Db {
     let options = DbOptions {
         path: Path::new("/d/db").to_owned(),
         map_max: 1 << 30,
+        patch_from: 0,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };
@@ -186,6 +187,27 @@ fn keep_all() -> Sweep {
         idempotency_ms: most,
         idempotency_count: most,
         idempotency_bytes: most,
+    }
+}
+
+#[test]
+fn past_reads_cross_the_gaps_of_a_rarely_written_key() {
+    for (rules, lists) in [(Rules(5), 1), (Rules(6), 8)] {
+        let (mut machine, mut written) = (Machine::with_rules(rules), Vec::new());
+        for nth in 0..1600_u32 {
+            let key = if nth % 200 < 20 { b"rare" } else { b"busy" };
+            written.push((machine.next(), key, nth.to_le_bytes()));
+            machine.run(put(key, &nth.to_le_bytes(), Lifetime::Endless));
+        }
+        machine.assert_consistent();
+        let snapshot = machine.snapshot();
+        let (history, mut starts) = (history::History::new(&snapshot).unwrap(), 0);
+        for (revision, key, value) in written {
+            assert_eq!(history.at(key, revision).unwrap().unwrap().value, value);
+            starts +=
+                u32::from(key == b"rare" && history.event((revision, 0)).unwrap().link.depth == 1);
+        }
+        assert_eq!(starts, lists);
     }
 }
 

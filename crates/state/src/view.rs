@@ -237,11 +237,12 @@ impl View {
         self.time_ms
     }
 
-    /// Roughly the size of the history and of the stored outcomes, in bytes.
+    /// Roughly the bytes that `storage.quota` does not count: the history, the stored outcomes, and
+    /// the patches, whose old values are still counted.
     #[must_use]
     pub fn past_bytes(&self) -> u64 {
         let state = self.snapshot.state();
-        state.history_bytes + state.session_bytes
+        state.history_bytes + state.session_bytes + self.snapshot.patch_bytes()
     }
 
     /// The history no longer contains changes up to and including this revision.

@@ -44,7 +44,13 @@ fn open_log(disk: &SimDisk) -> (Log, Recovered) {
 
 fn open_db(disk: &SimDisk) -> Db {
     let path = PathBuf::from("/data/mmapd.db");
-    let options = DbOptions { path, map_max: MAP_MAX, grow_step: 4096, shrink: Shrink::default() };
+    let options = DbOptions {
+        path,
+        map_max: MAP_MAX,
+        patch_from: 0,
+        grow_step: 4096,
+        shrink: Shrink::default(),
+    };
     Db::open(Arc::new(disk.clone()), options, IDENTITY).unwrap()
 }
 
@@ -357,6 +363,7 @@ fn damaged_pages_are_refused_and_not_overread() {
         let options = DbOptions {
             path: path.to_owned(),
             map_max: MAP_MAX,
+            patch_from: 0,
             grow_step: 4096,
             shrink: Shrink::default(),
         };

@@ -19,6 +19,7 @@ pub fn empty_db_on(disk: Arc<dyn Disk>) -> Db {
     let options = DbOptions {
         path: "/d/db".into(),
         map_max: 64 << 20,
+        patch_from: 0,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };

@@ -556,6 +556,7 @@ pub(super) fn db_options() -> DbOptions {
     DbOptions {
         path: db_path(),
         map_max: 32 << 20,
+        patch_from: 0,
         grow_step: 256 << 10,
         shrink: Shrink { least: 512 << 10, part: 4 },
     }

@@ -322,6 +322,7 @@ mod tests {
             db: DbOptions {
                 path: "/db".into(),
                 map_max: 64 << 20,
+                patch_from: 0,
                 grow_step: 1 << 20,
                 shrink: Shrink::default(),
             },

@@ -21,8 +21,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
 const DIRTY: u64 = 24 << 20;
 /// Nodes compare their states at every multiple of this index.
 const DIGEST_ENTRIES: u64 = 4096;
-/// How many bytes the database file grows by at a time.
-const DB_GROW: u64 = 16 << 20;
+/// How many bytes the database file grows by at a time. What a checkpoint does not use of them, it
+/// fills with zeros.
+const DB_GROW: u64 = 4 << 20;
 
 pub(super) struct Locks(#[expect(dead_code, reason = "held, not read")] [Box<dyn Send + Sync>; 2]);
 
@@ -75,6 +76,7 @@ pub(super) fn db_options(config: &Config) -> DbOptions {
     DbOptions {
         path: config.storage.db.clone(),
         map_max: config.storage.map_max,
+        patch_from: store::db::PATCH_FROM,
         grow_step: DB_GROW,
         shrink: Shrink::default(),
     }

@@ -127,6 +127,10 @@ impl Bitmap {
 
 /// Capacity of the list of recently freed pages. Further pages are found by the bitmap search.
 const RECENT_MAX: usize = 4096;
+/// Under heavy writes, holes of fewer pages are skipped, because each hole takes a write of its own.
+const EXTENT_MIN: u64 = 4;
+/// The file grows for that only while fewer than one in this many pages is free.
+const SLACK_PART: u64 = 4;
 
 #[derive(Debug)]
 pub(crate) struct Allocator {
@@ -148,6 +152,8 @@ pub(crate) struct Allocator {
     limit: u64,
     capacity: u64,
     step: u64,
+    /// See [`EXTENT_MIN`].
+    pub(super) skips_holes: bool,
 }
 
 impl Allocator {
@@ -168,6 +174,7 @@ impl Allocator {
             limit,
             capacity,
             step,
+            skips_holes: false,
         }
     }
 
@@ -270,10 +277,15 @@ impl Allocator {
 
     /// Searches for free pages from where the last search ended, or else extends the file.
     fn next_fit(&mut self, pages: u64) -> Option<u64> {
-        let found = self.find(self.next, self.limit, pages).or_else(|| {
-            let end = self.limit.min(self.next.saturating_add(pages));
-            self.find(0, end, pages)
-        });
+        let continues = self.find(self.next, self.limit.min(self.next + pages), pages);
+        let least = if self.skips_holes { pages.max(EXTENT_MIN) } else { pages };
+        let found = continues
+            .or_else(|| self.find(self.next, self.limit, least))
+            .or_else(|| self.find(0, self.limit.min(self.next + least), least));
+        if found.is_none() && least > pages && !self.may_grow_for_extents() {
+            self.skips_holes = false;
+            return self.next_fit(pages);
+        }
         let first = match found {
             Some(first) => first,
             None => {
@@ -288,6 +300,12 @@ impl Allocator {
         };
         self.next = first + pages;
         Some(first)
+    }
+
+    fn may_grow_for_extents(&self) -> bool {
+        let words = 0..Bitmap::place(self.limit).0;
+        let free = words.map(|word| u64::from(self.taken(word).count_zeros()));
+        self.limit < self.capacity / 2 && free.sum::<u64>() < self.limit / SLACK_PART
     }
 
     fn find(&self, from: u64, to: u64, pages: u64) -> Option<u64> {
@@ -336,6 +354,23 @@ impl Allocator {
         }
         if pages == 1 && self.recent.len() < RECENT_MAX && self.is_free(page) {
             self.recent.push(page);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_holes_are_skipped_until_a_quarter_of_the_file_is_free() {
+        for (skips_holes, one_free_in, expected) in [(false, 8, 1), (true, 8, 640), (true, 2, 1)] {
+            let mut live = Bitmap::default();
+            for page in (0..640).filter(|page| page % one_free_in != 1) {
+                live.set(page);
+            }
+            let mut space = Allocator { skips_holes, ..Allocator::new(live, 640, 10_000, 64) };
+            assert_eq!(space.allocate(1), Some(expected));
         }
     }
 }

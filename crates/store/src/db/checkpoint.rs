@@ -14,7 +14,7 @@
 //! first page is written, so that pages can be written in the order of the file. While a child is
 //! on the heap, its cell in the branch has the checksum 0. If a batch copies the branch at that
 //! time and a checkpoint then writes the child, the copy keeps the 0. In that case the checksum is
-//! taken from the child itself.
+//! taken from [`WrittenSums`].
 //!
 //! **Memory.** A checkpoint takes a while, and meanwhile each batch copies the branches that it
 //! changes. So the job holds a pin only while it copies a few pages. Pages that are created and
@@ -32,8 +32,8 @@
 //!
 //! A [`Throttle`] limits how fast the job writes, and lets it wait when the disk is full.
 //!
-//! Under random writes to a large store, nearly every put dirties a leaf of its own, and free pages
-//! are scattered. So a checkpoint writes about one page per put, which limits the write rate.
+//! In a large store, nearly every random insert or delete dirties a leaf of its own, so a checkpoint
+//! writes about one page for each. Overwrites avoid that with patches (`patch.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -55,12 +55,15 @@ use crate::error::{StoreError, is_no_space};
 /// Checksums to compute between two pauses. Computing all at once would take a CPU core away from
 /// clients for milliseconds.
 const SUMS_IN_A_ROW: usize = 128;
+/// After a checkpoint of this size, disk space is traded for longer writes, if there is plenty.
+const HEAVY_BYTES: u64 = 16 << 20;
 
 /// Writes one checkpoint. It may run on any thread.
 #[derive(Debug)]
 pub struct CheckpointJob {
     snapshot: Arc<Snapshot>,
     writer: FileWriter,
+    written: WrittenSums,
     dirty: PageTable<u64>,
     writing: UnwrittenPages,
     bitmap: Arc<Bitmap>,
@@ -69,6 +72,25 @@ pub struct CheckpointJob {
     /// Length of the file in pages according to the previous checkpoint.
     pages_before: u64,
     generation: u64,
+}
+
+/// The checksum of the tree page that this process last wrote at each page number. Reading it from
+/// the page would cost a cache miss, and often a page fault.
+#[derive(Debug, Default)]
+pub(crate) struct WrittenSums(Vec<u32>);
+
+impl WrittenSums {
+    fn set(&mut self, page: u64, crc: u32) {
+        let page = usize::try_from(page).expect("page fits memory");
+        if page >= self.0.len() {
+            self.0.resize(page + 1, 0);
+        }
+        self.0[page] = crc;
+    }
+
+    fn get(&self, page: u64) -> Option<u32> {
+        self.0.get(usize::try_from(page).ok()?).copied().filter(|crc| *crc != 0)
+    }
 }
 
 /// Number of pages that a checkpoint has yet to write. They are on the heap until then.
@@ -93,6 +115,7 @@ impl UnwrittenPages {
 #[derive(Debug)]
 pub struct CheckpointDone {
     writer: FileWriter,
+    written: WrittenSums,
     kept: DurableCheckpoint,
     uncounted: Uncounted,
     generation: u64,
@@ -140,6 +163,8 @@ impl Db {
         let (seq, identity) = (durable.seq + 1, self.identity());
         let pages_before = durable.pages;
         let old = self.bitmap;
+        self.space.skips_holes = self.dirty_bytes() >= HEAVY_BYTES
+            && self.free_bytes().is_none_or(|free| free / 4 >= self.size_bytes());
         self.space.lower(self.options.shrink.least / PAGE as u64, self.options.shrink.part);
         let full = || StoreError::Full { limit: self.map.capacity() * PAGE as u64 };
         // The bitmap itself needs pages. If they extend the file, the bitmap may need another one.
@@ -172,6 +197,7 @@ impl Db {
             },
             snapshot: current,
             writer,
+            written: std::mem::take(&mut self.written),
             dirty: std::mem::take(&mut self.dirty),
             writing: self.writing.clone(),
             promise: self.promise.clone(),
@@ -187,7 +213,8 @@ impl Db {
         if done.generation != self.generation {
             return Ok(HeapPages::default()); // of a file that was replaced meanwhile
         }
-        let CheckpointDone { writer, kept, uncounted, .. } = done;
+        let CheckpointDone { writer, written, kept, uncounted, .. } = done;
+        self.written = written;
         self.writer = Some(writer);
         self.previous = Some(std::mem::replace(&mut self.durable, kept));
         let kept = [Some(&self.durable), self.previous.as_ref()];
@@ -239,15 +266,22 @@ impl CheckpointJob {
     /// # Errors
     /// As for [`CheckpointJob::run`].
     pub fn run_at(self, throttle: &dyn Throttle) -> Result<CheckpointDone, StoreError> {
-        let Self { snapshot, writer, dirty, writing, bitmap, promise, .. } = self;
+        let Self { snapshot, writer, mut written, dirty, writing, bitmap, promise, .. } = self;
         let (mut meta, pages_before, generation) = (self.meta, self.pages_before, self.generation);
         let map = Arc::clone(snapshot.pin.map());
         drop(snapshot);
         let mut out = ThrottledWriter::new(writer, throttle);
         let grows = map.len() < meta.pages * PAGE as u64;
         let (seq, sums, rested) = (meta.seq, PageTable::default(), Instant::now());
-        let mut checkpoint =
-            CheckpointWriter { map: &map, seq, dirty: &dirty, sums, throttle, rested };
+        let mut checkpoint = CheckpointWriter {
+            map: &map,
+            seq,
+            dirty: &dirty,
+            sums,
+            written: &mut written,
+            throttle,
+            rested,
+        };
         let mut scratch = Vec::with_capacity(PAGE);
         for root in &mut meta.roots {
             if dirty.contains_key(&root.page) {
@@ -285,6 +319,7 @@ impl CheckpointJob {
         }
         Ok(CheckpointDone {
             writer: out.writer,
+            written,
             kept: DurableCheckpoint { meta, bitmap },
             uncounted,
             generation,
@@ -299,6 +334,7 @@ struct CheckpointWriter<'a> {
     dirty: &'a PageTable<u64>,
     /// Final checksums of the tree pages that are on the heap.
     sums: PageTable<u32>,
+    written: &'a mut WrittenSums,
     throttle: &'a dyn Throttle,
     /// When the last pause between checksums ended.
     rested: Instant,
@@ -340,6 +376,7 @@ impl CheckpointWriter<'_> {
         };
         let crc = crc.ok_or_else(|| self.bad_cell(page))?;
         self.sums.insert(page, crc);
+        self.written.set(page, crc);
         Ok(crc)
     }
 
@@ -373,10 +410,10 @@ impl CheckpointWriter<'_> {
 
     /// The final checksum of a page that was written by this process.
     fn final_crc(&self, pin: &Pin, page: u64) -> Result<u32, StoreError> {
-        if let Some(crc) = self.sums.get(&page) {
-            return Ok(*crc);
+        if let Some(crc) = self.written.get(page).or_else(|| self.sums.get(&page).copied()) {
+            return Ok(crc);
         }
-        // An earlier checkpoint has written the page.
+        // An earlier checkpoint has written the page, and its checksum happens to be 0.
         let missing = || corrupt(self.map.name(), page, "has no checksum");
         View::new(pin.page(page, 0)?).stored_crc().ok_or_else(missing)
     }

@@ -244,6 +244,7 @@ mod tests {
         let options = DbOptions {
             path: PathBuf::from("/data/db"),
             map_max: 64 << 20,
+            patch_from: 0,
             grow_step: 1 << 20,
             shrink: Shrink::default(),
         };

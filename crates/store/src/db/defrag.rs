@@ -301,7 +301,7 @@ impl NewTree {
             if level == self.levels.len() {
                 let height = u16::try_from(level).expect("a tree of so many pages does not fit");
                 let Child { page, crc, .. } = child;
-                return Ok(Root { page, crc, height, entries: self.entries });
+                return Ok(Root { page, crc, height, entries: self.entries, pages: 0 });
             }
             self.add_child(file, level, open.low, child)?;
         }

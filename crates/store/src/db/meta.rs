@@ -9,7 +9,9 @@
 
 #![deny(clippy::indexing_slicing)]
 
+use super::Tree;
 use super::page::{put, u16_at, u32_at, u64_at};
+use super::patch::Patches;
 use crate::checksum::{crc32c, crc32c_append};
 use crate::disk::map::PAGE;
 use crate::error::StoreError;
@@ -19,12 +21,13 @@ use raft::types::{Index, LogId, NodeId, Rules, Term};
 const MAGIC: u64 = u64::from_le_bytes(*b"mmapd-db");
 /// Supported format versions. The version covers the meta page, all pages reachable from it, and
 /// the state machine's data in them. Version 2 is used with the first rules. Version 3 is used with
-/// all later rules (`promise.rs`) and adds key counts to branches (`count.rs`).
-const FORMATS: std::ops::RangeInclusive<u32> = 2..=3;
+/// all later rules (`promise.rs`) and adds key counts to branches (`count.rs`). Version 4 is
+/// version 3 with patches (`patch.rs`), and is used only while there are any.
+const FORMATS: std::ops::RangeInclusive<u32> = 2..=4;
 /// Page numbers of the two slots.
 pub(crate) const SLOTS: [u64; 2] = [0, 16];
-/// Number of tree roots that fit in a meta page.
-pub(crate) const ROOTS: usize = 8;
+/// Number of tree roots in a meta page. The last two are those of the patches.
+pub(crate) const ROOTS: usize = Tree::ALL.len() + 2;
 /// Longest encoded membership.
 pub(crate) const MEMBERSHIP_MAX: usize = 2048;
 const MEMBERSHIP_AT: usize = PAGE - MEMBERSHIP_MAX;
@@ -55,7 +58,7 @@ pub struct DbState {
     pub rules: Rules,
     /// Entries whose deletions are not finished.
     pub deletions: u32,
-    /// Keys in [`Tree::Kv`](super::Tree::Kv) that these entries deleted.
+    /// Keys in [`Tree::Kv`] that these entries deleted.
     pub deleted_keys: u64,
     /// The encoded members, at most 2 KiB. The store does not interpret them.
     pub membership: Vec<u8>,
@@ -69,6 +72,8 @@ pub(crate) struct Root {
     /// Number of levels. 1: the root is a leaf.
     pub(crate) height: u16,
     pub(crate) entries: u64,
+    /// Number of pages in a tree of the patches. 0 in all others.
+    pub(crate) pages: u64,
 }
 
 /// The pages with the bitmap of a checkpoint.
@@ -110,7 +115,8 @@ impl Meta {
         let state = &self.state;
         put(bytes, 0, &MAGIC.to_le_bytes())?;
         if promised > Rules::FIRST {
-            put(bytes, 8, &FORMATS.end().to_le_bytes())?;
+            let format: u32 = if Patches::of(&self.roots, Tree::Kv).log.page == 0 { 3 } else { 4 };
+            put(bytes, 8, &format.to_le_bytes())?;
             put(bytes, 184, &[state.rules.0, promised.0])?;
         } else {
             put(bytes, 8, &FORMATS.start().to_le_bytes())?;
@@ -142,6 +148,7 @@ impl Meta {
             put(bytes, at + 8, &root.crc.to_le_bytes())?;
             put(bytes, at + 12, &root.height.to_le_bytes())?;
             put(bytes, at + 16, &root.entries.to_le_bytes())?;
+            put(bytes, at + 24, &root.pages.to_le_bytes())?;
         }
         put(bytes, MEMBERSHIP_AT, &state.membership)?;
         let crc = Self::crc(bytes)?;
@@ -202,6 +209,7 @@ impl Meta {
                 crc: u32_at(bytes, at + 8)?,
                 height: u16_at(bytes, at + 12)?,
                 entries: u64_at(bytes, at + 16)?,
+                pages: u64_at(bytes, at + 24)?,
             };
         }
         let membership = usize::from(u16_at(bytes, 160)?);
@@ -255,6 +263,7 @@ mod tests {
         let options = DbOptions {
             path: path.to_owned(),
             map_max: 64 << 20,
+            patch_from: 0,
             grow_step: 1 << 20,
             shrink: Shrink::default(),
         };
@@ -278,7 +287,7 @@ mod tests {
             panic!("it is refused")
         };
         assert_eq!(found, "a version of mmapd whose databases have format 1");
-        assert_eq!(wanted, "this one, which knows formats 2 to 3");
+        assert_eq!(wanted, "this one, which knows formats 2 to 4");
         assert_eq!(std::fs::read(&path).unwrap(), bytes);
     }
 }

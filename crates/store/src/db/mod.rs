@@ -20,6 +20,8 @@ pub(crate) mod frozen;
 pub(crate) mod meta;
 pub(crate) mod page;
 pub mod page_check;
+mod patch;
+mod patch_writer;
 pub(crate) mod pinned;
 mod pool;
 pub(crate) mod prefetch;
@@ -48,10 +50,11 @@ use super::error::StoreError;
 use crate::checksum::crc32c;
 use crate::identity::Identity;
 use allocator::{Allocator, Bitmap, PageTable};
-use checkpoint::UnwrittenPages;
+use checkpoint::{UnwrittenPages, WrittenSums};
 use frozen::Preserved;
 use meta::{BitmapRun, Meta, ROOTS, Root, SLOTS};
 use page::{OverflowRun, View};
+use patch::Patches;
 use pool::Pool;
 use promise::PromisedRules;
 use raft::types::{LogId, Rules};
@@ -108,7 +111,13 @@ pub struct DbOptions {
     pub grow_step: u64,
     /// When the file is truncated.
     pub shrink: Shrink,
+    /// From this many keys on, overwrites are appended as patches and merged into their leaves later.
+    pub patch_from: u64,
 }
+
+/// The usual [`DbOptions::patch_from`]. In smaller stores, most overwrites under load hit a leaf
+/// that is dirty anyway.
+pub const PATCH_FROM: u64 = 200_000;
 
 /// How much must be free at the end of the file before it is truncated. Both conditions must hold.
 #[derive(Clone, Copy, Debug)]
@@ -148,11 +157,15 @@ pub struct Db {
     pub(super) space: Allocator,
     /// `None` while a checkpoint is being written.
     pub(super) writer: Option<FileWriter>,
+    /// Empty while a checkpoint is being written.
+    written: WrittenSums,
     /// Pages that exist only on the heap, each with its length in pages (more than 1 for a run).
     pub(super) dirty: PageTable<u64>,
     pub(super) dirty_pages: u64,
     /// See [`Db::dirty_puts`].
     pub(super) dirty_puts: u64,
+    /// Changes that the rolling merge has yet to make up for. Negative if it is ahead.
+    merge_due: i64,
     /// Dirty pages that the running checkpoint has not written yet.
     pub(super) writing: UnwrittenPages,
     /// Heap pages to be reused by the next batch.
@@ -286,9 +299,20 @@ impl Snapshot {
         &self.roots[tree as usize]
     }
 
+    fn patches(&self, tree: Tree) -> Patches {
+        Patches::of(&self.roots, tree)
+    }
+
+    /// Bytes of the pages that hold patches. Defragmentation frees them.
+    #[must_use]
+    pub fn patch_bytes(&self) -> u64 {
+        let Patches { index, log } = self.patches(Tree::Kv);
+        index.pages.saturating_add(log.pages).saturating_mul(PAGE as u64)
+    }
+
     /// The value of a key, borrowed from the map or the heap.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
-        let found = tree::find(self, self.root(tree), key)?;
+        let found = self.patches(tree).find(self, self.root(tree), key)?;
         found.map(|value| tree::whole_value(self, &value)).transpose()
     }
 
@@ -301,7 +325,7 @@ impl Snapshot {
         high: Bound<&[u8]>,
         reverse: bool,
     ) -> Scan<'_> {
-        Scan::new(self, *self.root(tree), (low, high), reverse)
+        Scan::new(self, tree, (low, high), reverse)
     }
 
     /// Counts the keys between two bounds, without their values.
@@ -552,9 +576,11 @@ impl Db {
             map,
             space,
             writer: Some(writer),
+            written: WrittenSums::default(),
             dirty: PageTable::default(),
             dirty_pages: 0,
             dirty_puts: 0,
+            merge_due: 0,
             writing: UnwrittenPages::default(),
             pool: Pool::default(),
             retired: Retired::new(),
@@ -613,7 +639,7 @@ impl Db {
         self.dirty_pages * PAGE as u64
     }
 
-    /// Number of puts into [`Tree::Kv`] since the last checkpoint began.
+    /// Number of puts into [`Tree::Kv`] since the last checkpoint began, excluding patches.
     #[must_use]
     pub fn dirty_puts(&self) -> u64 {
         self.dirty_puts

@@ -23,7 +23,8 @@ impl Snapshot {
         tree: Tree,
         key: &[u8],
     ) -> Result<Option<PinnedValue>, StoreError> {
-        match tree::find(&**this, this.root(tree), key)? {
+        // Long values have no patches.
+        match tree::find_unpatched(&**this, this.root(tree), key)? {
             None | Some(Value::Short(_)) => Ok(None),
             Some(Value::Long(run)) => {
                 this.run(&run)?;

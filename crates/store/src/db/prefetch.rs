@@ -8,6 +8,7 @@ use std::hint::black_box;
 
 use super::meta::Root;
 use super::page::{Kind, Value, View};
+use super::patch::Patches;
 use super::tree::{PageSource, child_index, search};
 
 /// Maximum number of keys worth prefetching together. With more, their pages evict each other from
@@ -19,6 +20,7 @@ pub const PREFETCH_KEYS: usize = 32;
 pub(super) fn prefetch(
     source: &impl PageSource,
     root: &Root,
+    patches: &Patches,
     keys: &[impl AsRef<[u8]>],
     mut found: impl FnMut(&[u8]),
 ) -> Option<()> {
@@ -42,7 +44,14 @@ pub(super) fn prefetch(
     }
     for (view, key) in views.iter().zip(keys) {
         if let Ok(index) = search(source, view, Kind::Leaf, key.as_ref()).ok()?
-            && let Value::Short(value) = view.leaf(index)?.value
+            && let Value::Short(value) = patches
+                .value(
+                    source,
+                    (view, patches.chain_of(source, view).ok()?),
+                    index,
+                    view.leaf(index)?.value,
+                )
+                .ok()?
         {
             found(value);
         }

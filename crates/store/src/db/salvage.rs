@@ -225,6 +225,7 @@ mod tests {
         DbOptions {
             path: PathBuf::from(path),
             map_max: 64 << 20,
+            patch_from: 0,
             grow_step: 64 << 10,
             shrink: Shrink::default(),
         }

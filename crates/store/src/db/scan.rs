@@ -7,10 +7,11 @@
 
 use std::ops::Bound;
 
-use super::Snapshot;
 use super::meta::Root;
 use super::page::{Kind, Value, View};
+use super::patch::{Chain, Patches};
 use super::tree::{self, PageSource};
+use super::{Snapshot, Tree};
 use crate::error::StoreError;
 pub use keyrange::prefix_end;
 
@@ -24,11 +25,11 @@ pub struct Scan<'a>(Cursor<'a, Snapshot>);
 impl<'a> Scan<'a> {
     pub(crate) fn new(
         snapshot: &'a Snapshot,
-        root: Root,
+        tree: Tree,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
         reverse: bool,
     ) -> Self {
-        Self(Cursor::new(snapshot, root, bounds, reverse))
+        Self(Cursor::new(snapshot, (*snapshot.root(tree), snapshot.patches(tree)), bounds, reverse))
     }
 
     /// The next key and its value; `None` at the end.
@@ -49,6 +50,9 @@ impl<'a> Scan<'a> {
 pub(crate) struct Cursor<'a, S> {
     source: &'a S,
     root: Root,
+    patches: Patches,
+    /// The patches of the leaf on the stack.
+    chain: Chain,
     stack: Vec<CursorPage<'a>>,
     from: Option<Bound<Vec<u8>>>,
     to: Bound<Vec<u8>>,
@@ -68,13 +72,22 @@ struct CursorPage<'a> {
 impl<'a, S: PageSource> Cursor<'a, S> {
     pub(crate) fn new(
         source: &'a S,
-        root: Root,
+        (root, patches): (Root, Patches),
         (low, high): (Bound<&[u8]>, Bound<&[u8]>),
         reverse: bool,
     ) -> Self {
         let (from, to) = if reverse { (high, low) } else { (low, high) };
         let (from, to) = (Some(from.map(<[u8]>::to_vec)), to.map(<[u8]>::to_vec));
-        Self { source, root, stack: Vec::new(), from, to, reverse }
+        Self {
+            source,
+            root,
+            patches,
+            chain: Chain::default(),
+            stack: Vec::new(),
+            from,
+            to,
+            reverse,
+        }
     }
 
     /// The next key and its value; `None` at the end.
@@ -111,7 +124,7 @@ impl<'a, S: PageSource> Cursor<'a, S> {
             if kind == Kind::Branch {
                 let (view, kind) = tree::load(source, cell.child.page, cell.child.crc, level - 1)?;
                 let position = if self.reverse { view.count() } else { 0 };
-                self.stack.push(CursorPage { view, kind, level: level - 1, position });
+                self.push(CursorPage { view, kind, level: level - 1, position })?;
                 continue;
             }
             let key = tree::whole_key(source, &cell.key)?;
@@ -119,9 +132,18 @@ impl<'a, S: PageSource> Cursor<'a, S> {
                 self.stack.clear();
                 return Ok(None);
             }
-            return Ok(Some((key, cell.value)));
+            let value = self.patches.value(source, (&view, self.chain), index, cell.value)?;
+            return Ok(Some((key, value)));
         }
         Ok(None)
+    }
+
+    fn push(&mut self, page: CursorPage<'a>) -> Result<(), StoreError> {
+        if page.kind == Kind::Leaf {
+            self.chain = self.patches.chain_of(self.source, &page.view)?;
+        }
+        self.stack.push(page);
+        Ok(())
     }
 
     fn is_beyond(&self, key: &[u8]) -> bool {
@@ -145,13 +167,13 @@ impl<'a, S: PageSource> Cursor<'a, S> {
             let (view, kind) = tree::load(source, page, crc, level)?;
             let position = self.position(&view, kind, from)?;
             if kind == Kind::Leaf {
-                self.stack.push(CursorPage { view, kind, level, position });
+                self.push(CursorPage { view, kind, level, position })?;
                 break;
             }
             let child = view.child(position).ok_or_else(|| tree::damaged(source, &view))?;
             (page, crc) = (child.page, child.crc);
             let position = if self.reverse { position } else { position + 1 };
-            self.stack.push(CursorPage { view, kind, level, position });
+            self.push(CursorPage { view, kind, level, position })?;
         }
         Ok(())
     }

@@ -28,6 +28,7 @@ use super::meta::Root;
 use super::page::{
     self, CELL_SPACE, Cell, Change, Child, Key, KeyCount, Kind, OverflowRun, OwnedKey, Value, View,
 };
+use super::patch::Patches;
 use super::pool::Pool;
 use crate::checksum::crc32c;
 use crate::disk::heap::HeapPage;
@@ -176,12 +177,21 @@ pub(crate) fn load<S: PageSource>(
     Ok((view, kind))
 }
 
-/// Looks up a key. Does not allocate.
-pub(crate) fn find<'a, S: PageSource>(
+/// The value that a key has in its leaf. For the current value, see [`Patches::find`].
+pub(crate) fn find_unpatched<'a, S: PageSource>(
     source: &'a S,
     root: &Root,
     key: &[u8],
 ) -> Result<Option<Value<'a>>, StoreError> {
+    Ok(locate(source, root, key)?.map(|(_, _, value)| value))
+}
+
+/// Returns a key's leaf, the index of its cell, and the value there. Does not allocate.
+pub(crate) fn locate<'a, S: PageSource>(
+    source: &'a S,
+    root: &Root,
+    key: &[u8],
+) -> Result<Option<(View<'a>, usize, Value<'a>)>, StoreError> {
     if root.page == 0 {
         return Ok(None);
     }
@@ -196,7 +206,7 @@ pub(crate) fn find<'a, S: PageSource>(
     match search(source, &view, kind, key)? {
         Ok(index) => {
             let cell = view.leaf(index).ok_or_else(|| damaged(source, &view))?;
-            Ok(Some(cell.value))
+            Ok(Some((view, index, cell.value)))
         }
         Err(_) => Ok(None),
     }
@@ -211,6 +221,8 @@ pub(crate) struct PageBatch {
     pub(crate) pool: Pool,
     /// Published pages and runs that the batch replaced: first page and length.
     pub(crate) freed: Vec<(u64, u64)>,
+    /// The number of the last patch that the batch has written.
+    pub(crate) last_patch: Option<u64>,
 }
 
 /// Changes a tree: reads pages from the snapshot `base` and writes them to the batch.
@@ -220,6 +232,9 @@ pub(crate) struct TreeWriter<'a, B: PageSource> {
     pub(crate) space: &'a mut Allocator,
     /// Whether branches store a key count for each child.
     pub(crate) has_counts: bool,
+    /// Whether most new keys are greater than all others.
+    pub(crate) is_queue: bool,
+    pub(crate) patches: Patches,
 }
 
 impl<B: PageSource> PageSource for TreeWriter<'_, B> {
@@ -288,7 +303,12 @@ impl<B: PageSource> TreeWriter<'_, B> {
         }
         let (leaf, mut path) = self.descend(root, key)?;
         let view = View::new(self.page(leaf, 0)?);
-        let (index, stored, is_new) = match search(self, &view, Kind::Leaf, key)? {
+        let found = if self.is_appended(&view, Kind::Leaf, key) {
+            Err(view.count())
+        } else {
+            search(self, &view, Kind::Leaf, key)?
+        };
+        let (index, stored, is_new) = match found {
             Ok(index) => {
                 let cell = view.leaf(index).ok_or_else(|| damaged(self, &view))?;
                 if let (Value::Short(old), NewValue::Bytes(new)) = (cell.value, value)
@@ -325,7 +345,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         root: &mut Root,
         key: &[u8],
     ) -> Result<Option<OverflowRun>, StoreError> {
-        let Some(Value::Long(run)) = find(self, root, key)? else { return Ok(None) };
+        let Some(Value::Long(run)) = find_unpatched(self, root, key)? else { return Ok(None) };
         self.remove(root, key, Some(run))?;
         Ok(Some(run))
     }
@@ -334,6 +354,47 @@ impl<B: PageSource> TreeWriter<'_, B> {
     /// because callers nearly always delete keys that exist.
     pub(crate) fn delete(&mut self, root: &mut Root, key: &[u8]) -> Result<bool, StoreError> {
         self.remove(root, key, None)
+    }
+
+    /// Removes the first `count` keys of a queue, a leaf at a time.
+    pub(crate) fn delete_first(
+        &mut self,
+        root: &mut Root,
+        mut count: usize,
+    ) -> Result<(), StoreError> {
+        assert!(!self.has_counts, "queues have no counts");
+        while count > 0 && root.page != 0 {
+            let (leaf, mut path) = self.descend(root, &[])?;
+            let removed = count.min(View::new(self.page(leaf, 0)?).count());
+            if removed == 0 {
+                return Err(corrupt(self.name(), leaf, "has an invalid header"));
+            }
+            // In reverse, because removing the newest cell of a page moves no other.
+            for index in (0..removed).rev() {
+                self.remove_cell(leaf, index, None)?;
+            }
+            count -= removed;
+            root.entries = root.entries.saturating_sub(removed as u64);
+            path.push((leaf, 0));
+            self.merge_upwards(root, path)?;
+        }
+        Ok(())
+    }
+
+    /// Removes a cell of a private leaf, and frees its overflow pages except for `kept`.
+    fn remove_cell(
+        &mut self,
+        leaf: u64,
+        index: usize,
+        kept: Option<OverflowRun>,
+    ) -> Result<(), StoreError> {
+        let view = View::new(self.page(leaf, 0)?);
+        let cell = view.leaf(index).ok_or_else(|| damaged(self, &view))?;
+        let value = value_run(&cell).filter(|run| Some(*run) != kept);
+        for run in [key_run(&cell), value].into_iter().flatten() {
+            self.free(run.page, run.pages());
+        }
+        self.edit(leaf, |bytes| page::remove(bytes, index, Kind::Leaf))
     }
 
     /// Removes `key`, and all its pages except for `kept`.
@@ -349,12 +410,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         let (leaf, mut path) = self.descend(root, key)?;
         let view = View::new(self.page(leaf, 0)?);
         let Ok(index) = search(self, &view, Kind::Leaf, key)? else { return Ok(false) };
-        let cell = view.leaf(index).ok_or_else(|| damaged(self, &view))?;
-        let value = value_run(&cell).filter(|run| Some(*run) != kept);
-        for run in [key_run(&cell), value].into_iter().flatten() {
-            self.free(run.page, run.pages());
-        }
-        self.edit(leaf, |bytes| page::remove(bytes, index, Kind::Leaf))?;
+        self.remove_cell(leaf, index, kept)?;
         root.entries = root.entries.saturating_sub(1);
         self.count_change(&path, Change::Removed)?;
         path.push((leaf, 0));
@@ -409,6 +465,9 @@ impl<B: PageSource> TreeWriter<'_, B> {
             return Ok(page);
         }
         let mut copy = self.batch.pool.copy(self.base.page(page, crc)?);
+        if View::new(&copy).kind() == Some(Kind::Leaf) {
+            self.apply_patches(page, &mut copy)?;
+        }
         let owned = self.allocate(1)?;
         page::set_page(&mut copy, owned);
         self.batch.pages.insert(owned, copy);
@@ -433,13 +492,21 @@ impl<B: PageSource> TreeWriter<'_, B> {
     }
 
     /// Finds the leaf for `key`, and makes all pages on the way private.
-    fn descend(&mut self, root: &mut Root, key: &[u8]) -> Result<(u64, Path), StoreError> {
+    pub(super) fn descend(
+        &mut self,
+        root: &mut Root,
+        key: &[u8],
+    ) -> Result<(u64, Path), StoreError> {
         self.make_root_private(root)?;
         let mut page = root.page;
         let mut path = Path::with_capacity(usize::from(root.height) + 1);
         for level in (2..=root.height).rev() {
             let (view, _) = load(self, page, 0, level)?;
-            let index = child_index(self, &view, key)?;
+            let index = if self.is_appended(&view, Kind::Branch, key) {
+                view.count() - 1
+            } else {
+                child_index(self, &view, key)?
+            };
             let child = view.child(index).ok_or_else(|| damaged(self, &view))?;
             let child = self.make_child_private(page, index, child)?;
             path.push((page, index));
@@ -449,8 +516,15 @@ impl<B: PageSource> TreeWriter<'_, B> {
         Ok((page, path))
     }
 
+    /// Whether this is a queue and `key` follows the page's last key, so that no search is needed.
+    fn is_appended(&self, view: &View<'_>, kind: Kind, key: &[u8]) -> bool {
+        let last = || view.key_at(*view.offsets()?.last()?, kind);
+        self.is_queue
+            && matches!(last(), Some(Key::Short(last)) if compare_bytes(last, key).is_lt())
+    }
+
     /// Makes the child `index` of a private branch private.
-    fn make_child_private(
+    pub(super) fn make_child_private(
         &mut self,
         branch: u64,
         index: usize,
@@ -670,6 +744,10 @@ impl<B: PageSource> TreeWriter<'_, B> {
 
     /// Moves the cells of child `left + 1` to child `left`. `false`: they do not fit.
     fn merge(&mut self, parent: u64, left: usize, kind: Kind) -> Result<bool, StoreError> {
+        if kind == Kind::Leaf {
+            self.merge_child(parent, left)?;
+            self.merge_child(parent, left + 1)?;
+        }
         let view = View::new(self.page(parent, 0)?);
         let wrong = || damaged(self, &view);
         let (first, second) =

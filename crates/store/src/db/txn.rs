@@ -10,6 +10,8 @@ use std::sync::Arc;
 use super::count;
 use super::meta::{MEMBERSHIP_MAX, ROOTS, Root};
 use super::page::{KEY_MAX, VALUE_MAX};
+use super::patch::Patches;
+use super::patch_writer::PATCH_RULES;
 use super::prefetch::prefetch;
 use super::scan::Cursor;
 use super::steps::{LONG_VALUE, Steps};
@@ -33,6 +35,8 @@ pub struct Txn<'a> {
     /// verified only once.
     paid: BTreeSet<(u8, Vec<u8>)>,
     is_preview: bool,
+    /// Puts and deletes in [`Tree::Kv`] since the last savepoint.
+    changes: i64,
 }
 
 /// Keys and their values.
@@ -50,6 +54,7 @@ impl<'a> Txn<'a> {
             steps: Steps::UNLIMITED,
             paid: BTreeSet::new(),
             is_preview: false,
+            changes: 0,
             db,
         }
     }
@@ -63,8 +68,19 @@ impl Txn<'_> {
     ) -> Result<T, StoreError> {
         let Db { current, space, .. } = &mut *self.db;
         let has_counts = count::has_counts(tree, self.state.rules);
-        let mut work = TreeWriter { base: &**current, batch: &mut self.batch, space, has_counts };
+        let is_queue = matches!(tree, Tree::History | Tree::Replaced);
+        let mut work = TreeWriter {
+            base: &**current,
+            batch: &mut self.batch,
+            space,
+            has_counts,
+            is_queue,
+            patches: Patches::of(&self.roots, tree),
+        };
         let changed = change(&mut work, &mut self.roots[tree as usize]);
+        if tree == Tree::Kv {
+            work.patches.store(&mut self.roots);
+        }
         self.whole &= changed.is_ok();
         changed
     }
@@ -95,7 +111,9 @@ impl Txn<'_> {
     /// The length of the value of a key. Does not read a long value.
     pub fn size(&mut self, tree: Tree, key: &[u8]) -> Result<Option<usize>, StoreError> {
         self.steps.charge(Steps::SEEK)?;
-        self.change(tree, |work, root| Ok(tree::find(work, root, key)?.map(|value| value.len())))
+        self.change(tree, |work, root| {
+            Ok(work.patches.find(work, root, key)?.map(|value| value.len()))
+        })
     }
 
     /// Passes the value of a key to `look`, without copying it.
@@ -107,7 +125,7 @@ impl Txn<'_> {
     ) -> Result<Option<T>, StoreError> {
         self.steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
-            let Some(value) = tree::find(work, root, key)? else { return Ok(None) };
+            let Some(value) = work.patches.find(work, root, key)? else { return Ok(None) };
             tree::whole_value(work, &value).map(look).map(Some)
         })
     }
@@ -115,7 +133,7 @@ impl Txn<'_> {
     /// Prefetches the pages of these keys and passes their inline values to `found`. Best effort:
     /// any key may be skipped.
     pub fn prefetch(&mut self, tree: Tree, keys: &[impl AsRef<[u8]>], found: impl FnMut(&[u8])) {
-        drop(self.change(tree, |work, root| Ok(prefetch(work, root, keys, found))));
+        drop(self.change(tree, |work, root| Ok(prefetch(work, root, &work.patches, keys, found))));
     }
 
     /// Copies up to `most` keys between two bounds with their values, in order and including the
@@ -148,7 +166,7 @@ impl Txn<'_> {
         let (mut steps, mut paid) = (self.steps, std::mem::take(&mut self.paid));
         steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
-            let mut walk = Cursor::new(work, *root, bounds, reverse);
+            let mut walk = Cursor::new(work, (*root, work.patches), bounds, reverse);
             while let Some((key, value)) = walk.next()? {
                 let is_long = value.len() >= LONG_VALUE && steps.limit < u64::MAX;
                 let is_paid = is_long && !paid.insert((tree as u8, key.to_vec()));
@@ -174,7 +192,7 @@ impl Txn<'_> {
         let mut steps = self.steps;
         steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
-            let mut walk = Cursor::new(work, *root, bounds, false);
+            let mut walk = Cursor::new(work, (*root, work.patches), bounds, false);
             while let Some((key, value)) = walk.next_unread()? {
                 if steps.charge(1).is_err() || !visit(key, value.len()) {
                     break;
@@ -218,8 +236,25 @@ impl Txn<'_> {
     pub fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         assert!(!key.is_empty() && key.len() <= KEY_MAX, "the caller checks keys");
         assert!(value.len() <= VALUE_MAX, "the caller checks values");
-        self.db.dirty_puts += u64::from(tree == Tree::Kv);
+        if tree == Tree::Kv {
+            self.changes += 1;
+            if self.patch(key, value)? {
+                return Ok(());
+            }
+            self.db.dirty_puts += 1;
+        }
         self.change(tree, |work, root| work.put(root, key, value))
+    }
+
+    /// Returns whether the value was stored as a patch.
+    fn patch(&mut self, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
+        if self.state.rules < PATCH_RULES || self.entries(Tree::Kv) < self.db.options.patch_from {
+            return Ok(false);
+        }
+        let dirty = std::mem::take(&mut self.db.dirty);
+        let patched = self.change(Tree::Kv, |work, root| work.patch(root, key, value, &dirty));
+        self.db.dirty = dirty;
+        patched
     }
 
     /// Deletes a key and returns whether it was there.
@@ -227,7 +262,16 @@ impl Txn<'_> {
     /// # Errors
     /// `Corrupt`, or `Full` when the address space is used up.
     pub fn delete(&mut self, tree: Tree, key: &[u8]) -> Result<bool, StoreError> {
+        self.changes += i64::from(tree == Tree::Kv);
         self.change(tree, |work, root| work.delete(root, key))
+    }
+
+    /// Deletes the `count` oldest events of [`Tree::History`].
+    ///
+    /// # Errors
+    /// As for [`Txn::delete`].
+    pub fn delete_oldest_events(&mut self, count: usize) -> Result<(), StoreError> {
+        self.change(Tree::History, |work, root| work.delete_first(root, count))
     }
 
     /// Moves a value stored in overflow pages to another tree and key, without reading or writing
@@ -266,7 +310,7 @@ impl Txn<'_> {
     /// Publishes the batch.
     ///
     /// # Errors
-    /// `Invalid` if a change failed half-way. The batch is discarded then.
+    /// `Invalid` if a change failed half-way, or as for [`Txn::put`]. The batch is discarded then.
     ///
     /// # Panics
     /// If the membership is longer than 2 KiB.
@@ -299,6 +343,7 @@ impl Txn<'_> {
     pub fn roll_back(&mut self) {
         self.release_pages();
         self.batch.freed.clear();
+        self.changes = 0;
         (self.roots, self.state) = (self.db.current.roots, self.db.current.state.clone());
     }
 
@@ -324,6 +369,8 @@ impl Txn<'_> {
                 _ => work.make_root_private(root),
             })?;
         }
+        let due = self.db.merge_due + self.changes;
+        self.db.merge_due = self.change(Tree::Kv, |work, root| work.roll(root, due))?;
         let state = std::mem::take(&mut self.state);
         let (db, batch) = (&mut *self.db, &mut self.batch);
         for (page, bytes) in batch.pages.drain() {

@@ -7,6 +7,7 @@
 use super::allocator::Bitmap;
 use super::meta::{BitmapRun, Root, SLOTS};
 use super::page::{Child, KeyCount, Kind, OverflowRun, View};
+use super::patch::{CHAIN_BYTES, Chain, Patches};
 use super::tree::{HEIGHT_MAX, key_run, value_run, whole_key, whole_value};
 use super::{DbState, Snapshot, Tree};
 use crate::checksum::crc32c;
@@ -63,7 +64,13 @@ pub(crate) struct DbWalk<'a, 's> {
     pub(crate) about: Checkpoint,
     last: Option<Vec<u8>>,
     entries: u64,
-    tree: Tree,
+    /// `None` in the trees of the patches, whose pairs the visitor does not get.
+    tree: Option<Tree>,
+    is_index: bool,
+    /// The patches of the current leaf.
+    chain: Chain,
+    /// Chains in the index, minus those that were reached from a leaf.
+    orphans: i64,
     harm: Severity,
     go_on: bool,
     visitor: &'s mut dyn DbVisitor,
@@ -93,7 +100,10 @@ impl<'a, 's> DbWalk<'a, 's> {
             about,
             last: None,
             entries: 0,
-            tree: Tree::Kv,
+            tree: None,
+            is_index: false,
+            chain: Chain::default(),
+            orphans: 0,
             harm,
             go_on: true,
             visitor,
@@ -119,6 +129,13 @@ impl<'a, 's> DbWalk<'a, 's> {
         }
         for (number, root) in self.snapshot.roots.iter().enumerate() {
             self.tree(number, root);
+        }
+        if self.go_on && self.about.whole && self.orphans != 0 {
+            self.wrong(
+                "root",
+                self.snapshot.patches(Tree::Kv).index.page,
+                "has patches that belong to no leaf",
+            );
         }
         let Some(used) = self.used.filter(|_| self.go_on && self.about.whole) else { return };
         let leaks = used.iter().filter(|page| !self.reached.get(*page));
@@ -155,13 +172,9 @@ impl<'a, 's> DbWalk<'a, 's> {
     }
 
     pub(crate) fn tree(&mut self, number: usize, root: &Root) {
-        let Some(tree) = Tree::ALL.get(number) else {
-            if *root != Root::default() {
-                self.wrong("root", 0, "a tree that this version does not know");
-            }
-            return;
-        };
-        (self.tree, self.last, self.entries) = (*tree, None, 0);
+        (self.tree, self.last, self.entries) = (Tree::ALL.get(number).copied(), None, 0);
+        self.is_index = number == Tree::ALL.len();
+        let pages_before = self.about.tree_pages;
         let before = self.about.whole;
         self.about.whole = true;
         if root.height > HEIGHT_MAX || (root.page == 0) != (root.height == 0) {
@@ -174,13 +187,42 @@ impl<'a, 's> DbWalk<'a, 's> {
             let why = format!("found {} keys, expected {}", self.entries, root.entries);
             self.wrong("root", root.page, &why);
         }
+        if self.tree.is_some() {
+            self.about.entries += self.entries;
+        } else if self.go_on
+            && self.about.whole
+            && self.about.tree_pages - pages_before != root.pages
+        {
+            self.wrong("root", root.page, "has a wrong number of pages");
+        }
         self.about.whole &= before;
-        self.about.entries += self.entries;
     }
 
     /// Reports keys that cannot be read.
     fn lost(&mut self, (low, high): KeyRange<'_>) {
-        self.go_on &= self.visitor.lost(self.tree, low.unwrap_or_default(), high);
+        if let Some(tree) = self.tree {
+            self.go_on &= self.visitor.lost(tree, low.unwrap_or_default(), high);
+        }
+    }
+
+    fn patches(&self) -> Patches {
+        self.tree.map(|tree| self.snapshot.patches(tree)).unwrap_or_default()
+    }
+
+    /// Finds the patches of a leaf. Returns `false` if they are lost, and its keys with them.
+    fn enter_leaf(&mut self, leaf: u64, bounds: KeyRange<'_>) -> bool {
+        let Ok(chain) = self.patches().chain(self.snapshot, leaf) else {
+            self.lost_patch(leaf, &range(bounds));
+            self.lost(bounds);
+            return false;
+        };
+        self.chain = chain;
+        self.orphans -= i64::from(!chain.is_empty());
+        true
+    }
+
+    fn lost_patch(&mut self, leaf: u64, keys: &str) {
+        self.wrong("page", leaf, &format!("has an unreadable patch; lost with it: {keys}"));
     }
 
     /// Whether these bounds overlap the requested range.
@@ -216,11 +258,15 @@ impl<'a, 's> DbWalk<'a, 's> {
                 Some(_) => "has an invalid header",
                 None => "the checksum does not match",
             };
-            let why = format!("{why}; lost with it: {}", range(bounds));
+            let lost = if self.tree.is_some() { range(bounds) } else { "patches".to_owned() };
+            let why = format!("{why}; lost with it: {lost}");
             self.wrong("page", page, &why);
             self.lost(bounds);
             return;
         };
+        if kind == Kind::Leaf && !self.enter_leaf(page, bounds) {
+            return;
+        }
         for index in 0..view.count() {
             if !self.cell(&view, index, kind, level, bounds) {
                 self.lost(bounds);
@@ -299,11 +345,25 @@ impl<'a, 's> DbWalk<'a, 's> {
         if !self.is_wanted((Some(key), None)) || self.only.0.is_some_and(|first| key < first) {
             return true;
         }
-        match whole_value(snapshot, &cell.value) {
-            Ok(found) if value => self.go_on &= self.visitor.pair(self.tree, key, found),
+        let current = self.patches().value(snapshot, (view, self.chain), index, cell.value);
+        if current.is_err() {
+            self.lost_patch(page, &format!("key {}", format_key(key)));
+        }
+        match current.and_then(|current| whole_value(snapshot, &current)) {
+            Ok(found) if value => self.pair(key, found),
             Ok(_) | Err(_) => self.lost((Some(key), Some(&[key, &[0]].concat()))),
         }
         true
+    }
+
+    fn pair(&mut self, key: &[u8], value: &[u8]) {
+        if let Some(tree) = self.tree {
+            self.go_on &= self.visitor.pair(tree, key, value);
+        } else if self.is_index {
+            for chain in value.chunks(CHAIN_BYTES).filter_map(Chain::decode) {
+                self.orphans += i64::from(!chain.is_empty());
+            }
+        }
     }
 
     fn run(&mut self, run: &OverflowRun, whose: &dyn Fn() -> String) -> bool {

@@ -232,6 +232,7 @@ mod tests {
         let options = DbOptions {
             path: PathBuf::from(FILE),
             map_max: 64 << 20,
+            patch_from: 0,
             grow_step: 64 << 10,
             shrink: crate::Shrink::default(),
         };

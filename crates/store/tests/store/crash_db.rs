@@ -77,11 +77,16 @@ impl Replay {
 
 fn options(path: PathBuf) -> DbOptions {
     let shrink = Shrink { least: 0, part: 8 };
-    DbOptions { path, map_max: MAP_MAX, grow_step: 64 << 10, shrink }
+    DbOptions { path, map_max: MAP_MAX, patch_from: 0, grow_step: 64 << 10, shrink }
 }
 
 fn batch(db: &mut Db, rng: &mut Rng, model: &mut Model, applied: u64) {
     let mut txn = db.begin();
+    // Overwrites come first, because only clean leaves get patches.
+    for (key, value) in model.iter_mut().skip(rng.index(9)).step_by(9) {
+        value.fill(rng.draw().to_le_bytes()[0]);
+        txn.put(Tree::Kv, key, value).unwrap();
+    }
     for _ in 0..12 {
         let mut key = format!("key/{:03}", rng.index(150)).into_bytes();
         if rng.index(20) == 0 {
@@ -100,7 +105,7 @@ fn batch(db: &mut Db, rng: &mut Rng, model: &mut Model, applied: u64) {
     txn.state_mut().applied = LogId { term: Term(1), index: Index(applied) };
     if applied > 4 {
         // The pages before do not count keys, and the next checkpoints find that out.
-        txn.state_mut().rules = Rules(2);
+        txn.state_mut().rules = Rules(6);
     }
     txn.commit().unwrap();
 }

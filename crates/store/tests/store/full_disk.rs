@@ -65,6 +65,7 @@ fn open(disk: Arc<dyn Disk>) -> Db {
     let options = DbOptions {
         path: path(),
         map_max: 64 << 20,
+        patch_from: 0,
         grow_step: 256 << 10,
         shrink: Shrink::default(),
     };

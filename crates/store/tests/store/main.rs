@@ -14,6 +14,7 @@ const QUICK: bool = cfg!(debug_assertions);
 mod crash_db;
 mod crash_log;
 mod full_disk;
+mod patches;
 mod scrub;
 mod tree_model;
 mod writes;

@@ -39,6 +39,7 @@ fn open(sim: &SimDisk) -> (Log, Db) {
     let options = DbOptions {
         path: db_path(),
         map_max: 16 << 20,
+        patch_from: 0,
         grow_step: 64 << 10,
         shrink: Shrink::default(),
     };

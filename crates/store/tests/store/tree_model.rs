@@ -1,7 +1,7 @@
 //! Compares the database with a `BTreeMap`, through puts, deletes, scans, old snapshots,
 //! checkpoints, compactions and restarts. After each step the allocator must account for every
 //! page, and random ranges must have as many keys as in the model. Each run begins with the first
-//! rules, whose pages do not count keys, and begins newer ones on the way.
+//! rules, without key counts or patches, and begins newer ones on the way.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -61,12 +61,13 @@ fn options(path: &Path) -> DbOptions {
     DbOptions {
         path: path.to_owned(),
         map_max: 64 << 20,
+        patch_from: 0,
         grow_step: 1 << 15,
         shrink: Shrink { least: 0, part: 8 },
     }
 }
 
-fn same(snapshot: &Snapshot, model: &Model) {
+pub(crate) fn same(snapshot: &Snapshot, model: &Model) {
     assert_eq!(snapshot.entries(Tree::Kv), model.len() as u64);
     let mut scan = snapshot.scan(Tree::Kv, Bound::Unbounded, Bound::Unbounded, false);
     for (key, value) in model {
@@ -173,6 +174,9 @@ impl Pair {
                 assert_eq!(txn.delete(Tree::Kv, &key).unwrap(), model.remove(&key).is_some());
                 changes.keys.push((key, None));
             } else {
+                // Half of the puts overwrite.
+                let existing = model.range(key.clone()..).next().filter(|_| rng.below(2) == 0);
+                let key = existing.map_or(key, |(key, _)| key.clone());
                 let value = any_value(rng);
                 txn.put(Tree::Kv, &key, &value).unwrap();
                 changes.keys.push((key.clone(), Some(value.clone())));
@@ -195,8 +199,8 @@ impl Pair {
         }
         self.applied += 1;
         txn.state_mut().applied = LogId { term: Term(1), index: Index(self.applied) };
-        if rng.below(40) == 0 {
-            txn.state_mut().rules = Rules(2);
+        if rng.below(20) == 0 {
+            txn.state_mut().rules = Rules(6);
         }
         changes.rules = txn.state().rules;
         let snapshot = txn.commit().unwrap();
@@ -313,6 +317,12 @@ fn run(disk: &Arc<dyn Disk>, path: &Path, seed: u64, steps: u32) -> (u64, u64) {
         assert!(txn.delete(Tree::Kv, key).unwrap());
     }
     txn.commit().unwrap();
+    for _ in 0..1000 {
+        // Changes drive the merge, which drops the remaining patches.
+        let mut txn = pair.db.begin();
+        txn.delete(Tree::Kv, b"none").unwrap();
+        txn.commit().unwrap();
+    }
     let checked = pair.db.check().unwrap();
     assert_eq!((checked.entries, checked.tree_pages, checked.run_pages), (0, 0, 0));
     // What pins pages.
@@ -360,6 +370,7 @@ fn the_longest_keys_and_values_fit() {
     let dir = tempfile::tempdir().unwrap();
     let options = DbOptions {
         map_max: 1 << 30,
+        patch_from: 0,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
         path: dir.path().join("mmapd.db"),
@@ -639,6 +650,7 @@ fn space_is_given_back() {
     let options = DbOptions {
         path: dir.path().join("mmapd.db"),
         map_max: 1 << 30,
+        patch_from: 0,
         grow_step: 1 << 20,
         shrink: Shrink { least: 4 << 20, part: 4 },
     };

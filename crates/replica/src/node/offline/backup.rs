@@ -165,5 +165,11 @@ impl Files {
 }
 
 fn options(path: &Path, map_max: u64) -> DbOptions {
-    DbOptions { path: path.to_owned(), map_max, grow_step: 1 << 24, shrink: Shrink::default() }
+    DbOptions {
+        path: path.to_owned(),
+        map_max,
+        patch_from: store::db::PATCH_FROM,
+        grow_step: 1 << 24,
+        shrink: Shrink::default(),
+    }
 }

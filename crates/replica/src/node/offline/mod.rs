@@ -239,6 +239,7 @@ impl Files {
         let options = DbOptions {
             path: self.db.clone(),
             map_max: map_max.max(size.saturating_mul(2)),
+            patch_from: store::db::PATCH_FROM,
             grow_step: 1 << 24,
             shrink: Shrink::default(),
         };

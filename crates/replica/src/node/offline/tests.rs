@@ -16,6 +16,7 @@ fn store(dir: &Path, also: &[(Tree, &[u8], &[u8])]) -> PathBuf {
     let options = DbOptions {
         path: path.clone(),
         map_max: 64 << 20,
+        patch_from: 0,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
     };
