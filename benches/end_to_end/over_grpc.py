@@ -1,8 +1,9 @@
-"""mmapd and etcd under the same load of gRPC (benches/grpc.rs), each on three nodes."""
+"""mmapd and etcd under the same load of gRPC (benches/grpc), each on three nodes."""
 
 import json
 import subprocess
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from figures import middle, three
@@ -15,13 +16,21 @@ WORK = {"put": "Put", "txn": "Txn", "get": "linearizable Range", "local": "seria
 OBJECT_BYTES, WATCHERS, WATCHED = 1024, 50, 2000
 
 
-def drive(setup: Any, service: Any, work: str, **options: int) -> Sample:
+def command(setup: Any, service: Any, work: str, **options: int) -> list[str]:
+    flags = [f"--{name}={value}" for name, value in {"keys": setup.objects, **options}.items()]
+    return [setup.grpc, service.bases[service.leader()].removeprefix("http://"), work, *flags]
+
+
+def drive(setup: Any, service: Any, work: str, writers: int = 0, **options: int) -> Sample:
+    """Measures one load. Meanwhile `writers` other clients send Puts, which count in its costs."""
     def run() -> Sample:
-        address = service.bases[service.leader()].removeprefix("http://")
-        said = json.loads(subprocess.check_output([setup.grpc, address, work, *flags]))
+        loads = [command(setup, service, work, **options)]
+        if writers:
+            loads.append(command(setup, service, "put", **options | {"clients": writers}))
+        with ThreadPoolExecutor() as pool:
+            said, *_ = map(json.loads, pool.map(subprocess.check_output, loads))
         return Sample(said["operations"] / said["seconds"], said["p50"], said["p99"], 0, said["operations"])
 
-    flags = [f"--{name}={value}" for name, value in {"keys": setup.objects, **options}.items()]
     with its_turn(service):
         sample: Sample = measured(service, setup.device, run)
     setup.say(f"{service.name} {work} {options}: {sample.rate:.1f}/s, {sample.cpu:.0f} us each")

@@ -13,6 +13,7 @@ puts it into the section of its part in --out/end_to_end.md (benches/results), w
 """
 
 import argparse
+import itertools
 import json
 import os
 import pathlib
@@ -25,6 +26,7 @@ import tempfile
 import results
 from failover import failover
 from figures import device_of, machine, processor_ticks, stolen_since
+from headline import headline
 from idle import idle
 from leases import leases
 from load import KEYS, SIZE
@@ -38,7 +40,8 @@ from watch import watch
 from writes import writes
 
 HERE = pathlib.Path(__file__).resolve().parent
-PARTS = {"throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
+PARTS = {"headline": headline,
+         "throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
          "writes": writes, "neighbour": neighbour}
 
@@ -48,7 +51,7 @@ class Setup:
 
     def __init__(self, arguments, folder):
         self.folder, self.out, self.device, self.running, self.complaints = folder, arguments.out, device_of(folder), [], []
-        quick = arguments.quick
+        quick, self.seeds = arguments.quick, itertools.count(1)
         self.connections = [int(number) for number in arguments.connections.split(",")]
         self.repetitions = arguments.repetitions or (2 if quick else 3)
         self.seconds = arguments.seconds or (2 if quick else 5)
@@ -113,10 +116,10 @@ def command(part):
 
 
 def installed_etcd():
-    """The etcd of the project's test suites."""
+    """The etcd of Debian's next release, which is newer than that of the test suites."""
     sys.path.append(str(HERE.parents[1]))
     from tests.etcd import install
-    return install.etcd()
+    return install.etcd("forky")
 
 
 def main():
@@ -136,7 +139,7 @@ def main():
     parser.add_argument("--dir", type=pathlib.Path, default=pathlib.Path("target/end_to_end"),
                         help="where the data goes: on a real disk")
     parser.add_argument("--bare", type=pathlib.Path, help="benches/bare.rs, built; otherwise cargo builds it")
-    parser.add_argument("--grpc", type=pathlib.Path, help="benches/grpc.rs, built; otherwise cargo builds it")
+    parser.add_argument("--grpc", type=pathlib.Path, help="benches/grpc, built; otherwise cargo builds it")
     parser.add_argument("--no-bare", action="store_true", help="throughput without it")
     arguments = parser.parse_args()
     os.environ["PATH"] = f"{installed_etcd().parent}:{os.environ['PATH']}"
@@ -157,7 +160,7 @@ def main():
     folder.mkdir(parents=True, exist_ok=True)
     arguments.out.mkdir(parents=True, exist_ok=True)
     setup = Setup(arguments, folder)
-    setup.grpc = built("grpc", arguments.grpc) if {"grpc", "objects", "neighbour"} & set(parts) else None
+    setup.grpc = built("grpc", arguments.grpc) if {"headline", "grpc", "objects", "neighbour"} & set(parts) else None
     # Also then nothing is left running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
     try:

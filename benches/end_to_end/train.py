@@ -137,7 +137,7 @@ def train(program: Path, grpc: Path, profdata: str) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--grpc", type=Path, help="benches/grpc.rs, built; otherwise cargo builds it")
+    parser.add_argument("--grpc", type=Path, help="benches/grpc, built; otherwise cargo builds it")
     given = parser.parse_args().grpc
     if shutil.which("wrk") is None:
         sys.exit("wrk is missing: apt-get install wrk")

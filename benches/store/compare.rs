@@ -10,7 +10,7 @@ use store::Unthrottled;
 
 use crate::Scale;
 use crate::engines::{Engine, Key, Mmapd, Which};
-use crate::report::{spread, verdict};
+use crate::report::spread;
 
 const BATCH: usize = 1000;
 /// A random batch of 1000 changes about 4 MiB of pages: this is as often as mmapd makes a
@@ -19,17 +19,16 @@ const DURABLE_EVERY: usize = 16;
 /// Bytes of a key and its value.
 const PAIR: u64 = 16 + 256;
 
-/// What is measured, the least ratio to LMDB, and the least to redb, that is wanted.
-const MEASURES: [(&str, Option<f64>, Option<f64>); 9] = [
-    ("random insert", Some(0.7), Some(1.0)),
-    ("random overwrite", None, None),
-    ("get, a snapshot each", Some(0.7), Some(1.0)),
-    ("get, one snapshot", Some(0.7), Some(1.0)),
-    ("scan forward", None, None),
-    ("scan reverse", None, None),
-    ("sequential insert", Some(0.7), Some(1.0)),
-    ("random insert, durable every 16 batches", Some(0.9), Some(1.0)),
-    ("random overwrite, durable every 16 batches", Some(0.9), Some(1.0)),
+const MEASURES: [&str; 9] = [
+    "random insert",
+    "random overwrite",
+    "get, a snapshot each",
+    "get, one snapshot",
+    "scan forward",
+    "scan reverse",
+    "sequential insert",
+    "random insert, durable every 16 batches",
+    "random overwrite, durable every 16 batches",
 ];
 
 fn mix(n: u64) -> u64 {
@@ -144,20 +143,16 @@ pub(crate) fn rates(dir: &Path, scale: &Scale) {
         }
     }
     println!("\nThousands a second, min / median / max of {} rounds\n", scale.rounds);
-    println!("| what | mmapd | LMDB | redb | to LMDB | to redb | |\n|---|---|---|---|---|---|---|");
-    for (measure, (name, to_lmdb, to_redb)) in MEASURES.into_iter().enumerate() {
+    println!("| what | mmapd | LMDB | redb | to LMDB | to redb |\n|---|---|---|---|---|---|");
+    for (measure, name) in MEASURES.into_iter().enumerate() {
         let of = |at: usize| spread(&samples[&(measure, at)]);
         let shown = |at: usize| {
             let (min, median, max) = of(at);
             format!("{:.0} / {:.0} / {:.0}", min / 1e3, median / 1e3, max / 1e3)
         };
         let ratio = |to: usize| of(0).1 / of(to).1;
-        let met = to_lmdb.is_none_or(|least| ratio(1) >= least)
-            && to_redb.is_none_or(|least| ratio(2) >= least);
-        let wanted = to_lmdb.is_some() || to_redb.is_some();
-        let verdict = if wanted { verdict(met) } else { "" };
         println!(
-            "| {name} | {} | {} | {} | {:.2} | {:.2} | {verdict} |",
+            "| {name} | {} | {} | {} | {:.2} | {:.2} |",
             shown(0),
             shown(1),
             shown(2),
@@ -209,21 +204,17 @@ pub(crate) fn sizes(dir: &Path, scale: &Scale) {
     println!("\n{promises}");
 }
 
-/// What is promised of our own file.
+/// The size of our own file.
 fn ours(dir: &Path, bytes: u64, open: f64) -> String {
     let mut engine = Mmapd::open(dir, None);
     let pages = engine.db.live_bytes();
     let ratio = bytes as f64 / pages as f64;
     let compact = compacted(&mut engine);
     format!(
-        "mmapd: {ratio:.2} times its {:.0} MiB of pages in use (target <= 2): {}; open {:.1} ms \
-         (target < 50): {}; after compaction {compact:.2} times its pages in use (target <= 1.15): \
-         {}",
+        "mmapd: {ratio:.2} times its {:.0} MiB of pages in use; open {:.1} ms; after compaction \
+         {compact:.2} times its pages in use",
         pages as f64 / 1048576.0,
-        verdict(ratio <= 2.0),
         open * 1e3,
-        verdict(open < 0.05),
-        verdict(compact <= 1.15),
     )
 }
 

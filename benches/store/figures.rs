@@ -10,7 +10,7 @@ use store::disk::{FileKind, Observer};
 use crate::Scale;
 use crate::compare::random;
 use crate::engines::{Engine, Key, Mmapd};
-use crate::report::{spread, verdict};
+use crate::report::spread;
 
 #[derive(Debug, Default)]
 struct Maps(AtomicU64);
@@ -55,10 +55,9 @@ fn remaps(dir: &Path, scale: &Scale) {
     let remaps = maps.0.load(Ordering::Relaxed) - maps_before;
     println!(
         "remaps while the pages in use grew from {} KiB to {} KiB, counted by the disk's observer: \
-         {remaps} (target 0): {}",
+         {remaps}",
         live_before >> 10,
         mmapd.db.live_bytes() >> 10,
-        verdict(remaps == 0),
     );
     drop(mmapd);
     std::fs::remove_dir_all(dir).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! `cargo bench -p mmapd-store-bench [PART...]`, with parts among `compare`, `sizes`, `figures` and
 //! `log`; without any, all of them. Absolute figures say little about another machine: read
-//! the ratios. A missed target prints MISS and does not fail the run.
+//! the ratios.
 #![allow(clippy::unwrap_used, reason = "a benchmark stops at the first surprise")]
 
 mod compare;

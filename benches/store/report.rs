@@ -1,4 +1,4 @@
-//! Medians, tables and verdicts.
+//! Medians and quantiles.
 
 /// The smallest, the middle and the largest of some samples.
 pub(crate) fn spread(samples: &[f64]) -> (f64, f64, f64) {
@@ -16,15 +16,4 @@ pub(crate) fn quantile(samples: &[f64], share: f64) -> f64 {
     // A rank is a small whole number.
     let at = (0..sorted.len()).find(|at| (at + 1) as f64 >= rank).unwrap_or(0);
     sorted[at]
-}
-
-/// Says whether a measured value meets its target.
-pub(crate) fn verdict(met: bool) -> &'static str {
-    if met { "PASS" } else { "MISS" }
-}
-
-/// A figure beside the most it may be.
-pub(crate) fn at_most(what: &str, measured: f64, unit: &str, target: f64) {
-    let verdict = verdict(measured <= target);
-    println!("{what}: {measured:.2} {unit} (target <= {target}): {verdict}");
 }

@@ -53,14 +53,14 @@ def unpack(folder: Path) -> None:
         archive.unlink()
 
 
-def fetch_etcd(folder: Path) -> None:
+def fetch_etcd(folder: Path, suite: str) -> None:
     """From the machine's own mirror, with package lists of its own."""
     mirrors = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
     if not mirrors:
         sys.exit("apt knows no mirror of Debian: run apt-get update")
     with tempfile.TemporaryDirectory() as state:
         Path(state, "lists/partial").mkdir(parents=True)
-        Path(state, "sources.list").write_text(f"deb {mirrors[0]} {ETCD_SUITE} main\n")
+        Path(state, "sources.list").write_text(f"deb {mirrors[0]} {suite} main\n")
         options = [f"-oDir::Etc::SourceList={state}/sources.list", "-oDir::Etc::SourceParts=-",
                    f"-oDir::State::Lists={state}/lists", f"-oDir::Cache={state}/cache"]
         run("apt-get", *options, "update")
@@ -68,8 +68,8 @@ def fetch_etcd(folder: Path) -> None:
     unpack(folder)
 
 
-def etcd() -> Path:
-    return cached(f"debian/etcd-{ETCD_SUITE}", fetch_etcd) / "usr/bin/etcd"
+def etcd(suite: str = ETCD_SUITE) -> Path:
+    return cached(f"debian/etcd-{suite}", lambda folder: fetch_etcd(folder, suite)) / "usr/bin/etcd"
 
 
 def etcdctl() -> Path:

@@ -3,8 +3,9 @@
 
 // etcd's client in Go also sends the calls that are ready with one write.
 #[expect(dead_code, reason = "only the service flushes early")]
-#[path = "../src/http/connection/cork.rs"]
+#[path = "../../src/http/connection/cork.rs"]
 mod cork;
+mod pipeline;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,6 +22,7 @@ use etcd::messages::{
 use etcd::{Codec, Message};
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
+use pipeline::Pipeline;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -77,6 +79,9 @@ struct Load {
     /// Bytes of a value
     #[arg(long, default_value_t = 256)]
     size: usize,
+    /// Vary the size of values between `--size` and this
+    #[arg(long, default_value_t = 0)]
+    max_size: usize,
     /// End after so many operations. `fill` ends with the last key
     #[arg(long)]
     operations: Option<u64>,
@@ -160,12 +165,6 @@ impl Lease {
     }
 }
 
-struct Client {
-    channel: Channel,
-    value: Bytes,
-    lease: Option<Lease>,
-}
-
 fn hash(number: u64) -> u64 {
     xxh3_64(&number.to_le_bytes())
 }
@@ -175,11 +174,37 @@ fn key_of(number: u64) -> Bytes {
 }
 
 impl Load {
-    async fn operate(&self, Client { channel, value, lease }: &mut Client, nth: u64) {
+    /// The method of a load that consists of independent unary calls.
+    fn method(&self) -> Option<&'static str> {
+        match self.work {
+            Work::Fill | Work::Create | Work::Txn => Some("KV/Txn"),
+            Work::Put => Some("KV/Put"),
+            Work::Get | Work::Local => Some("KV/Range"),
+            Work::List | Work::Keepalive => None,
+        }
+    }
+
+    fn check(&self, response: Bytes) {
+        fn decode<A: Message + Default>(response: Bytes) -> A {
+            let mut message = A::default();
+            Codec::Grpc.decode(response, usize::MAX, &mut message).expect("a message");
+            message
+        }
+        match self.method() {
+            Some("KV/Txn") => assert!(decode::<TxnResponse>(response).succeeded),
+            Some("KV/Put") => assert!(decode::<PutResponse>(response).header.revision > 0),
+            _ => assert_eq!(decode::<RangeResponse>(response).kvs.len(), 1),
+        }
+    }
+
+    /// Encodes a request, whose value is a prefix of `longest`.
+    fn request(&self, longest: &Bytes, nth: u64) -> Bytes {
+        let extra = hash(!nth) % (longest.len() - self.size + 1) as u64;
+        let value = longest.slice(..self.size + usize::try_from(extra).expect("a length"));
         let number =
             if self.work == Work::Create { nth } else { hash(self.seed << 40 | nth) % self.keys };
         let key = key_of(number);
-        let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+        let put = PutRequest { key: key.clone(), value, ..Default::default() };
         let get = RangeRequest {
             key: key.clone(),
             serializable: self.work == Work::Local,
@@ -192,12 +217,10 @@ impl Load {
                     RequestOp { request_put: Some(put), ..Default::default() }
                 });
                 let txn = TxnRequest { success: puts.collect(), ..Default::default() };
-                assert!(channel.call::<TxnResponse>("KV/Txn", &txn).await.succeeded);
+                Codec::Grpc.encode(&txn)
             }
-            Work::Put => drop(channel.call::<PutResponse>("KV/Put", &put).await),
-            Work::Get | Work::Local => {
-                assert_eq!(channel.call::<RangeResponse>("KV/Range", &get).await.kvs.len(), 1)
-            }
+            Work::Put => Codec::Grpc.encode(&put),
+            Work::Get | Work::Local => Codec::Grpc.encode(&get),
             Work::Create | Work::Txn => {
                 let result = if self.work == Work::Txn {
                     CompareResult::Greater
@@ -214,10 +237,9 @@ impl Load {
                     success: vec![RequestOp { request_put: Some(put), ..Default::default() }],
                     failure: vec![RequestOp { request_range: Some(get), ..Default::default() }],
                 };
-                assert!(channel.call::<TxnResponse>("KV/Txn", &txn).await.succeeded);
+                Codec::Grpc.encode(&txn)
             }
-            Work::Keepalive => lease.as_mut().expect("it was granted").renew().await,
-            Work::List => self.list(channel).await,
+            Work::Keepalive | Work::List => unreachable!("not a single call"),
         }
     }
 
@@ -263,6 +285,66 @@ impl Load {
     }
 }
 
+/// The numbers of the operations until the run ends. Clones share one sequence.
+fn operations(load: &Load, start: Instant) -> impl Iterator<Item = u64> + Clone + use<> {
+    let (count, seconds, begun) = (load.operations, load.seconds, Arc::new(AtomicU64::new(0)));
+    std::iter::repeat_with(move || begun.fetch_add(1, Ordering::Relaxed)).take_while(move |nth| {
+        count.is_none_or(|most| *nth < most)
+            && seconds.is_none_or(|most| start.elapsed().as_secs_f64() < most)
+    })
+}
+
+/// When the clients started, and their tasks, which return latencies.
+type Running = (Instant, JoinSet<Vec<Duration>>);
+
+async fn start_calls(load: &Arc<Load>, method: &str) -> Running {
+    let mut pipelines = Vec::new();
+    for _ in 0..load.connections {
+        pipelines.push(Pipeline::connect(&load.address, method).await);
+    }
+    let (longest, start) = (Bytes::from(vec![b'x'; load.size.max(load.max_size)]), Instant::now());
+    let operations = operations(load, start);
+    let tasks = pipelines.into_iter().enumerate().map(|(index, pipeline)| {
+        let (load, operations, longest) = (load.clone(), operations.clone(), longest.clone());
+        async move {
+            let requests = operations.map(|nth| load.request(&longest, nth));
+            pipeline
+                .run((load.clients + index) / load.connections, requests, |it| load.check(it))
+                .await
+        }
+    });
+    (start, tasks.collect())
+}
+
+/// Starts clients that list keys or renew leases.
+async fn start_sessions(load: &Arc<Load>) -> Running {
+    let (mut channels, renews) = (Vec::new(), load.work == Work::Keepalive);
+    for _ in 0..load.connections {
+        channels.push(Channel::to(&load.address).await);
+    }
+    let ready = channels.into_iter().cycle().take(load.clients).map(|mut channel| async move {
+        (if renews { Some(Lease::grant(&mut channel).await) } else { None }, channel)
+    });
+    let (ready, start) = (ready.collect::<JoinSet<_>>().join_all().await, Instant::now());
+    let operations = operations(load, start);
+    let tasks = ready.into_iter().map(|(mut lease, mut channel)| {
+        let (load, operations) = (load.clone(), operations.clone());
+        async move {
+            let mut times = Vec::new();
+            for _ in operations {
+                let at = Instant::now();
+                match &mut lease {
+                    Some(lease) => lease.renew().await,
+                    None => load.list(&mut channel).await,
+                }
+                times.push(at.elapsed());
+            }
+            times
+        }
+    });
+    (start, tasks.collect())
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     // A plain `cargo bench` names no server.
@@ -274,39 +356,14 @@ async fn main() {
         load.operations = Some(load.keys.div_ceil(FILLED));
     }
     assert!(load.operations.is_some() || load.seconds.is_some(), "give --operations or --seconds");
-    let load = Arc::new(load);
-    let (mut channels, mut watchers, mut clients) = (Vec::new(), JoinSet::new(), JoinSet::new());
-    for _ in 0..load.connections {
-        channels.push(Channel::to(&load.address).await);
-    }
+    let (load, mut watchers) = (Arc::new(load), JoinSet::new());
     for _ in 0..load.watchers {
         watchers.spawn(load.watch().await);
     }
-    let ready = channels.into_iter().cycle().take(load.clients).map(|mut channel| {
-        let (value, renews) = (vec![b'x'; load.size].into(), load.work == Work::Keepalive);
-        async move {
-            let lease = if renews { Some(Lease::grant(&mut channel).await) } else { None };
-            Client { channel, value, lease }
-        }
-    });
-    let ready = ready.collect::<JoinSet<_>>().join_all().await;
-    let (start, begun) = (Instant::now(), Arc::new(AtomicU64::new(0)));
-    for mut client in ready {
-        let (load, begun) = (load.clone(), begun.clone());
-        clients.spawn(async move {
-            let mut times = Vec::new();
-            loop {
-                let (nth, at) = (begun.fetch_add(1, Ordering::Relaxed), start.elapsed());
-                if load.operations.is_some_and(|most| nth >= most)
-                    || load.seconds.is_some_and(|most| at.as_secs_f64() >= most)
-                {
-                    return times;
-                }
-                load.operate(&mut client, nth).await;
-                times.push(start.elapsed() - at);
-            }
-        });
-    }
+    let (start, clients) = match load.method() {
+        Some(method) => start_calls(&load, method).await,
+        None => start_sessions(&load).await,
+    };
     let mut times: Vec<Duration> = clients.join_all().await.concat();
     watchers.join_all().await;
     let (operations, seconds) = (times.len(), start.elapsed().as_secs_f64());

@@ -1,0 +1,223 @@
+//! A minimal HTTP/2 client (RFC 9113) for many concurrent calls of one unary method.
+//!
+//! The `h2` client needs about as much CPU as the server's HTTP/2 stack, which distorts results on
+//! shared cores. This one sends prepared headers and decodes none. A unary call that fails has no
+//! response message, so errors are still detected.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
+const END_HEADERS: u8 = 4;
+const INITIAL_WINDOW_SIZE: u16 = 4;
+
+const FRAME_HEADER: usize = 9;
+const FRAME_MAX: usize = 16 << 10;
+const DEFAULT_WINDOW: usize = 65_535;
+const RECEIVE_WINDOW: u32 = 1 << 30;
+/// `:method: POST` and `:scheme: http` from HPACK's static table, then the four entries that the
+/// first request adds to the dynamic table (RFC 7541).
+const INDEXED_HEADERS: [u8; 6] = [0x83, 0x86, 0x80 + 65, 0x80 + 64, 0x80 + 63, 0x80 + 62];
+
+struct Call {
+    start: Instant,
+    unsent: Bytes,
+    sent: usize,
+    /// What the server has added to the stream's initial window.
+    granted: usize,
+    response: Vec<u8>,
+}
+
+pub(crate) struct Pipeline {
+    socket: TcpStream,
+    input: BytesMut,
+    output: BytesMut,
+    first_headers: Option<Vec<u8>>,
+    next_stream: u32,
+    calls: BTreeMap<u32, Call>,
+    /// Streams with unsent data.
+    sending: VecDeque<u32>,
+    connection_window: usize,
+    initial_stream_window: usize,
+    /// Received bytes that were not returned to the server's window yet.
+    consumed: u32,
+}
+
+fn put_frame(output: &mut BytesMut, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    output.put_uint(payload.len() as u64, 3);
+    output.put_slice(&[kind, flags]);
+    output.put_u32(stream);
+    output.put_slice(payload);
+}
+
+fn put_window_update(output: &mut BytesMut, increment: u32) {
+    let mut payload = Vec::new();
+    payload.put_u32(increment);
+    put_frame(output, WINDOW_UPDATE, 0, 0, &payload);
+}
+
+fn first_headers(method: &str) -> Vec<u8> {
+    let (path, mut block) = (format!("/etcdserverpb.{method}"), INDEXED_HEADERS[..2].to_vec());
+    for field in [
+        [":path", &path],
+        [":authority", "localhost"],
+        ["content-type", "application/grpc"],
+        ["te", "trailers"],
+    ] {
+        // A literal with incremental indexing.
+        block.push(0x40);
+        for text in field {
+            block.push(u8::try_from(text.len()).expect("a short header"));
+            block.extend(text.as_bytes());
+        }
+    }
+    block
+}
+
+impl Pipeline {
+    pub(crate) async fn connect(address: &str, method: &str) -> Self {
+        let socket = TcpStream::connect(address).await.expect("the server listens");
+        socket.set_nodelay(true).expect("a socket");
+        let (mut output, mut settings) =
+            (BytesMut::from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), Vec::new());
+        settings.put_u16(INITIAL_WINDOW_SIZE);
+        settings.put_u32(RECEIVE_WINDOW);
+        put_frame(&mut output, SETTINGS, 0, 0, &settings);
+        put_window_update(&mut output, RECEIVE_WINDOW);
+        Self {
+            socket,
+            input: BytesMut::new(),
+            output,
+            first_headers: Some(first_headers(method)),
+            next_stream: 1,
+            calls: BTreeMap::new(),
+            sending: VecDeque::new(),
+            connection_window: DEFAULT_WINDOW,
+            initial_stream_window: DEFAULT_WINDOW,
+            consumed: 0,
+        }
+    }
+
+    /// Keeps `clients` calls in flight until `requests` ends. Returns their latencies.
+    pub(crate) async fn run(
+        mut self,
+        clients: usize,
+        mut requests: impl Iterator<Item = Bytes>,
+        check: impl Fn(Bytes),
+    ) -> Vec<Duration> {
+        let mut latencies = Vec::new();
+        loop {
+            for request in requests.by_ref().take(clients - self.calls.len()) {
+                self.begin(request);
+            }
+            if self.calls.is_empty() {
+                return latencies;
+            }
+            self.put_data();
+            self.transfer().await;
+            while let Some(mut length) = self.input.get(..3)
+                && let length = FRAME_HEADER + usize::try_from(length.get_uint(3)).expect("24 bits")
+                && length <= self.input.len()
+            {
+                let frame = self.input.split_to(length);
+                if let Some(call) = self.receive(&frame[3..]) {
+                    latencies.push(call.start.elapsed());
+                    assert!(!call.response.is_empty(), "a call failed");
+                    check(call.response.into());
+                }
+            }
+        }
+    }
+
+    fn begin(&mut self, unsent: Bytes) {
+        let (stream, first) = (self.next_stream, self.first_headers.take());
+        self.next_stream += 2;
+        put_frame(
+            &mut self.output,
+            HEADERS,
+            END_HEADERS,
+            stream,
+            first.as_deref().unwrap_or(&INDEXED_HEADERS),
+        );
+        self.calls.insert(
+            stream,
+            Call { start: Instant::now(), unsent, sent: 0, granted: 0, response: Vec::new() },
+        );
+        self.sending.push_back(stream);
+        if self.sending.len() == 1 {
+            self.put_data();
+        }
+    }
+
+    /// Queues as much of the requests as flow control allows.
+    fn put_data(&mut self) {
+        self.sending.retain(|stream| {
+            let call = self.calls.get_mut(stream).expect("an open call");
+            loop {
+                let window = (self.initial_stream_window + call.granted).saturating_sub(call.sent);
+                let len = call.unsent.len().min(FRAME_MAX).min(window).min(self.connection_window);
+                if len == 0 {
+                    return !call.unsent.is_empty();
+                }
+                let flags = if len == call.unsent.len() { END_STREAM } else { 0 };
+                put_frame(&mut self.output, DATA, flags, *stream, &call.unsent[..len]);
+                call.unsent.advance(len);
+                call.sent += len;
+                self.connection_window -= len;
+            }
+        });
+    }
+
+    /// Writes or reads once.
+    async fn transfer(&mut self) {
+        let (mut reader, mut writer) = self.socket.split();
+        self.input.reserve(4 * FRAME_MAX);
+        let len = tokio::select! {
+            biased;
+            len = writer.write_buf(&mut self.output), if !self.output.is_empty() => len,
+            len = reader.read_buf(&mut self.input) => len,
+        };
+        assert!(len.expect("a connection") > 0, "the server closed the connection");
+    }
+
+    /// Handles a frame without its length. Returns the call that it ends.
+    fn receive(&mut self, mut frame: &[u8]) -> Option<Call> {
+        let (kind, flags, stream) = (frame.get_u8(), frame.get_u8(), frame.get_u32());
+        match kind {
+            DATA => {
+                self.calls.get_mut(&stream)?.response.extend(frame);
+                self.consumed += u32::try_from(frame.len()).expect("24 bits");
+                if self.consumed > RECEIVE_WINDOW / 2 {
+                    put_window_update(&mut self.output, std::mem::take(&mut self.consumed));
+                }
+            }
+            HEADERS if flags & END_STREAM != 0 => return self.calls.remove(&stream),
+            SETTINGS if flags & ACK == 0 => {
+                for mut setting in frame.chunks(6) {
+                    if setting.get_u16() == INITIAL_WINDOW_SIZE {
+                        self.initial_stream_window = setting.get_u32() as usize;
+                    }
+                }
+                put_frame(&mut self.output, SETTINGS, ACK, 0, &[]);
+            }
+            PING if flags & ACK == 0 => put_frame(&mut self.output, PING, ACK, 0, frame),
+            WINDOW_UPDATE if stream == 0 => self.connection_window += frame.get_u32() as usize,
+            WINDOW_UPDATE => self.calls.get_mut(&stream)?.granted += frame.get_u32() as usize,
+            RST_STREAM => assert!(!self.calls.contains_key(&stream), "a call was reset"),
+            _ => assert!(kind != GOAWAY, "the server is closing the connection"),
+        }
+        None
+    }
+}
