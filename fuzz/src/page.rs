@@ -30,8 +30,13 @@ pub(super) fn path() -> PathBuf {
 }
 
 pub(super) fn open(disk: &SimDisk) -> Result<Db, StoreError> {
-    let options =
-        DbOptions { path: path(), map_max: MAP_MAX, patch_from: 0, grow_step: 4096, shrink: Shrink::default() };
+    let options = DbOptions {
+        path: path(),
+        map_max: MAP_MAX,
+        patch_from: 0,
+        grow_step: 4096,
+        shrink: Shrink::default(),
+    };
     Db::open(Arc::new(disk.clone()), options, IDENTITY)
 }
 

@@ -455,7 +455,7 @@ fn overwrites_in_a_large_store_survive_a_kill_and_a_restore() {
     for (node, home) in [&mut old, &mut new].into_iter().zip(&homes) {
         let file = fs::read(home.join("db")).expect("a database");
         assert_eq!(file[8].max(file[16 * 4096 + 8]), 4, "the format with patches");
-        ends(&run(home, "verify", &["--db", "db", "--log", "log"]), 0, "");
+        ends(&run(home, "check", &["--db", "db", "--log", "log"]), 0, "");
         node.start();
         let mut client = node.client();
         for n in (0..store::db::PATCH_FROM).step_by(97) {
