@@ -110,6 +110,22 @@ fn values_survive_merges_deletions_rollbacks_and_restarts() {
     }
 }
 
+/// A branch's first leaf is joined with its right sibling, and all others with their left one.
+#[test]
+fn joined_leaves_keep_the_patches_of_both() {
+    for pop in [BTreeMap::pop_first, BTreeMap::pop_last] {
+        let mut store = Store::filled(300, Rules(6));
+        store.overwrite(30, 0);
+        assert!(store.patch_bytes() > 0);
+        while let Some((key, _)) = pop(&mut store.model) {
+            let mut txn = store.db.begin();
+            assert!(txn.delete(Tree::Kv, &key).unwrap());
+            txn.commit().unwrap();
+            store.verify();
+        }
+    }
+}
+
 #[test]
 fn a_leaf_takes_no_more_patches_than_it_has_room_for() {
     for len in [0, 200, 500, 1000, 1020, 5000] {
