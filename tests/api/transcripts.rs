@@ -351,6 +351,21 @@ fn a_full_database_still_reads_and_deletes() {
     assert_eq!(server.ask("GET", "/readyz").status(), 200);
 }
 
+/// An old value of just over 1 KiB leaves most of its page empty.
+#[test]
+fn unused_space_in_the_history_does_not_count_towards_the_quota() {
+    let mut config = Config::default();
+    config.storage.quota = 128 << 10;
+    let server = Server::start(config);
+    let mut connection = server.connect();
+    assert_eq!(put(&mut connection, "a", b""), 201);
+    for size in [1100, 4200, 950, 10] {
+        for _ in 0..100 {
+            assert_eq!(put(&mut connection, "a", &vec![b'v'; size]), 200, "{size} bytes");
+        }
+    }
+}
+
 /// Fill, delete, compact while somebody writes: the file gets short, and nothing is lost.
 #[test]
 fn a_compaction_gives_space_back_while_writes_go_on() {

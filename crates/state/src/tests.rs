@@ -68,7 +68,16 @@ impl Machine {
 
     /// Checks the pages, the indexes and the digest.
     fn assert_consistent(&self) {
-        self.db.check().unwrap();
+        let (found, snapshot) = (self.db.check().unwrap(), self.db.published().snapshot());
+        let total = (found.tree_pages + found.run_pages) * 4096;
+        let bytes =
+            |trees: &[Tree]| trees.iter().map(|tree| snapshot.tree_bytes(*tree)).sum::<u64>();
+        assert_eq!(bytes(&Tree::ALL) + snapshot.patch_bytes(), total);
+        let counted = total.saturating_sub(self.view().past_bytes());
+        assert!(
+            counted <= bytes(&[Tree::Kv, Tree::Ttl, Tree::Meta]),
+            "the quota counts only current data"
+        );
         let snapshot = self.snapshot();
         let (mut sum, mut indexes) = (0_u128, Indexes::new(&snapshot));
         for tree in Tree::ALL {

@@ -584,12 +584,6 @@ fn check_trees(machine: &Machine, model: &Model) {
     if state.deletions == 0 && !(model.defers() && model.compact > 0) {
         assert_eq!(state.history_bytes, model.history_bytes());
         assert_eq!(state.session_bytes, model.session_bytes());
-        assert_eq!(
-            machine.view().past_bytes(),
-            model.history_bytes()
-                + model.session_bytes()
-                + machine.db.published().snapshot().patch_bytes()
-        );
     }
 }
 

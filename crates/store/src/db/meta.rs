@@ -72,7 +72,8 @@ pub(crate) struct Root {
     /// Number of levels. 1: the root is a leaf.
     pub(crate) height: u16,
     pub(crate) entries: u64,
-    /// Number of pages in a tree of the patches. 0 in all others.
+    /// Number of tree and overflow pages. Releases before 0.3.0 store 0, so in their files this is
+    /// too low, by at most the tree's size at the upgrade, until the next defragmentation.
     pub(crate) pages: u64,
 }
 

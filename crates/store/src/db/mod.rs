@@ -303,6 +303,12 @@ impl Snapshot {
         Patches::of(&self.roots, tree)
     }
 
+    /// Bytes of a tree's pages. A lower bound if a release before 0.3.0 has written the file.
+    #[must_use]
+    pub fn tree_bytes(&self, tree: Tree) -> u64 {
+        self.root(tree).pages.saturating_mul(PAGE as u64)
+    }
+
     /// Bytes of the pages that hold patches. Defragmentation frees them.
     #[must_use]
     pub fn patch_bytes(&self) -> u64 {

@@ -96,7 +96,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
             .ok_or_else(|| invalid(self, self.patches.log.page))
     }
 
-    /// Changes the log or the index, and keeps count of its pages.
+    /// Changes the log or the index.
     fn change_internal<T>(
         &mut self,
         select: fn(&mut Patches) -> &mut Root,
@@ -111,16 +111,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
             is_queue: true,
             patches: Patches::default(),
         };
-        let root = select(patches);
-        let others = work.used_pages().wrapping_sub(root.pages);
-        let result = change(&mut work, root)?;
-        root.pages = work.used_pages().wrapping_sub(others);
-        Ok(result)
-    }
-
-    /// Pages in use. Only differences are meaningful, because it counts a freed run as one page.
-    fn used_pages(&self) -> u64 {
-        self.space.live_pages().wrapping_sub(self.batch.freed.len() as u64)
+        work.change_tree(select(patches), change)
     }
 
     fn set_chain(&mut self, leaf: u64, chain: Chain) -> Result<(), StoreError> {

@@ -223,6 +223,9 @@ pub(crate) struct PageBatch {
     pub(crate) freed: Vec<(u64, u64)>,
     /// The number of the last patch that the batch has written.
     pub(crate) last_patch: Option<u64>,
+    /// Pages that the running [`TreeWriter::change_tree`] has added to its tree and removed from it.
+    pub(crate) added: u64,
+    pub(crate) removed: u64,
 }
 
 /// Changes a tree: reads pages from the snapshot `base` and writes them to the batch.
@@ -288,6 +291,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         key: &[u8],
         run: OverflowRun,
     ) -> Result<(), StoreError> {
+        self.batch.added += run.pages();
         self.put_value(root, key, NewValue::Run(run))
     }
 
@@ -347,6 +351,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
     ) -> Result<Option<OverflowRun>, StoreError> {
         let Some(Value::Long(run)) = find_unpatched(self, root, key)? else { return Ok(None) };
         self.remove(root, key, Some(run))?;
+        self.batch.removed += run.pages();
         Ok(Some(run))
     }
 
@@ -418,7 +423,22 @@ impl<B: PageSource> TreeWriter<'_, B> {
         Ok(true)
     }
 
+    /// Runs a change of one tree, and updates its page count. Changes of other trees may nest.
+    pub(super) fn change_tree<T>(
+        &mut self,
+        root: &mut Root,
+        change: impl FnOnce(&mut Self, &mut Root) -> T,
+    ) -> T {
+        let (before, outer) = (root.pages, (self.batch.added, self.batch.removed));
+        (self.batch.added, self.batch.removed) = (0, 0);
+        let result = change(self, root);
+        root.pages = before.saturating_add(self.batch.added).saturating_sub(self.batch.removed);
+        (self.batch.added, self.batch.removed) = outer;
+        result
+    }
+
     fn allocate(&mut self, pages: u64) -> Result<u64, StoreError> {
+        self.batch.added += pages;
         self.space
             .allocate(pages)
             .ok_or(StoreError::Full { limit: self.space.limit().saturating_mul(PAGE as u64) })
@@ -435,6 +455,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
 
     /// Frees a page or an overflow run of the tree.
     fn free(&mut self, page: u64, pages: u64) {
+        self.batch.removed += pages;
         if let Some(bytes) = self.batch.pages.remove(&page) {
             self.batch.pool.give(bytes);
             self.space.untake(page, pages);
@@ -471,7 +492,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
         let owned = self.allocate(1)?;
         page::set_page(&mut copy, owned);
         self.batch.pages.insert(owned, copy);
-        self.batch.freed.push((page, 1));
+        self.free(page, 1);
         Ok(owned)
     }
 

@@ -77,7 +77,7 @@ impl Txn<'_> {
             is_queue,
             patches: Patches::of(&self.roots, tree),
         };
-        let changed = change(&mut work, &mut self.roots[tree as usize]);
+        let changed = work.change_tree(&mut self.roots[tree as usize], change);
         if tree == Tree::Kv {
             work.patches.store(&mut self.roots);
         }

@@ -281,7 +281,12 @@ impl Pair {
                 assert_eq!(snapshot.get(Tree::Kv, &key).unwrap(), wanted);
             }
         }
-        assert_eq!(self.db.check().unwrap().entries, self.model.len() as u64);
+        let (found, snapshot) = (self.db.check().unwrap(), self.db.published().snapshot());
+        assert_eq!(found.entries, self.model.len() as u64);
+        assert_eq!(
+            snapshot.tree_bytes(Tree::Kv) + snapshot.patch_bytes(),
+            (found.tree_pages + found.run_pages) * 4096
+        );
         compare_count(rng, &mut self.db, &self.model);
     }
 }
