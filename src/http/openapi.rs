@@ -135,7 +135,7 @@ fn complete(mut document: OpenApi) -> OpenApi {
             }
             for one in operation.parameters.iter_mut().flatten() {
                 if let RefOr::T(one) = one {
-                    parameter(one);
+                    parameter(one, operation.operation_id.as_deref());
                     name_in_path(path, one);
                 }
             }
@@ -144,7 +144,7 @@ fn complete(mut document: OpenApi) -> OpenApi {
     document
 }
 
-fn parameter(parameter: &mut Parameter) {
+fn parameter(parameter: &mut Parameter, operation: Option<&str>) {
     if let Some(description) = &mut parameter.description {
         // Joins the lines of a doc comment.
         *description = description.replace('\n', " ");
@@ -155,9 +155,14 @@ fn parameter(parameter: &mut Parameter) {
         without_null(schema);
     }
     let Schema::Object(object) = schema else { return };
-    let is_number = object.schema_type == SchemaType::Type(Type::Integer);
-    if is_number && parameter.parameter_in == ParameterIn::Query {
-        let least = usize::from(matches!(parameter.name.as_str(), "limit" | "before"));
+    // The constraints below are chosen by name, which a path parameter may share.
+    if parameter.parameter_in != ParameterIn::Query {
+        return;
+    }
+    if object.schema_type == SchemaType::Type(Type::Integer) {
+        let is_paging = matches!(parameter.name.as_str(), "limit" | "before")
+            && operation != Some("dropRevisions");
+        let least = usize::from(is_paging);
         object.minimum = Some(least.into());
         object.maximum = usize::try_from(NUMBER_MAX).ok().map(Into::into);
     }
