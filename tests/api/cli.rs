@@ -11,6 +11,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
+use crate::support::process::{free_port, probe_port};
+
 /// The daemon with an empty environment, in a directory of its own.
 fn mmapd(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
@@ -160,6 +162,14 @@ fn a_port_that_is_taken_is_named_and_no_data_is_touched() {
     assert!(!dir.path().join("data").exists());
 }
 
+#[test]
+fn a_probe_that_is_still_open_leaves_its_port_free() {
+    let port = free_port();
+    let _inherited = probe_port(port).unwrap();
+    let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    assert!(probe_port(port).is_err());
+}
+
 /// A daemon on a free port, killed when dropped.
 pub(crate) struct Running {
     child: Child,
@@ -170,7 +180,7 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) fn start(dir: &Path, env: &[(&str, &str)]) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = free_port();
         let mut child = mmapd(dir, &["--port", &port.to_string()])
             .envs(env.iter().copied())
             .stderr(Stdio::piped())

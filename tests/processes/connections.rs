@@ -4,7 +4,6 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -21,15 +20,6 @@ fn raise_own_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .expect("up to the hard limit");
-}
-
-/// Starts the node from a shell that runs `ulimit` with these options first.
-pub(crate) fn limit_files(node: &mut Node, options: &str) {
-    let script = node.dir.join("limited");
-    let text = format!("#!/bin/sh\nulimit {options}\nexec {} \"$@\"\n", node.program.display());
-    fs::write(&script, text).expect("a file");
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("our own file");
-    node.program = script;
 }
 
 /// A connection that has got one answer and stays open. `None`: it was refused.
@@ -52,7 +42,7 @@ fn clients_cannot_use_up_the_files_of_a_node() {
                   [storage]\nsegment = \"64KiB\"\ncheckpoint_log = \"1MiB\"\nlog_retain = \"1MiB\"\n";
     let mut cluster = Cluster::new(3, tuning);
     for node in &mut cluster.nodes {
-        limit_files(node, "-n 1024");
+        node.limit_files("-n 1024");
     }
     cluster.start_all();
     let (leader, _) = cluster.leader_after(0);
@@ -76,7 +66,7 @@ fn clients_cannot_use_up_the_files_of_a_node() {
 fn the_limit_of_open_files_is_raised() {
     let mut cluster = Cluster::new(1, "");
     let node = &mut cluster.nodes[0];
-    limit_files(node, "-Sn 256");
+    node.limit_files("-Sn 256");
     node.start();
     let limits = fs::read_to_string(format!("/proc/{}/limits", node.pid())).expect("it runs");
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));

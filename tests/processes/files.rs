@@ -7,7 +7,6 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::connections::limit_files;
 use crate::lost_databases::damage;
 use crate::support::process::{Cluster, Node, free_port};
 
@@ -160,7 +159,7 @@ fn the_backup_of_a_corrupt_node_names_the_cause_and_tries_the_next_endpoint() {
 fn a_node_does_not_start_if_its_log_may_need_all_file_descriptors() {
     let mut cluster = Cluster::new(1, "[storage]\nsegment = \"1MiB\"\nlog_retain = \"2GiB\"\n");
     let node = &mut cluster.nodes[0];
-    limit_files(node, "-n 2048");
+    node.limit_files("-n 2048");
     node.spawn();
     assert_eq!(node.exit_code(), Some(78));
     assert!(node.log_tail().contains("raise storage.segment"), "{}", node.log_tail());

@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -75,10 +75,19 @@ pub(crate) fn free_port() -> u16 {
     let base = 12_000 + u16::try_from(std::process::id() % 97).expect("small") * 200;
     loop {
         let port = base + NEXT.fetch_add(1, Ordering::Relaxed) % 1_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if probe_port(port).is_ok() {
             return port;
         }
     }
+}
+
+/// Fails if something listens on the port. The returned socket does not keep anyone from listening:
+/// a child that another thread is spawning holds a copy of it until `exec`, even after it is dropped.
+pub(crate) fn probe_port(port: u16) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into())?;
+    Ok(socket)
 }
 
 /// One node: its files, how it is started, and the process while it runs.
@@ -108,6 +117,13 @@ impl Node {
         let program = env!("CARGO_BIN_EXE_mmapd").into();
         let (dir, env) = (dir.to_owned(), Vec::new());
         Self { id, port, dir, addr, space: None, program, args, env, child: None }
+    }
+
+    /// Starts the node from a shell that runs `ulimit` with these options first.
+    pub(crate) fn limit_files(&mut self, options: &str) {
+        let script = format!("ulimit {options} && exec \"$0\" \"$@\"");
+        let program = std::mem::replace(&mut self.program, "sh".into());
+        self.args.splice(..0, ["-c".to_owned(), script, program.display().to_string()]);
     }
 
     /// More lines for its own configuration file, below the one that all nodes share.
