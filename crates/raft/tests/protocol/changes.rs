@@ -29,9 +29,7 @@ fn leading(config: Membership) -> One {
 fn change(one: &mut One, to: Membership) -> Result<u64, ChangeRefusal> {
     let out = one.host.step(Input::Reconfigure { target: to }, &[], &mut Vec::new());
     let id = out.reconfigured.expect("an answer")?;
-    while let Some(io) = one.host.newest_write() {
-        let _ = one.host.sync(io, &mut Vec::new());
-    }
+    one.host.sync_all(&mut Vec::new());
     Ok(id.index.0)
 }
 
@@ -215,7 +213,7 @@ fn removed_nodes_are_informed_for_a_while() {
     };
     let mut one = removed();
     let mut ticks = 0;
-    while followed(&one) == [2, 3, 4] {
+    while ticks < 1000 && followed(&one) == [2, 3, 4] {
         one.tick(1);
         alive(&mut one, &[2, 3]);
         ticks += 1;

@@ -290,6 +290,15 @@ impl Host {
         self.queue.len()
     }
 
+    /// Completes all writes, and those that their completion causes.
+    pub(crate) fn sync_all(&mut self, sent: &mut Vec<Packet>) {
+        for _ in 0..100 {
+            let Some(io) = self.newest_write() else { return };
+            let _ = self.sync(io, sent);
+        }
+        panic!("the node never stops writing");
+    }
+
     /// The disk is done with everything up to `io`.
     pub(crate) fn sync(&mut self, io: IoToken, sent: &mut Vec<Packet>) -> Effects {
         while self.queue.front().is_some_and(|write| write.io <= io) {

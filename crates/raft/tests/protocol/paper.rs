@@ -46,9 +46,7 @@ impl One {
 
     pub(crate) fn step(&mut self, input: Input, entries: &[Entry]) -> Vec<Envelope> {
         let _ = self.host.step(input, entries, &mut self.sent);
-        while let Some(io) = self.host.newest_write() {
-            let _ = self.host.sync(io, &mut self.sent);
-        }
+        self.host.sync_all(&mut self.sent);
         self.said()
     }
 
@@ -192,7 +190,7 @@ fn raft_5_2_time_outs_are_random_between_one_and_two_election_times() {
     let mut seen = BTreeMap::new();
     for seed in 1..=400 {
         let mut one = One::seeded(3, 0, &[], seed);
-        let ticks = (1..).find(|_| !one.tick(1).is_empty()).unwrap();
+        let ticks = (1..1000).find(|_| !one.tick(1).is_empty()).unwrap();
         *seen.entry(ticks).or_insert(0) += 1;
     }
     assert!(seen.keys().all(|ticks| (20..40).contains(ticks)), "{seen:?}");
