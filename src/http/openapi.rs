@@ -1,5 +1,5 @@
-//! The OpenAPI document. It combines the declarations of all routes, and adds what they cannot say
-//! about parameters that several routes share: patterns, allowed words and ranges.
+//! The OpenAPI document. It combines the declarations of all routes, and adds what they share:
+//! authentication, common errors and the range of integers.
 
 use std::sync::LazyLock;
 
@@ -135,7 +135,7 @@ fn complete(mut document: OpenApi) -> OpenApi {
             }
             for one in operation.parameters.iter_mut().flatten() {
                 if let RefOr::T(one) = one {
-                    parameter(one, operation.operation_id.as_deref());
+                    parameter(one);
                     name_in_path(path, one);
                 }
             }
@@ -144,7 +144,7 @@ fn complete(mut document: OpenApi) -> OpenApi {
     document
 }
 
-fn parameter(parameter: &mut Parameter, operation: Option<&str>) {
+fn parameter(parameter: &mut Parameter) {
     if let Some(description) = &mut parameter.description {
         // Joins the lines of a doc comment.
         *description = description.replace('\n', " ");
@@ -155,24 +155,11 @@ fn parameter(parameter: &mut Parameter, operation: Option<&str>) {
         without_null(schema);
     }
     let Schema::Object(object) = schema else { return };
-    // The constraints below are chosen by name, which a path parameter may share.
-    if parameter.parameter_in != ParameterIn::Query {
-        return;
-    }
-    if object.schema_type == SchemaType::Type(Type::Integer) {
-        let is_paging = matches!(parameter.name.as_str(), "limit" | "before")
-            && operation != Some("dropRevisions");
-        let least = usize::from(is_paging);
-        object.minimum = Some(least.into());
+    if parameter.parameter_in == ParameterIn::Query
+        && object.schema_type == SchemaType::Type(Type::Integer)
+        && object.maximum.is_none()
+    {
         object.maximum = usize::try_from(NUMBER_MAX).ok().map(Into::into);
-    }
-    let words = |words: &[&str]| Some(words.iter().map(|word| (*word).into()).collect());
-    match parameter.name.as_str() {
-        "timeout" | "ttl" => object.pattern = Some(DURATION_PATTERN.into()),
-        "consistency" => object.enum_values = words(&["linearizable", "stale", "lease"]),
-        "order" => object.enum_values = words(&["asc", "desc"]),
-        "role" => object.enum_values = words(&["leader"]),
-        _ => {}
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod lazy_body;
 pub(crate) mod parameters;
 mod ports;
 pub(crate) mod problem;
+pub(crate) mod schemas;
 
 use std::io::Write as _;
 

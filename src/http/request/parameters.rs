@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use bytes::Bytes;
-use utoipa::PartialSchema;
+use utoipa::PartialSchema as _;
 use utoipa::openapi::Required;
 use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
 
 use super::extract::{name_parameter, percent_decode};
+use crate::http::request::schemas;
 use crate::node::Consistency;
 use crate::service::reads::ReadOptions;
 use crate::service::{ApiError, RequestContext};
@@ -233,7 +234,7 @@ parameters! {
     /// For requests that wait for other nodes.
     Waiting {
         /// how long the server may take, such as `5s`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
     }
 }
@@ -242,7 +243,7 @@ parameters! {
     /// For requests that the leader executes.
     Forwarding {
         /// how long the server may take, such as `5s`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
         /// redirect to the leader (307) instead of forwarding the request, unless it has a token
         redirect: Option<bool>,
@@ -253,12 +254,12 @@ parameters! {
     /// For requests that this node answers from its own state.
     Reading {
         /// `linearizable` (default), `lease` or `stale`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::ConsistencyText>)]
         consistency: Option<Consistency>,
         /// wait until this replica has applied this revision
         min_revision: Option<u64>,
         /// how long the server may take, such as `5s`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
         /// redirect to the leader (307) instead of reading on this node, unless the request has a token
         redirect: Option<bool>,

@@ -16,6 +16,7 @@ use super::keys::RawValue;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::schemas;
 use crate::node::backup::Description;
 use crate::node::{Consistency, RELAYED};
 use crate::service::reads::ReadOptions;
@@ -29,10 +30,10 @@ pub(crate) fn routes() -> Vec<Declared> {
 parameters! {
     BackupParameters {
         /// `linearizable` (default), or `stale`: the current state of this replica
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::ConsistencyText>)]
         consistency: Option<Consistency>,
         /// how long to wait for a leader to confirm, such as `5s`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
     }
 }

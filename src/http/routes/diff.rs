@@ -40,6 +40,7 @@ parameters! {
         /// leave out the values
         keys_only: Option<bool>,
         /// the size of a page; at most `limits.list_items`, which is also the default
+        #[param(minimum = 1)]
         limit: Option<u64>,
         /// only keys after this one: `next` of the previous page
         #[param(value_type = Option<String>)]

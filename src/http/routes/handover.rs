@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::operator::read_operation;
 use crate::http::request::json_body;
+use crate::http::request::parameters::Waiting;
 use crate::service::{ApiError, RequestContext, members};
 use api::answers::Leader;
 use api::requests::HandoverRequest;
@@ -18,9 +19,7 @@ use api::requests::HandoverRequest;
 /// Without a body, the most caught-up voter is chosen.
 #[utoipa::path(
     post, path = "/v1/cluster/leader", operation_id = "transferLeadership", tag = "cluster",
-    params(
-        ("timeout" = Option<String>, Query, description = "how long to wait, for example `5s`", example = "5s"),
-    ),
+    params(Waiting),
     request_body(content = HandoverRequest, content_type = "application/json"),
     responses(
         (status = 200, body = Leader, description = "the new leader"),

@@ -72,8 +72,10 @@ fn to_json(change: &Change) -> PastChange {
 parameters! {
     HistoryParameters {
         /// the size of a page; 100 by default, at most `limits.list_items`
+        #[param(minimum = 1)]
         limit: Option<u64>,
         /// only changes before this revision: `next_before` of the previous page
+        #[param(minimum = 1)]
         before: Option<u64>,
         /// only changes up to this time: RFC 3339, or an age such as `10m`
         #[param(value_type = Option<String>)]

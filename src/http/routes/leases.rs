@@ -100,6 +100,7 @@ pub(crate) async fn make(context: RequestContext, request: Request) -> Result<Re
 parameters! {
     LeasesParameters {
         /// the size of a page; at most `limits.list_items`, which is also the default
+        #[param(minimum = 1)]
         limit: Option<u64>,
         /// only ids above this one: `next` of the previous page
         after: Option<u64>,

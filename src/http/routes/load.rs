@@ -9,6 +9,7 @@ use utoipa_axum::routes;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::schemas;
 use crate::metrics::load::{Buckets, KEPT_SECONDS, Sample};
 use crate::node::RELAYED;
 use crate::service::{ApiError, RequestContext, cluster};
@@ -24,7 +25,7 @@ const SAMPLES_MAX: u64 = 180;
 parameters! {
     LoadParameters {
         /// how far to look back: from `1s` to `1h`, which is the default
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         last: Option<Duration>,
         /// only the requests that this member answered
         node: Option<u64>,

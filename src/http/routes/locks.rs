@@ -21,6 +21,7 @@ use crate::http::connection::{Arrival, InFlightPermit};
 use crate::http::declared::Declared;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Forwarding, Reading, name_in_path, parameters, query};
+use crate::http::request::schemas;
 use crate::http::request::{extract, json_body};
 use crate::http::routes::pages::percent_encode;
 use crate::http::routes::write::{WriteHeaders, lease_ttl_ms};
@@ -127,7 +128,7 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
 parameters! {
     TakeParameters {
         /// how long the server may take, such as `5s`; `wait` is not part of it
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
         /// redirect to the leader (307) instead of forwarding the request, unless it has a token
         redirect: Option<bool>,
@@ -237,6 +238,7 @@ pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Re
 parameters! {
     LocksParameters {
         /// the size of a page; at most `limits.list_items`, which is also the default
+        #[param(minimum = 1)]
         limit: Option<u64>,
         /// only names after this one: `next` of the previous page
         #[param(value_type = Option<String>)]

@@ -12,6 +12,7 @@ use crate::http::declared::Declared;
 use crate::http::openapi::{ALL_ROUTES, CLIENT_ROUTES};
 use crate::http::request::accept;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::schemas;
 use crate::metrics;
 use crate::service::{ApiError, RequestContext, admission, cluster, quotas};
 use api::answers::Links;
@@ -60,6 +61,7 @@ parameters! {
         #[param(value_type = Option<Vec<String>>)]
         exclude: Vec<Bytes>,
         /// `leader`: report ready only if this node is the leader
+        #[param(inline, value_type = Option<schemas::RaftRoleText>)]
         role: Option<String>,
     }
 }

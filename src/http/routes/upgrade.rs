@@ -14,9 +14,7 @@ use api::answers::ClusterBody;
 /// request, and repeating it has no effect.
 #[utoipa::path(
     post, path = "/v1/cluster/upgrade", operation_id = "finalizeUpgrade", tag = "cluster",
-    params(
-        ("timeout" = Option<String>, Query, description = "how long to wait, for example `5s`", example = "5s"),
-    ),
+    params(Waiting),
     responses(
         (status = 200, body = ClusterBody, description = "the upgrade is final"),
         (status = 422, description = "`unprocessable`: a member is unreachable or not upgraded; nothing was changed"),

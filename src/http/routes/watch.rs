@@ -32,6 +32,7 @@ use crate::http::connection::{InFlightPermit, WriteStall};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::schemas;
 use crate::metrics;
 use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector, Watch};
 use crate::service::watches::CutOff;
@@ -174,7 +175,7 @@ parameters! {
         /// leave out the values
         keys_only: Option<bool>,
         /// how long to wait for a leader to confirm the first revision, such as `5s`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
     }
 }

@@ -31,6 +31,7 @@ use crate::http::declared::Declared;
 use crate::http::request::extract::BODY_RATE;
 use crate::http::request::lazy_body::Step;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::schemas;
 use crate::http::request::{extract, lazy_body};
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{FenceHeader, IDEMPOTENCY_KEY, fence};
@@ -60,7 +61,7 @@ const LINGER: Duration = Duration::from_secs(2);
 parameters! {
     BatchParameters {
         /// how long the server may take for each 256 writes, such as `5s`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         timeout: Option<Duration>,
         /// redirect to the leader (307) instead of forwarding the request, unless it has a token
         redirect: Option<bool>,

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::search::Search;
 use crate::http::request::parameters::{Reading, parameters};
+use crate::http::request::schemas;
 use crate::http::routes::moment::{self, Moment};
 use crate::node::Consistency;
 use crate::service::admission::SLICE;
@@ -37,8 +38,10 @@ parameters! {
         delimiter: Option<Bytes>,
         /// the size of a page; at most `limits.list_items`, which is also the default; with
         /// `application/x-ndjson` the number of items, without a default
+        #[param(minimum = 1)]
         limit: Option<u64>,
         /// `asc` (default) or `desc`
+        #[param(inline, value_type = Option<schemas::OrderText>)]
         order: Option<String>,
         /// leave out the values
         keys_only: Option<bool>,

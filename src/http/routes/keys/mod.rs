@@ -24,6 +24,7 @@ use crate::http::declared::Declared;
 use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::parameters::{Forwarding, name_in_path, parameters, query};
 use crate::http::request::problem::etag;
+use crate::http::request::schemas;
 use crate::http::request::{extract, json_body};
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, lifetime, ttl_ms, write_options};
@@ -63,6 +64,7 @@ const PATCH_MAX: u64 = 4096;
 parameters! {
     PutParameters {
         /// delete the key after this time, such as `30s`; not together with `lease`
+        #[param(inline, value_type = Option<schemas::DurationText>)]
         ttl: Option<String>,
         /// attach the key to this lease: it is deleted when the lease ends
         lease: Option<u64>,

@@ -16,6 +16,7 @@ use crate::http::declared::Declared;
 use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
+use crate::http::request::schemas;
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, fence, write_options};
 use crate::node::Consistency;
@@ -34,7 +35,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 parameters! {
     TxnParameters {
         /// for transactions that only read: `linearizable` (default), `lease` or `stale`
-        #[param(value_type = Option<String>)]
+        #[param(inline, value_type = Option<schemas::ConsistencyText>)]
         consistency: Option<Consistency>,
         /// for transactions that only read: wait until this replica has applied this revision
         min_revision: Option<u64>,
