@@ -20,6 +20,7 @@ use bytes::Bytes;
 use super::*;
 use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
 use reference::{Keys, SMALL_LIMITS, found, succeeds};
+use store::disk::map::PAGE;
 use store::{Db, DbOptions, Identity, Shrink, Snapshot};
 use testing::SimDisk;
 
@@ -68,17 +69,16 @@ impl Machine {
 
     /// Checks the pages, the indexes and the digest.
     fn assert_consistent(&self) {
-        let (found, snapshot) = (self.db.check().unwrap(), self.db.published().snapshot());
-        let total = (found.tree_pages + found.run_pages) * 4096;
+        let (found, snapshot) = (self.db.check().unwrap(), self.snapshot());
+        let total = (found.tree_pages + found.run_pages) * PAGE as u64;
         let bytes =
             |trees: &[Tree]| trees.iter().map(|tree| snapshot.tree_bytes(*tree)).sum::<u64>();
         assert_eq!(bytes(&Tree::ALL) + snapshot.patch_bytes(), total);
-        let counted = total.saturating_sub(self.view().past_bytes());
-        assert!(
-            counted <= bytes(&[Tree::Kv, Tree::Ttl, Tree::Meta]),
-            "the quota counts only current data"
+        assert_eq!(
+            total - self.view().past_bytes(),
+            bytes(&[Tree::Kv, Tree::Ttl, Tree::Meta]),
+            "the quota counts exactly the current data"
         );
-        let snapshot = self.snapshot();
         let (mut sum, mut indexes) = (0_u128, Indexes::new(&snapshot));
         for tree in Tree::ALL {
             for (key, value) in self.tree(tree) {

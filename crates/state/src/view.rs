@@ -241,11 +241,8 @@ impl View {
     /// the patches, whose old values are still counted.
     #[must_use]
     pub fn past_bytes(&self) -> u64 {
-        let state = self.snapshot.state();
-        let trees = [Tree::History, Tree::Replaced, Tree::Deleted, Tree::Session];
-        let in_pages: u64 = trees.into_iter().map(|tree| self.snapshot.tree_bytes(tree)).sum();
-        // Page counts are incomplete after an upgrade, which must not raise the quota usage.
-        in_pages.max(state.history_bytes + state.session_bytes) + self.snapshot.patch_bytes()
+        let trees = Tree::PAST.into_iter().map(|tree| self.snapshot.tree_bytes(tree));
+        trees.sum::<u64>() + self.snapshot.patch_bytes()
     }
 
     /// The history no longer contains changes up to and including this revision.

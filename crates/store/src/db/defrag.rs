@@ -301,7 +301,7 @@ impl NewTree {
             if level == self.levels.len() {
                 let height = u16::try_from(level).expect("a tree of so many pages does not fit");
                 let Child { page, crc, .. } = child;
-                let pages = std::mem::take(&mut file.tree_pages);
+                let pages = std::mem::take(&mut file.allocated);
                 return Ok(Root { page, crc, height, entries: self.entries, pages });
             }
             self.add_child(file, level, open.low, child)?;
@@ -319,7 +319,7 @@ pub(super) struct NewFile<'a> {
     step: u64,
     used: Bitmap,
     /// Pages allocated since the last tree was finished.
-    tree_pages: u64,
+    allocated: u64,
     /// The next page to be allocated.
     next: u64,
     /// Consecutive pages for the next write. The first of them is `first`.
@@ -345,7 +345,7 @@ impl<'a> NewFile<'a> {
             used.set(slot);
         }
         let gathered = Vec::with_capacity(WRITE);
-        Ok(Self { out, throttle, seq, step, used, tree_pages: 0, next: 1, gathered, first: 1 })
+        Ok(Self { out, throttle, seq, step, used, allocated: 0, next: 1, gathered, first: 1 })
     }
 
     /// Allocates `pages` consecutive pages.
@@ -362,7 +362,7 @@ impl<'a> NewFile<'a> {
             self.used.set(page);
         }
         self.next = first + pages;
-        self.tree_pages += pages;
+        self.allocated += pages;
         Ok(first)
     }
 

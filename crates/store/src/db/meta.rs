@@ -72,9 +72,15 @@ pub(crate) struct Root {
     /// Number of levels. 1: the root is a leaf.
     pub(crate) height: u16,
     pub(crate) entries: u64,
-    /// Number of tree and overflow pages. Releases before 0.3.0 store 0, so in their files this is
-    /// too low, by at most the tree's size at the upgrade, until the next defragmentation.
+    /// Number of tree and overflow pages. Releases before 0.3.0 store 0.
     pub(crate) pages: u64,
+}
+
+impl Root {
+    /// Whether `pages` is known.
+    pub(crate) fn has_page_count(&self) -> bool {
+        self.page == 0 || self.pages != 0
+    }
 }
 
 /// The pages with the bitmap of a checkpoint.

@@ -20,6 +20,7 @@ pub(crate) mod frozen;
 pub(crate) mod meta;
 pub(crate) mod page;
 pub mod page_check;
+mod page_counts;
 mod patch;
 mod patch_writer;
 pub(crate) mod pinned;
@@ -97,6 +98,9 @@ impl Tree {
         Self::Deleted,
         Self::Replaced,
     ];
+
+    /// The trees with past changes and outcomes, as opposed to current data.
+    pub const PAST: [Self; 4] = [Self::History, Self::Session, Self::Deleted, Self::Replaced];
 }
 
 /// Settings of a database.
@@ -303,7 +307,8 @@ impl Snapshot {
         Patches::of(&self.roots, tree)
     }
 
-    /// Bytes of a tree's pages. A lower bound if a release before 0.3.0 has written the file.
+    /// Bytes of a tree's pages. In a file from before 0.3.0, only [`Tree::PAST`] is counted, and the
+    /// other trees report 0 until a defragmentation.
     #[must_use]
     pub fn tree_bytes(&self, tree: Tree) -> u64 {
         self.root(tree).pages.saturating_mul(PAGE as u64)
@@ -567,7 +572,7 @@ impl Db {
         let mut space = Allocator::new(live, file_pages, map.capacity(), step);
         let kept = [Some(&durable), previous.as_ref()];
         space.keep(kept.into_iter().flatten().map(|kept| Arc::clone(&kept.bitmap)).collect());
-        let current = Arc::new(Snapshot::at(&map, meta));
+        let current = Arc::new(Snapshot::at(&map, meta).with_page_counts(meta.pages));
         let published = Published {
             newest: Arc::new(ArcSwap::new(Arc::clone(&current))),
             withheld: Arc::new(AtomicBool::new(false)),

@@ -429,10 +429,13 @@ impl<B: PageSource> TreeWriter<'_, B> {
         root: &mut Root,
         change: impl FnOnce(&mut Self, &mut Root) -> T,
     ) -> T {
-        let (before, outer) = (root.pages, (self.batch.added, self.batch.removed));
+        let (before, outer) = (*root, (self.batch.added, self.batch.removed));
         (self.batch.added, self.batch.removed) = (0, 0);
         let result = change(self, root);
-        root.pages = before.saturating_add(self.batch.added).saturating_sub(self.batch.removed);
+        if before.has_page_count() {
+            root.pages =
+                before.pages.saturating_add(self.batch.added).saturating_sub(self.batch.removed);
+        }
         (self.batch.added, self.batch.removed) = outer;
         result
     }
@@ -492,7 +495,8 @@ impl<B: PageSource> TreeWriter<'_, B> {
         let owned = self.allocate(1)?;
         page::set_page(&mut copy, owned);
         self.batch.pages.insert(owned, copy);
-        self.free(page, 1);
+        self.batch.removed += 1;
+        self.batch.freed.push((page, 1));
         Ok(owned)
     }
 

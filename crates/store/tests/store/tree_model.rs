@@ -14,6 +14,7 @@ use raft::types::{Index, LogId, NodeId, Rules, Term};
 use store::db::defrag::DefragCopy;
 use store::db::snapshot::Receiver;
 use store::db::{CheckpointDone, CheckpointJob, Db, DbOptions, KEY_MAX, Snapshot, Tree, VALUE_MAX};
+use store::disk::map::PAGE;
 use store::disk::{Disk, LinuxDisk};
 use store::{Identity, Shrink, StoreError, Unthrottled, VALUE_INLINE};
 use testing::{Rng, SimDisk};
@@ -285,7 +286,7 @@ impl Pair {
         assert_eq!(found.entries, self.model.len() as u64);
         assert_eq!(
             snapshot.tree_bytes(Tree::Kv) + snapshot.patch_bytes(),
-            (found.tree_pages + found.run_pages) * 4096
+            (found.tree_pages + found.run_pages) * PAGE as u64
         );
         compare_count(rng, &mut self.db, &self.model);
     }
