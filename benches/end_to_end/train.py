@@ -29,6 +29,8 @@ from writes import batches
 ROOT = Path(__file__).resolve().parent.parent.parent
 PROFILE = ROOT / "target/mmapd.profdata"
 KEYS = 50_000
+# Enough for overwrites to be stored as patches.
+LARGE_KEYS = 400_000
 MANY = "/v1/keys/many"
 
 
@@ -108,6 +110,13 @@ def catch_up(service: Any) -> None:
     await_that("the follower has caught up", lambda: service.caught_up(node))
 
 
+def large_store(service: Any) -> None:
+    put_many(service, LARGE_KEYS, service.leader())
+    batches(service, LARGE_KEYS, 5)
+    if wrk(service, "get", 64, 1, keys=LARGE_KEYS, node=service.leader(), below=MANY).errors:
+        sys.exit("reads from the large store had errors")
+
+
 def work(service: Any, grpc: Path) -> None:
     put_many(service, KEYS, service.leader())
     batches(service, KEYS, 2)
@@ -118,6 +127,7 @@ def work(service: Any, grpc: Path) -> None:
     if service.count > 1:
         catch_up(service)
     other_requests(service)
+    large_store(service)
 
 
 def train(program: Path, grpc: Path, profdata: str) -> None:
