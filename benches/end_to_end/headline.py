@@ -63,7 +63,9 @@ def clusters(setup: Any) -> list[str]:
     row = partial(compare, setup, services, keys=setup.many)
     lines += [row(f"Put for {seconds} s, {setup.many} keys, 256 clients", "put", clients=256, seconds=seconds),
               row(f"linearizable Range beside 64 writers, {setup.many} keys, 64 clients", "get",
-                  seconds=setup.seconds, writers=64)]
+                  seconds=setup.seconds, writers=64),
+              row(f"listing of about {setup.many // 4096} keys beside 64 writers, {setup.many} keys, 4 clients", "prefix",
+                  seconds=setup.seconds, writers=64, clients=4)]
     took = ", ".join(f"{it.name} {it.fill.operations / it.fill.rate:.0f} s" for it in services)
     setup.stop_all()
     return [*lines, "", f"Creating the {setup.many} keys in random order, 100 in a Txn: {took}."]

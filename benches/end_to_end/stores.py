@@ -1,11 +1,13 @@
 """What grows: many keys, large values, and what a node with many keys needs to start again."""
 
 import math
+import random
 import statistics
 import time
+from typing import Any
 
 from figures import three
-from load import SIZE, put_many, wrk
+from load import SIZE, line, post_batches, put_many, wrk
 from systems import Etcd, EtcdJson, Mmapd, ask, await_that, settled
 
 # Seconds without load before memory is measured again.
@@ -67,6 +69,12 @@ def values(setup):
     return lines
 
 
+def overwrite_randomly(service: Any, keys: int) -> None:
+    """Brings the patches and their rolling merge to the state that they have under sustained writes."""
+    generator, writes, batch = random.Random(keys), keys // 2, 2000
+    post_batches(service, ([line(generator.randrange(keys)) for _ in range(batch)] for _ in range(writes // batch)), 1)
+
+
 def sizes(setup):
     """Whether a larger store is slower than its tree is deeper: one node, 16 connections, all keys equally likely."""
     stores, loaded = {}, {}
@@ -74,6 +82,7 @@ def sizes(setup):
         stores[number] = setup.start(Mmapd, 1, MMAPD_STORAGE__QUOTA="64GiB", MMAPD_STORAGE__MAP_MAX="256GiB")
         loaded[number] = put_many(stores[number], number)
         setup.say(f"{number} keys loaded in {loaded[number]:.0f} s")
+        overwrite_randomly(stores[number], number)
     for service in stores.values():
         settled(service)
     rates = {}

@@ -52,6 +52,8 @@ enum Work {
     Local,
     /// Reads all keys at one revision, by pages with counts.
     List,
+    /// Reads all keys with a random prefix, which selects one in 4096.
+    Prefix,
     /// Renews a lease. Each client has one, and a stream.
     Keepalive,
 }
@@ -180,7 +182,7 @@ impl Load {
             Work::Fill | Work::Create | Work::Txn => Some("KV/Txn"),
             Work::Put => Some("KV/Put"),
             Work::Get | Work::Local => Some("KV/Range"),
-            Work::List | Work::Keepalive => None,
+            Work::List | Work::Prefix | Work::Keepalive => None,
         }
     }
 
@@ -239,7 +241,7 @@ impl Load {
                 };
                 Codec::Grpc.encode(&txn)
             }
-            Work::Keepalive | Work::List => unreachable!("not a single call"),
+            Work::Keepalive | Work::List | Work::Prefix => unreachable!("not a single call"),
         }
     }
 
@@ -260,6 +262,15 @@ impl Load {
                 range.revision = page.header.revision;
             }
         }
+    }
+
+    async fn list_prefix(&self, channel: &mut Channel, nth: u64) {
+        let stored = key_of(hash(self.seed << 40 | nth) % self.keys);
+        let key = stored.slice(..PREFIX.len() + 3);
+        let range_end = [&key[..], b"~"].concat().into();
+        let found: RangeResponse =
+            channel.call("KV/Range", &RangeRequest { key, range_end, ..Default::default() }).await;
+        assert!(found.kvs.iter().any(|it| it.key == stored));
     }
 
     /// Begins a watch. The result ends when it has one event for each operation.
@@ -331,10 +342,11 @@ async fn start_sessions(load: &Arc<Load>) -> Running {
         let (load, operations) = (load.clone(), operations.clone());
         async move {
             let mut times = Vec::new();
-            for _ in operations {
+            for nth in operations {
                 let at = Instant::now();
                 match &mut lease {
                     Some(lease) => lease.renew().await,
+                    None if load.work == Work::Prefix => load.list_prefix(&mut channel, nth).await,
                     None => load.list(&mut channel).await,
                 }
                 times.push(at.elapsed());
