@@ -14,12 +14,10 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 OUT = ROOT / "target/crates"
-BUILD = ROOT / "target/crates-build"
 
 
 def main() -> None:
-    for stale in (OUT, BUILD / "package"):
-        shutil.rmtree(stale, ignore_errors=True)
+    shutil.rmtree(OUT, ignore_errors=True)
     OUT.mkdir(parents=True)
     with tempfile.TemporaryDirectory() as name:
         source = Path(name)
@@ -28,12 +26,14 @@ def main() -> None:
         dashboard = source / "crates/dashboard"
         subprocess.run(["npm", "ci", "--omit=dev", "--no-audit", "--no-fund"], cwd=dashboard, check=True)
         subprocess.run(["node", "bundle.mjs", "dist"], cwd=dashboard, check=True)
+        # Cargo caches packaged crates by version and directory, so a reused one would verify against old code.
+        build = source / "target"
         subprocess.run(["cargo", "package", "--workspace", "--exclude", "mmapd-store-bench",
                         "--exclude", "mmapd-testing", "--locked",
-                        "--target-dir", BUILD, *sys.argv[1:]], cwd=source, check=True)
-    for crate in sorted(BUILD.glob("package/*.crate")):
-        shutil.copy(crate, OUT)
-        print(f"{crate.stat().st_size / 1e6:8.1f} MB  {(OUT / crate.name).relative_to(ROOT)}")
+                        "--target-dir", build, *sys.argv[1:]], cwd=source, check=True)
+        for crate in sorted(build.glob("package/*.crate")):
+            shutil.copy(crate, OUT)
+            print(f"{crate.stat().st_size / 1e6:8.1f} MB  {(OUT / crate.name).relative_to(ROOT)}")
 
 
 if __name__ == "__main__":
