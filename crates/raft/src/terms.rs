@@ -95,6 +95,7 @@ impl Terms {
             }
             let run = self.runs_up_to(index);
             let run_end = self.runs.get(run).map_or(self.last, |newer| newer.index.prev());
+            assert!(run_end >= index, "the run contains the entry");
             index = run_end.next();
         }
         None

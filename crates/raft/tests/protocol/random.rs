@@ -31,6 +31,8 @@ const CHAOS: u64 = 1_500;
 const PATIENCE: u64 = 600;
 /// More ticks for each entry that a node lacks, because some seeds send one entry at a time.
 const PATIENCE_PER_ENTRY: u64 = 4;
+/// More pending events mean that messages multiply, and the run would never finish.
+const PENDING_MAX: usize = 100_000;
 
 #[derive(Clone, Debug)]
 struct Rng(u64);
@@ -357,6 +359,7 @@ impl Sim {
     }
 
     fn next(&mut self) {
+        assert!(self.events.len() < PENDING_MAX, "message storm: {}", self.state());
         let Due(time, _, event) = self.events.pop().expect("ticks never end");
         self.now = time;
         if let Some(until) =
