@@ -503,10 +503,9 @@ def users_roles_and_auth(ctl: Client, _: Store) -> None:
 
     def outcome(client: Client, command: str) -> tuple[int, str, list[str]]:
         done = client.attempt(command.replace("BOB", "--user=bob:pw").replace("ROOT", "--user=root:pw"), "new\n")
-        # The client also logs attempts that it retried, for example because its token expired.
-        errors = re.findall(r"^Error: .*", done.stderr, re.MULTILINE)
-        last_code = re.findall(r"code = \w+", done.stderr)[-1:] if errors else []
-        return done.returncode, done.stdout, errors + last_code
+        # etcd's tokens expire. The client logs that and retries.
+        log = re.sub(r'^\{"level":"warn".*invalid auth token.*', "", done.stderr, flags=re.MULTILINE)
+        return done.returncode, done.stdout, re.findall(r"^Error: .*|code = \w+", log, re.MULTILINE)
 
     try:
         with Etcd(install.etcd(), settings={"ETCD_BCRYPT_COST": "4"}) as other:
