@@ -58,11 +58,15 @@ def call(service: Any, method: str, path: str, body: object = None) -> Any:
     return answer
 
 
+def run_wrk(service: Any, what: str, connections: int, keys: int, node: int) -> None:
+    if wrk(service, what, connections, 1, keys=keys, node=node, below=MANY).errors:
+        sys.exit(f"{what} with {connections} connections among {keys} keys had errors")
+
+
 def over_rest(service: Any, node: int) -> None:
     for connections in (1, 64):
         for what in ("put", "get", "local"):
-            if wrk(service, what, connections, 1, keys=KEYS, node=node, below=MANY).errors:
-                sys.exit(f"{what} with {connections} connections had errors")
+            run_wrk(service, what, connections, KEYS, node)
 
 
 def over_grpc(service: Any, node: int, grpc: Path) -> None:
@@ -113,8 +117,7 @@ def catch_up(service: Any) -> None:
 def large_store(service: Any) -> None:
     put_many(service, LARGE_KEYS, service.leader())
     batches(service, LARGE_KEYS, 5)
-    if wrk(service, "get", 64, 1, keys=LARGE_KEYS, node=service.leader(), below=MANY).errors:
-        sys.exit("reads from the large store had errors")
+    run_wrk(service, "get", 64, LARGE_KEYS, service.leader())
 
 
 def work(service: Any, grpc: Path) -> None:

@@ -203,9 +203,7 @@ impl Load {
     fn request(&self, longest: &Bytes, nth: u64) -> Bytes {
         let extra = hash(!nth) % (longest.len() - self.size + 1) as u64;
         let value = longest.slice(..self.size + usize::try_from(extra).expect("a length"));
-        let number =
-            if self.work == Work::Create { nth } else { hash(self.seed << 40 | nth) % self.keys };
-        let key = key_of(number);
+        let key = self.key(nth);
         let put = PutRequest { key: key.clone(), value, ..Default::default() };
         let get = RangeRequest {
             key: key.clone(),
@@ -241,7 +239,9 @@ impl Load {
                 };
                 Codec::Grpc.encode(&txn)
             }
-            Work::Keepalive | Work::List | Work::Prefix => unreachable!("not a single call"),
+            Work::Keepalive | Work::List | Work::Prefix => {
+                unreachable!("these build their own requests")
+            }
         }
     }
 
@@ -265,12 +265,21 @@ impl Load {
     }
 
     async fn list_prefix(&self, channel: &mut Channel, nth: u64) {
-        let stored = key_of(hash(self.seed << 40 | nth) % self.keys);
+        let stored = self.key(nth);
         let key = stored.slice(..PREFIX.len() + 3);
         let range_end = [&key[..], b"~"].concat().into();
         let found: RangeResponse =
             channel.call("KV/Range", &RangeRequest { key, range_end, ..Default::default() }).await;
         assert!(found.kvs.iter().any(|it| it.key == stored));
+    }
+
+    /// The key of the `nth` operation.
+    fn key(&self, nth: u64) -> Bytes {
+        key_of(if self.work == Work::Create {
+            nth
+        } else {
+            hash(self.seed << 40 | nth) % self.keys
+        })
     }
 
     /// Begins a watch. The result ends when it has one event for each operation.
