@@ -119,7 +119,7 @@ impl Node {
         Self { id, port, dir, addr, space: None, program, args, env, child: None }
     }
 
-    /// Starts the node from a shell that runs `ulimit` with these options first.
+    /// Makes later starts of the node run `ulimit` with these options first.
     pub(crate) fn limit_files(&mut self, options: &str) {
         let script = format!("ulimit {options} && exec \"$0\" \"$@\"");
         let program = std::mem::replace(&mut self.program, "sh".into());
