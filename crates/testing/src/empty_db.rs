@@ -26,3 +26,10 @@ pub fn empty_db_on(disk: Arc<dyn Disk>) -> Db {
     let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
     Db::open(disk, options, identity).expect("a database")
 }
+
+/// Writes a checkpoint. Returns `false` if nothing has changed.
+pub fn checkpoint(db: &mut Db) -> bool {
+    let Some(job) = db.begin_checkpoint().expect("space") else { return false };
+    db.finish_checkpoint(job.run().expect("a working disk")).expect("intact pages");
+    true
+}

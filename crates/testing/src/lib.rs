@@ -9,7 +9,7 @@ mod hooked;
 mod rng;
 mod sim_disk;
 
-pub use empty_db::{empty_db, empty_db_on};
+pub use empty_db::{checkpoint, empty_db, empty_db_on};
 pub use hooked::{CarryOut, Hook, HookedDisk, Op};
 pub use rng::Rng;
 pub use sim_disk::{SimDisk, Survival};

@@ -205,13 +205,11 @@ impl Db {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::path::PathBuf;
 
     use super::*;
     use crate::db::page::OverflowRun;
-    use crate::testing::SimDisk;
-    use crate::{DbOptions, Identity, Shrink, Snapshot, Unthrottled};
-    use raft::types::NodeId;
+    use crate::testing::{checkpoint, empty_db};
+    use crate::{Snapshot, Unthrottled};
 
     const KEYS: u32 = 40_000;
 
@@ -241,15 +239,7 @@ mod tests {
     }
 
     fn database(rules: Rules) -> Db {
-        let options = DbOptions {
-            path: PathBuf::from("/data/db"),
-            map_max: 64 << 20,
-            patch_from: 0,
-            grow_step: 1 << 20,
-            shrink: Shrink::default(),
-        };
-        let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
-        let mut db = Db::open(Arc::new(SimDisk::new(1)), options, identity).unwrap();
+        let mut db = empty_db();
         let mut txn = db.begin();
         txn.state_mut().rules = rules;
         for number in 0..KEYS {
@@ -258,12 +248,6 @@ mod tests {
         }
         txn.commit().unwrap();
         db
-    }
-
-    fn checkpoint(db: &mut Db) -> bool {
-        let Some(job) = db.begin_checkpoint().unwrap() else { return false };
-        db.finish_checkpoint(job.run().unwrap()).unwrap();
-        true
     }
 
     /// Counts many ranges, and returns how many pages that reads at most.

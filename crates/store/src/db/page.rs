@@ -294,6 +294,13 @@ impl<'a> View<'a> {
         lines.iter().skip(upper / CACHE_LINE).fold(0, |sum, [first, ..]| sum ^ first)
     }
 
+    /// Like [`View::touch`], but only for the start of each cell.
+    pub(crate) fn touch_keys(&self) -> u8 {
+        let key =
+            |offset: &[u8; 2]| self.bytes.get(usize::from(u16::from_le_bytes(*offset)) + LEAF_HEAD);
+        self.offsets().unwrap_or_default().iter().filter_map(key).fold(0, |sum, byte| sum ^ byte)
+    }
+
     /// The offsets of all cells.
     #[inline]
     pub(crate) fn offsets(&self) -> Option<&'a [[u8; 2]]> {

@@ -40,22 +40,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::Db;
     use crate::db::meta::Root;
-    use crate::testing::SimDisk;
-    use crate::{Db, DbOptions, Identity, Shrink};
-    use raft::types::NodeId;
-
-    fn open(disk: &Arc<SimDisk>) -> Db {
-        let options = DbOptions {
-            path: "/data/db".into(),
-            map_max: 64 << 20,
-            patch_from: u64::MAX,
-            grow_step: 1 << 20,
-            shrink: Shrink::default(),
-        };
-        let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
-        Db::open(disk.clone(), options, identity).unwrap()
-    }
+    use crate::testing::{SimDisk, checkpoint, empty_db_on};
 
     fn write(db: &mut Db, keys: std::ops::Range<usize>) {
         let mut txn = db.begin();
@@ -67,15 +54,10 @@ mod tests {
         txn.commit().unwrap();
     }
 
-    fn checkpoint(db: &mut Db) {
-        let job = db.begin_checkpoint().unwrap().unwrap();
-        db.finish_checkpoint(job.run().unwrap()).unwrap();
-    }
-
     #[test]
     fn a_file_without_counts_gets_those_of_a_new_one() {
         let disks = [1, 2].map(|seed| Arc::new(SimDisk::new(seed)));
-        let [mut old, mut new] = disks.each_ref().map(open);
+        let [mut old, mut new] = disks.each_ref().map(|disk| empty_db_on(disk.clone()));
         write(&mut old, 0..100);
         write(&mut new, 0..100);
         let roots = old.current.roots.map(|root| Root { pages: 0, ..root });
@@ -84,7 +66,7 @@ mod tests {
         assert!(old.durable.meta.roots.iter().all(|root| root.pages == 0));
         drop(old);
 
-        let mut upgraded = open(&disks[0]);
+        let mut upgraded = empty_db_on(disks[0].clone());
         write(&mut upgraded, 50..150);
         write(&mut new, 50..150);
         checkpoint(&mut upgraded);

@@ -55,14 +55,15 @@ impl<B: PageSource> TreeWriter<'_, B> {
         if PATCH_HEADER + value.len() > VALUE_INLINE {
             return Ok(false);
         }
-        let Some((view, index, Value::Short(stored))) = tree::locate(self, root, key)? else {
+        let Some(((view, index, Value::Short(stored)), chain)) =
+            self.locate_prefetched(root, key)?
+        else {
             return Ok(false);
         };
         let (leaf, cell) = view.page().zip(view.leaf(index)).ok_or_else(|| damaged(self, &view))?;
         if self.batch.pages.contains_key(&leaf) || dirty.contains_key(&leaf) {
             return Ok(false);
         }
-        let chain = self.patches.chain(self, leaf)?;
         let added = value.len().saturating_sub(stored.len());
         let growth = usize::from(chain.growth) + added;
         if chain.len >= CHAIN_MAX
@@ -116,22 +117,29 @@ impl<B: PageSource> TreeWriter<'_, B> {
 
     fn set_chain(&mut self, leaf: u64, chain: Chain) -> Result<(), StoreError> {
         const EMPTY: [u8; GROUP * CHAIN_BYTES] = [0; _];
-        let ((key, offset), mut group) = (chain_position(leaf), EMPTY);
-        if let Some(stored) = tree::find_unpatched(self, &self.patches.index, &key)? {
-            group =
-                tree::whole_value(self, &stored)?.try_into().map_err(|_| invalid(self, leaf))?;
-        }
-        page::put(&mut group, offset, &chain.encode()).expect("within the group");
-        self.change_internal(
-            |it| &mut it.index,
-            |work, index| {
-                if group == EMPTY {
-                    work.delete(index, &key).map(drop)
-                } else {
-                    work.put(index, &key, &group)
+        self.batch.locations.invalidate(leaf);
+        let (key, offset) = chain_position(leaf);
+        let update = |work: &mut TreeWriter<'_, B>, index: &mut Root| {
+            let (mut group, mut place) = (EMPTY, None);
+            if index.page != 0 {
+                let (page, _) = work.descend(index, &key)?;
+                let view = View::new(work.page(page, 0)?);
+                if let Ok(cell) = tree::search(work, &view, Kind::Leaf, &key)? {
+                    let Some(Value::Short(stored)) = view.leaf(cell).map(|it| it.value) else {
+                        return Err(invalid(work, leaf));
+                    };
+                    group = stored.try_into().map_err(|_| invalid(work, leaf))?;
+                    place = Some((page, cell));
                 }
-            },
-        )
+            }
+            page::put(&mut group, offset, &chain.encode()).expect("within the group");
+            match place {
+                _ if group == EMPTY => work.delete(index, &key).map(drop),
+                Some((page, cell)) => work.edit(page, |bytes| page::set_value(bytes, cell, &group)),
+                None => work.put(index, &key, &group),
+            }
+        };
+        self.change_internal(|it| &mut it.index, update)
     }
 
     /// Moves the patches of `leaf` into `copy`, which replaces it.

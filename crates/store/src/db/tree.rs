@@ -30,6 +30,7 @@ use super::page::{
 };
 use super::patch::Patches;
 use super::pool::Pool;
+use super::prefetch::Locations;
 use crate::checksum::crc32c;
 use crate::disk::heap::HeapPage;
 use crate::disk::map::PAGE;
@@ -186,12 +187,15 @@ pub(crate) fn find_unpatched<'a, S: PageSource>(
     Ok(locate(source, root, key)?.map(|(_, _, value)| value))
 }
 
-/// Returns a key's leaf, the index of its cell, and the value there. Does not allocate.
+/// A leaf, the index of a cell, and the value there.
+pub(crate) type Located<'a> = (View<'a>, usize, Value<'a>);
+
+/// Finds the cell of a key. Does not allocate.
 pub(crate) fn locate<'a, S: PageSource>(
     source: &'a S,
     root: &Root,
     key: &[u8],
-) -> Result<Option<(View<'a>, usize, Value<'a>)>, StoreError> {
+) -> Result<Option<Located<'a>>, StoreError> {
     if root.page == 0 {
         return Ok(None);
     }
@@ -223,6 +227,7 @@ pub(crate) struct PageBatch {
     pub(crate) freed: Vec<(u64, u64)>,
     /// The number of the last patch that the batch has written.
     pub(crate) last_patch: Option<u64>,
+    pub(crate) locations: Locations,
     /// Pages that the running [`TreeWriter::change_tree`] has added to its tree and removed from it.
     pub(crate) added: u64,
     pub(crate) removed: u64,
@@ -464,6 +469,7 @@ impl<B: PageSource> TreeWriter<'_, B> {
             self.space.untake(page, pages);
         } else {
             self.batch.freed.push((page, pages));
+            self.batch.locations.invalidate(page);
         }
     }
 
@@ -495,13 +501,12 @@ impl<B: PageSource> TreeWriter<'_, B> {
         let owned = self.allocate(1)?;
         page::set_page(&mut copy, owned);
         self.batch.pages.insert(owned, copy);
-        self.batch.removed += 1;
-        self.batch.freed.push((page, 1));
+        self.free(page, 1);
         Ok(owned)
     }
 
     /// Changes a private page.
-    fn edit<T>(
+    pub(super) fn edit<T>(
         &mut self,
         page: u64,
         change: impl FnOnce(&mut [u8]) -> Option<T>,

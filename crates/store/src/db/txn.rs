@@ -12,7 +12,7 @@ use super::meta::{MEMBERSHIP_MAX, ROOTS, Root};
 use super::page::{KEY_MAX, VALUE_MAX};
 use super::patch::Patches;
 use super::patch_writer::PATCH_RULES;
-use super::prefetch::prefetch;
+use super::prefetch::Locations;
 use super::scan::Cursor;
 use super::steps::{LONG_VALUE, Steps};
 use super::tree::{self, PageBatch, TreeWriter};
@@ -125,15 +125,26 @@ impl Txn<'_> {
     ) -> Result<Option<T>, StoreError> {
         self.steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
-            let Some(value) = work.patches.find(work, root, key)? else { return Ok(None) };
+            let value = if tree == Tree::Kv {
+                let Some(((leaf, cell, stored), chain)) = work.locate_prefetched(root, key)? else {
+                    return Ok(None);
+                };
+                work.patches.value(work, (&leaf, chain), cell, stored)?
+            } else {
+                let Some(value) = tree::find_unpatched(work, root, key)? else { return Ok(None) };
+                value
+            };
             tree::whole_value(work, &value).map(look).map(Some)
         })
     }
 
     /// Prefetches the pages of these keys and passes their inline values to `found`. Best effort:
-    /// any key may be skipped.
+    /// any key may be skipped, and the order is unspecified.
     pub fn prefetch(&mut self, tree: Tree, keys: &[impl AsRef<[u8]>], found: impl FnMut(&[u8])) {
-        drop(self.change(tree, |work, root| Ok(prefetch(work, root, &work.patches, keys, found))));
+        let locations = self.change(tree, |work, root| Ok(work.prefetch(root, keys, found)));
+        if let (Tree::Kv, Ok(Some(locations))) = (tree, locations) {
+            self.batch.locations = locations;
+        }
     }
 
     /// Copies up to `most` keys between two bounds with their values, in order and including the
@@ -343,6 +354,7 @@ impl Txn<'_> {
     pub fn roll_back(&mut self) {
         self.release_pages();
         self.batch.freed.clear();
+        self.batch.locations = Locations::default();
         self.changes = 0;
         (self.roots, self.state) = (self.db.current.roots, self.db.current.state.clone());
     }

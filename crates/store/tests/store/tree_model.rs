@@ -441,27 +441,76 @@ fn what_came_in_order_goes_in_order() {
 }
 
 #[test]
-fn prefetching_finds_the_short_values_also_of_the_batch() {
-    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
-    let mut db = Db::open(disk, options(Path::new("/d/db")), IDENTITY).unwrap();
-    let (mut rng, mut model) = (Rng::new(1), Model::new());
-    for round in 0..100 {
+fn prefetched_keys_stay_current_through_changes_savepoints_and_rollbacks() {
+    let (mut db, mut rng, mut model) = (testing::empty_db(), Rng::new(1), Model::new());
+    let mut patched_rounds = 0;
+    for round in 0..600 {
         let mut txn = db.begin();
-        for _ in 0..round {
-            let (key, value) = (any_key(&mut rng), any_value(&mut rng));
-            txn.put(Tree::Kv, &key, &value).unwrap();
-            model.insert(key, value);
+        txn.state_mut().rules = Rules(6);
+        let mut saved = model.clone();
+        // Neighbours share leaves, and deleting them merges leaves.
+        let mut keys: Vec<_> =
+            model.range(any_key(&mut rng)..).take(40).map(|(key, _)| key.clone()).collect();
+        keys.extend((0..10).map(|_| any_key(&mut rng)));
+        for step in 0..40 {
+            if step % 16 == 0 {
+                let mut found = Vec::new();
+                txn.prefetch(Tree::Kv, &keys, |value| found.push(value.to_vec()));
+                let mut wanted: Vec<_> =
+                    keys.iter().filter_map(|key| model.get(key).cloned()).collect();
+                for values in [&mut found, &mut wanted] {
+                    // Whether a longer value has pages of its own depends on its key.
+                    values.retain(|value| value.len() < 700);
+                    values.sort();
+                }
+                assert!(found == wanted, "round {round}: wrong values were prefetched");
+            }
+            let key = &keys[rng.index(keys.len())];
+            match rng.below(20) {
+                0 => {
+                    txn.savepoint().unwrap();
+                    saved = model.clone();
+                }
+                1 => {
+                    txn.roll_back();
+                    model = saved.clone();
+                }
+                _ if round % 10 == 9 => {
+                    assert_eq!(txn.delete(Tree::Kv, key).unwrap(), model.remove(key).is_some());
+                }
+                _ => {
+                    let value = any_value(&mut rng);
+                    txn.put(Tree::Kv, key, &value).unwrap();
+                    model.insert(key.clone(), value);
+                }
+            }
+            for key in &keys {
+                assert!(
+                    txn.get(Tree::Kv, key).unwrap().as_ref() == model.get(key),
+                    "round {round}: stale read"
+                );
+            }
         }
-        let keys: Vec<_> = (0..rng.index(40)).map(|_| any_key(&mut rng)).collect();
-        let mut found = Vec::new();
-        txn.prefetch(Tree::Kv, &keys, |value| found.push(value.to_vec()));
-        // Whether a longer value has pages of its own depends on its key.
-        let is_short = |value: &&Vec<u8>| value.len() < 700;
-        let wanted = keys.iter().filter_map(|key| model.get(key));
-        assert!(found.iter().filter(is_short).eq(wanted.filter(is_short)), "round {round}");
-        txn.commit().unwrap();
+        patched_rounds += u32::from(txn.commit().unwrap().patch_bytes() > 0);
+        testing::checkpoint(&mut db);
     }
+    assert!(patched_rounds > 300, "{patched_rounds}");
     same(&db.published().snapshot(), &model);
+    db.check().unwrap();
+}
+
+#[test]
+fn a_key_is_not_confused_with_a_prefetched_one_of_the_same_hash() {
+    // Any bytes followed by their own CRC have the same CRC.
+    let [stored, missing] =
+        [b"a", b"b"].map(|it| [&it[..], &crc32c::crc32c(it).to_le_bytes()].concat());
+    assert_eq!(crc32c::crc32c(&stored), crc32c::crc32c(&missing));
+    let mut db = testing::empty_db();
+    let mut txn = db.begin();
+    txn.put(Tree::Kv, &stored, b"value").unwrap();
+    txn.savepoint().unwrap();
+    txn.prefetch(Tree::Kv, &[&stored], |_| {});
+    assert_eq!(txn.get(Tree::Kv, &missing).unwrap(), None);
 }
 
 #[test]
