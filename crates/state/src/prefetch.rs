@@ -12,17 +12,22 @@ use store::{Tree, Txn};
 const CACHED_KEYS: u64 = if cfg!(test) { 1 } else { 2000 };
 
 impl Command {
-    /// The first key that the command is likely to write. A batch prefetches its own keys.
+    /// The first key that the command is likely to write. Batches and transactions prefetch
+    /// their other keys themselves.
     pub(super) fn likely_key(&self) -> Option<&[u8]> {
         if let Self::Put { key, .. } | Self::Delete { key, .. } = self {
             Some(key)
-        } else if let Self::Txn(txn) = self
-            && let Some(Op::Put { key, .. }) = txn.then.first()
-        {
-            Some(key)
+        } else if let Self::Txn(txn) = self {
+            txn.then.first()?.written_key()
         } else {
             None
         }
+    }
+}
+
+impl Op {
+    pub(super) fn written_key(&self) -> Option<&[u8]> {
+        if let Self::Put { key, .. } = self { Some(key) } else { None }
     }
 }
 

@@ -11,6 +11,7 @@ use super::command::{
 use super::deletion_reads::{Budgeted, Source};
 use super::deletions::Deletions;
 use super::meter::{Cost, Meter, Stopped};
+use super::prefetch::prefetch;
 use super::query::{Picker, Query, weight};
 use super::range_set::RangeSet;
 use super::record::Record;
@@ -182,8 +183,13 @@ impl<'d> State<'_, 'd> {
             return Ok(refused);
         }
         let mut answers = Answers::of(txn);
-        let results = plan.steps.iter().map(|op| self.step(op, &mut answers));
-        let results = results.collect::<Result<_, _>>()?;
+        let mut results = Vec::with_capacity(plan.steps.len());
+        for group in plan.steps.chunks(store::PREFETCH_KEYS) {
+            prefetch(self.txn, group.iter().filter_map(|op| op.written_key()));
+            for op in group {
+                results.push(self.step(op, &mut answers)?);
+            }
+        }
         Ok(plan.outcome(txn, results, self.store_revision()))
     }
 
