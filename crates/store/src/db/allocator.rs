@@ -129,7 +129,8 @@ impl Bitmap {
 const RECENT_MAX: usize = 4096;
 /// Under heavy writes, holes of fewer pages are skipped, because each hole takes a write of its own.
 const EXTENT_MIN: u64 = 4;
-/// The file grows for that only while fewer than one in this many pages is free.
+/// The file grows for that only while fewer than one in this many pages is free. After that,
+/// the largest remaining holes are used first.
 const SLACK_PART: u64 = 4;
 
 #[derive(Debug)]
@@ -152,8 +153,8 @@ pub(crate) struct Allocator {
     limit: u64,
     capacity: u64,
     step: u64,
-    /// See [`EXTENT_MIN`].
-    pub(super) skips_holes: bool,
+    /// Holes of fewer pages are skipped. See [`EXTENT_MIN`].
+    extent_min: u64,
 }
 
 impl Allocator {
@@ -174,7 +175,7 @@ impl Allocator {
             limit,
             capacity,
             step,
-            skips_holes: false,
+            extent_min: 1,
         }
     }
 
@@ -223,6 +224,11 @@ impl Allocator {
             self.limit = target;
             self.next = 0;
         }
+    }
+
+    /// Prefers large holes from now on, or accepts any.
+    pub(super) fn skip_holes(&mut self, skips: bool) {
+        self.extent_min = if skips { EXTENT_MIN } else { 1 };
     }
 
     /// Sets the checkpoints whose pages must not be allocated.
@@ -278,12 +284,12 @@ impl Allocator {
     /// Searches for free pages from where the last search ended, or else extends the file.
     fn next_fit(&mut self, pages: u64) -> Option<u64> {
         let continues = self.find(self.next, self.limit.min(self.next + pages), pages);
-        let least = if self.skips_holes { pages.max(EXTENT_MIN) } else { pages };
+        let least = pages.max(self.extent_min);
         let found = continues
             .or_else(|| self.find(self.next, self.limit, least))
             .or_else(|| self.find(0, self.limit.min(self.next + least), least));
         if found.is_none() && least > pages && !self.may_grow_for_extents() {
-            self.skips_holes = false;
+            self.extent_min -= 1;
             return self.next_fit(pages);
         }
         let first = match found {
@@ -369,8 +375,21 @@ mod tests {
             for page in (0..640).filter(|page| page % one_free_in != 1) {
                 live.set(page);
             }
-            let mut space = Allocator { skips_holes, ..Allocator::new(live, 640, 10_000, 64) };
+            let mut space = Allocator::new(live, 640, 10_000, 64);
+            space.skip_holes(skips_holes);
             assert_eq!(space.allocate(1), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_file_that_may_not_grow_uses_its_largest_holes_first() {
+        let mut live = Bitmap::default();
+        for page in (0..64).filter(|page| ![5, 10, 11, 20, 21, 22].contains(page)) {
+            live.set(page);
+        }
+        let mut space = Allocator::new(live, 64, 64, 64);
+        space.skip_holes(true);
+        let pages: Vec<_> = std::iter::from_fn(|| space.allocate(1)).collect();
+        assert_eq!(pages, [20, 21, 22, 10, 11, 5]);
     }
 }

@@ -163,8 +163,9 @@ impl Db {
         let (seq, identity) = (durable.seq + 1, self.identity());
         let pages_before = durable.pages;
         let old = self.bitmap;
-        self.space.skips_holes = self.dirty_bytes() >= HEAVY_BYTES
-            && self.free_bytes().is_none_or(|free| free / 4 >= self.size_bytes());
+        let has_space = || self.free_bytes().is_none_or(|free| free / 4 >= self.size_bytes());
+        let skips = self.dirty_bytes() >= HEAVY_BYTES && has_space();
+        self.space.skip_holes(skips);
         self.space.lower(self.options.shrink.least / PAGE as u64, self.options.shrink.part);
         let full = || StoreError::Full { limit: self.map.capacity() * PAGE as u64 };
         // The bitmap itself needs pages. If they extend the file, the bitmap may need another one.

@@ -30,7 +30,7 @@ use raft::types::Rules;
 /// The first rules under which every member can read a database with patches.
 pub(super) const PATCH_RULES: Rules = Rules(6);
 /// More would save leaf writes, but lengthen the chains that reads follow, and enlarge the log.
-const CHANGES_PER_LEAF: i64 = 4;
+const CHANGES_PER_LEAF: i64 = 5;
 /// The merge pauses while the log has at most one patch for this many keys, or `UNMERGED_MIN` in
 /// all, because it would find only one patch in each leaf.
 const UNMERGED_PART: u64 = 16;
