@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::skip::require;
-use crate::support::process::{Cluster, Node, free_port, wait, whole_machine};
+use crate::support::process::{Cluster, Node, free_port, metric, wait, whole_machine};
 
 /// The user and group of the service, who are never root.
 const SERVICE: u32 = 65534;
@@ -424,12 +424,7 @@ fn a_node_that_root_starts_leaves_the_secret_to_the_service() {
 fn deleted_values_end_the_alert_about_the_quota() {
     let mut cluster = Cluster::new(1, "[storage]\nquota = \"1MiB\"\n");
     cluster.start_all();
-    let mut client = cluster.nodes[0].client();
-    let mut number = |name: &str| {
-        let metrics = client.get("/metrics").ok()?.text();
-        let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
-        line.parse::<f64>().ok()
-    };
+    let number = |name| metric(cluster.nodes[0].addr, name);
     let (live, counted) = ("mmapd_db_live_bytes", "mmapd_db_quota_used_bytes");
     let near = 0.85 * f64::from(1 << 20);
     let mut client = cluster.nodes[0].client();

@@ -17,7 +17,7 @@ use raft::types::{NodeId, Rules};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
-use support::process::{Cluster, Node, free_port, wait, whole_machine};
+use support::process::{Cluster, Node, free_port, metric, wait, whole_machine};
 use wire::{Address, Maintenance};
 
 /// The rules that today's program begins.
@@ -108,6 +108,11 @@ fn what_the_released_version_stored_is_all_there() {
         for _ in 0..2 {
             node.start();
             is_whole(&node, &facts[name]);
+            wait("the quota to exclude the history, which is a third of this store", || {
+                let live = metric(node.addr, "mmapd_db_live_bytes")?;
+                let counted = metric(node.addr, "mmapd_db_quota_used_bytes")?;
+                (0.6..0.7).contains(&(counted / live)).then_some(())
+            });
             wait("the newest rules", || (rules(&node)? == NEWEST).then_some(()));
             node.signal(Signal::TERM);
             assert_eq!(node.exit_code(), Some(0));

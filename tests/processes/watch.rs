@@ -18,7 +18,7 @@ use mmapd::config::Config;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use state::{Command, Content, Keep, KeyRange, Lifetime, Op, Txn};
 use support::http::Server;
-use support::process::{Client, Cluster, Node, Reply, pause, wait};
+use support::process::{Client, Cluster, Node, Reply, metric, pause, wait};
 
 /// The revision of a write that has to succeed.
 fn put(client: &mut Client, key: &str, value: impl AsRef<[u8]>) -> u64 {
@@ -28,12 +28,6 @@ fn put(client: &mut Client, key: &str, value: impl AsRef<[u8]>) -> u64 {
 
 fn acknowledged(reply: &Reply) -> Option<u64> {
     matches!(reply.status, 200 | 201).then(|| reply.json()["revision"].as_u64()).flatten()
-}
-
-/// A number of `/metrics`.
-fn metric(addr: SocketAddr, name: &str) -> Option<f64> {
-    let text = Client::to(addr).get("/metrics").ok()?.text();
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// The replica is so far that what was said to be acknowledged is in it.

@@ -629,3 +629,9 @@ fn line(stream: &mut impl BufRead) -> io::Result<String> {
     }
     Ok(text.trim_end().to_owned())
 }
+
+/// A number of `/metrics`.
+pub(crate) fn metric(addr: SocketAddr, name: &str) -> Option<f64> {
+    let text = Client::to(addr).get("/metrics").ok()?.text();
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
