@@ -36,9 +36,7 @@ struct Location {
 impl Locations {
     /// Must be called when a page leaves the tree, and when its patches change.
     pub(super) fn invalidate(&mut self, page: u64) {
-        while let Some(index) = self.0.iter().position(|it| it.leaf == page) {
-            self.0.swap_remove(index);
-        }
+        self.0.retain(|it| it.leaf != page);
     }
 }
 
@@ -154,6 +152,9 @@ fn locate_all<'a>(
     let mut views = vec![View::new(source.page(root.page, root.crc).ok()?); keys.len()];
     let mut children = Vec::with_capacity(keys.len());
     for level in (1..root.height).rev() {
+        if !all_are(&views, Kind::Branch) {
+            return None;
+        }
         for (view, key) in views.iter().zip(keys) {
             children.push(view.child(child_index(source, view, key.as_ref()).ok()?)?);
         }
@@ -171,6 +172,9 @@ fn locate_all<'a>(
             }
         }
     }
+    if !all_are(&views, Kind::Leaf) {
+        return None;
+    }
     let mut all = Vec::with_capacity(keys.len());
     for (view, key) in views.into_iter().zip(keys) {
         all.push(match search(source, &view, Kind::Leaf, key.as_ref()).ok()? {
@@ -179,4 +183,9 @@ fn locate_all<'a>(
         });
     }
     Some(all)
+}
+
+/// The check of [`tree::load`]. Calling that for each page would serialize the cache misses.
+fn all_are(views: &[View<'_>], kind: Kind) -> bool {
+    views.iter().all(|view| view.kind() == Some(kind))
 }
