@@ -13,7 +13,7 @@ pub fn empty_db() -> Db {
     empty_db_on(Arc::new(SimDisk::new(1)))
 }
 
-/// An empty database on this simulated disk.
+/// Opens the database on this simulated disk, or creates an empty one.
 #[must_use]
 pub fn empty_db_on(disk: Arc<dyn Disk>) -> Db {
     let options = DbOptions {

@@ -62,14 +62,14 @@ mod tests {
         write(&mut new, 0..100);
         let roots = old.current.roots.map(|root| Root { pages: 0, ..root });
         old.current = Arc::new(Snapshot { pin: old.map.pin(), roots, state: old.state().clone() });
-        checkpoint(&mut old);
+        assert!(checkpoint(&mut old));
         assert!(old.durable.meta.roots.iter().all(|root| root.pages == 0));
         drop(old);
 
         let mut upgraded = empty_db_on(disks[0].clone());
         write(&mut upgraded, 50..150);
         write(&mut new, 50..150);
-        checkpoint(&mut upgraded);
+        assert!(checkpoint(&mut upgraded));
         for tree in Tree::ALL {
             let expected =
                 if Tree::PAST.contains(&tree) { new.current.root(tree).pages } else { 0 };

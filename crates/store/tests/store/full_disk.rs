@@ -82,8 +82,7 @@ fn fill(db: &mut Db, applied: u64, keys: u32) {
 }
 
 fn checkpoint(db: &mut Db) {
-    let job = db.begin_checkpoint().unwrap().unwrap();
-    drop(db.finish_checkpoint(job.run().unwrap()).unwrap());
+    assert!(testing::checkpoint(db));
 }
 
 #[test]

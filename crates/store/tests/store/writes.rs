@@ -38,8 +38,7 @@ fn put(db: &mut Db, keys: impl Iterator<Item = u64>) {
 
 fn checkpoint(db: &mut Db, writes: &Writes) -> Vec<u64> {
     writes.0.lock().unwrap().clear();
-    let job = db.begin_checkpoint().unwrap().unwrap();
-    db.finish_checkpoint(job.run().unwrap()).unwrap();
+    assert!(testing::checkpoint(db));
     writes.0.lock().unwrap().clone()
 }
 
