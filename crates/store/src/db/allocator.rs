@@ -226,7 +226,7 @@ impl Allocator {
         }
     }
 
-    /// Prefers large holes from now on, or accepts any.
+    /// Sets whether allocations skip holes smaller than [`EXTENT_MIN`].
     pub(super) fn skip_holes(&mut self, skips: bool) {
         self.extent_min = if skips { EXTENT_MIN } else { 1 };
     }

@@ -294,7 +294,7 @@ impl<'a> View<'a> {
         lines.iter().skip(upper / CACHE_LINE).fold(0, |sum, [first, ..]| sum ^ first)
     }
 
-    /// Like [`View::touch`], but only for the start of each cell.
+    /// Like [`View::touch`], but reads only the first byte of each key in a leaf.
     pub(crate) fn touch_keys(&self) -> u8 {
         let key =
             |offset: &[u8; 2]| self.bytes.get(usize::from(u16::from_le_bytes(*offset)) + LEAF_HEAD);
