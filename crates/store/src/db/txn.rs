@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::count;
 use super::meta::{MEMBERSHIP_MAX, ROOTS, Root};
-use super::page::{KEY_MAX, VALUE_MAX};
+use super::page::{KEY_MAX, VALUE_MAX, Value};
 use super::patch::Patches;
 use super::patch_writer::PATCH_RULES;
 use super::prefetch::Locations;
@@ -110,10 +110,7 @@ impl Txn<'_> {
 
     /// The length of the value of a key. Does not read a long value.
     pub fn size(&mut self, tree: Tree, key: &[u8]) -> Result<Option<usize>, StoreError> {
-        self.steps.charge(Steps::SEEK)?;
-        self.change(tree, |work, root| {
-            Ok(work.patches.find(work, root, key)?.map(|value| value.len()))
-        })
+        self.find(tree, key, |_, value| Ok(value.len()))
     }
 
     /// Passes the value of a key to `look`, without copying it.
@@ -122,6 +119,16 @@ impl Txn<'_> {
         tree: Tree,
         key: &[u8],
         look: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, StoreError> {
+        self.find(tree, key, |work, value| tree::whole_value(work, value).map(look))
+    }
+
+    /// Looks up a key. Only [`Tree::Kv`] has patches and prefetched locations.
+    fn find<T>(
+        &mut self,
+        tree: Tree,
+        key: &[u8],
+        read: impl FnOnce(&TreeWriter<'_, Snapshot>, &Value<'_>) -> Result<T, StoreError>,
     ) -> Result<Option<T>, StoreError> {
         self.steps.charge(Steps::SEEK)?;
         self.change(tree, |work, root| {
@@ -134,7 +141,7 @@ impl Txn<'_> {
                 let Some(value) = tree::find_unpatched(work, root, key)? else { return Ok(None) };
                 value
             };
-            tree::whole_value(work, &value).map(look).map(Some)
+            read(work, &value).map(Some)
         })
     }
 
