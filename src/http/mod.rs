@@ -10,6 +10,7 @@ mod connection;
 mod declared;
 mod docs;
 mod etcd;
+mod grpc;
 mod openapi;
 mod probes;
 mod request;

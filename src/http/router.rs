@@ -14,6 +14,7 @@ use crate::service::{ApiError, RequestContext};
 
 pub(super) fn router(context: RequestContext) -> Routes {
     let (etcd, shortcuts) = etcd::routes(&context);
+    let batched = etcd::batch_route(&context);
     let router = routes::all()
         .fold(Router::new(), |router, declared| declared.route(router, &context))
         .merge(etcd)
@@ -22,7 +23,7 @@ pub(super) fn router(context: RequestContext) -> Routes {
         .fallback(no_route.layer(RouteLayer::any(&context)))
         .method_not_allowed_fallback(no_method.layer(RouteLayer::any(&context)))
         .with_state(context);
-    Routes::new(router, shortcuts)
+    Routes::new(router, shortcuts, batched)
 }
 
 /// The routes for connections beyond the limit: probes, metrics and the routes between nodes. Every

@@ -79,11 +79,27 @@ impl Activity {
     /// Adds `counts`, and the bytes that the request has written since the last call.
     pub(crate) fn record(&self, now: Instant, origin: &Origin, mut counts: Counts) {
         counts.bytes += origin.written_bytes.swap(0, Ordering::Relaxed);
-        let name = origin.range.get().map(|range| folder(&range.start, 2));
+        self.record_key(
+            now,
+            &origin.tenant,
+            origin.range.get().map(|range| &range.start[..]),
+            counts,
+        );
+    }
+
+    /// Adds `counts` to a caller, and to the folder of `key`.
+    pub(crate) fn record_key(
+        &self,
+        now: Instant,
+        caller: &Tenant,
+        key: Option<&[u8]>,
+        counts: Counts,
+    ) {
+        let name = key.map(|key| folder(key, 2));
         let mut recent = self.lock();
         recent.advance(now);
         let Window { callers, folders, parents } = &mut recent.current;
-        callers.add(&origin.tenant, counts);
+        callers.add(caller, counts);
         let Some(name) = name else { return };
         for (evicted, counts) in folders.add(name, counts) {
             parents.add(folder(&evicted, 1), counts);

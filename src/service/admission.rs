@@ -134,6 +134,12 @@ pub(crate) fn request_permit(context: &RequestContext) -> Result<Permit, ApiErro
     admit(context, &context.origin.tenant, Class::Data)
 }
 
+/// Like [`request_permit`], but does not record a rejection.
+pub(crate) fn try_request_permit(context: &RequestContext) -> Option<Permit> {
+    check_cluster(context).ok()?;
+    context.budgets.in_flight.acquire(caller(context))
+}
+
 /// Makes a shutdown wait for work that holds no request permit: forwarded writes and lock waiters.
 pub(crate) fn shutdown_permit(context: &RequestContext) -> Result<Permit, ApiError> {
     context.budgets.shutdown.acquire(caller(context)).ok_or_else(ApiError::shutting_down)

@@ -27,7 +27,7 @@ mod operation;
 mod pinned_view;
 mod quota_error;
 pub(crate) mod quotas;
-mod rates;
+pub(crate) mod rates;
 pub(crate) mod reads;
 mod response_size;
 mod revocation;

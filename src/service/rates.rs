@@ -60,16 +60,25 @@ fn is_first_step(context: &RequestContext) -> bool {
     !context.origin.is_rate_checked.swap(true, Relaxed)
 }
 
-fn admit(context: &RequestContext, is_first: bool, bytes: u64) -> Result<(), ApiError> {
+/// Whether the caller's owner has a rate quota.
+pub(crate) fn has_quota(context: &RequestContext) -> bool {
+    owner_to_check(context).is_some_and(|owner| context.rates.lock().owners.contains_key(&owner))
+}
+
+/// Reloads the quotas when due. Returns the caller's owner, unless no quota exists.
+fn owner_to_check(context: &RequestContext) -> Option<Bytes> {
     let limiter = &context.rates;
     let period = wall_ms() / RELOAD_MS;
     if limiter.reloaded.load(Relaxed) != period {
         limiter.reload(&context.handle.stale_view());
         limiter.reloaded.store(period, Relaxed);
     }
-    if limiter.has_quotas.load(Relaxed)
-        && let Some(owner) = context.owner()
-        && let Some(buckets) = limiter.lock().owners.get_mut(&owner)
+    limiter.has_quotas.load(Relaxed).then(|| context.owner())?
+}
+
+fn admit(context: &RequestContext, is_first: bool, bytes: u64) -> Result<(), ApiError> {
+    if let Some(owner) = owner_to_check(context)
+        && let Some(buckets) = context.rates.lock().owners.get_mut(&owner)
     {
         buckets.take(&owner, [is_first.into(), bytes], buckets.created.elapsed())?;
     }

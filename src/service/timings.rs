@@ -20,7 +20,12 @@ pub(crate) struct Timings([AtomicU64; 3]);
 impl Timings {
     /// Adds to a phase until the result is dropped.
     pub(super) fn start(&self, phase: Phase) -> Timer<'_> {
-        Timer(&self.0[phase as usize], Instant::now())
+        Timer(self, phase, Instant::now())
+    }
+
+    pub(crate) fn add(&self, phase: Phase, time: Duration) {
+        self.0[phase as usize]
+            .fetch_add(time.as_micros().try_into().unwrap_or(0), Ordering::Relaxed);
     }
 
     pub(crate) fn of(&self, phase: Phase) -> Duration {
@@ -28,10 +33,10 @@ impl Timings {
     }
 }
 
-pub(super) struct Timer<'a>(&'a AtomicU64, Instant);
+pub(super) struct Timer<'a>(&'a Timings, Phase, Instant);
 
 impl Drop for Timer<'_> {
     fn drop(&mut self) {
-        self.0.fetch_add(self.1.elapsed().as_micros().try_into().unwrap_or(0), Ordering::Relaxed);
+        self.0.add(self.1, self.2.elapsed());
     }
 }

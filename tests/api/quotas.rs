@@ -1,6 +1,6 @@
 //! Storage and rate quotas, through both APIs.
 
-use etcd::messages::{PutRequest, PutResponse};
+use etcd::messages::{PutRequest, PutResponse, RangeResponse};
 use mmapd::auth::{AuthStore, SharedAuthStore};
 use mmapd::config::Config;
 use serde_json::{Value, json};
@@ -126,6 +126,11 @@ fn a_rate_quota_spares_renewals_releases_deletions_and_other_owners() {
     assert!(lines.lines().next().is_some_and(|first| first.contains("rate-limited")), "{lines}");
     assert_eq!(teams.expect(200, "admin", "GET /v1/keys", "")["count"], 1, "{lines}");
 
+    let grpc = teams.grpc("red");
+    let range = || grpc.begin_range(json!({"key": "red/a"})).next::<RangeResponse>();
+    // The first call of a connection is never batched.
+    drop(range());
+    assert!(wait("a rejected gRPC read", || range().err()).starts_with("8 mmapd: quota"));
     let is_limited = || ask(&teams.0, "red", "GET", "/v1/keys/red/a", "").status() == 429;
     for (request, body) in [
         ("POST /v1/leases/7/keepalive", ""),

@@ -7,10 +7,12 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::{fs, thread};
 
+use etcd::messages::RangeResponse;
 use mmapd::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::support::etcd::Http2;
 use crate::support::process::{Client, Cluster, Node, PATIENCE, Reply, free_port, wait};
 
 /// Sends a request without waiting for the response. `line` is the method and the target.
@@ -135,17 +137,24 @@ fn a_lagging_follower_honours_revocations_and_new_credentials() {
         (&reduced, "PATCH /v1/auth/tokens/reduced", json!({"revoke": ["root"]}), 403),
     ] {
         assert_eq!(ask(lagging, token, "GET /v1/keys/a").status, 200);
+        let mut grpc = Http2::to(lagging.addr);
+        grpc.headers.extend((!token.is_empty()).then(|| ("token", token.into())));
+        let range = || grpc.begin_range(json!({"key": "a"}));
+        range().next::<RangeResponse>().unwrap();
         let closed = gate.lock().unwrap();
         ok(current, &admin, change, body);
         let new = root_token(current, &admin, change);
         let login = ok(current, "", "POST /v1/auth/login", json!({"name": "a", "password": "p"}));
         let denied = requests.clone().map(|(line, body)| (line, begin(lagging, token, line, body)));
+        let mut batched = range();
         let allowed =
             [&admin, &new, &login].map(|it| begin(lagging, it, "PUT /v1/keys/b", json!(1)));
         assert!(ask(lagging, token, "DELETE /v1/keys/a?timeout=300ms").status >= 503);
         let stale = || ask(lagging, token, "GET /v1/keys/a?consistency=stale").status;
         assert_eq!(stale(), 200, "the follower has not applied {change}");
         drop(closed);
+        let error = batched.next::<RangeResponse>().unwrap_err();
+        assert_eq!(Err(error), range().next::<RangeResponse>(), "after {change}");
         for (line, mut client) in denied {
             let reply = client.receive().unwrap();
             assert_eq!(reply.status, status, "{line} after {change}: {}", reply.text());

@@ -7,6 +7,7 @@ mod accounts;
 mod addresses;
 mod archive;
 mod backup;
+mod batched_reads;
 mod client_certificates;
 mod clocks;
 mod cluster;

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, Request, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use etcd::messages::RangeRequest;
 use etcd::{Codec, Message};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
@@ -15,6 +16,8 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 
 use super::process::{Client, PATIENCE};
+
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// One connection of HTTP/2.
 #[derive(Debug)]
@@ -61,14 +64,46 @@ impl Http2 {
         done.map_err(|late| late.to_string())?.map_err(|error| error.to_string())
     }
 
-    /// Sends the head of a request. Paths with a dot are those of gRPC.
-    pub(crate) fn open(&self, method: &str, path: &str) -> Result<Exchange<'_>, String> {
+    pub(crate) fn request(&self, method: &str, path: &str) -> Request<()> {
         let grpc = path.contains('.').then(|| ("content-type", "application/grpc".into()));
         let mut request = Request::builder().method(method).uri(format!("http://localhost{path}"));
         for (name, value) in self.headers.iter().chain(&grpc) {
             request = request.header(*name, value);
         }
-        let request = request.body(()).expect("a head");
+        request.body(()).expect("a head")
+    }
+
+    /// Sends requests, each with the DATA frames of its body, in one write.
+    pub(crate) fn burst(&self, requests: Vec<(Request<()>, Vec<Bytes>)>) -> Vec<Exchange<'_>> {
+        let mut sender = self.sender.clone();
+        let send = move |(head, frames): (_, Vec<Bytes>)| {
+            let (coming, mut out) = sender.send_request(head, false).expect("a stream");
+            for (nth, frame) in (1..).zip(&frames) {
+                out.send_data(frame.clone(), nth == frames.len()).expect("an open stream");
+            }
+            (coming, out)
+        };
+        // The connection's task needs the runtime's only worker, so it cannot run in between.
+        let sent = self.runtime.spawn(async { requests.into_iter().map(send).collect::<Vec<_>>() });
+        let exchange = |(coming, out)| Exchange {
+            of: self,
+            out,
+            coming,
+            response: None,
+            unread: Bytes::new(),
+        };
+        self.runtime.block_on(sent).expect("no panic").into_iter().map(exchange).collect()
+    }
+
+    /// Sends a `Range` call whose body arrives with its head, so that it can be batched.
+    pub(crate) fn begin_range(&self, request: Value) -> Exchange<'_> {
+        let body = Codec::Grpc.encode(&message::<RangeRequest>(request));
+        self.burst(vec![(self.request("POST", RANGE), vec![body])]).remove(0)
+    }
+
+    /// Sends the head of a request. Paths with a dot are those of gRPC.
+    pub(crate) fn open(&self, method: &str, path: &str) -> Result<Exchange<'_>, String> {
+        let request = self.request(method, path);
         let (coming, out) =
             self.wait(async { self.sender.clone().ready().await?.send_request(request, false) })?;
         Ok(Exchange { of: self, out, coming, response: None, unread: Bytes::new() })

@@ -132,7 +132,8 @@ pub(crate) async fn accept(
             let service = service_fn(move |mut request: Request<Incoming>| {
                 let progress = InProgress::begin(&progress);
                 let (cut, disconnect) = (progress.cut(), progress.disconnect_signal());
-                let permit = Arrival::mark(request.extensions_mut(), &client, cut, disconnect);
+                let permit =
+                    Arrival::new(&client, cut, disconnect).attach(request.extensions_mut());
                 answer(routes.router.clone(), request, progress, permit)
             });
             let connection = pin!(watcher.watch(http.serve_connection(io, service)));

@@ -30,16 +30,15 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
+    pub(super) fn new(client: &Client, cut: Option<CutHead>, disconnect: DisconnectSignal) -> Self {
+        Self { client: client.clone(), cut, disconnect, permit: InFlightPermit::default() }
+    }
+
     /// Attaches the arrival to a request. The connection holds the returned permit until the
     /// response is sent.
-    pub(super) fn mark(
-        request: &mut Extensions,
-        client: &Client,
-        cut: Option<CutHead>,
-        disconnect: DisconnectSignal,
-    ) -> InFlightPermit {
-        let permit = InFlightPermit::default();
-        request.insert(Self { client: client.clone(), cut, disconnect, permit: permit.clone() });
+    pub(super) fn attach(self, request: &mut Extensions) -> InFlightPermit {
+        let permit = self.permit.clone();
+        request.insert(self);
         permit
     }
 

@@ -2,6 +2,7 @@
 
 mod accept;
 mod arrival;
+mod batch;
 mod cork;
 mod deadlines;
 mod framing;
@@ -10,6 +11,7 @@ mod in_flight;
 mod limits;
 mod listeners;
 mod origin;
+mod responder;
 mod routes;
 mod stream;
 mod streams;
@@ -19,6 +21,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 
 pub(crate) use accept::{Admission, BEYOND_LIMIT, accept};
 pub(crate) use arrival::Arrival;
+pub(crate) use batch::{Answered, BATCH_MAX, Batch, BatchRoute, Outcome, Unanswered};
 pub(crate) use deadlines::{DisconnectSignal, WriteStall};
 pub(crate) use framing::CutHead;
 pub(crate) use in_flight::InFlightPermit;

@@ -6,9 +6,12 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::Method;
+use axum::http::request::Parts;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use tower::ServiceExt as _;
+
+use super::BatchRoute;
 
 pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
 
@@ -21,11 +24,22 @@ pub(crate) struct Routes {
     /// POST routes that HTTP/2 connections call directly, by path. The router has the same
     /// endpoints, but its boxing and cloning cost a seventh of a gRPC call.
     shortcuts: Arc<[(String, Endpoint)]>,
+    batched: Option<Arc<dyn BatchRoute>>,
 }
 
 impl Routes {
-    pub(crate) fn new(router: Router, shortcuts: Vec<(String, Endpoint)>) -> Self {
-        Self { router, shortcuts: shortcuts.into() }
+    pub(crate) fn new(
+        router: Router,
+        shortcuts: Vec<(String, Endpoint)>,
+        batched: Option<Arc<dyn BatchRoute>>,
+    ) -> Self {
+        Self { router, shortcuts: shortcuts.into(), batched }
+    }
+
+    pub(super) fn batch_route(&self, head: &Parts) -> Option<&Arc<dyn BatchRoute>> {
+        self.batched
+            .as_ref()
+            .filter(|route| head.method == Method::POST && head.uri.path() == route.path())
     }
 
     pub(super) fn call(&self, request: Request) -> ResponseFuture {
@@ -41,6 +55,6 @@ impl Routes {
 
 impl From<Router> for Routes {
     fn from(router: Router) -> Self {
-        Self::new(router, Vec::new())
+        Self::new(router, Vec::new(), None)
     }
 }

@@ -54,9 +54,13 @@ impl Streams {
         }
     }
 
+    pub(super) fn try_slot(&self) -> Option<OwnedSemaphorePermit> {
+        self.slots.clone().try_acquire_owned().ok()
+    }
+
     /// Waits until fewer than `limits.streams` requests are in progress.
     pub(super) async fn slot(&self) -> Option<OwnedSemaphorePermit> {
-        if let Ok(slot) = self.slots.clone().try_acquire_owned() {
+        if let Some(slot) = self.try_slot() {
             return Some(slot);
         }
         // Boxed, so that other requests do not pay for its size.

@@ -5,22 +5,23 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::HeaderName;
 use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::error::{COMPACTED, Code, Error, FUTURE, Result};
-use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams};
+use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams, Unanswered};
 use crate::node::{Consistency, ReadError};
 use crate::service::admission::{ByteShare, Slice, limit_reached};
 use crate::service::reads::{ReadOptions, sliced_read};
+use crate::service::timings::Phase;
 use crate::service::{ApiError, RequestContext, WriteOptions, admission, reads};
 use etcd::messages::ResponseHeader;
 use etcd::{Codec, Message};
 use state::{Command, Cost, Meter, Stopped, View};
 
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+pub(super) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 const GATEWAY_HAS_LEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 
@@ -41,6 +42,8 @@ pub(super) struct Call {
     pub(super) local_timeout: Duration,
     /// The client would rather try another node than wait for an election.
     requires_leader: bool,
+    /// See [`Unanswered::read_index`].
+    read_index: Option<u64>,
     pub(super) permit: Option<InFlightPermit>,
     disconnect: Option<DisconnectSignal>,
     /// The streams of the call's HTTP/2 connection.
@@ -80,7 +83,7 @@ impl Call {
         let given = head.headers.get(TIMEOUT).map(|value| {
             let wrong =
                 || ApiError::BadRequest("header grpc-timeout: expected a time such as 5S".into());
-            value.to_str().ok().and_then(parse_timeout).ok_or_else(wrong)
+            parse_timeout(value).ok_or_else(wrong)
         });
         let local_timeout = given.transpose()?.unwrap_or(Duration::MAX).min(limits.max_timeout);
         let name = if codec == Codec::Grpc { HAS_LEADER } else { GATEWAY_HAS_LEADER };
@@ -89,6 +92,8 @@ impl Call {
             return Err(ReadError::NoLeader.into());
         }
         let timeout = local_timeout.min(limits.request_timeout);
+        let Unanswered { waited, read_index } = head.extensions.remove().unwrap_or_default();
+        context.origin.timings.add(Phase::Raft, waited);
         let arrival = head.extensions.remove::<Arrival>();
         let (signals, streams) =
             arrival.map(|it| ((it.permit, it.disconnect), it.client.streams)).unzip();
@@ -96,9 +101,10 @@ impl Call {
         Ok(Self {
             context,
             codec,
-            timeout,
-            local_timeout,
+            timeout: timeout.saturating_sub(waited),
+            local_timeout: local_timeout.saturating_sub(waited),
             requires_leader,
+            read_index,
             permit,
             disconnect,
             streams,
@@ -131,7 +137,11 @@ impl Call {
         if serializable {
             return Ok(reads::local_view(self).await?);
         }
-        Ok(reads::view(self, ReadOptions::new(Consistency::Linearizable, self.timeout)).await?)
+        let consistency =
+            if self.read_index.is_some() { Consistency::Stale } else { Consistency::Linearizable };
+        let options =
+            ReadOptions { consistency, min_revision: self.read_index, timeout: self.timeout };
+        Ok(reads::view(self, options).await?)
     }
 
     /// The state of this member, for calls about its own data. It has all acknowledged writes if a
@@ -259,7 +269,8 @@ pub(super) fn readable(view: &View, revision: i64) -> Result<u64> {
 }
 
 /// Parses `grpc-timeout`: a number and one letter for its unit.
-fn parse_timeout(text: &str) -> Option<Duration> {
+pub(super) fn parse_timeout(value: &HeaderValue) -> Option<Duration> {
+    let text = value.to_str().ok()?;
     let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = match unit {
         "H" => Duration::from_hours(1),

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
+use crate::http::grpc::{GRPC, GRPC_STATUS};
 use crate::http::request::layer::NoCredentials;
 use crate::service::ApiError;
 use api::answers::Problem;
@@ -19,9 +20,8 @@ use etcd::Malformed;
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
 
-pub(super) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
-pub(super) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
 /// mmapd's own error detail, where etcd's fixed message says less.
 const DETAIL: HeaderName = HeaderName::from_static("mmapd-detail");
 /// Clients limit the size of headers, and a text may quote a long key.

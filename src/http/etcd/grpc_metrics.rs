@@ -12,12 +12,12 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
-use super::error::GRPC_STATUS;
 use crate::http::connection::{Endpoint, ResponseFuture};
+use crate::http::grpc::GRPC_STATUS;
 use crate::metrics::etcd::GrpcSeries;
 use etcd::reflection::Method;
 
-pub(super) fn measured(endpoint: Endpoint, method: &Method) -> Endpoint {
+pub(super) fn series(method: &Method) -> GrpcSeries {
     let kind = match (method.request.1, method.response.1) {
         (true, _) => "bidi_stream",
         (false, true) => "server_stream",
@@ -25,7 +25,11 @@ pub(super) fn measured(endpoint: Endpoint, method: &Method) -> Endpoint {
     };
     let path = method.path();
     let (service, name) = path[1..].split_once('/').expect("the path is /service/method");
-    let series = Arc::new(GrpcSeries::new(kind, service, name));
+    GrpcSeries::new(kind, service, name)
+}
+
+pub(super) fn measured(endpoint: Endpoint, method: &Method) -> Endpoint {
+    let series = Arc::new(series(method));
     Arc::new(move |request| measure(Arc::clone(&series), request, &endpoint))
 }
 

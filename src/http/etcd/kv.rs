@@ -13,7 +13,7 @@ use etcd::messages::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
 };
 use state::{
-    Content, Found, Keep, KeyRange, Lifetime, Meter, Op, OpResult, Order, OwnedRecord, Query,
+    Content, Found, Keep, KeyRange, Lifetime, Meter, Op, OpResult, Order, OwnedRecord, Query, View,
     Written,
 };
 
@@ -21,16 +21,28 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<Ran
     let query = query(&request)?;
     call.allow(&[Permission::new(Verb::Read, query.range.clone())])?;
     let view = call.view(request.serializable).await?;
-    let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
+    let revision = readable(&view, request.revision)?;
+    if request.range_end.is_empty()
+        && let Some(reply) = read_short(&call, &view, &query, revision)
+    {
+        return Ok(reply);
+    }
+    let header = call.header(view.revision());
     let reply =
         |call: &Call, found, share| Ok(call.reply(&range_response(header, found)).held(share));
-    if request.range_end.is_empty()
-        && let Ok(found) = view.query(&query, revision, &mut Meter::new(&mut |it| it.bytes < SHORT))
-    {
-        return reply(&call, found, call.answer_share());
-    }
     // Boxed, so that reads of one key do not pay for its size.
     Box::pin(call.metered(move |meter| view.query(&query, revision, meter), reply)).await
+}
+
+/// Reads one key on the calling thread. Returns `None` for a long value, and on errors.
+pub(super) fn read_short(
+    call: &Call,
+    view: &View,
+    query: &Query,
+    revision: u64,
+) -> Option<Reply<RangeResponse>> {
+    let found = view.query(query, revision, &mut Meter::new(&mut |it| it.bytes < SHORT)).ok()?;
+    Some(call.reply(&range_response(call.header(view.revision()), found)).held(call.answer_share()))
 }
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResponse>> {

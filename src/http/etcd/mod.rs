@@ -12,6 +12,7 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod point_reads;
 mod probes;
 mod rpc;
 mod snapshot;
@@ -20,12 +21,12 @@ mod txn;
 mod watch;
 mod watcher;
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 
 use crate::auth::{Permission, Verb};
-use crate::http::connection::Endpoint;
+use crate::http::connection::{BatchRoute, Endpoint};
 use crate::service::RequestContext;
 pub(crate) use accounts::right_of;
 use call::Call;
@@ -40,10 +41,14 @@ use streams::{Replies, Requests};
 pub(crate) const VERSION: &str = "3.5.30";
 const CLUSTER_VERSION: &str = "3.5.0";
 
+fn range() -> Rpc {
+    Rpc::unary("KV/Range", &["kv/range"], Read, kv::range)
+}
+
 /// All calls, with their paths in the gateway.
 fn calls() -> Vec<Rpc> {
     vec![
-        Rpc::unary("KV/Range", &["kv/range"], Read, kv::range),
+        range(),
         Rpc::unary("KV/Put", &["kv/put"], Write, kv::put),
         Rpc::unary("KV/DeleteRange", &["kv/deleterange"], Write, kv::delete_range),
         Rpc::unary("KV/Txn", &["kv/txn"], Write, txn::transact),
@@ -146,6 +151,11 @@ pub(super) fn routes(
         endpoints.push((path, endpoint));
     }
     (router, endpoints)
+}
+
+/// The route whose calls are batched. `None` without `etcd.enabled`.
+pub(super) fn batch_route(context: &RequestContext) -> Option<Arc<dyn BatchRoute>> {
+    context.config.etcd.enabled.then(|| point_reads::route(&range(), context))
 }
 
 async fn reflect(

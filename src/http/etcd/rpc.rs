@@ -30,7 +30,7 @@ use etcd::{Codec, Message};
 /// The gateway's path prefixes. Older clients use the older ones.
 const PREFIXES: [&str; 3] = ["/v3", "/v3beta", "/v3alpha"];
 /// No step of a transaction has more fields.
-const FIELDS_OF_A_STEP: usize = 24;
+pub(super) const FIELDS_OF_A_STEP: usize = 24;
 
 /// How a call is admitted and counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,13 +181,13 @@ pub(super) fn post_to(endpoint: Endpoint) -> MethodRouter<RequestContext> {
     post(move |request: Request| endpoint(request))
 }
 
-fn is_grpc(request: &Request) -> bool {
+pub(super) fn is_grpc(request: &Request) -> bool {
     let kind = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
+pub(super) fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
     let protocol = Protocol {
         prepare: as_bearer,
         reject: if codec == Codec::Grpc { write_grpc } else { write_json },

@@ -5,19 +5,18 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker, ready};
 
 use axum::body::{Body, HttpBody};
-use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
 use bytes::{Buf as _, Bytes};
 use hyper::body::Frame;
 use tokio::sync::mpsc;
 
 use super::call::Call;
-use super::error::{Error, GRPC, GRPC_STATUS, JSON, Result};
+use super::error::{Error, JSON, Result};
 use crate::http::connection::{InFlightPermit, WriteStall};
+use crate::http::grpc::{self, GRPC};
 use crate::metrics;
 use crate::service::admission::ByteShare;
 use crate::service::{ApiError, admission, audit};
@@ -132,10 +131,6 @@ impl<A: Message> Replies<A> {
     }
 }
 
-/// The trailers of a successful call.
-static OK: LazyLock<HeaderMap> =
-    LazyLock::new(|| HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]));
-
 type Handler = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
 
 /// The body of a response: its messages, and then how the call ended.
@@ -185,9 +180,9 @@ impl HttpBody for Messages {
         if let Some(message) = ready!(self.poll_message(context)) {
             return Poll::Ready(Some(Ok(Frame::data(message))));
         }
-        let ok = || HeaderMap::clone(&OK);
+
         Poll::Ready(match (self.codec, self.ending.take()) {
-            (Codec::Grpc, Some(Ok(()))) => Some(Ok(Frame::trailers(ok()))),
+            (Codec::Grpc, Some(Ok(()))) => Some(Ok(Frame::trailers(grpc::ok_trailers()))),
             (Codec::Grpc, Some(Err(error))) => Some(Ok(Frame::trailers(error.trailers()))),
             (Codec::Json, Some(Err(error))) => Some(Ok(Frame::data(error.last_line()))),
             (Codec::Json, Some(Ok(()))) | (_, None) => None,
@@ -196,12 +191,7 @@ impl HttpBody for Messages {
 }
 
 fn response(codec: Codec, body: Body) -> Response {
-    let mut response = Response::new(body);
-    // Room for the request id too. The default capacity is twice as large.
-    *response.headers_mut() = HeaderMap::with_capacity(3);
-    let kind = if codec == Codec::Grpc { GRPC } else { JSON };
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
+    grpc::response(if codec == Codec::Grpc { GRPC } else { JSON }, body)
 }
 
 /// The response with one message.

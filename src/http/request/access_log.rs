@@ -11,7 +11,7 @@ use tracing::Span;
 
 use super::is_probe;
 use crate::auth::Verb;
-use crate::http::connection::Arrival;
+use crate::http::connection::{Arrival, Unanswered};
 use crate::logs::{Audit, Line, TRACEPARENT, TRACESTATE, Trace};
 use crate::service::admission::sample;
 use crate::service::timings::Phase;
@@ -42,6 +42,7 @@ impl RequestLog {
         name: Option<&Arc<str>>,
         audit: &Audit,
     ) -> Self {
+        let Unanswered { waited, .. } = request.extensions().get().copied().unwrap_or_default();
         Self {
             audit: audit.clone(),
             trace: Arc::new(trace(request.headers(), id)),
@@ -49,8 +50,13 @@ impl RequestLog {
             route: request.extensions().get().cloned(),
             name: name.cloned(),
             is_probe: is_probe(request.uri().path()),
-            start: Instant::now(),
+            start: Instant::now() - waited,
         }
+    }
+
+    /// Whether successful requests are logged.
+    pub(crate) fn is_on() -> bool {
+        tracing::enabled!(target: ACCESS, tracing::Level::DEBUG)
     }
 
     pub(crate) fn trace(&self) -> &Arc<Trace> {

@@ -5,6 +5,8 @@
 //! It is a single layer because each layer costs a request more time than the work it does. It
 //! implements `tower::Layer` by hand because axum's helper would box the inner future once more.
 
+mod batch;
+
 use std::convert::Infallible;
 use std::future::ready;
 use std::net::SocketAddr;
@@ -33,6 +35,8 @@ use crate::service::admission::{Class, limit_reached};
 use crate::service::audit::{AuditRecord, AuditedRequest, Ending};
 use crate::service::{ApiError, Origin, Replay, RequestContext, admission, auth};
 use api::answers::Problem;
+
+pub(crate) use batch::BatchExchange;
 
 /// The longest request id that is accepted from a client.
 const REQUEST_ID_MAX: usize = 128;
@@ -302,7 +306,8 @@ impl Exchange {
         let (context, origin, status) = (&route.context, origin.as_ref(), response.status());
         let now = Instant::now();
         if is_measured {
-            route.measure(now, &log, origin.map(Arc::as_ref), &response);
+            let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
+            route.measure(now, &log, origin.map(Arc::as_ref), status, waited);
         }
         let error = response.extensions_mut().remove::<ApiError>();
         if let Some(origin) = origin {
@@ -411,24 +416,27 @@ impl Route {
         now: Instant,
         log: &RequestLog,
         origin: Option<&Origin>,
-        response: &Response,
+        status: StatusCode,
+        waited: Duration,
     ) {
         let Some(series) = self.series(log.method()) else { return };
-        let waited = response.extensions().get().map_or(Duration::ZERO, |Waited(time)| *time);
-        let status = response.status().as_u16();
+        let status = status.as_u16();
         let took = (now - log.start()).saturating_sub(waited);
         series.record(status, took.as_secs_f64());
         if self.is_data {
             let is_read = self.protocol.only_reads || log.method().is_safe();
             self.context.load.record(now, is_read, status, took);
-            let threshold = self.context.config.log.slow_request;
-            if took >= threshold
-                && !threshold.is_zero()
+            if self.is_slow(took)
                 && let Some(origin) = origin
             {
                 log.slow(origin, status, took);
             }
         }
+    }
+
+    fn is_slow(&self, took: Duration) -> bool {
+        let threshold = self.context.config.log.slow_request;
+        took >= threshold && !threshold.is_zero()
     }
 
     /// Gives a request an in-flight permit, or rejects it if its caller has too many.

@@ -140,6 +140,7 @@ pub struct Metrics {
     pub config_reloads: ReloadMetrics,
     pub certificate_end: Gauge,
     pub refused_connections: Counter,
+    pub batched_reads: Counter,
     pub dropped_log_lines: Counter,
     pub dropped_audit_lines: Counter,
 }
@@ -353,6 +354,10 @@ impl Metrics {
             refused_connections: counter(
                 "mmapd_http_refused_connections_total",
                 "Connections rejected at limits.connections or limits.connections_per_address",
+            ),
+            batched_reads: counter(
+                "mmapd_http_batched_reads_total",
+                "Single-key gRPC Range calls that were answered in a batch",
             ),
             dropped_log_lines: counter(
                 "mmapd_stderr_dropped_lines_total",

@@ -64,6 +64,7 @@ const PROMISED: [(&str, &str); 59] = [
     ("mmapd_watch_events_total", "counter"),
     ("mmapd_watch_lagged_total", "counter"),
     ("mmapd_http_refused_connections_total", "counter"),
+    ("mmapd_http_batched_reads_total", "counter"),
 ];
 
 /// One that no other test counts in.
