@@ -102,6 +102,9 @@ fn cases(client: &Http2, old_revision: u64) -> Vec<(bool, Call)> {
         headers.map(|(is_batched, it)| (is_batched, call(client, json!({"key": "app/a"}), &[it]))),
     );
     let (head, body) = plain(client);
+    let mut misdirected = head.clone();
+    *misdirected.uri_mut() = format!("http://other.example{RANGE}").parse().expect("a URI");
+    cases.push((false, (misdirected, body.clone())));
     cases.push((false, (head.clone(), vec![body[0].slice(..7)])));
     cases.push((false, (head, vec![body[0].clone(); 2])));
     cases
@@ -109,7 +112,7 @@ fn cases(client: &Http2, old_revision: u64) -> Vec<(bool, Call)> {
 
 #[test]
 fn responses_and_metrics_equal_those_of_the_ordinary_route() {
-    let cluster = start(1, "[etcd]\nmetrics = true");
+    let cluster = start(1, "[etcd]\nmetrics = true\n[http]\nhosts = ['localhost']");
     let node = &cluster.nodes[0];
     let old_revision = ask(node, "app", "PUT /v1/keys/app/b").revision().unwrap();
     ok(node, "app", "PUT /v1/keys/app/a", json!("newer"));
@@ -185,6 +188,17 @@ fn unread_responses_hold_their_permits_until_they_are_cancelled() {
     assert_eq!(count(read()), Err("8 etcdserver: too many requests".into()));
     calls.pop();
     wait("a free permit", || (ask(node, "app", "GET /v1/keys/app/a").status == 200).then_some(()));
+}
+
+#[test]
+fn responses_that_exceed_the_window_arrive_complete() {
+    let cluster = start(1, "");
+    let client = authenticated(Http2::with_window(cluster.nodes[0].addr, 10).unwrap());
+    for mut exchange in client.burst(vec![plain(&client); 3]).into_iter().rev() {
+        assert_eq!(exchange.next::<RangeResponse>().unwrap().kvs[0].value, r#""a""#);
+        assert_eq!(count(exchange), Err("0 ".into()), "the trailers report success");
+    }
+    assert_eq!(total(&cluster.nodes[0], BATCHED), 3.0);
 }
 
 #[test]

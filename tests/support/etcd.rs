@@ -42,7 +42,7 @@ impl Http2 {
         Self::with_window(address, 0).expect("it listens")
     }
 
-    fn with_window(address: SocketAddr, window: u32) -> Option<Self> {
+    pub(crate) fn with_window(address: SocketAddr, window: u32) -> Option<Self> {
         let stream = std::net::TcpStream::connect_timeout(&address, PATIENCE / 10).ok()?;
         stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true)).ok()?;
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().ok()?;
