@@ -20,7 +20,8 @@ use crate::auth::{Permission, Verb};
 use crate::http::connection::{
     Answered, Arrival, BATCH_MAX, Batch, BatchRoute, Outcome, Unanswered,
 };
-use crate::http::request::layer::{BatchExchange, RouteLayer, request_id};
+use crate::http::request::layer::batch::BatchExchange;
+use crate::http::request::layer::{RouteLayer, request_id};
 use crate::metrics::etcd::GrpcSeries;
 use crate::service::RequestContext;
 use crate::service::admission::{self, Permit};

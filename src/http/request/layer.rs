@@ -5,7 +5,7 @@
 //! It is a single layer because each layer costs a request more time than the work it does. It
 //! implements `tower::Layer` by hand because axum's helper would box the inner future once more.
 
-mod batch;
+pub(crate) mod batch;
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -35,8 +35,6 @@ use crate::service::admission::{Class, limit_reached};
 use crate::service::audit::{AuditRecord, AuditedRequest, Ending};
 use crate::service::{ApiError, Origin, Replay, RequestContext, admission, auth};
 use api::answers::Problem;
-
-pub(crate) use batch::BatchExchange;
 
 /// The longest request id that is accepted from a client.
 const REQUEST_ID_MAX: usize = 128;
