@@ -98,7 +98,8 @@ ROWS = {
     ],
     "Requests": [
         graph("Requests", "reqps", "Client requests by route.",
-              (rate("mmapd_http_requests_total", "method, route", CLIENTS), "{{method}} {{route}}")),
+              (rate("mmapd_http_requests_total", "method, route", CLIENTS), "{{method}} {{route}}"),
+              (rate("mmapd_http_batched_reads_total", "cluster"), "batched Range calls")),
         graph("Connections refused", "none", "In the last hour; see limits.connections and connections_per_address.",
               (per_hour("mmapd_http_refused_connections_total", NODE), "{{instance}}")),
         graph("Latency by route", "s", "p99 of client requests.",
