@@ -17,7 +17,7 @@ use super::deadlines::DisconnectSignal;
 use super::responder::{Responder, StreamRequest, send_body, send_unary};
 use crate::service::admission::Permit;
 
-/// Larger batches would leave the connection idle while it waits for the quorum.
+/// Maximum number of requests in a batch.
 pub(crate) const BATCH_MAX: usize = 16;
 
 /// Read-only unary gRPC calls that share their work.
@@ -142,7 +142,7 @@ impl OpenBatch {
         {
             match outcome {
                 Ok(Answered { id, message, permit }) => {
-                    // A stream without window must not delay the others.
+                    // A stream that is blocked by flow control must not delay the others.
                     if let Some(rest) =
                         send_unary(id, message, &responder.config, &mut request.respond)
                     {

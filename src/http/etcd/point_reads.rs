@@ -1,4 +1,4 @@
-//! Batches gRPC `Range` calls for single keys that have the same headers.
+//! Batches single-key gRPC `Range` calls that have the same headers.
 //!
 //! A batch is authenticated once and waits for one read index. Each call still has its own permit,
 //! permission check, request id and metrics.
@@ -105,7 +105,7 @@ impl PointRead {
     }
 
     fn respond(&self, call: &Call, view: &View) -> Option<Bytes> {
-        // `Call::view` has updated the accounts, so this sees every acknowledged revocation.
+        // For a linearizable read, `Call::view` has applied every acknowledged revocation.
         if !self.is_allowed(call) {
             return None;
         }

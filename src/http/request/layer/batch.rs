@@ -27,7 +27,7 @@ impl RouteLayer {
         request: &mut Request,
     ) -> Option<(BatchExchange, RequestContext)> {
         let server = &self.0.context;
-        // The margin covers the timeouts of the other requests, which may have more digits.
+        // Half the header limit leaves room for a longer `grpc-timeout` in the other requests.
         if server.audit.is_on()
             || RequestLog::is_on()
             || head_bytes(request) > server.config.limits.header_bytes / 2
