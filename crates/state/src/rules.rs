@@ -18,6 +18,7 @@
 //! | 4 | 0.2.0 | the holder of a lock and the clients in its queue have a timestamp |
 //! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
 //! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once; the numbers of `marks.rs`; renewals have a credit; the catalog; quotas; events of rarely written keys have no jumps |
+//! | 7 | 0.4.0 | a request names the owner of its leases separately from its access to other leases |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -25,10 +26,10 @@ use raft::types::Rules;
 use store::DbState;
 
 /// The newest rules that this binary knows.
-pub const RULES: Rules = Rules(6);
+pub const RULES: Rules = Rules(7);
 
 /// The newest rules of the previous release. A node that holds an upgrade announces these.
-pub const PREVIOUS_RULES: Rules = Rules(5);
+pub const PREVIOUS_RULES: Rules = Rules(6);
 
 /// The [`fingerprint`] covers the state outside the trees.
 pub const FULL_FINGERPRINT: Rules = Rules(2);
