@@ -119,7 +119,7 @@ impl Reloader {
                 reloads.done.increment(1);
                 tracing::info!(
                     level = level.as_str(),
-                    tokens = self.resources.credentials.access.now().len(),
+                    tokens = self.resources.credentials.access.current().len(),
                     "configuration reloaded: log level, tokens, peer secrets and certificates"
                 );
             }

@@ -68,7 +68,7 @@ pub async fn serve_apart(
     if let Some(identity) = resources.credentials.certificates.now() {
         identity.warn_of_plain();
     }
-    resources.credentials.access.now().warn();
+    resources.credentials.access.current().warn();
     let context = RequestContext::new(handle.clone(), config, resources.clone());
     let mut admission =
         Admission::new(&context.config, router(context.clone()), overload_router(context.clone()));

@@ -141,7 +141,7 @@ impl RequestContext {
     /// Checks that the caller may do one of these to at least one key. If not, the body need not be
     /// read.
     pub(crate) fn precheck_any(&self, verbs: &[Verb]) -> Result<(), ApiError> {
-        if self.access.now().allows_any(&self.origin.caller, verbs, wall_ms()) {
+        if self.access.current().allows_any(&self.origin.caller, verbs, wall_ms()) {
             return Ok(());
         }
         let permissions: Vec<Permission> = verbs.iter().copied().map(Permission::all).collect();
@@ -183,18 +183,18 @@ impl RequestContext {
 
     /// The owner of what the caller creates: see [`Request::owner`].
     pub(crate) fn owner(&self) -> Option<Bytes> {
-        let owner = self.access.now().owner_of(&self.origin.caller, wall_ms());
+        let owner = self.access.current().owner_of(&self.origin.caller, wall_ms());
         owner.map(|owner| Bytes::copy_from_slice(owner.as_bytes()))
     }
 
     /// Whether the caller has a permission. Unlike [`Self::check`], this formats no error.
     pub(crate) fn has(&self, permission: &Permission) -> bool {
         let permissions = std::slice::from_ref(permission);
-        self.access.now().allow(&self.origin.caller, permissions, wall_ms()).is_ok()
+        self.access.current().allow(&self.origin.caller, permissions, wall_ms()).is_ok()
     }
 
     pub(crate) fn check(&self, permissions: &[Permission]) -> Result<(), ApiError> {
-        check(&self.access.now(), &self.origin.caller, permissions)
+        check(&self.access.current(), &self.origin.caller, permissions)
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) async fn change(
     describe(context, &change);
     context.confirm(operation.time_left()).await?;
     let is_addition = matches!(change, MemberChange::Add { .. });
-    if is_addition && !context.access.now().allows_peers() {
+    if is_addition && !context.access.current().allows_peers() {
         return Err(ApiError::Unprocessable(
             "authentication is enabled, but nodes have no credentials for each other: set \
              auth.peer_secret or tls.ca first"

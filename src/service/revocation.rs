@@ -36,7 +36,7 @@ impl Authorized {
 impl RequestContext {
     /// For [`Request::accounts_version`]. Read it before checking the permissions.
     pub(super) fn accounts_version(&self) -> Option<u64> {
-        let access = self.access.now();
+        let access = self.access.current();
         access.depends_on_accounts(&self.origin.caller).then(|| access.accounts_version())
     }
 
@@ -68,7 +68,7 @@ impl RequestContext {
     /// Repeats the last [`Self::allow`] with every acknowledged change to the accounts.
     pub(crate) async fn confirm(&self, timeout: Duration) -> Result<(), ApiError> {
         // Without peer authentication, several members cannot enable client authentication.
-        let can_enable = || self.config.etcd.access_rules || self.access.now().knows_nodes();
+        let can_enable = || self.config.etcd.access_rules || self.access.current().knows_nodes();
         if self.accounts_version().is_none_or(|it| it == 0 && !can_enable()) {
             return Ok(());
         }

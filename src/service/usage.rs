@@ -63,7 +63,7 @@ pub(crate) async fn measure(
 /// The readable parts of `wanted`, disjoint and in order. If there are none, `wanted` itself, so
 /// that authorization rejects it.
 fn readable(context: &RequestContext, wanted: KeyRange) -> Vec<KeyRange> {
-    let mut rights = context.access.now().granted(&context.origin.caller, wall_ms());
+    let mut rights = context.access.current().granted(&context.origin.caller, wall_ms());
     rights.retain(|right| right.verbs.contains(&Verb::Read));
     rights.sort_by_key(|right| right.range.start.clone());
     let (mut parts, mut rest) = (Vec::new(), wanted.clone());

@@ -100,7 +100,7 @@ async fn run(
     config.node.advertise = format!("http://{address}");
     config.bound_to(address);
     // The requests of the tests address it by this name.
-    let named = access.now().as_ref().clone().with_hosts(vec!["x".into()], false);
+    let named = access.current().as_ref().clone().with_hosts(vec!["x".into()], false);
     access.replace_with(&SharedAuthStore::new(named));
     let resources = Resources::new(&config, Credentials { access, ..Credentials::default() });
     let node = Node::start(&config, &resources.credentials, NUMBERS.get_or_init(metrics::install))

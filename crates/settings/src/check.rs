@@ -133,7 +133,7 @@ fn check_address(loaded: &Loaded) -> Result<(), ConfigError> {
         )
     })?;
     let auth = &loaded.config.auth;
-    let has_tokens = auth.is_required();
+    let is_enabled = auth.is_required();
     rule(loaded, auth.login_ttl.as_secs() >= 1, &["auth.login_ttl"], || {
         "must be at least 1s".into()
     })?;
@@ -145,7 +145,7 @@ fn check_address(loaded: &Loaded) -> Result<(), ConfigError> {
     check_probes(loaded, probes)?;
     let alone = !loaded.config.names_others();
     let keys = ["auth.tokens", "auth.peer_secret"];
-    rule(loaded, !has_tokens || alone || loaded.config.knows_nodes(), &keys, || {
+    rule(loaded, !is_enabled || alone || loaded.config.knows_nodes(), &keys, || {
         "authentication is enabled, but nodes have no credentials for each other; set \
          auth.peer_secret or tls.ca on all of them"
             .into()
@@ -221,7 +221,7 @@ pub(super) fn check_change(
         let problem = host_problem(running, &new).or(lost.map(str::to_owned));
         rule(loaded, problem.is_none(), &["tls.cert"], || problem.unwrap_or_default())?;
     }
-    let is_blank = |it: &Credentials| it.access.now().is_blank();
+    let is_blank = |it: &Credentials| it.access.current().is_blank();
     rule(
         loaded,
         !is_blank(&loaded.credentials) || is_blank(credentials),
@@ -283,8 +283,8 @@ fn check_tls(loaded: &Loaded) -> Result<(), ConfigError> {
         "TLS between nodes requires tls.ca, the CA that signed their certificates".into()
     })?;
     // With tokens, nodes must authenticate, and a node that uses http cannot present a certificate.
-    let (has_tokens, has_secret) = (auth.is_required(), is_set(&auth.peer_secret));
-    let is_heard = !has_tokens || has_secret || alone;
+    let (is_enabled, has_secret) = (auth.is_required(), is_set(&auth.peer_secret));
+    let is_heard = !is_enabled || has_secret || alone;
     rule(loaded, !tls.also_plain || is_heard, &["tls.also_plain"], || {
         "nodes that still speak http present no certificate and would be rejected; keep \
          auth.peer_secret until tls.also_plain is removed from all nodes"

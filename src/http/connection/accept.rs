@@ -109,7 +109,7 @@ pub(crate) async fn accept(
             };
             let certificate = stream.certificate().map(Arc::new);
             let is_node = port != Port::Client
-                && certificate.as_ref().is_some_and(|it| access.now().is_node(it));
+                && certificate.as_ref().is_some_and(|it| access.current().is_node(it));
             let client = Client { address: remote, port, certificate, streams: None };
             if is_http2 {
                 let stopped = async move {

@@ -223,7 +223,7 @@ async fn read(call: &Call, is_own: impl Fn(&str, &Account) -> bool) -> Result<Ar
         access.accounts().users.get(&**name).is_some_and(|user| is_own(name, user))
     };
     let operate = Permission::all(Verb::Operate);
-    let needed = (!is_own(&call.access.now())).then(|| operate.clone());
+    let needed = (!is_own(&call.access.current())).then(|| operate.clone());
     let access = accounts::read(call, needed.as_slice(), call.timeout).await?;
     if is_own(&access) || call.has(&operate) { Ok(access) } else { Err(DENIED.into()) }
 }

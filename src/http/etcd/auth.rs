@@ -32,8 +32,8 @@ pub(super) async fn status(
     _: pb::AuthStatusRequest,
 ) -> Result<Reply<pb::AuthStatusResponse>> {
     call.allow(&[Permission::all(Verb::Observe)])?;
-    let access = call.access.now();
-    let (enabled, revision) = (access.has_tokens(), access.accounts_version().max(1));
+    let access = call.access.current();
+    let (enabled, revision) = (access.is_enabled(), access.accounts_version().max(1));
     Ok(call.reply(&pb::AuthStatusResponse { header: call.newest_header(), enabled, revision }))
 }
 

@@ -170,7 +170,7 @@ pub(crate) async fn look_up(
     request: &mut Request,
 ) -> Result<(), ApiError> {
     let address = Arrival::address(request.extensions()).map(|it| it.ip());
-    let tenant = admission::Tenant::of(&server.access.now(), &Caller::Anonymous, address);
+    let tenant = admission::Tenant::of(&server.access.current(), &Caller::Anonymous, address);
     let _permit = admission::admit(server, &tenant, admission::Class::Control)?;
     let token = Hash::of(account_token(request).unwrap_or_default().as_bytes());
     request.extensions_mut().insert(LookedUp);

@@ -233,7 +233,7 @@ impl Exchange {
 
     /// Prepares the request for its handler, or rejects it.
     fn admit(&mut self, request: &mut Request) -> Result<Admission, Box<Response>> {
-        let access = self.route.context.access.now();
+        let access = self.route.context.access.current();
         let arrival = request.extensions().get::<Arrival>();
         let caller = self.route.authenticate(&access, request, arrival, &self.log);
         // A caller without any permission does not learn the revision either.

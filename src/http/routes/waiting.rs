@@ -58,7 +58,7 @@ async fn problems(request: Request, next: Next) -> Response {
 
 impl WaitingState {
     fn allow(&self, verb: Verb, request: &Request) -> Result<(), ApiError> {
-        let access = self.access.now();
+        let access = self.access.current();
         let is_own = |host: &str| authenticate::is_host_of(&self.advertise, host);
         authenticate::validate(request, &access, is_own)?;
         let caller =

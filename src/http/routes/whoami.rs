@@ -32,7 +32,7 @@ pub(crate) async fn whoami(
 ) -> Result<Json<CallerBody>, ApiError> {
     context.allow(&[])?;
     query::<()>(request.uri())?;
-    let (auth_store, caller) = (context.access.now(), &context.origin.caller);
+    let (auth_store, caller) = (context.access.current(), &context.origin.caller);
     Ok(Json(CallerBody {
         name: (!matches!(caller, Caller::Anonymous)).then(|| caller.name().to_owned()),
         expires_at: auth_store.expiry_of(caller).and_then(format_time),

@@ -38,21 +38,22 @@ pub(crate) async fn log_in(
     context.allow(&[Permission::all(Verb::Probe)])?;
     let token = password.trim().to_owned();
     let is_token = || {
-        let access = context.access.now();
+        let access = context.access.current();
         let caller = access.identify(Some(&format!("Bearer {token}")), None, wall_ms());
-        access.has_tokens()
+        access.is_enabled()
             && matches!(caller, Ok(Caller::Token { .. } | Caller::Account { is_user: false, .. }))
     };
     if !is_token() {
         // Without accounts, a node needs no quorum to respond.
-        let needs_quorum = is_account_token(&token) || context.access.now().accounts_version() > 0;
+        let needs_quorum =
+            is_account_token(&token) || context.access.current().accounts_version() > 0;
         if needs_quorum || context.handle.status().leader.is_some() {
             catch_up(context, timeout).await?;
         }
     }
-    let access = context.access.now();
-    if !access.has_tokens() || is_token() {
-        return Ok(access.has_tokens().then_some(token));
+    let access = context.access.current();
+    if !access.is_enabled() || is_token() {
+        return Ok(access.is_enabled().then_some(token));
     }
     let (users, mut user) = (&access.accounts().users, None);
     if !users.is_empty() {
@@ -85,7 +86,7 @@ async fn issue(
         Ok(())
     })
     .await?;
-    context.access.now().add_login(hash, user, ttl_ms(context), wall_ms());
+    context.access.current().add_login(hash, user, ttl_ms(context), wall_ms());
     Ok(token)
 }
 
@@ -114,7 +115,7 @@ fn adopt(context: &RequestContext, view: &View, token: &Hash) -> Result<bool, Ap
     let (login, now_ms) =
         (row.and_then(|row| serde_json::from_slice::<Login>(row).ok()), wall_ms());
     let Some(login) = login.filter(|it| now_ms < it.expires_ms) else { return Ok(false) };
-    let access = context.access.now();
+    let access = context.access.current();
     access.add_login(token.clone(), login.user, ttl_ms(context), now_ms);
     Ok(access.account_of(token, now_ms).is_some())
 }

@@ -16,10 +16,10 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 const DIGEST_DIGITS: usize = 16;
 
 pub(crate) fn status(context: &RequestContext) -> AuthStatus {
-    let access = context.access.now();
+    let access = context.access.current();
     AuthStatus {
         node: context.handle.id(),
-        enabled: access.has_tokens(),
+        enabled: access.is_enabled(),
         required: access.is_required(),
         version: access.accounts_version(),
         tokens_file: access.file_digest().map(|it| it.to_string()[..DIGEST_DIGITS].to_owned()),
@@ -34,7 +34,7 @@ async fn others(context: &RequestContext) -> Vec<AuthStatus> {
 /// Gives the other members a moment to apply a change, so that a new permission works on all of
 /// them at once. Revocations do not rely on this.
 pub(super) async fn wait_for_others(context: &RequestContext) {
-    let version = context.access.now().accounts_version();
+    let version = context.access.current().accounts_version();
     let applied = async {
         while others(context).await.iter().any(|it| it.version < version) {
             sleep(SPREAD_POLL).await;

@@ -26,7 +26,7 @@ pub(crate) async fn read(
     context.allow(permissions)?;
     audit::describe(context, "read", || "accounts".into());
     context.recheck(&context.handle.view(Consistency::Linearizable, timeout).await?)?;
-    Ok(context.access.now())
+    Ok(context.access.current())
 }
 
 /// Proof that the caller may change accounts, and that the audit log will record the request.
@@ -115,8 +115,8 @@ impl<'a> Administration<'a> {
         after: &Accounts,
     ) -> Result<(), E> {
         after.validate()?;
-        let (access, now_ms) = (self.context.access.now(), wall_ms());
-        let enables = after.enabled && !access.has_tokens();
+        let (access, now_ms) = (self.context.access.current(), wall_ms());
+        let enables = after.enabled && !access.is_enabled();
         if enables
             && self.context.handle.status().members.len() > 1
             && !access.authenticates_all_nodes()
@@ -141,7 +141,7 @@ impl<'a> Administration<'a> {
 
     pub(crate) async fn disable(&self) -> Result<(), ApiError> {
         self.change("disable", "authentication".into(), |accounts| {
-            if self.context.access.now().is_required() {
+            if self.context.access.current().is_required() {
                 let why = "cannot disable authentication: auth.required or auth.tokens is set on this node";
                 return Err(ApiError::Unprocessable(why.into()));
             }

@@ -29,7 +29,7 @@ impl AuthStore {
     /// has no token.
     #[must_use]
     pub fn accepts_any_host(&self) -> bool {
-        self.hosts.names.is_empty() && (self.has_tokens() || self.hosts.is_open)
+        self.hosts.names.is_empty() && (self.is_enabled() || self.hosts.is_open)
     }
 
     /// Whether a request may address the node by this host, which may have a port.
@@ -70,7 +70,7 @@ impl AuthStore {
                 "auth.tokens: other tokens can change this token's leases; give it an owner"
             );
         }
-        if !self.has_tokens() && self.accepts_any_host() {
+        if !self.is_enabled() && self.accepts_any_host() {
             telemetry::log!(
                 WARN,
                 "auth.open: through DNS rebinding, a web page can read and change all data \

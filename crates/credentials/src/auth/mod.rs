@@ -242,7 +242,7 @@ impl SharedAuthStore {
 
     /// The current tokens, roles and secrets.
     #[must_use]
-    pub fn now(&self) -> Arc<AuthStore> {
+    pub fn current(&self) -> Arc<AuthStore> {
         Arc::clone(&self.auth_store.borrow())
     }
 
@@ -254,13 +254,13 @@ impl SharedAuthStore {
 
     /// Takes everything that comes from files and settings from `other`.
     pub fn replace_with(&self, other: &Self) {
-        let mut next = AuthStore::clone(&other.now());
+        let mut next = AuthStore::clone(&other.current());
         self.modify(|store| {
             next.accounts = Arc::clone(&store.accounts);
             next.logins = Arc::clone(&store.logins);
             *store = next;
         });
-        self.now().warn();
+        self.current().warn();
     }
 
     /// Changes the contents atomically.
@@ -294,7 +294,7 @@ impl AuthStore {
         match credentials.map(|credentials| self.owner_of_token(credentials, now_ms)) {
             Some(Some(caller)) => Ok(caller),
             // Clients and proxies may send credentials that are meant for other servers.
-            Some(None) if !self.has_tokens() => Ok(without()),
+            Some(None) if !self.is_enabled() => Ok(without()),
             Some(None) => Err(Denied::Unauthenticated),
             None => Ok(without()),
         }
@@ -356,7 +356,7 @@ impl AuthStore {
     /// `Unauthenticated`: the caller is no longer known, or its token expired.
     fn rights_of(&self, caller: &Caller, now_ms: u64) -> Result<Rights<'_>, Denied> {
         let rights = match caller {
-            Caller::Anonymous | Caller::Account { .. } if !self.has_tokens() => Some(Rights::All),
+            Caller::Anonymous | Caller::Account { .. } if !self.is_enabled() => Some(Rights::All),
             Caller::Anonymous => Some(Rights::These(&self.anonymous)),
             Caller::Token { .. } | Caller::Account { .. } => {
                 let token = self.token_of(caller).filter(|token| token.is_valid(now_ms));
@@ -417,7 +417,7 @@ impl AuthStore {
     /// When the credentials of `caller` expire, in milliseconds since 1970. `None`: never.
     #[must_use]
     pub fn expiry_of(&self, caller: &Caller) -> Option<u64> {
-        self.token_of(caller).filter(|_| self.has_tokens())?.expires_ms
+        self.token_of(caller).filter(|_| self.is_enabled())?.expires_ms
     }
 
     /// Whether `caller` has one of `verbs` on at least one key. If not, its request can be rejected
@@ -436,12 +436,12 @@ impl AuthStore {
     /// Whether `caller` is anonymous and has no permission except [`Verb::Probe`].
     #[must_use]
     pub fn has_no_rights(&self, caller: &Caller) -> bool {
-        matches!(caller, Caller::Anonymous) && self.has_tokens() && self.anonymous.is_empty()
+        matches!(caller, Caller::Anonymous) && self.is_enabled() && self.anonymous.is_empty()
     }
 
     /// Whether authentication is enabled.
     #[must_use]
-    pub fn has_tokens(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.is_required() || self.accounts.records.enabled
     }
 
@@ -460,7 +460,7 @@ impl AuthStore {
     /// Whether another node could take part in the protocol.
     #[must_use]
     pub fn allows_peers(&self) -> bool {
-        self.trusts_peer_port || self.knows_nodes() || !self.has_tokens()
+        self.trusts_peer_port || self.knows_nodes() || !self.is_enabled()
     }
 
     /// Whether nodes can be identified, by a peer secret or a certificate.
@@ -481,7 +481,7 @@ impl AuthStore {
     ) -> Result<(), Denied> {
         let rights = self.rights_of(caller, now_ms)?;
         let is_anonymous = matches!(caller, Caller::Anonymous);
-        if is_anonymous && permissions.is_empty() && self.has_tokens() && !self.has_file {
+        if is_anonymous && permissions.is_empty() && self.is_enabled() && !self.has_file {
             // Authentication was enabled while the request was running.
             return Err(Denied::Unauthenticated);
         }
@@ -500,7 +500,7 @@ impl AuthStore {
             // then, nodes without a certificate must get through.
             (Verb::Peer, _) => {
                 let by_certificate = self.nodes.is_some() && !self.is_moving;
-                !self.has_tokens() && self.secrets.is_empty() && !by_certificate
+                !self.is_enabled() && self.secrets.is_empty() && !by_certificate
             }
             (_, Rights::All) => true,
             (verb, Rights::These(rights)) => {

@@ -20,7 +20,7 @@ pub struct AccountsMirror {
 
 impl AccountsMirror {
     pub(super) fn new(published: Published, access: SharedAuthStore) -> Self {
-        let version = Mutex::new(access.now().accounts_version());
+        let version = Mutex::new(access.current().accounts_version());
         let mirror = Self { published, access, version, checked: u64::MAX.into() };
         mirror.follow(0);
         mirror

@@ -133,7 +133,7 @@ impl Dialer {
             Some(_) => url.replacen("http://", "https://", 1),
         };
         let request = self.client().request(method, url);
-        match self.access.now().credentials() {
+        match self.access.current().credentials() {
             Some(credentials) => request.header(AUTHORIZATION, credentials),
             None => request,
         }

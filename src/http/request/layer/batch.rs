@@ -34,7 +34,7 @@ impl RouteLayer {
         {
             return None;
         }
-        let (first, access) = (Exchange::begin(&self.0, request), server.access.now());
+        let (first, access) = (Exchange::begin(&self.0, request), server.access.current());
         let caller =
             self.0.authenticate(&access, request, request.extensions().get(), &first.log).ok()?;
         let tenant =

@@ -64,7 +64,8 @@ impl ForeignClusters {
         let (settings, access) = (&self.config.cluster, &self.access);
         let is_told = !settings.id.is_empty() || !settings.peers.is_empty();
         // Without authentication between nodes, any client could stop this node.
-        if is_told || !access.now().knows_nodes() || self.isolated.swap(true, Ordering::AcqRel) {
+        if is_told || !access.current().knows_nodes() || self.isolated.swap(true, Ordering::AcqRel)
+        {
             return;
         }
         let id = format!("{cluster:032x}");
