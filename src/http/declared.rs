@@ -2,12 +2,15 @@
 //! the handlers, so the router and the description cannot differ.
 
 use axum::Router;
+use axum::handler::Handler as _;
 use axum::http::Method;
+use axum::routing::MethodRouter;
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::shared_answers;
-use crate::http::request::layer::RouteLayer;
+use crate::http::request::layer::{RouteLayer, no_method};
+use crate::http::request::policy::{Audience, PeerPort, Policy};
 use crate::service::RequestContext;
 
 /// The parameters of a path that may have any bytes, also a `/`.
@@ -16,24 +19,47 @@ const NAMES: [&str; 2] = ["{key}", "{name}"];
 /// One path with its methods.
 pub(crate) struct Declared {
     routes: UtoipaMethodRouter<RequestContext>,
-    is_data: bool,
-    liveness: Option<Method>,
+    policy: Policy,
 }
 
 impl Declared {
     /// A path of the data API. Each of its requests needs an in-flight permit.
     pub(crate) fn data(routes: UtoipaMethodRouter<RequestContext>) -> Self {
-        Self { routes, is_data: true, liveness: None }
-    }
-
-    /// Requests with this method renew or release something, and use the capacity reserved for that.
-    pub(crate) fn with_liveness(self, method: Method) -> Self {
-        Self { liveness: Some(method), ..self }
+        Self { routes, policy: Policy { is_data: true, ..Policy::default() } }
     }
 
     /// Any other path.
     pub(crate) fn other(routes: UtoipaMethodRouter<RequestContext>) -> Self {
-        Self { routes, is_data: false, liveness: None }
+        Self { routes, policy: Policy::default() }
+    }
+
+    /// A path below `/v1/cluster`. Members relay such requests to each other.
+    pub(crate) fn cluster(routes: UtoipaMethodRouter<RequestContext>) -> Self {
+        Self::other(routes).on_peer_port(PeerPort::All)
+    }
+
+    /// See [`Policy::liveness`].
+    pub(crate) fn with_liveness(mut self, method: Method) -> Self {
+        self.policy.liveness = Some(method);
+        self
+    }
+
+    pub(crate) fn serving(mut self, audience: Audience) -> Self {
+        self.policy.audience = audience;
+        self
+    }
+
+    pub(crate) fn on_peer_port(mut self, requests: PeerPort) -> Self {
+        self.policy.peer_port = requests;
+        self
+    }
+
+    pub(super) fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    pub(super) fn path(&self) -> &str {
+        self.routes.1.paths.keys().next().expect("`routes!` takes a handler")
     }
 
     /// The tags of its operations.
@@ -48,7 +74,7 @@ impl Declared {
     /// Adds the path to the description.
     pub(super) fn describe(self, document: &mut OpenApi) {
         let (schemas, mut paths, _) = self.routes;
-        if self.is_data {
+        if self.policy.is_data {
             paths.paths.values_mut().for_each(shared_answers::add_those_of_data);
         }
         document.paths.paths.extend(paths.paths);
@@ -61,9 +87,8 @@ impl Declared {
         router: Router<RequestContext>,
         context: &RequestContext,
     ) -> Router<RequestContext> {
-        let (_, paths, methods) = self.routes;
-        let path = paths.paths.keys().next().expect("`routes!` takes a handler");
-        let methods = methods.layer(RouteLayer::of(context, path, self.liveness, self.is_data));
+        let path = &self.path().to_owned();
+        let methods = layered(self.routes.2, context, path, self.policy);
         let Some(parent) = NAMES.iter().find_map(|name| path.strip_suffix(name)) else {
             return router.route(path, methods);
         };
@@ -72,4 +97,17 @@ impl Declared {
         // On the parent path, the name is a query parameter. Legacy routes do not support that.
         if parent.starts_with("/v1/") { router.route(parent, methods) } else { router }
     }
+}
+
+/// Applies a policy to the methods of a path, and to the rejection of other methods.
+pub(super) fn layered(
+    methods: MethodRouter<RequestContext>,
+    context: &RequestContext,
+    name: &str,
+    policy: Policy,
+) -> MethodRouter<RequestContext> {
+    let rejected = Policy { is_data: false, liveness: None, ..policy };
+    methods
+        .layer(RouteLayer::of(context, name, policy))
+        .fallback(no_method.layer(RouteLayer::unmeasured(context, rejected)))
 }

@@ -13,7 +13,7 @@ use utoipa::OpenApi as _;
 
 use super::routes::{self, keys};
 use super::shared_answers;
-use crate::http::request::{NUMBER_MAX, is_probe};
+use crate::http::request::NUMBER_MAX;
 use api::answers;
 use api::units::DURATION_PATTERN;
 
@@ -119,10 +119,11 @@ fn complete(mut document: OpenApi) -> OpenApi {
     {
         field.pattern = Some(DURATION_PATTERN.into());
     }
-    for (path, item) in &mut document.paths.paths {
-        shared_answers::add_the_others(path, item);
+    for declared in routes::all() {
+        let Some(item) = document.paths.paths.get_mut(declared.path()) else { continue };
+        shared_answers::add_the_others(declared.policy(), item);
         for (_, operation) in shared_answers::operations(item) {
-            if !is_probe(path) {
+            if !declared.policy().is_probe() {
                 let none = SecurityRequirement::default();
                 let token = SecurityRequirement::new(BEARER, Vec::<String>::new());
                 operation.security = Some(vec![none, token]);
@@ -136,7 +137,7 @@ fn complete(mut document: OpenApi) -> OpenApi {
             for one in operation.parameters.iter_mut().flatten() {
                 if let RefOr::T(one) = one {
                     parameter(one);
-                    name_in_path(path, one);
+                    name_in_path(declared.path(), one);
                 }
             }
         }

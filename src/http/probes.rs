@@ -7,18 +7,18 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use axum::Router;
 use axum::extract::Request;
+use axum::http::Uri;
 use axum::middleware::{Next, from_fn};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::response::Response;
+use axum::routing::{any, get};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
 use super::connection::{Admission, Listeners, accept};
-use super::request::is_probe;
 use super::request::layer::{REQUEST_ID, request_id};
 use super::request::problem::write_problem;
-use super::router::router;
+use super::router::{monitoring_paths, router};
 use super::routes::waiting;
 use crate::auth::{Port, SharedAuthStore};
 use crate::config::Config;
@@ -56,7 +56,11 @@ impl Probes {
             let router = shown.read().unwrap_or_else(PoisonError::into_inner).clone();
             router.oneshot(request).await
         };
-        let router = Router::new().fallback(answer).layer(from_fn(only_probes));
+        let router = monitoring_paths()
+            .iter()
+            .fold(Router::new(), |router, path| router.route(path, any(answer.clone())))
+            .fallback(no_route)
+            .layer(from_fn(with_problem));
         let (stop, stopping) = watch::channel(false);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut listeners = Listeners::default();
@@ -97,16 +101,17 @@ impl Probes {
     }
 }
 
-/// Rejects all other routes.
-async fn only_probes(request: Request, next: Next) -> Response {
+async fn no_route(uri: Uri) -> ApiError {
+    ApiError::NotFound(format!(
+        "there is no route {} here, but only /livez, /readyz, /health and /metrics",
+        uri.path()
+    ))
+}
+
+/// Writes the body of a rejection that has passed no route's layer.
+async fn with_problem(request: Request, next: Next) -> Response {
     let id = request_id(request.headers());
-    let mut response = match request.uri().path() {
-        path if is_probe(path) || path == "/metrics" => next.run(request).await,
-        path => ApiError::NotFound(format!(
-            "there is no route {path} here, but only /livez, /readyz, /health and /metrics"
-        ))
-        .into_response(),
-    };
+    let mut response = next.run(request).await;
     if let Some(error) = response.extensions_mut().remove::<ApiError>() {
         write_problem(&error.problem(id.to_str().unwrap_or_default()), &mut response);
     }

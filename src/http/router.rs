@@ -7,7 +7,8 @@ use axum::middleware::map_response;
 use axum::response::Response;
 
 use super::connection::Routes;
-use super::request::layer::{RouteLayer, unmatched};
+use super::request::layer::{RouteLayer, no_method, unmatched};
+use super::request::policy::{Audience, Policy};
 use super::routes::{ops, raft};
 use super::{docs, etcd, routes, ui};
 use crate::service::{ApiError, RequestContext};
@@ -15,13 +16,14 @@ use crate::service::{ApiError, RequestContext};
 pub(super) fn router(context: RequestContext) -> Routes {
     let (etcd, shortcuts) = etcd::routes(&context);
     let batched = etcd::batch_route(&context);
+    let layer = |audience| RouteLayer::unmeasured(&context, Policy::of(audience));
     let router = routes::all()
         .fold(Router::new(), |router, declared| declared.route(router, &context))
         .merge(etcd)
         .merge(ui::slash(&context))
-        .merge(docs::router(&context).layer(RouteLayer::any(&context)))
-        .fallback(no_route.layer(RouteLayer::any(&context)))
-        .method_not_allowed_fallback(no_method.layer(RouteLayer::any(&context)))
+        .merge(docs::router(&context).layer(layer(Audience::Everyone)))
+        .fallback(no_route.layer(layer(Audience::Observers)))
+        .method_not_allowed_fallback(no_method.layer(layer(Audience::Observers)))
         .with_state(context);
     Routes::new(router, shortcuts, batched)
 }
@@ -30,10 +32,11 @@ pub(super) fn router(context: RequestContext) -> Routes {
 /// other request is rejected as `overloaded`. Each of these connections serves one request.
 pub(super) fn overload_router(context: RequestContext) -> Router {
     let too_many = async |method: Method| unmatched(&method, ApiError::Overloaded);
+    let everyone = Policy::of(Audience::Everyone).on_peer_port();
     let served = ops::probes().into_iter().chain(raft::routes());
     served
         .fold(Router::new(), |router, declared| declared.route(router, &context))
-        .fallback(too_many.layer(RouteLayer::any(&context)))
+        .fallback(too_many.layer(RouteLayer::unmeasured(&context, everyone)))
         .layer(map_response(async |mut response: Response| {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);
@@ -46,8 +49,10 @@ async fn no_route(method: Method, uri: Uri) -> Response {
     unmatched(&method, ApiError::NotFound(format!("there is no route {}", uri.path())))
 }
 
-async fn no_method(method: Method) -> Response {
-    unmatched(&method, ApiError::MethodNotAllowed)
+/// The path patterns that `http.probe_listen` serves.
+pub(super) fn monitoring_paths() -> Vec<String> {
+    let declared = routes::all().filter(|declared| declared.policy().is_for_monitoring());
+    declared.map(|declared| declared.path().to_owned()).chain(etcd::probe_paths()).collect()
 }
 
 #[cfg(test)]
@@ -63,6 +68,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::http::openapi;
+    use crate::http::request::policy::PeerPort;
     use crate::metrics;
     use crate::node::{Consistency, Node};
     use crate::service::auth::DENIED;
@@ -117,6 +123,38 @@ mod tests {
         let text = String::from_utf8_lossy(&body);
         let denied = if method == Method::HEAD { status == 409 } else { text.contains(DENIED) };
         assert!(denied, "{method} {target} is not asked about: {status} {text}");
+    }
+
+    #[test]
+    fn only_the_listed_routes_deviate_from_the_default_policy() {
+        let paths = |wanted: &dyn Fn(&Policy) -> bool| {
+            let declared = routes::all().filter(|declared| wanted(declared.policy()));
+            let mut paths: Vec<String> = declared.map(|it| it.path().to_owned()).collect();
+            paths.sort();
+            paths
+        };
+        let public = [
+            "/livez",
+            "/openapi.json",
+            "/readyz",
+            "/ui",
+            "/ui/{file}",
+            "/v1/auth/login",
+            "/v1/cluster/enroll",
+            "/v1/openapi.json",
+        ];
+        assert_eq!(paths(&Policy::is_public), public);
+        assert_eq!(paths(&Policy::is_for_monitoring), ["/livez", "/metrics", "/readyz"]);
+        assert_eq!(
+            paths(&|it| it.peer_port == PeerPort::Reads),
+            ["/v1/auth", "/v1/backups", "/v1/quotas", "/v1/status"]
+        );
+        for declared in routes::all() {
+            let Policy { audience, peer_port, .. } = *declared.policy();
+            let path = declared.path();
+            assert_eq!(peer_port == PeerPort::All, path.starts_with("/v1/cluster"), "{path}");
+            assert_eq!(audience == Audience::Peers, path.starts_with("/v1/raft/"), "{path}");
+        }
     }
 
     /// Finds a route that does not check permissions.

@@ -5,7 +5,7 @@ use utoipa::PartialSchema;
 use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::{ContentBuilder, HeaderBuilder, Ref, RefOr, ResponseBuilder};
 
-use crate::http::request::is_probe;
+use crate::http::request::policy::{Audience, Policy};
 
 /// The errors that a parameter implies.
 const OF_PARAMETERS: [(&str, &str, &str); 5] = [
@@ -67,8 +67,8 @@ pub(super) fn add_those_of_data(item: &mut PathItem) {
     }
 }
 
-/// Adds the responses that follow from the path, the method, the parameters and the body.
-pub(super) fn add_the_others(path: &str, item: &mut PathItem) {
+/// Adds the responses that follow from the policy, the method, the parameters and the body.
+pub(super) fn add_the_others(policy: &Policy, item: &mut PathItem) {
     for (method, operation) in operations(item) {
         add(operation, "400", "`bad-request`");
         if has_parameter(operation, "redirect") {
@@ -89,7 +89,7 @@ pub(super) fn add_the_others(path: &str, item: &mut PathItem) {
                 add(operation, status, text);
             }
         }
-        if !is_read(method) && !path.starts_with("/v1/raft/") {
+        if !is_read(method) && policy.audience != Audience::Peers {
             add_code(operation, "503", "`not-audited`");
         }
         if operation.operation_id.as_deref().is_some_and(|id| WRITE_KEYS.contains(&id)) {
@@ -98,10 +98,10 @@ pub(super) fn add_the_others(path: &str, item: &mut PathItem) {
         if matches!(method, "put" | "post" | "patch") {
             add(operation, "415", "`unsupported-media-type`: the body is compressed");
         }
-        if !is_probe(path) {
+        if !policy.is_probe() {
             add(operation, "401", "`unauthenticated`");
             add(operation, "403", "`forbidden`");
-            if path != "/metrics" {
+            if !policy.is_for_monitoring() {
                 add(operation, "421", "`misdirected`");
             }
         }

@@ -11,11 +11,11 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use utoipa_axum::routes;
 
-use super::declared::Declared;
-use super::request::layer::RouteLayer;
+use super::declared::{Declared, layered};
 use crate::auth::{Permission, Verb};
 use crate::http::request::accept;
 use crate::http::request::parameters::query;
+use crate::http::request::policy::{Audience, Policy};
 use crate::service::{ApiError, RequestContext};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -69,12 +69,12 @@ fn is_in(tag: &str, given: &HeaderValue) -> bool {
 
 /// Redirects `/ui/` to `/ui`.
 pub(crate) fn slash(context: &RequestContext) -> Router<RequestContext> {
-    let layer = RouteLayer::of(context, "/ui", None, false);
-    Router::new().route("/ui/", get(page_without_slash).layer(layer))
+    let policy = Policy::of(Audience::Everyone);
+    Router::new().route("/ui/", layered(get(page_without_slash), context, "/ui", policy))
 }
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(page)), Declared::other(routes!(file))]
+    [routes!(page), routes!(file)].map(|it| Declared::other(it).serving(Audience::Everyone)).into()
 }
 
 async fn page_without_slash(State(context): State<RequestContext>) -> Result<Redirect, ApiError> {

@@ -20,7 +20,7 @@ use state::{Command, Conditions, KeyRange, Op, Request, Txn, Write};
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The permissions that a command needs. Revoking a lease also deletes keys that the command does
-/// not name, which `leases::check_keys` checks.
+/// not name, which `lease_access.rs` checks.
 pub(crate) fn required_by(request: &Request) -> Vec<Permission> {
     let key = |verb, key: &[u8]| Permission::new(verb, KeyRange::key(key));
     let mut permissions = match &request.command {
@@ -103,7 +103,6 @@ impl RequestContext {
             return Err(ApiError::Conflict(DENIED.into()));
         }
         self.precheck(permissions)?;
-        self.origin.authorized.remember(&self.origin.caller, permissions);
         if let Some(first) = permissions.iter().find(|it| it.verb.has_keys()) {
             self.origin.range.get_or_init(|| first.range.clone());
         }

@@ -10,14 +10,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use super::audit;
 use super::context::{RequestContext, log_late};
 use super::error::ApiError;
-use super::reads::ReadOptions;
-use super::{audit, reads};
+use super::reads::{ReadOptions, Reader};
 use crate::auth::{Permission, Verb};
 use crate::node::backup::{Backup, Description};
 use crate::node::{BackupUnavailable, Handle};
 use crate::tasks;
+use store::Frozen;
 
 /// Pieces that are read ahead of the connection. Each has up to 256 KiB.
 const READ_AHEAD: usize = 2;
@@ -28,43 +29,45 @@ const STALL_LIMIT: Duration = Duration::from_secs(60);
 pub(crate) type Piece = io::Result<Bytes>;
 
 /// A backup holds all keys.
-pub(crate) fn permissions() -> [Permission; 1] {
-    [Permission::all(Verb::Backup)]
-}
-
 /// Checks the permissions for a backup, and records it in the audit log.
-pub(crate) fn authorize(context: &RequestContext) -> Result<(), ApiError> {
+pub(crate) fn authorize(context: &RequestContext) -> Result<Reader, ApiError> {
+    let required = [Permission::all(Verb::Backup)];
     // The audit log names the permissions that the caller has.
     let implying = Permission::implying_backup();
     if implying.iter().all(|permission| context.has(permission)) {
         context.allow(&implying)?;
     } else {
-        context.allow(&permissions())?;
+        context.allow(&required)?;
     }
     audit::describe(context, "backup", || format!("member {}", context.handle.id()));
-    Ok(())
+    Reader::for_step(context, required)
+}
+
+/// The local state for a long download. Unlike a view, it does not keep the pages that are written
+/// meanwhile.
+pub(crate) async fn freeze(context: &RequestContext, reader: &Reader) -> Result<Frozen, ApiError> {
+    let frozen = context.handle.freeze().await?;
+    // The caller may have been revoked since its last view.
+    reader.newest_view(context)?;
+    Ok(frozen)
 }
 
 /// Starts a backup after [`authorize`]. Returns its description, the number of pieces, and the pieces.
 pub(crate) async fn begin(
     context: &RequestContext,
+    reader: &Reader,
     options: ReadOptions,
 ) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
-    let required = permissions();
-    context.check(&required)?;
-    drop(reads::view(context, options).await?);
+    drop(reader.view(context, options).await?);
     let mut backup = context.handle.backup().await?;
+    // The checkpoint is newer than that view, and may contain the caller's revocation.
+    drop(reader.newest_view(context)?);
     // Verify first: once the body has begun, an error can only abort it.
     let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
     let backup = verified.await.map_err(|_| BackupUnavailable::Stopping)??;
     let (description, count) = (backup.description().clone(), backup.pieces());
     let (sender, pieces) = mpsc::channel(READ_AHEAD);
-    tasks::spawn(send(
-        backup,
-        sender,
-        context.handle.clone(),
-        context.until_revoked(required.into()),
-    ));
+    tasks::spawn(send(backup, sender, context.handle.clone(), reader.until_revoked(context)));
     Ok((description, count, pieces))
 }
 

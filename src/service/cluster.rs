@@ -1,15 +1,13 @@
 //! The status of this node and of the other members.
 
 use std::sync::atomic::Ordering;
-
-use bytes::Bytes;
-use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
+use std::time::Duration;
 
 use super::admission;
 use super::context::RequestContext;
 use super::error::ApiError;
-use crate::node::{Alarm, MemberStatus, NodeId, RoleName, WaitsFor};
+use super::peer_requests::{ClusterRequest, ask};
+use crate::node::{Alarm, MemberStatus, RoleName, WaitsFor};
 use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
 use state::{PREVIOUS_RULES, RULES};
 
@@ -40,39 +38,9 @@ pub(crate) fn own_status(context: &RequestContext) -> StatusBody {
     }
 }
 
-/// Requests `path` from the wanted members in parallel. Returns their responses, and the ids of
-/// unreachable members. `is_from` detects a different node at a member's address.
-pub(crate) async fn ask_others<T: DeserializeOwned>(
-    context: &RequestContext,
-    path: &str,
-    is_wanted: impl Fn(u64) -> bool,
-    is_from: impl Fn(&T, u64) -> bool,
-) -> (Vec<T>, Vec<u64>) {
-    let (status, timeout) = (context.handle.status(), context.config.raft.election_timeout);
-    let mut asked = JoinSet::new();
-    for member in status.members.iter().filter(|it| !it.is_self && is_wanted(it.id)) {
-        let (id, handle, path) = (member.id, context.handle.clone(), path.to_owned());
-        asked.spawn(async move {
-            (id, handle.relay(NodeId(id), "GET", &path, Bytes::new(), timeout).await)
-        });
-    }
-    let (mut answers, mut missing) = (Vec::new(), Vec::new());
-    while let Some(Ok((id, answer))) = asked.join_next().await {
-        let answer = answer.ok().and_then(|it| serde_json::from_slice(&it.body).ok());
-        match answer.filter(|answer| is_from(answer, id)) {
-            Some(answer) => answers.push(answer),
-            None => missing.push(id),
-        }
-    }
-    missing.sort_unstable();
-    (answers, missing)
-}
-
-/// The statuses of the other members, and the ids of those that are unreachable.
-pub(crate) async fn statuses_of_others(context: &RequestContext) -> (Vec<StatusBody>, Vec<u64>) {
-    let own = context.handle.status();
-    let is_from = |it: &StatusBody, id| it.id == id && it.cluster_id == own.cluster_id;
-    ask_others(context, "/v1/status", |_| true, is_from).await
+/// Waits until [`local`] has all acknowledged membership changes.
+pub(crate) async fn catch_up(context: &RequestContext, timeout: Duration) -> Result<(), ApiError> {
+    Ok(context.handle.wait_for_members(timeout).await?)
 }
 
 /// The node's alarms, plus those for the quota and the audit log.
@@ -139,10 +107,7 @@ pub(crate) fn local(context: &RequestContext) -> ClusterBody {
 pub(crate) async fn from_leader(context: &RequestContext) -> ClusterBody {
     let own = local(context);
     let Some(leader) = own.leader.filter(|id| *id != own.node) else { return own };
-    let timeout = context.config.raft.election_timeout;
-    let response =
-        context.handle.relay(NodeId(leader), "GET", "/v1/cluster", Bytes::new(), timeout);
-    match response.await.ok().and_then(|response| serde_json::from_slice(&response.body).ok()) {
+    match ask(context, leader, &ClusterRequest).await.ok() {
         Some(ClusterBody { node, leader, term, members, .. }) if leader == Some(node) => {
             ClusterBody { leader, told_by: node, term, members, ..own }
         }

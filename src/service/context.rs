@@ -13,7 +13,6 @@ use super::audit::AuditRecord;
 use super::error::ApiError;
 use super::hashing_queue::HashingQueue;
 use super::rates::RateLimiter;
-use super::revocation::Authorized;
 use super::timings::Timings;
 use crate::auth::{Caller, SharedAuthStore};
 use crate::config::Config;
@@ -28,7 +27,8 @@ use state::KeyRange;
 #[derive(Clone, Debug)]
 pub(crate) struct RequestContext {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) handle: Handle,
+    /// The APIs get only [`Self::node`].
+    pub(super) handle: Handle,
     /// Who sent the request.
     pub(crate) origin: Arc<Origin>,
     /// Rejects everything, so that a test can find routes that do not check permissions.
@@ -127,7 +127,6 @@ impl RequestContext {
 #[derive(Debug, Default)]
 pub(crate) struct Origin {
     pub(crate) caller: Caller,
-    pub(crate) authorized: Authorized,
     /// Whose share of the node the request uses.
     pub(crate) tenant: admission::Tenant,
     /// The first keys that the request was authorized for.

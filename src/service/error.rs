@@ -402,6 +402,7 @@ impl From<ReadError> for ApiError {
             ReadError::Unavailable(why) => why.into(),
             ReadError::Overloaded => Self::Overloaded,
             ReadError::Rebuilding => Self::Rebuilding,
+            ReadError::Corrupt(why) => Self::Damaged(why),
             ReadError::TimedOut => Self::NoLeader("the leader could not confirm the read in time"),
         }
     }

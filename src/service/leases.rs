@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::auth::forbidden;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::keys::Deletion;
-use super::reads::long_read;
+use super::lease_access::{self, Attachments};
+use super::reads::Reader;
 use super::writes::{Committed, WriteOptions, propose, typed};
 use crate::auth::{Permission, Verb};
-use crate::node::Consistency;
 use state::{Applied, Command, Granted, KeyRange, LeaseView, View};
 use store::StoreError;
 
@@ -44,12 +43,17 @@ pub(crate) async fn revoke(
 ) -> Result<Committed<Deletion>, ApiError> {
     context.precheck(&[Permission::all(Verb::Lease)])?;
     // A rejection for its keys would reveal that another owner's lease exists.
-    let owner = context.owner();
-    let visible = move |view: &View| Ok((!view.is_foreign(id, owner.as_ref())).then_some(id));
-    check_keys(context, options.timeout, visible).await?;
+    let scope = lease_access::scope(context);
+    let visible = move |view: &View| Ok((!view.is_foreign(id, scope.as_ref())).then_some(id));
+    lease_access::check_deletion(context, options.timeout, visible).await?;
     let committed = propose(context, options, Command::Revoke { id }).await?;
     typed!(committed, Applied::Revoked { deleted, revision } =>
         Deletion { deleted, revision, prev: None })
+}
+
+/// Authorizes a read of leases.
+pub(crate) fn reader(context: &RequestContext) -> Result<Reader, ApiError> {
+    Reader::authorize(context, [Permission::all(Verb::Lease)])
 }
 
 /// Finds a lease, unless it belongs to another owner.
@@ -58,7 +62,47 @@ pub(crate) fn find(
     view: &View,
     id: u64,
 ) -> Result<Option<LeaseView>, StoreError> {
-    Ok(view.lease(id)?.filter(|it| it.lease.belongs_to(context.owner().as_ref())))
+    if view.is_foreign(id, lease_access::scope(context).as_ref()) {
+        Ok(None)
+    } else {
+        view.lease(id)
+    }
+}
+
+/// Up to `most` leases that the caller may see, with ids above `after`, in the order of their ids.
+pub(crate) fn list(
+    context: &RequestContext,
+    view: &View,
+    mut after: u64,
+    most: usize,
+) -> Result<Vec<LeaseView>, StoreError> {
+    let scope = lease_access::scope(context);
+    let attached = Attachments::new(context, view);
+    let mut found = Vec::new();
+    while found.len() < most {
+        let page = view.leases(after, most - found.len(), scope.as_ref())?;
+        let Some(last) = page.last() else { break };
+        after = last.id;
+        for lease in page {
+            if attached.meets_etcd_rule(lease.id, Verb::Read)? {
+                found.push(lease);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Applies etcd's rule to a request for the keys of a lease: its users must be allowed to read all
+/// of them.
+pub(crate) async fn check_readable(
+    context: &RequestContext,
+    view: &View,
+    id: u64,
+    timeout: Duration,
+) -> Result<(), ApiError> {
+    let until = Instant::now() + timeout;
+    let check = move |attached: &Attachments<'_>| attached.check_etcd_rule(id, Verb::Read);
+    lease_access::check_in(context, view.clone(), until, check).await
 }
 
 /// Visits the attached keys that the caller may read, until `visit` returns `false`.
@@ -69,36 +113,5 @@ pub(crate) fn readable_keys(
     mut visit: impl FnMut(&[u8]) -> bool,
 ) -> Result<(), StoreError> {
     let can_read = |key: &[u8]| context.has(&Permission::new(Verb::Read, KeyRange::key(key)));
-    view.lease_keys(id, |key| !can_read(key) || visit(key))
-}
-
-/// Checks that the caller may delete the keys attached to the lease that `which` finds. Keys
-/// that are attached later, before the lease ends, are not checked: their writer accepted that
-/// the lease deletes them.
-pub(super) async fn check_keys(
-    context: &RequestContext,
-    timeout: Duration,
-    which: impl FnOnce(&View) -> Result<Option<u64>, ApiError> + Send + 'static,
-) -> Result<(), ApiError> {
-    if context.has(&Permission::all(Verb::Write)) {
-        return Ok(());
-    }
-    let until = Instant::now() + timeout;
-    let view = context.handle.view(Consistency::Linearizable, timeout).await?;
-    let caller = context.clone();
-    let check = move || {
-        let Some(id) = which(&view)? else { return Ok(()) };
-        let mut allowed = Ok(());
-        view.lease_keys(id, |key| {
-            allowed = caller.precheck(&[Permission::new(Verb::Write, KeyRange::key(key))]);
-            allowed.is_ok()
-        })?;
-        if let Err(ApiError::Forbidden(_)) = allowed {
-            // The caller did not name the key, and may have no permission to learn its name.
-            let target = format!("a key attached to lease {id}");
-            return Err(forbidden(&caller.origin.caller, Verb::Write, &target));
-        }
-        allowed
-    };
-    long_read(context, until, check).await
+    view.lease_keys(id, b"", |key| !can_read(key) || visit(key))
 }

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use super::audit;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::Operation;
+use super::peer_requests::{StatusRequest, ask_others};
 use super::writes::{Committed, WriteOptions, propose, typed};
-use super::{audit, cluster};
 use crate::logs::Filter;
 use crate::node::{DefragError, DefragRequestError, Defragmented, ScrubError, Scrubbed};
 use crate::tasks;
-use state::{Applied, Command, RULES};
+use state::{Applied, Command, RULES, View, rules};
 
 /// Drops the changes up to and including `revision`. The state at that revision stays readable.
 pub(crate) async fn compact_history(
@@ -29,11 +30,31 @@ pub(crate) async fn compact_history_before(
     revision: u64,
 ) -> Result<Committed<()>, ApiError> {
     let mut command = Command::CompactBefore { revision };
-    if context.handle.stale_view().rules() < command.rules() {
+    if context.handle.rules_for(command.rules(), options.timeout).await? < command.rules() {
         command = Command::Compact { revision: revision.saturating_sub(1) };
     }
     let committed = propose(context, options, command).await?;
     typed!(committed, Applied::Swept { .. } => ())
+}
+
+/// Waits until this node has applied [`compact_history_before`], and with `physical` until it has
+/// also removed the changes. Returns `false` on timeout.
+pub(crate) async fn until_compacted(
+    context: &RequestContext,
+    revision: u64,
+    physical: bool,
+    timeout: Duration,
+) -> bool {
+    let last = revision.saturating_sub(1);
+    let is_done = |view: &View| {
+        let is_applied = if view.rules() < rules::HIGH_WATER_MARKS {
+            view.compact_revision() >= last
+        } else {
+            view.oldest_revision().is_ok_and(|oldest| oldest.max(1) >= revision)
+        };
+        is_applied && (!physical || view.is_swept(last).unwrap_or(false))
+    };
+    context.handle.until(timeout, is_done).await
 }
 
 /// Raises or clears an operator's alarm, which stops writes. Returns whether that changed anything.
@@ -65,11 +86,12 @@ pub(crate) async fn scrub(Operation { context, .. }: &Operation<'_>) -> Result<S
 pub(crate) async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), ApiError> {
     let (context, timeout) = (operation.context, operation.time_left());
     audit::describe(context, "finalize", || format!("upgrade to feature version {}", RULES.0));
+    operation.confirm().await?;
     if context.handle.status().rules < RULES.0 {
-        let (others, missing) = cluster::statuses_of_others(context).await;
-        let old = others.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
+        let others = ask_others(context, StatusRequest).await;
+        let old = others.responses.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
         let old = old.map(|it| format!("node {} runs version {}", it.id, it.version));
-        let missing = missing.iter().map(|id| format!("node {id} is unreachable"));
+        let missing = others.failures.iter().map(|(id, why)| format!("node {id} {why}"));
         let reasons: Vec<String> = old.chain(missing).collect();
         if !reasons.is_empty() {
             return Err(ApiError::Unprocessable(format!(

@@ -50,7 +50,8 @@ fn stored(context: &RequestContext, id: u64) -> Option<Published> {
 pub(crate) async fn publish(context: RequestContext) {
     let id = context.handle.id();
     let own = of(&context, id).map(|it| Bytes::from(serde_json::to_vec(&it).expect("plain data")));
-    if own.is_none() && stored(&context, id).is_none() {
+    // An empty node cannot tell whether its predecessor has published a name.
+    if own.is_none() && context.handle.is_initialized() && stored(&context, id).is_none() {
         return;
     }
     let change = |rows: &mut catalog::Rows| {

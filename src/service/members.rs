@@ -21,7 +21,7 @@ pub(crate) async fn change(
 ) -> Result<ClusterBody, ApiError> {
     let context = operation.context;
     describe(context, &change);
-    context.confirm(operation.time_left()).await?;
+    operation.confirm().await?;
     let is_addition = matches!(change, MemberChange::Add { .. });
     if is_addition && !context.access.current().allows_peers() {
         return Err(ApiError::Unprocessable(
@@ -102,7 +102,7 @@ pub(crate) async fn transfer_leadership(
     let describe =
         |id| audit::describe(context, "transfer", || format!("leadership to member {id}"));
     to.into_iter().for_each(describe);
-    context.confirm(operation.time_left()).await?;
+    operation.confirm().await?;
     if to == Some(0) {
         return Err(ApiError::NotFound("no member has the id 0".into()));
     }

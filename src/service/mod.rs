@@ -2,8 +2,8 @@
 //! the leader.
 //!
 //! Functions take an [`RequestContext`] and domain types, and fail with an [`ApiError`]. They know nothing
-//! about headers, URIs or response bodies. Every change is authorized and audited here, so an API
-//! cannot forget either.
+//! about headers, URIs or response bodies. Every change and every read is authorized and audited
+//! here, and an API has no other access to the node, so it cannot forget either.
 
 pub(crate) mod accounts;
 pub(crate) mod activity;
@@ -18,12 +18,15 @@ pub(crate) mod enrollment;
 mod error;
 mod hashing_queue;
 pub(crate) mod keys;
+mod lease_access;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod member_names;
 pub(crate) mod members;
+mod node_info;
 mod operation;
+pub(crate) mod peer_requests;
 mod pinned_view;
 mod quota_error;
 pub(crate) mod quotas;
@@ -41,4 +44,5 @@ pub(crate) use context::{Disconnect, Origin, Replay, RequestContext, log_late};
 pub(crate) use error::ApiError;
 pub(crate) use operation::Operation;
 pub(crate) use pinned_view::PinnedView;
+pub(crate) use reads::Reader;
 pub(crate) use writes::{Committed, WriteOptions};

@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::reads::Reader;
 use crate::auth::{Permission, Verb};
-use crate::node::{NodeId, RelayError};
+use crate::node::{Consistency, NodeId, RelayError};
 use api::answers::{Outcome, Problem};
 
 /// Proof that the caller has the `operate` permission, and that the audit log will record the
@@ -18,6 +19,7 @@ use api::answers::{Outcome, Problem};
 #[derive(Debug)]
 pub(crate) struct Operation<'a> {
     pub(super) context: &'a RequestContext,
+    reader: Reader,
     start: Instant,
     /// The client's timeout. It is passed on to the leader.
     timeout: Option<Duration>,
@@ -49,8 +51,8 @@ impl Relay {
 
 impl<'a> Operation<'a> {
     pub(crate) fn authorize(context: &'a RequestContext) -> Result<Self, ApiError> {
-        context.allow(&[Permission::all(Verb::Operate)])?;
-        Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
+        let reader = Reader::authorize(context, [Permission::all(Verb::Operate)])?;
+        Ok(Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false })
     }
 
     /// For a caller whose join token has been verified.
@@ -60,7 +62,8 @@ impl<'a> Operation<'a> {
             audit_record.check(&permissions)?;
             audit_record.allowed(&permissions);
         }
-        Ok(Self { context, start: Instant::now(), timeout: None, is_relayed: false })
+        let reader = Reader::without_permissions();
+        Ok(Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false })
     }
 
     pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Result<Self, ApiError> {
@@ -70,6 +73,20 @@ impl<'a> Operation<'a> {
 
     pub(crate) fn relayed(self, is_relayed: bool) -> Self {
         Self { is_relayed, ..self }
+    }
+
+    pub(crate) fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    /// Checks the permission again, with every acknowledged change to the accounts.
+    pub(super) async fn confirm(&self) -> Result<(), ApiError> {
+        let context = self.context;
+        if context.may_be_revoked(&context.access.current(), &context.origin.caller) {
+            context.handle.view(Consistency::Linearizable, self.time_left()).await?;
+            self.reader.check(context)?;
+        }
+        Ok(())
     }
 
     pub(super) fn time_left(&self) -> Duration {

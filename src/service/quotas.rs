@@ -9,9 +9,10 @@ use super::auth::quoted;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::Operation;
-use super::reads::{self, ReadOptions};
+use super::peer_requests::{QuotasRequest, ask_others};
+use super::reads::{ReadOptions, Reader};
 use super::writes::{WriteOptions, propose};
-use super::{audit, catalog, cluster};
+use super::{audit, catalog};
 use crate::auth::{Permission, Verb, read_owner};
 use crate::metrics::{self, QuotaResource};
 use api::encoding::encode_key;
@@ -79,7 +80,7 @@ pub(crate) async fn set_rates(
         rows.extend(row.clone().map(|row| (name.clone(), row)));
         if rows.len() > QUOTAS_MAX { Err(TOO_MANY) } else { Ok(existed) }
     };
-    context.confirm(operation.time_left()).await?;
+    operation.confirm().await?;
     let existed =
         catalog::update(&context.handle, Table::RateQuotas, operation.time_left(), change).await?;
     context.rates.reload(&context.handle.stale_view());
@@ -93,8 +94,7 @@ pub(crate) async fn list(
     options: ReadOptions,
     is_local: bool,
 ) -> Result<Quotas, ApiError> {
-    context.allow(&[])?;
-    let view = reads::view(context, options).await?;
+    let view = Reader::authorize(context, [])?.view(context, options).await?;
     let (mut storage, mut rates) = (view.quotas()?, context.rates.quotas(&view));
     if let Some(owner) = context.owner().filter(|_| !context.has(&Permission::all(Verb::Observe))) {
         storage
@@ -103,8 +103,7 @@ pub(crate) async fn list(
     }
     drop(view);
     if !is_local && !rates.is_empty() {
-        let path = "/v1/quotas?consistency=stale";
-        let (others, _) = cluster::ask_others(context, path, |_| true, |_: &Quotas, _| true).await;
+        let others = ask_others(context, QuotasRequest).await.responses;
         for other in others.iter().flat_map(|it| &it.rates) {
             let Ok(at) = rates.binary_search_by_key(&&other.owner, |it| &it.owner) else {
                 continue;

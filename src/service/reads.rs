@@ -1,4 +1,7 @@
-//! Views of the state with the consistency that a client asks for.
+//! The only way in which an API reads the state.
+//!
+//! A [`Reader`] checks its permissions again for each view, with accounts that are at least as new
+//! as that view. So no caller reads anything that was written after its access was revoked.
 
 use std::time::Duration;
 
@@ -9,8 +12,9 @@ use super::auth::required_by;
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::timings::Phase;
+use crate::auth::{Permission, Verb};
 use crate::node::Consistency;
-use state::{Applied, Command, Fence, Request, Txn, View};
+use state::{Applied, Command, Fence, KeyRange, Request, Txn, View};
 
 /// How long a read of this replica waits for the writes that this node has acknowledged.
 const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
@@ -31,47 +35,129 @@ impl ReadOptions {
     }
 }
 
-/// The state to read from, with the consistency and the revision that the client asks for.
-pub(crate) async fn view(context: &RequestContext, options: ReadOptions) -> Result<View, ApiError> {
-    let ReadOptions { consistency, min_revision, timeout } = options;
-    if consistency == Consistency::Lease && !context.config.raft.lease {
-        return Err(ApiError::Unprocessable(
-            "lease reads are not enabled; use linearizable or stale".into(),
-        ));
-    }
-    if consistency == Consistency::Stale
-        && let Some(revision) = min_revision
-        && !context.handle.reached(revision, timeout).await
-    {
-        return Err(ApiError::NoLeader("this replica has not applied that revision in time"));
-    }
-    let _timer =
-        (consistency != Consistency::Stale).then(|| context.origin.timings.start(Phase::Raft));
-    let view = context.handle.view(consistency, timeout).await?;
-    // The response names this revision: a client that watched from a newer one would miss changes.
-    context.origin.viewed.set(view.revision());
-    // The token may have expired while we waited, so check it again.
-    if consistency != Consistency::Stale || min_revision.is_some() {
-        context.recheck(&view)?;
-    }
-    // A linearizable view holds everything that was acknowledged before the request came.
-    if let Some(revision) = min_revision
-        && view.applied().0 < revision
-    {
-        return Err(ApiError::Unprocessable(format!(
-            "min_revision {revision} is in the future; {} is the newest",
-            view.revision()
-        )));
-    }
-    Ok(view)
+/// The permissions with which a request reads.
+#[derive(Clone, Debug)]
+pub(crate) struct Reader {
+    permissions: Vec<Permission>,
 }
 
-/// A view that needs no quorum. It waits briefly for the writes that this node has acknowledged,
-/// because a follower acknowledges a forwarded write before it applies it.
-pub(crate) async fn local_view(context: &RequestContext) -> Result<View, ApiError> {
-    context.handle.reached(context.handle.known_revision(), OWN_WRITES_WAIT).await;
-    context.check(&[])?;
-    view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await
+impl Reader {
+    /// Authorizes a read: see [`RequestContext::allow`].
+    pub(crate) fn authorize(
+        context: &RequestContext,
+        permissions: impl Into<Vec<Permission>>,
+    ) -> Result<Self, ApiError> {
+        let permissions = permissions.into();
+        context.allow(&permissions)?;
+        Ok(Self { permissions })
+    }
+
+    /// Authorizes a read of these keys.
+    pub(crate) fn of_keys(context: &RequestContext, range: KeyRange) -> Result<Self, ApiError> {
+        Self::authorize(context, [Permission::new(Verb::Read, range)])
+    }
+
+    /// For a step of a request that is audited and charged elsewhere, such as a read that precedes a
+    /// write: see [`RequestContext::precheck`].
+    pub(crate) fn for_step(
+        context: &RequestContext,
+        permissions: impl Into<Vec<Permission>>,
+    ) -> Result<Self, ApiError> {
+        let permissions = permissions.into();
+        context.precheck(&permissions)?;
+        Ok(Self { permissions })
+    }
+
+    /// For a caller that was authorized in another way. Only its identity is checked again.
+    pub(super) fn without_permissions() -> Self {
+        Self { permissions: Vec::new() }
+    }
+
+    /// Checks the permissions against the current accounts.
+    pub(crate) fn check(&self, context: &RequestContext) -> Result<(), ApiError> {
+        context.check(&self.permissions)
+    }
+
+    /// Completes with the error once the caller loses these permissions.
+    pub(crate) fn until_revoked(
+        &self,
+        context: &RequestContext,
+    ) -> impl Future<Output = ApiError> + Send + use<> {
+        context.until_revoked(self.permissions.clone())
+    }
+
+    /// The state to read from, with the consistency and the revision that the client asks for.
+    pub(crate) async fn view(
+        &self,
+        context: &RequestContext,
+        options: ReadOptions,
+    ) -> Result<View, ApiError> {
+        let ReadOptions { mut consistency, min_revision, timeout } = options;
+        if consistency == Consistency::Lease && !context.config.raft.lease {
+            return Err(ApiError::Unprocessable(
+                "lease reads are not enabled; use linearizable or stale".into(),
+            ));
+        }
+        if consistency == Consistency::Stale {
+            if let Some(revision) = min_revision
+                && !context.handle.reached(revision, timeout).await
+            {
+                return Err(ApiError::NoLeader(
+                    "this replica has not applied that revision in time",
+                ));
+            }
+            if !context.handle.is_initialized() {
+                consistency = Consistency::Linearizable;
+            }
+        }
+        let _timer =
+            (consistency != Consistency::Stale).then(|| context.origin.timings.start(Phase::Raft));
+        let view = context.handle.view(consistency, timeout).await?;
+        self.check(context)?;
+        // The response names this revision: a client that watched from a newer one would miss
+        // changes.
+        context.origin.viewed.set(view.revision());
+        // A linearizable view holds everything that was acknowledged before the request came.
+        if let Some(revision) = min_revision
+            && view.applied().0 < revision
+        {
+            return Err(ApiError::Unprocessable(format!(
+                "min_revision {revision} is in the future; {} is the newest",
+                view.revision()
+            )));
+        }
+        Ok(view)
+    }
+
+    /// A view that needs no quorum. It waits briefly for the writes that this node has acknowledged,
+    /// because a follower acknowledges a forwarded write before it applies it.
+    pub(crate) async fn local_view(
+        &self,
+        context: &RequestContext,
+        timeout: Duration,
+    ) -> Result<View, ApiError> {
+        context.handle.reached(context.handle.known_revision(), OWN_WRITES_WAIT).await;
+        self.view(context, ReadOptions::new(Consistency::Stale, timeout)).await
+    }
+
+    /// The newest local state, for a request that continues after its first view.
+    pub(crate) fn newest_view(&self, context: &RequestContext) -> Result<View, ApiError> {
+        if !context.handle.is_initialized() {
+            return Err(ApiError::NoLeader("this node has not received the cluster's state yet"));
+        }
+        let view = context.handle.local_view()?;
+        self.check(context)?;
+        Ok(view)
+    }
+}
+
+/// Authorizes a read of these keys, and returns the state to read them from.
+pub(crate) async fn authorized_view(
+    context: &RequestContext,
+    range: KeyRange,
+    options: ReadOptions,
+) -> Result<View, ApiError> {
+    Reader::of_keys(context, range)?.view(context, options).await
 }
 
 /// Waits for all acknowledged writes, if a quorum confirms them within `timeout`.
@@ -89,8 +175,7 @@ pub(crate) async fn txn_view(
     fence: Option<Fence>,
 ) -> Result<View, ApiError> {
     let request = Request { fence, ..Command::Txn(txn.clone()).into() };
-    context.allow(&required_by(&request))?;
-    let view = view(context, options).await?;
+    let view = Reader::authorize(context, required_by(&request))?.view(context, options).await?;
     if let Some(fence) = &request.fence {
         let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);
         if current != Some(fence.token) {

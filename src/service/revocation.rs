@@ -4,34 +4,22 @@
 //!
 //! - A write names the version of that copy, and the state machine rejects it if there is a newer
 //!   one. The node then catches up, authorizes the write again and retries it.
-//! - A linearizable read is authorized again once the node has caught up for it.
+//! - A read is authorized again for each view: see `reads.rs`. A linearizable view has every
+//!   acknowledged revocation.
 //! - A change that is no command, such as a membership change, begins with such a read.
+//! - A node that has never had the cluster's state does not know whether authentication is enabled.
+//!   It catches up before it serves an anonymous caller.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::auth::required_by;
 use super::context::RequestContext;
 use super::error::ApiError;
-use crate::auth::{Caller, Permission};
-use crate::node::{Consistency, LeaderPosition};
-use state::{Applied, Request, View};
-
-/// The permissions of the last action that was allowed for an account.
-#[derive(Debug, Default)]
-pub(crate) struct Authorized(Mutex<Vec<Permission>>);
-
-impl Authorized {
-    pub(super) fn remember(&self, caller: &Caller, permissions: &[Permission]) {
-        if matches!(caller, Caller::Account { .. }) {
-            permissions.clone_into(&mut self.lock());
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Permission>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+use super::lease_access;
+use crate::auth::{AuthStore, Caller};
+use crate::node::LeaderPosition;
+use state::{Applied, Request};
 
 impl RequestContext {
     /// For [`Request::accounts_version`]. Read it before checking the permissions.
@@ -40,38 +28,40 @@ impl RequestContext {
         access.depends_on_accounts(&self.origin.caller).then(|| access.accounts_version())
     }
 
+    /// Sets the owners that the current accounts give the caller.
+    pub(super) fn name_owners(&self, request: &mut Request) {
+        request.owner = self.owner();
+        request.lease_owner = lease_access::owner_for(self, request);
+    }
+
     /// Proposes a request that [`Self::allow`] has accepted.
     pub(super) async fn propose_authorized(
         &self,
         request: Box<Request>,
         timeout: Duration,
     ) -> Result<(Applied, LeaderPosition), ApiError> {
+        let rejection = OnceLock::new();
         let reauthorize = |request: &mut Request| {
             request.accounts_version = self.accounts_version();
-            request.owner = self.owner();
-            self.check(&required_by(request)).is_ok()
+            self.name_owners(request);
+            self.check(&required_by(request)).map_err(|error| rejection.set(error)).is_ok()
         };
         let outcome = self.handle.propose_authorized(request, timeout, &reauthorize).await?;
         if let (Applied::AccountsChanged { .. }, _) = outcome {
-            self.recheck(&self.handle.stale_view())?;
-            return Err(ApiError::ACCOUNTS_BEHIND);
+            return Err(rejection.into_inner().unwrap_or(ApiError::ACCOUNTS_BEHIND));
         }
         Ok(outcome)
     }
 
-    /// Repeats the last [`Self::allow`] with accounts that are at least as new as `view`.
-    pub(crate) fn recheck(&self, view: &View) -> Result<(), ApiError> {
-        self.handle.accounts().reach(view.applied().0)?;
-        self.check(&self.origin.authorized.lock())
+    /// Whether accounts that this node has not applied yet could take a permission from the caller.
+    pub(super) fn may_be_revoked(&self, access: &AuthStore, caller: &Caller) -> bool {
+        // Without peer authentication, several members cannot enable client authentication.
+        let can_enable = || self.config.etcd.access_rules || access.knows_nodes();
+        access.depends_on_accounts(caller) && (access.accounts_version() > 0 || can_enable())
     }
 
-    /// Repeats the last [`Self::allow`] with every acknowledged change to the accounts.
-    pub(crate) async fn confirm(&self, timeout: Duration) -> Result<(), ApiError> {
-        // Without peer authentication, several members cannot enable client authentication.
-        let can_enable = || self.config.etcd.access_rules || self.access.current().knows_nodes();
-        if self.accounts_version().is_none_or(|it| it == 0 && !can_enable()) {
-            return Ok(());
-        }
-        self.recheck(&self.handle.view(Consistency::Linearizable, timeout).await?)
+    /// Whether this node must catch up before it can tell what the caller may do.
+    pub(crate) fn lacks_accounts_for(&self, access: &AuthStore, caller: &Caller) -> bool {
+        !self.handle.is_initialized() && self.may_be_revoked(access, caller)
     }
 }

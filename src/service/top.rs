@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use super::activity::{Rows, merge};
-use super::cluster;
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::peer_requests::{TopRequest, ask_selected};
 use crate::auth::{Permission, Verb};
 use crate::metrics::lossy;
 use api::usage::{TopOrder, TopReport, TopRow};
@@ -22,10 +22,9 @@ pub(crate) async fn report(
     let mut nodes = Vec::from_iter(Some(context.handle.id()).filter(|own| is_wanted(*own)));
     let [mut callers, mut prefixes] =
         if nodes.is_empty() { Default::default() } else { context.activity.rows(Instant::now()) };
-    let path = format!("/v1/cluster/top?limit=1000&sort={}", order.as_str());
-    let (others, missing) =
-        cluster::ask_others(context, &path, is_wanted, |it: &TopReport, id| it.nodes == [id]).await;
-    for other in others {
+    let others = ask_selected(context, node, TopRequest(order)).await;
+    let missing = others.missing();
+    for other in others.responses {
         other.callers.into_iter().for_each(|row| merge(&mut callers, row));
         other.prefixes.into_iter().for_each(|row| merge(&mut prefixes, row));
         nodes.extend(other.nodes);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::context::RequestContext;
 use super::error::ApiError;
-use super::reads::{self, ReadOptions, sliced_read};
+use super::reads::{ReadOptions, Reader, sliced_read};
 use crate::auth::{Permission, Verb};
 use crate::node::wall_ms;
 use api::encoding::encode_key;
@@ -26,8 +26,8 @@ pub(crate) async fn measure(
     let until = Instant::now() + options.timeout;
     let ranges = readable(context, KeyRange::prefix(prefix));
     let permission = |range: &KeyRange| Permission::new(Verb::Read, range.clone());
-    context.allow(&ranges.iter().map(permission).collect::<Vec<_>>())?;
-    let view = reads::view(context, options).await?;
+    let reader = Reader::authorize(context, ranges.iter().map(permission).collect::<Vec<_>>())?;
+    let view = reader.view(context, options).await?;
     let mut tally = Tally {
         prefix_len: prefix.len(),
         delimiter: Finder::new(delimiter).into_owned(),

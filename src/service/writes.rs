@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::admission::ByteShare;
 use super::auth::required_by;
@@ -10,7 +11,7 @@ use super::context::{Replay, RequestContext};
 use super::error::ApiError;
 use super::response_size::ResponseSize;
 use super::timings::Phase;
-use super::{admission, audit};
+use super::{admission, audit, lease_access};
 use crate::node::{Handle, LeaderPosition, WriteError};
 use raft::types::Rules;
 use state::{Applied, Command, Fence, Idempotency, PREVIOUS_RULES, Request};
@@ -85,6 +86,11 @@ async fn replicate(
     request.accounts_version = context.accounts_version();
     super::rates::admit_write(context, &request.command, || context.allow(&required_by(&request)))?;
     let txn = audit::proposing(context, &request.command);
+    context.name_owners(&mut request);
+    if lease_access::follows_etcd_rule(&request) {
+        // Boxed, so that other writes do not pay for its size.
+        Box::pin(lease_access::check_named(context, &request, &mut timeout)).await?;
+    }
     let _turn = match admission::write_turn(context, &request.command) {
         Ok(turn) => turn,
         // Boxed, so that other writes do not pay for its size.
@@ -92,7 +98,6 @@ async fn replicate(
     };
     let mut share = share.unwrap_or_else(|| admission::share(context));
     share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
-    request.owner = context.owner();
     let _timer = context.origin.timings.start(Phase::Raft);
     wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
     let (mut result, position) = context.propose_authorized(request, timeout).await?;
@@ -115,7 +120,14 @@ pub(super) async fn wait_for_rules(
     rules: Rules,
     timeout: Duration,
 ) -> Result<(), ApiError> {
-    if rules == Rules::FIRST || handle.until(timeout, |view| view.rules() >= rules).await {
+    if rules == Rules::FIRST {
+        return Ok(());
+    }
+    let deadline = Instant::now() + timeout;
+    let left = || deadline.saturating_duration_since(Instant::now());
+    if handle.rules_for(rules, timeout).await? == rules
+        || handle.until(left(), |view| view.rules() >= rules).await
+    {
         return Ok(());
     }
     let status = handle.status();

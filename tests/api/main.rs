@@ -15,6 +15,7 @@ mod client;
 mod dumps;
 mod etcd_calls;
 mod etcd_clients;
+mod etcd_leases;
 mod etcd_streams;
 mod forms;
 mod guards;

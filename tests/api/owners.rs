@@ -24,6 +24,7 @@ fn server() -> Server {
         token("blue", "team", "blue"),
         token("plain", "team", ""),
         token("admin", "admin", ""),
+        token("deploy", "admin", "red"),
     ];
     let access = SharedAuthStore::new(AuthStore::parse(&file.concat()).expect("it is right"));
     Server::with_access(Config::default(), access)
@@ -68,6 +69,41 @@ fn a_lease_exists_only_for_its_owner_and_for_operators() {
     for (method, target, body) in uses {
         let status = status("red2", method, target, body);
         assert!(matches!(status, 200 | 201), "{target}: {status}");
+    }
+}
+
+#[test]
+fn a_lease_of_an_operator_has_an_owner() {
+    let server = server();
+    let send = |token: &str, method: &str, target: &str, body: &str| {
+        ask(&server, &format!("{token}-token"), method, target, body)
+    };
+    // Every way to create a lease, with the place of its id in the response.
+    let creations = [
+        ("/v1/leases", r#"{"ttl":"1h"}"#, "/id"),
+        ("/v1/locks/NAME", r#"{"ttl":"1h"}"#, "/lease"),
+        ("/v1/txn", r#"{"then":[{"lease":{"ttl":"1h"}}]}"#, "/results/0/lease/id"),
+        ("/v3/lease/grant", r#"{"TTL":3600}"#, "/ID"),
+    ];
+    for (creator, users) in [
+        ("admin", &["admin", "deploy"][..]),
+        ("deploy", &["admin", "deploy", "red"]),
+        ("plain", &["admin", "deploy", "red", "blue", "plain"]),
+    ] {
+        for (target, body, pointer) in creations {
+            let reply = send(creator, "POST", &target.replace("NAME", creator), body);
+            let response: serde_json::Value = serde_json::from_slice(&reply.body).expect("JSON");
+            let id = response.pointer(pointer).unwrap_or_else(|| panic!("{target}: {response}"));
+            let lease = format!("/v1/leases/{}", id.to_string().trim_matches('"'));
+            for caller in ["admin", "deploy", "red", "blue", "plain"] {
+                let want = if users.contains(&caller) { 200 } else { 404 };
+                let renewed = send(caller, "POST", &format!("{lease}/keepalive"), "").status();
+                let read = send(caller, "GET", &lease, "").status();
+                assert_eq!([renewed, read], [want; 2], "{caller}, after {target} by {creator}");
+            }
+            let revoked = send("blue", "DELETE", &lease, "").status();
+            assert_eq!(revoked == 200, users.contains(&"blue"), "{target} by {creator}");
+        }
     }
 }
 

@@ -34,6 +34,9 @@ pub struct Request {
     pub wall_ms: u64,
     /// The owner of the caller's token, empty if it has none. `None` bypasses ownership checks.
     pub owner: Option<Bytes>,
+    /// Replaces `owner` as the owner of the caller's leases. If `owner` is `None`, the caller may
+    /// still use every lease.
+    pub lease_owner: Option<Bytes>,
     /// Applies the command at most once, however often the request arrives.
     pub idempotency: Option<Idempotency>,
     /// Applies the command only while this lock is held with this token.
@@ -49,11 +52,48 @@ impl From<Command> for Request {
         Self {
             wall_ms: 0,
             owner: None,
+            lease_owner: None,
             idempotency: None,
             fence: None,
             accounts_version: None,
             command,
         }
+    }
+}
+
+impl Request {
+    /// The oldest rules that support all fields beside the command.
+    #[must_use]
+    pub fn metadata_rules(&self) -> Rules {
+        if self.lease_owner.is_some() {
+            rules::LEASE_OWNER
+        } else if self.accounts_version.is_some() {
+            rules::CATALOG
+        } else if self.wall_ms != 0 || self.owner.is_some() {
+            rules::TIME_AND_OWNER
+        } else {
+            Rules::FIRST
+        }
+    }
+
+    /// Removes the fields that a cluster with these rules cannot decode.
+    pub fn restrict_to(&mut self, active: Rules) {
+        if active < rules::LEASE_OWNER {
+            self.lease_owner = None;
+        }
+        if active < rules::CATALOG {
+            self.accounts_version = None;
+        }
+        if active < rules::TIME_AND_OWNER {
+            self.wall_ms = 0;
+            self.owner = None;
+        }
+    }
+
+    /// The owner whose leases the caller may use. `None`: all leases.
+    #[must_use]
+    pub fn lease_scope(&self) -> Option<&Bytes> {
+        self.owner.as_ref().map(|owner| self.lease_owner.as_ref().unwrap_or(owner))
     }
 }
 
@@ -461,6 +501,51 @@ impl Command {
         let is_newer = matches!(self, Self::Txn(txn) if !txn.is_plain())
             || matches!(self, Self::Compact { .. } | Self::Alarm { .. });
         if is_newer { rules::ETCD_COMMANDS } else { Rules::FIRST }
+    }
+
+    /// Whether the command can create a lease.
+    #[must_use]
+    pub fn creates_lease(&self) -> bool {
+        matches!(self, Self::Grant { .. } | Self::Lock { lease: 0, .. })
+            || matches!(self, Self::Txn(txn) if txn.any_step(|op| matches!(op, Op::Grant { .. })))
+    }
+
+    /// The existing leases that the command renews, revokes or attaches something to, in all
+    /// branches. An id can occur more than once.
+    #[must_use]
+    pub fn named_leases(&self) -> Vec<u64> {
+        let mut ids = Vec::new();
+        let mut add = |lifetime: Lifetime| {
+            if let Lifetime::Lease(id) = lifetime {
+                ids.push(id);
+            }
+        };
+        match self {
+            Self::KeepAlive { ids } => return ids.clone(),
+            Self::Revoke { id } | Self::Lock { lease: id @ 1.., .. } => return vec![*id],
+            Self::Put { lifetime, .. } => add(*lifetime),
+            Self::Batch(writes) => {
+                writes.iter().flat_map(|write| &write.put).for_each(|put| add(put.lifetime));
+            }
+            Self::Txn(txn) => txn.each_part(&mut |_, op| {
+                if let Some(Op::Put { content, .. }) = op {
+                    add(content.lifetime);
+                }
+            }),
+            Self::Delete { .. }
+            | Self::DeleteRange { .. }
+            | Self::Touch { .. }
+            | Self::Grant { .. }
+            | Self::Lock { .. }
+            | Self::Unlock { .. }
+            | Self::Sweep(_)
+            | Self::Compact { .. }
+            | Self::CompactBefore { .. }
+            | Self::Alarm { .. }
+            | Self::Quota { .. }
+            | Self::Catalog { .. } => {}
+        }
+        ids
     }
 
     /// The bytes of the keys and values in its puts, in all branches.

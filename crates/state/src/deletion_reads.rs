@@ -417,17 +417,18 @@ impl Deletions {
         Ok(count)
     }
 
-    /// Calls `visit` with each key of a lease in order, without deleted ones, until it returns
-    /// `false`.
+    /// Calls `visit` with each key of a lease in `range`, in order and without deleted ones, until it
+    /// returns `false`.
     pub(super) fn visit_lease(
         &self,
         source: &mut impl Source,
         lease: u64,
+        range: &KeyRange,
         mut visit: impl FnMut(&[u8]) -> bool,
     ) -> Result<(), StoreError> {
         let leases = self.ended_leases(source, u64::MAX)?;
         let (prefix, mut goes_on) = (attached_prefix(lease), true);
-        for segment in self.segments(source, &KeyRange::prefix(b""), u64::MAX)? {
+        for segment in self.segments(source, range, u64::MAX)? {
             if segment.deleted_at == 0 && !leases.contains_key(&lease) {
                 let bounds = attached_bounds(lease, &segment.range);
                 source.visit_pairs(Tree::Meta, as_slices(&bounds), false, |attached, _| {

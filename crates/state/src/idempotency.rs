@@ -119,13 +119,13 @@ impl State<'_, '_> {
     ) -> Result<Option<Applied>, StoreError> {
         let fingerprint = idempotency.fingerprint.to_le_bytes();
         let is_same = |stored: &[u8]| stored.first_chunk() == Some(&fingerprint);
-        let name = scoped(self.owner.as_ref(), &idempotency.key);
+        let name = scoped(self.request.owner.as_ref(), &idempotency.key);
         let mut stored = self.txn.get(Tree::Session, &outcome_key(&name))?;
         if stored.as_deref().is_some_and(|stored| !is_same(stored)) {
             return Ok(Some(Applied::OtherRequest));
         }
         // The original request may predate the scoping of keys by owner.
-        if stored.is_none() && self.owner.is_some() {
+        if stored.is_none() && self.request.owner.is_some() {
             let plain = self.txn.get(Tree::Session, &outcome_key(&idempotency.key))?;
             stored = plain.filter(|stored| is_same(stored));
         }
@@ -154,7 +154,7 @@ impl State<'_, '_> {
             &self.now_ms.to_le_bytes(),
             &bytes,
         ]);
-        let name = scoped(self.owner.as_ref(), &idempotency.key);
+        let name = scoped(self.request.owner.as_ref(), &idempotency.key);
         self.set(Tree::Session, &outcome_key(&name), &stored, None)?;
         self.set(Tree::Session, &order_key(&name, self.revision), &name, None)?;
         let weight = weight(&name, &stored);

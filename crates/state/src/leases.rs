@@ -1,14 +1,14 @@
 //! Leases. A lease expires unless it is renewed in time, which deletes its keys and releases its
 //! locks.
 //!
-//! A lease belongs to the owner of the token that created it. For other owners it does not exist:
-//! they can neither renew nor revoke it, nor attach keys and locks to it. A lease without an owner
-//! belongs to everyone.
+//! A lease belongs to the owner that the request for it names. For other owners it does not exist:
+//! they can neither renew nor revoke it, nor attach keys and locks to it. Operators may use every
+//! lease, and a lease without an owner belongs to everyone.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::command::{Applied, Granted};
+use super::command::{Applied, Granted, Request};
 use super::history::Reason;
 use super::rules;
 use super::state::{State, tree_key};
@@ -34,7 +34,7 @@ pub struct Lease {
     /// When it expires, in milliseconds of the replicated clock; 0: it has ended, and its keys are
     /// being deleted.
     pub expiry_ms: u64,
-    /// The owner of the token that created it; empty: everyone.
+    /// The owner of its creator; empty: everyone.
     pub owner: Bytes,
 }
 
@@ -43,7 +43,7 @@ impl Lease {
         tree_key(&[&self.ttl_ms.to_le_bytes(), &self.expiry_ms.to_le_bytes(), &self.owner])
     }
 
-    /// Whether the lease is visible to this caller. See [`super::Request::owner`].
+    /// Whether the lease is visible to this caller. See [`super::Request::lease_scope`].
     #[must_use]
     pub fn belongs_to(&self, owner: Option<&Bytes>) -> bool {
         self.owner.is_empty() || owner.is_none_or(|owner| *owner == self.owner)
@@ -106,7 +106,7 @@ impl State<'_, '_> {
     /// already, so it can no longer be renewed or used.
     pub(super) fn lease(&mut self, id: u64) -> Result<Option<Lease>, StoreError> {
         let lease = self.any_lease(id)?.filter(|lease| lease.expiry_ms != ENDING);
-        Ok(lease.filter(|lease| lease.belongs_to(self.owner.as_ref())))
+        Ok(lease.filter(|lease| lease.belongs_to(self.request.lease_scope())))
     }
 
     /// The ids that the entry at `revision` could give a new lease. The first rules know only one.
@@ -133,7 +133,8 @@ impl State<'_, '_> {
 
     /// Creates a lease. The caller has checked that the id is free.
     pub(super) fn grant(&mut self, id: u64, ttl_ms: u64) -> Result<Granted, StoreError> {
-        let owner = self.owner.clone().unwrap_or_default();
+        let Request { owner, lease_owner, .. } = self.request;
+        let owner = lease_owner.as_ref().or(owner.as_ref()).cloned().unwrap_or_default();
         let lease = Lease { ttl_ms, expiry_ms: self.now_ms.saturating_add(ttl_ms), owner };
         self.new_lease = id;
         self.set(Tree::Meta, &lease_key(id), &lease.encode(), None)?;
@@ -189,7 +190,7 @@ impl State<'_, '_> {
     /// the lease at once.
     pub(super) fn revoke(&mut self, id: u64) -> Result<Applied, StoreError> {
         let lease = self.any_lease(id)?;
-        let is_own = lease.is_some_and(|lease| lease.belongs_to(self.owner.as_ref()));
+        let is_own = lease.is_some_and(|lease| lease.belongs_to(self.request.lease_scope()));
         let Some(deleted) = (if is_own { self.end(id)? } else { None }) else {
             return Ok(Applied::NoLease { id });
         };

@@ -175,7 +175,9 @@ fn apply_command(
 ) -> Result<Applied, StoreError> {
     let rules = txn.state().rules;
     // An older binary cannot decode a command that needs newer rules, and all nodes must agree.
-    let request = request.filter(|it| it.command.rules() <= rules);
+    let request = request.filter(|it| {
+        it.command.rules() <= rules && (it.lease_owner.is_none() || rules >= rules::LEASE_OWNER)
+    });
     let Some(request) = request else { return Ok(Applied::Unknown) };
     if let Some(authorized) = request.accounts_version {
         let version = catalog::accounts_version(txn)?;

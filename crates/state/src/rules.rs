@@ -55,6 +55,8 @@ pub const HIGH_WATER_MARKS: Rules = Rules(6);
 pub const SPARSE_JUMPS: Rules = Rules(6);
 /// A renewal stores an expiry slightly beyond the TTL: see [`crate::Lease::credit_ms`].
 pub const RENEWAL_CREDIT: Rules = Rules(6);
+/// Requests carry [`crate::Request::lease_owner`].
+pub const LEASE_OWNER: Rules = Rules(7);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

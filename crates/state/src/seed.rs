@@ -23,8 +23,8 @@ impl Seed<'_> {
     pub fn write(&self, txn: &mut Txn<'_>, revision: u64) -> Result<(), StoreError> {
         let db = txn.state_mut();
         (db.revision, db.compact_revision, db.rules) = (revision, revision, RULES);
-        let mut state =
-            State::new(txn, revision, &Command::Batch(Vec::new()).into(), &Limits::PRODUCTION)?;
+        let request = Command::Batch(Vec::new()).into();
+        let mut state = State::new(txn, revision, &request, &Limits::PRODUCTION)?;
         match self {
             Self::Key(key, record) => {
                 let mut bytes = Vec::new();

@@ -26,8 +26,6 @@
 
 use std::ops::Bound;
 
-use bytes::Bytes;
-
 use super::command::{Content, Keep, Lifetime, Request, Written};
 use super::deletions::{DeleteBudget, Deletions};
 use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
@@ -49,8 +47,8 @@ pub(super) struct State<'t, 'd> {
     pub(super) now_ms: u64,
     /// See [`super::Request::wall_ms`].
     pub(super) wall_ms: u64,
-    /// See [`super::Request::owner`].
-    pub(super) owner: Option<Bytes>,
+    /// The request in the entry, which names the caller's owner.
+    pub(super) request: &'t Request,
     /// The id of the lease that this entry has created.
     pub(super) new_lease: u64,
     /// How many events this entry has recorded so far.
@@ -109,18 +107,17 @@ impl<'t, 'd> State<'t, 'd> {
     pub(super) fn new(
         txn: &'t mut Txn<'d>,
         revision: u64,
-        request: &Request,
+        request: &'t Request,
         limits: &'t Limits,
     ) -> Result<Self, StoreError> {
-        let (wall_ms, owner) = (request.wall_ms, request.owner.clone());
         let now_ms = txn.state().time_ms;
         let (deletions, budget) = (Deletions::read(txn)?, DeleteBudget::new(limits));
         Ok(Self {
             txn,
             revision,
             now_ms,
-            wall_ms,
-            owner,
+            wall_ms: request.wall_ms,
+            request,
             new_lease: revision,
             events: 0,
             deletions,

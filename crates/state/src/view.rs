@@ -13,7 +13,6 @@ use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::leases::{self, Lease};
 use super::locks::{self, Claim};
 use super::record::Record;
-use super::rules;
 use super::state::{as_slices, prefix_bounds};
 use raft::types::{Index, Rules};
 use store::db::scan::prefix_end;
@@ -146,10 +145,10 @@ impl View {
         self.snapshot.state().digest
     }
 
-    /// Whether the active rules support `wall_ms` and `owner` in a [`super::Request`].
+    /// The term of the last entry in the snapshot.
     #[must_use]
-    pub fn takes_time_and_owner(&self) -> bool {
-        self.snapshot.state().rules >= rules::TIME_AND_OWNER
+    pub fn applied_term(&self) -> u64 {
+        self.snapshot.state().applied.term.0
     }
 
     /// The active rules.
@@ -392,14 +391,21 @@ impl View {
         Some(Applied::KeptAlive { ttls_ms: ids.iter().map(covered).collect::<Option<_>>()? })
     }
 
-    /// Does a lease belong to another owner than the caller? See [`super::Request::owner`].
+    /// The owner of a lease, without counting its keys. `None`: the lease does not exist.
+    pub fn lease_owner(&self, id: u64) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.stored_lease(id)?.map(|lease| lease.owner))
+    }
+
+    /// Whether a lease is hidden from a caller with this [`super::Request::lease_scope`].
     #[must_use]
-    pub fn is_foreign(&self, id: u64, owner: Option<&Bytes>) -> bool {
-        if owner.is_none() {
-            return false;
-        }
-        let Ok(stored) = self.snapshot.get(Tree::Meta, &leases::lease_key(id)) else { return true };
-        stored.and_then(Lease::decode).is_some_and(|lease| !lease.belongs_to(owner))
+    pub fn is_foreign(&self, id: u64, scope: Option<&Bytes>) -> bool {
+        scope.is_some()
+            && !self.stored_lease(id).is_ok_and(|it| it.is_none_or(|it| it.belongs_to(scope)))
+    }
+
+    fn stored_lease(&self, id: u64) -> Result<Option<Lease>, StoreError> {
+        let stored = self.snapshot.get(Tree::Meta, &leases::lease_key(id))?;
+        stored.map(|bytes| Lease::decode(bytes).ok_or_else(|| leases::corrupt("lease"))).transpose()
     }
 
     /// Returns up to `most` leases of the caller with ids above `after`, in the order of their ids.
@@ -438,10 +444,34 @@ impl View {
         Ok(LeaseView { id, lease, keys })
     }
 
-    /// Calls `visit` with each key of a lease until it returns `false`.
-    pub fn lease_keys(&self, id: u64, visit: impl FnMut(&[u8]) -> bool) -> Result<(), StoreError> {
+    /// Calls `visit` with each key of a lease, in order and starting at `from`, until it returns
+    /// `false`.
+    pub fn lease_keys(
+        &self,
+        id: u64,
+        from: &[u8],
+        visit: impl FnMut(&[u8]) -> bool,
+    ) -> Result<(), StoreError> {
         let source = &mut Budgeted::unlimited(&self.snapshot);
-        Deletions::of(&self.snapshot)?.visit_lease(source, id, visit)
+        let range = KeyRange { start: Bytes::copy_from_slice(from), end: None };
+        Deletions::of(&self.snapshot)?.visit_lease(source, id, &range, visit)
+    }
+
+    /// Like [`Self::lease_keys`], for the names of the locks that a lease holds or waits for.
+    pub fn lease_locks(
+        &self,
+        id: u64,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8]) -> bool,
+    ) -> Result<(), StoreError> {
+        let prefix = locks::lease_locks_prefix(id);
+        let bounds = (Bound::Included(locks::lease_lock_key(id, from)), prefix_bounds(&prefix).1);
+        let (low, high) = as_slices(&bounds);
+        let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
+        while let Some((stored_key, _)) = scan.next()?
+            && visit(stored_key.get(prefix.len()..).unwrap_or_default())
+        {}
+        Ok(())
     }
 
     /// Returns a lock that is held, with up to `most` clients of its queue.

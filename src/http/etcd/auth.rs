@@ -7,7 +7,7 @@ use super::accounts::{Rejection, precondition};
 use super::call::{Call, Reply};
 use super::error::{AUTH_FAILED, AUTH_OFF, Error, Result};
 use crate::auth::{Permission, ROOT, Verb};
-use crate::http::request::authenticate::is_login;
+use crate::http::request::policy::{Audience, Policy};
 use crate::service::ApiError;
 use crate::service::accounts::{self, Administration};
 use etcd::messages as pb;
@@ -72,10 +72,9 @@ pub(super) async fn disable(
 
 /// Clients of etcd send their token without a scheme, in `token` or in `authorization`. They still
 /// send an expired one while they ask for the next.
-pub(super) fn as_bearer(request: &mut Request) {
-    let logs_in = is_login(request.uri().path());
+pub(super) fn as_bearer(request: &mut Request, policy: &Policy) {
     let headers = request.headers_mut();
-    if logs_in {
+    if policy.audience == Audience::Logins {
         headers.remove(header::AUTHORIZATION);
     } else if let Some(given) = headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION))
         && !given.is_empty()

@@ -14,7 +14,7 @@ use super::error::{COMPACTED, Code, Error, FUTURE, Result};
 use crate::http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams, Unanswered};
 use crate::node::{Consistency, ReadError};
 use crate::service::admission::{ByteShare, Slice, limit_reached};
-use crate::service::reads::{ReadOptions, sliced_read};
+use crate::service::reads::{ReadOptions, Reader, sliced_read};
 use crate::service::timings::Phase;
 use crate::service::{ApiError, RequestContext, WriteOptions, admission, reads};
 use etcd::messages::ResponseHeader;
@@ -117,39 +117,39 @@ impl Call {
 
     pub(super) fn header(&self, revision: u64) -> ResponseHeader {
         ResponseHeader {
-            cluster_id: self.handle.short_cluster_id(),
-            member_id: self.handle.id(),
+            cluster_id: self.node().short_cluster_id(),
+            member_id: self.node().id(),
             revision: etcd_revision(revision).cast_signed(),
-            raft_term: self.handle.term(),
+            raft_term: self.node().term(),
         }
     }
 
     /// The header of a response that shows no keys.
     pub(super) fn newest_header(&self) -> ResponseHeader {
-        self.header(self.handle.known_revision())
+        self.header(self.node().known_revision())
     }
 
     pub(super) fn write_options(&self) -> WriteOptions {
         WriteOptions::new(self.timeout)
     }
 
-    pub(super) async fn view(&self, serializable: bool) -> Result<View> {
+    pub(super) async fn view(&self, reader: &Reader, serializable: bool) -> Result<View> {
         if serializable {
-            return Ok(reads::local_view(self).await?);
+            return Ok(reader.local_view(self, self.timeout).await?);
         }
         let consistency =
             if self.read_index.is_some() { Consistency::Stale } else { Consistency::Linearizable };
         let options =
             ReadOptions { consistency, min_revision: self.read_index, timeout: self.timeout };
-        Ok(reads::view(self, options).await?)
+        Ok(reader.view(self, options).await?)
     }
 
     /// The state of this member, for calls about its own data. It has all acknowledged writes if a
     /// quorum confirms that in time.
-    pub(super) async fn own_view(&self) -> Result<View> {
+    pub(super) async fn own_view(&self, reader: &Reader) -> Result<View> {
         // Leaves time for the call itself.
         reads::try_catch_up(self, self.timeout.min(self.local_timeout / 2)).await;
-        self.view(true).await
+        self.view(reader, true).await
     }
 
     /// Runs `read` as a long read, within the time of the call and `etcd.answer_bytes`. `finish`
@@ -200,7 +200,7 @@ impl Call {
         tokio::select! {
             biased;
             error = self.until_revoked(Vec::new()) => Err(error.into()),
-            why = self.handle.leaving() => Err(why.into()),
+            why = self.node().leaving() => Err(why.into()),
             () = self.leaderless(), if self.requires_leader => Err(ReadError::NoLeader.into()),
             done = work => done,
         }
@@ -227,7 +227,7 @@ impl Call {
 
 /// The minimum time for which this node still serves calls that require a leader.
 fn leaderless_grace(context: &RequestContext) -> Duration {
-    let since = context.handle.status().leaderless_since;
+    let since = context.node().status().leaderless_since;
     let leaderless = since.map_or(Duration::ZERO, |since| since.elapsed());
     (LEADERLESS_MAX * context.config.raft.election_timeout).saturating_sub(leaderless)
 }

@@ -20,8 +20,8 @@ pub(super) async fn list(
     request: MemberListRequest,
 ) -> Result<Reply<MemberListResponse>> {
     call.allow(&[Permission::all(Verb::Observe)])?;
-    if request.linearizable {
-        call.handle.wait_for_members(call.timeout).await?;
+    if request.linearizable || !call.node().is_initialized() {
+        cluster::catch_up(&call, call.timeout).await?;
     }
     Ok(call.reply(&MemberListResponse {
         header: call.newest_header(),
@@ -31,13 +31,13 @@ pub(super) async fn list(
 
 pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<Reply<MemberAddResponse>> {
     let operation = Operation::authorize(&call)?;
-    let known = current(&call).await?;
+    let known = current(&call, &operation).await?;
     let url = only_url(&call, &request.peer_urls)?;
     if known.iter().any(|member| member.peer_urls == request.peer_urls) {
         return Err(URL_EXISTS.into());
     }
     // With the id of a removed member, a repeated MemberRemove would remove the new one.
-    let highest = call.view(false).await?.highest_member_id()?;
+    let highest = call.view(operation.reader(), false).await?.highest_member_id()?;
     let id = known.iter().map(|member| member.id).fold(highest, u64::max).saturating_add(1);
     let add =
         MemberChange::Add { id: NodeId(id), url, incarnation: None, promote: !request.is_learner };
@@ -51,7 +51,7 @@ pub(super) async fn remove(
     request: MemberRemoveRequest,
 ) -> Result<Reply<MemberRemoveResponse>> {
     let operation = Operation::authorize(&call)?;
-    let id = NodeId(member(&call, request.id).await?.id);
+    let id = NodeId(member(&call, &operation, request.id).await?.id);
     let members =
         change(&call, &operation, MemberChange::Remove { id }, Some(TOO_FEW_MEMBERS)).await?;
     Ok(call.reply(&MemberRemoveResponse { header: call.newest_header(), members }))
@@ -62,7 +62,7 @@ pub(super) async fn update(
     request: MemberUpdateRequest,
 ) -> Result<Reply<MemberUpdateResponse>> {
     let operation = Operation::authorize(&call)?;
-    let id = NodeId(member(&call, request.id).await?.id);
+    let id = NodeId(member(&call, &operation, request.id).await?.id);
     let url = Some(only_url(&call, &request.peer_urls)?);
     let members =
         change(&call, &operation, MemberChange::Set { id, voter: None, url }, None).await?;
@@ -74,7 +74,7 @@ pub(super) async fn promote(
     request: MemberPromoteRequest,
 ) -> Result<Reply<MemberPromoteResponse>> {
     let operation = Operation::authorize(&call)?;
-    if !member(&call, request.id).await?.is_learner {
+    if !member(&call, &operation, request.id).await?.is_learner {
         return Err(NOT_A_LEARNER.into());
     }
     let promotion = MemberChange::Set { id: NodeId(request.id), voter: Some(true), url: None };
@@ -99,13 +99,18 @@ pub(super) async fn move_leader(
 }
 
 /// The members, for a caller that wants to change them.
-async fn current(call: &Call) -> Result<Vec<Member>> {
-    call.handle.wait_for_members(call.timeout).await?;
+async fn current(call: &Call, operation: &Operation<'_>) -> Result<Vec<Member>> {
+    cluster::catch_up(call, call.timeout).await?;
+    operation.reader().check(call)?;
     Ok(to_proto(call, cluster::local(call)))
 }
 
-async fn member(call: &Call, id: u64) -> Result<Member> {
-    Ok(current(call).await?.into_iter().find(|member| member.id == id).ok_or(MEMBER_NOT_FOUND)?)
+async fn member(call: &Call, operation: &Operation<'_>, id: u64) -> Result<Member> {
+    Ok(current(call, operation)
+        .await?
+        .into_iter()
+        .find(|member| member.id == id)
+        .ok_or(MEMBER_NOT_FOUND)?)
 }
 
 /// Returns the members after a change. `if_rejected` is etcd's error if the change would endanger
@@ -126,7 +131,7 @@ async fn change(
             Some(_) | None => error.into(),
         })?;
     // The next MemberList on this node should include the change. That fails if this node was removed.
-    drop(call.handle.wait_for_members(call.config.raft.election_timeout).await);
+    drop(cluster::catch_up(call, call.config.raft.election_timeout).await);
     Ok(to_proto(call, cluster))
 }
 

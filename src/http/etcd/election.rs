@@ -8,9 +8,8 @@ use super::kv::{key_range, key_value, put_step};
 use super::lock::{acquire, first, oldest, queue};
 use super::streams::Replies;
 use super::watcher::Watcher;
-use crate::auth::{Permission, Verb};
 use crate::service::keys::TxnResult;
-use crate::service::{audit, keys};
+use crate::service::{Reader, audit, keys};
 use etcd::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, PutRequest, ResignRequest, ResignResponse, ResponseHeader,
@@ -60,8 +59,8 @@ async fn if_still_there(call: &Call, own: &LeaderKey, step: Op) -> Result<(bool,
 }
 
 pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply<LeaderResponse>> {
-    call.allow(&[Permission::new(Verb::Read, queue(&request.name))])?;
-    let view = call.view(false).await?;
+    let reader = Reader::of_keys(&call, queue(&request.name))?;
+    let view = call.view(&reader, false).await?;
     let revision = view.revision();
     let found = first(&call, view, revision, oldest(&request.name)).await?;
     let kv = key_value(found.ok_or(NOBODY_ELECTED)?);
@@ -73,13 +72,11 @@ pub(super) async fn observe(
     request: LeaderRequest,
     replies: Replies<LeaderResponse>,
 ) -> Result<()> {
-    let permissions = [Permission::new(Verb::Read, queue(&request.name))];
-    call.allow(&permissions)?;
+    let reader = Reader::of_keys(&call, queue(&request.name))?;
     audit::flush(&call, None);
-    let (mut revision, mut last_sent) = (call.view(false).await?.revision(), None);
+    let (mut revision, mut last_sent) = (call.view(&reader, false).await?.revision(), None);
     loop {
-        call.check(&permissions)?;
-        let view = call.view(true).await?;
+        let view = call.view(&reader, true).await?;
         revision = revision.max(view.compact_revision());
         if let Some(kv) = first(&call, view, revision, oldest(&request.name)).await?.map(key_value)
         {
@@ -89,6 +86,7 @@ pub(super) async fn observe(
                 replies.send_held(&message, Some(call.answer_share())).await;
             }
         }
-        revision = Watcher::new(&call, vec![queue(&request.name)], revision)?.changed().await?;
+        let watcher = Watcher::new(&call, &reader, vec![queue(&request.name)], revision)?;
+        revision = watcher.changed(&call).await?;
     }
 }

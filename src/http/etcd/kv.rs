@@ -7,7 +7,7 @@ use super::error::{COMPACTED, LEASE_GIVEN, NO_KEY_GIVEN, Result, VALUE_GIVEN};
 use crate::auth::{Permission, Verb};
 use crate::http::request::{extract, json_body};
 use crate::service::admission::ByteShare;
-use crate::service::{ApiError, Committed, keys, maintenance};
+use crate::service::{ApiError, Committed, Reader, keys, maintenance};
 use etcd::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
@@ -19,8 +19,8 @@ use state::{
 
 pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<RangeResponse>> {
     let query = query(&request)?;
-    call.allow(&[Permission::new(Verb::Read, query.range.clone())])?;
-    let view = call.view(request.serializable).await?;
+    let reader = Reader::of_keys(&call, query.range.clone())?;
+    let view = call.view(&reader, request.serializable).await?;
     let revision = readable(&view, request.revision)?;
     if request.range_end.is_empty()
         && let Some(reply) = read_short(&call, &view, &query, revision)
@@ -73,9 +73,9 @@ pub(super) async fn compact(
     call: Call,
     request: CompactionRequest,
 ) -> Result<Reply<CompactionResponse>> {
-    call.precheck(&[Permission::all(Verb::Operate)])?;
+    let reader = Reader::for_step(&call, [Permission::all(Verb::Operate)])?;
     // A client may name the revision that it has just written through another node.
-    let view = call.view(false).await?;
+    let view = call.view(&reader, false).await?;
     readable(&view, request.revision)?;
     let wanted = given(request.revision).unwrap_or(0);
     if request.revision < 0 || Some(wanted) <= oldest(&view)? {
@@ -83,12 +83,7 @@ pub(super) async fn compact(
     }
     drop(view);
     let done = maintenance::compact_history_before(&call, call.write_options(), wanted).await?;
-    let is_done = call.handle.until(call.local_timeout, |view| {
-        let is_applied = oldest(view).is_ok_and(|it| it.unwrap_or(1) >= wanted);
-        is_applied
-            && (!request.physical || view.is_swept(wanted.saturating_sub(1)).unwrap_or(false))
-    });
-    if !is_done.await {
+    if !maintenance::until_compacted(&call, wanted, request.physical, call.local_timeout).await {
         return Err(
             ApiError::OutcomeUnknown("this node has not finished the compaction yet").into()
         );

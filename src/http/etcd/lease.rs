@@ -14,14 +14,15 @@ use etcd::messages::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use state::{LeaseView, Meter, Stopped, View};
+use state::{LeaseView, Meter, Stopped};
+use store::StoreError;
 
 /// The TTL limits of etcd with default settings, in seconds. A shorter TTL is raised to the
 /// minimum.
 const TTL_MIN: i64 = 2;
 const TTL_MAX: i64 = 9_000_000_000;
 /// How many leases are read at once for their list.
-const PAGE: usize = 1000;
+pub(super) const PAGE: usize = 1000;
 
 pub(super) async fn grant(
     call: Call,
@@ -88,8 +89,12 @@ pub(super) async fn time_to_live(
     call: Call,
     request: LeaseTimeToLiveRequest,
 ) -> Result<Reply<LeaseTimeToLiveResponse>> {
-    call.allow(&[Permission::all(Verb::Lease)])?;
-    let (view, caller) = (call.view(false).await?, call.clone());
+    let view = call.view(&leases::reader(&call)?, false).await?;
+    if request.keys {
+        leases::check_readable(&call, &view, request.id.cast_unsigned(), call.local_timeout)
+            .await?;
+    }
+    let caller = call.clone();
     let (header, id) = (call.header(view.revision()), request.id);
     let read = move |meter: &mut Meter<'_>| {
         let Some(LeaseView { lease, .. }) = leases::find(&caller, &view, id.cast_unsigned())?
@@ -118,26 +123,25 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn list(call: Call, _: LeaseLeasesRequest) -> Result<Reply<LeaseLeasesResponse>> {
-    call.allow(&[Permission::all(Verb::Lease)])?;
-    let (view, owner) = (call.view(false).await?, call.owner());
+    let view = call.view(&leases::reader(&call)?, false).await?;
+    let caller = call.clone();
     let header = call.header(view.revision());
     let read = move |meter: &mut Meter<'_>| {
-        let leases = all(&view, owner.as_ref(), meter)?.into_iter();
+        let leases = all(|after| leases::list(&caller, &view, after, PAGE), meter)?.into_iter();
         let leases = leases.map(|it| LeaseStatus { id: it.id.cast_signed() }).collect();
         Ok(LeaseLeasesResponse { header, leases })
     };
     call.metered(read, |call, answer, share| Ok(call.reply(&answer).held(share))).await
 }
 
-/// The leases of an owner, in the order of their ids.
+/// Collects leases in the order of their ids. `page` returns up to [`PAGE`] of them after an id.
 pub(super) fn all(
-    view: &View,
-    owner: Option<&Bytes>,
+    page: impl Fn(u64) -> std::result::Result<Vec<LeaseView>, StoreError>,
     meter: &mut Meter<'_>,
 ) -> std::result::Result<Vec<LeaseView>, Stopped> {
     let mut leases = Vec::<LeaseView>::new();
     loop {
-        let page = view.leases(leases.last().map_or(0, |last| last.id), PAGE, owner)?;
+        let page = page(leases.last().map_or(0, |last| last.id))?;
         meter.hold(size_of_val(&page[..]))?;
         leases.extend_from_slice(&page);
         if page.len() < PAGE {

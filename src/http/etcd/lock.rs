@@ -12,8 +12,7 @@ use super::error::{Result, SESSION_EXPIRED};
 use super::kv::{key_range, write_key};
 use super::lease::granted;
 use super::watcher::Watcher;
-use crate::auth::{Permission, Verb};
-use crate::service::{ApiError, audit, keys};
+use crate::service::{ApiError, Reader, audit, keys};
 use crate::tasks;
 use etcd::messages::{
     LeaderKey, LeaseGrantRequest, LockRequest, LockResponse, PutRequest, UnlockRequest,
@@ -66,7 +65,7 @@ pub(super) async fn acquire(
     mut lease: i64,
     value: Bytes,
 ) -> Result<(LeaderKey, Duration)> {
-    call.allow(&[Permission::new(Verb::Read, queue(&name))])?;
+    let reader = Reader::of_keys(call, queue(&name))?;
     if lease == 0 {
         lease = granted(call, LeaseGrantRequest { ttl: OWN_LEASE_TTL, id: 0 }).await?.id;
         audit::flush(call, None);
@@ -80,19 +79,19 @@ pub(super) async fn acquire(
     let own = LeaderKey { name, key, rev: written.create_revision.cast_signed(), lease };
     let start = Instant::now();
     tokio::select! {
-        turn = call.while_served(wait_for_turn(call, &own)) => turn?,
+        turn = call.while_served(wait_for_turn(call, &reader, &own)) => turn?,
         () = call.cancelled() => return Err(ApiError::Conflict("the client disconnected".into()).into()),
     }
     place.0 = None;
     Ok((own, start.elapsed()))
 }
 
-async fn wait_for_turn(call: &Call, own: &LeaderKey) -> Result<()> {
+async fn wait_for_turn(call: &Call, reader: &Reader, own: &LeaderKey) -> Result<()> {
     let created = own.rev.cast_unsigned();
     let before =
         Query { descending: true, keys_only: true, created: 0..=created - 1, ..oldest(&own.name) };
     loop {
-        let view = call.view(false).await?;
+        let view = call.view(reader, false).await?;
         if view.get(&own.key)?.is_none_or(|record| record.create_revision != created) {
             return Err(SESSION_EXPIRED.into());
         }
@@ -100,11 +99,15 @@ async fn wait_for_turn(call: &Call, own: &LeaderKey) -> Result<()> {
         let Some((other, _)) = first(call, view, revision, before.clone()).await? else {
             return Ok(());
         };
-        let watcher =
-            Watcher::new(call, vec![KeyRange::key(&other), KeyRange::key(&own.key)], revision)?;
+        let watcher = Watcher::new(
+            call,
+            reader,
+            vec![KeyRange::key(&other), KeyRange::key(&own.key)],
+            revision,
+        )?;
         // The call now counts as a watch instead of a request in flight.
         call.permit.iter().for_each(|permit| permit.give_away());
-        watcher.changed().await?;
+        watcher.changed(call).await?;
     }
 }
 

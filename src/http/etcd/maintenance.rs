@@ -7,7 +7,8 @@ use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, NO_LEADER, Result, Status};
 use crate::auth::{Permission, Verb};
 use crate::node::{Alarm, RoleName};
-use crate::service::{Operation, RequestContext, cluster, maintenance};
+use crate::service::peer_requests::{self, ask_others};
+use crate::service::{Operation, Reader, RequestContext, cluster, maintenance};
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, StatusRequest,
@@ -17,7 +18,7 @@ use state::{ChangedKeys, Meter, Range};
 
 pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusResponse>> {
     call.allow(&[Permission::all(Verb::Observe)])?;
-    let status = call.handle.status();
+    let status = call.node().status();
     let leaderless = status.leader.is_none().then(|| NO_LEADER.1.into_owned());
     Ok(call.reply(&StatusResponse {
         header: call.newest_header(),
@@ -41,14 +42,14 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
     let raised = action == AlarmAction::Activate;
     let mut alarms = Vec::new();
     if action == AlarmAction::Get {
-        call.allow(&[Permission::all(Verb::Observe)])?;
-        alarms = all_alarms(&call).await?;
+        let reader = Reader::authorize(&call, [Permission::all(Verb::Observe)])?;
+        alarms = all_alarms(&call, &reader).await?;
         alarms.retain(|it| alarm == AlarmType::None || it.alarm == alarm);
     } else if alarm == AlarmType::NoSpace {
         let changed =
             maintenance::set_alarm(&call, call.write_options(), member_id, raised).await?.result;
         // Wait until this node has applied the alarm, so that it rejects the next write.
-        call.view(false).await?;
+        cluster::catch_up(&call, call.timeout).await?;
         alarms.extend((changed || raised).then_some(AlarmMember { member_id, alarm }));
     } else {
         call.allow(&[Permission::all(Verb::Operate)])?;
@@ -60,14 +61,14 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
 }
 
 /// The alarms of operators, and those of all members that answer.
-async fn all_alarms(call: &Call) -> Result<Vec<AlarmMember>> {
-    let by_hand = call.view(false).await?.alarms()?;
-    let (others, _) = cluster::statuses_of_others(call).await;
+async fn all_alarms(call: &Call, reader: &Reader) -> Result<Vec<AlarmMember>> {
+    let by_hand = call.view(reader, false).await?.alarms()?;
+    let others = ask_others(call, peer_requests::StatusRequest).await.responses;
     let members = others
         .into_iter()
         .map(|it| (it.id, it.alarms.iter().filter_map(|alarm| Alarm::parse(alarm)).collect()));
     let mut all: Vec<_> = by_hand.iter().map(|id| (*id, AlarmType::NoSpace)).collect();
-    for (id, alarms) in members.chain([(call.handle.id(), cluster::alarms(call))]) {
+    for (id, alarms) in members.chain([(call.node().id(), cluster::alarms(call))]) {
         // An operator's alarm makes each member say that its quota is reached.
         let own = alarms.into_iter().filter(|alarm| *alarm != Alarm::Quota || by_hand.is_empty());
         all.extend(own.filter_map(|alarm| Some((id, kind_of(alarm)?))));
@@ -99,16 +100,16 @@ pub(super) async fn defragment(
 }
 
 pub(super) async fn hash(call: Call, _: HashRequest) -> Result<Reply<HashResponse>> {
-    call.allow(&[Permission::all(Verb::Operate)])?;
-    let view = call.view(true).await?;
+    let reader = Reader::authorize(&call, [Permission::all(Verb::Operate)])?;
+    let view = call.view(&reader, true).await?;
     let hash = crc32c(&view.digest().to_le_bytes());
     Ok(call.reply(&HashResponse { header: call.header(view.revision()), hash }))
 }
 
 /// A hash of all keys after a revision. It is the same on all members.
 pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Reply<HashKVResponse>> {
-    call.allow(&[Permission::all(Verb::Read), Permission::all(Verb::Operate)])?;
-    let view = call.own_view().await?;
+    let reader = Reader::authorize(&call, [Verb::Read, Verb::Operate].map(Permission::all))?;
+    let view = call.own_view(&reader).await?;
     let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
     let compact_revision = oldest(&view)?.map_or(-1, u64::cast_signed);
     let read = move |meter: &mut Meter<'_>| {

@@ -27,6 +27,7 @@ use axum::Router;
 
 use crate::auth::{Permission, Verb};
 use crate::http::connection::{BatchRoute, Endpoint};
+use crate::http::request::policy::Audience;
 use crate::service::RequestContext;
 pub(crate) use accounts::right_of;
 use call::Call;
@@ -81,7 +82,8 @@ fn calls() -> Vec<Rpc> {
             cluster::move_leader,
         ),
         Rpc::unary("Maintenance/Alarm", &["maintenance/alarm"], Other, maintenance::alarm),
-        Rpc::unary("Maintenance/Status", &["maintenance/status"], Other, maintenance::status),
+        Rpc::unary("Maintenance/Status", &["maintenance/status"], Other, maintenance::status)
+            .serving(Audience::Observers),
         Rpc::unary(
             "Maintenance/Defragment",
             &["maintenance/defragment"],
@@ -91,7 +93,8 @@ fn calls() -> Vec<Rpc> {
         Rpc::unary("Maintenance/Hash", &["maintenance/hash"], Other, maintenance::hash),
         Rpc::unary("Maintenance/HashKV", &["maintenance/hashkv"], Other, maintenance::hash_keys),
         Rpc::streaming("Maintenance/Snapshot", &["maintenance/snapshot"], snapshot::snapshot),
-        Rpc::unary("Auth/Authenticate", &["auth/authenticate"], Other, auth::authenticate),
+        Rpc::unary("Auth/Authenticate", &["auth/authenticate"], Other, auth::authenticate)
+            .serving(Audience::Logins),
         Rpc::unary("Auth/AuthStatus", &["auth/status"], Other, auth::status),
         Rpc::unary("Auth/AuthEnable", &["auth/enable"], Other, auth::enable),
         Rpc::unary("Auth/AuthDisable", &["auth/disable"], Other, auth::disable),
@@ -130,7 +133,7 @@ fn calls() -> Vec<Rpc> {
         Rpc::unary("Election/Leader", &["election/leader"], Read, election::leader),
         Rpc::streaming("Election/Observe", &["election/observe"], election::observe),
         Rpc::unary("Election/Resign", &["election/resign"], Release, election::resign),
-        Rpc::unary("Health/Check", &[], Other, probes::check),
+        Rpc::unary("Health/Check", &[], Other, probes::check).serving(Audience::Probes),
     ]
 }
 
@@ -151,6 +154,12 @@ pub(super) fn routes(
         endpoints.push((path, endpoint));
     }
     (router, endpoints)
+}
+
+/// The path patterns of all health checks.
+pub(super) fn probe_paths() -> impl Iterator<Item = String> {
+    let grpc = calls().into_iter().filter(Rpc::is_probe).map(|call| call.method.path());
+    probes::routes().into_iter().map(|(path, _)| path.to_owned()).chain(grpc)
 }
 
 /// The route whose calls are batched. `None` without `etcd.enabled`.

@@ -22,9 +22,10 @@ use crate::http::connection::{
 };
 use crate::http::request::layer::batch::BatchExchange;
 use crate::http::request::layer::{RouteLayer, request_id};
+use crate::http::request::policy::Audience;
 use crate::metrics::etcd::GrpcSeries;
-use crate::service::RequestContext;
 use crate::service::admission::{self, Permit};
+use crate::service::{Reader, RequestContext};
 use etcd::Codec;
 use etcd::messages::RangeRequest;
 use state::{Query, View};
@@ -34,7 +35,7 @@ const TIMEOUT_BYTES: usize = 9;
 
 pub(super) fn route(range: &Rpc, context: &RequestContext) -> Arc<dyn BatchRoute> {
     let path = range.method.path();
-    let layer = rpc::layer(context, &path, Codec::Grpc, Kind::Read);
+    let layer = rpc::layer(context, &path, Codec::Grpc, Kind::Read, Audience::Clients);
     let series = context.config.etcd.metrics.then(|| grpc_metrics::series(&range.method));
     Arc::new(RangeRoute { path, layer, series })
 }
@@ -105,7 +106,7 @@ impl PointRead {
     }
 
     fn respond(&self, call: &Call, view: &View) -> Option<Bytes> {
-        // For a linearizable read, `Call::view` has applied every acknowledged revocation.
+        // The accounts are at least as new as the view.
         if !self.is_allowed(call) {
             return None;
         }
@@ -168,7 +169,11 @@ impl Batch for PointReads {
 
     fn run(self: Box<Self>) -> BoxFuture<'static, Vec<Outcome>> {
         Box::pin(async move {
-            let view = self.call.view(self.serializable).await.ok();
+            // `respond` checks the permission of each read.
+            let view = match Reader::for_step(&self.call, []) {
+                Ok(reader) => self.call.view(&reader, self.serializable).await.ok(),
+                Err(_) => None,
+            };
             self.answer(view.as_ref())
         })
     }

@@ -1,11 +1,9 @@
 //! `/version`, `/health`, the single checks below `/livez` and `/readyz`, and the health service of
 //! gRPC. They need no credentials.
 
-use std::time::Duration;
-
 use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use serde_json::json;
 
@@ -13,20 +11,24 @@ use super::call::{Call, Reply};
 use super::maintenance::has_alarm;
 use super::{CLUSTER_VERSION, VERSION, error};
 use crate::auth::{Permission, Verb};
-use crate::http::request::layer::RouteLayer;
-use crate::node::{Consistency, RoleName};
+use crate::http::declared::layered;
+use crate::http::request::policy::{Audience, Policy};
+use crate::node::RoleName;
 use crate::service::{ApiError, RequestContext, cluster};
 use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 
-pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
-    let routes = [
+pub(super) fn routes() -> [(&'static str, MethodRouter<RequestContext>); 4] {
+    [
         ("/version", get(version)),
         ("/health", get(health)),
         ("/livez/{check}", get(single)),
         ("/readyz/{check}", get(single)),
-    ];
-    routes.into_iter().fold(Router::new(), |router, (path, route)| {
-        router.route(path, route.layer(RouteLayer::of(context, path, None, false)))
+    ]
+}
+
+pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
+    routes().into_iter().fold(Router::new(), |router, (path, route)| {
+        router.route(path, layered(route, context, path, Policy::of(Audience::Probes)))
     })
 }
 
@@ -52,12 +54,10 @@ async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, ApiEr
     context.allow(&[Permission::all(Verb::Probe)])?;
     let passes = match uri.path() {
         "/livez/serializable_read" => true,
-        "/readyz/serializable_read" => {
-            context.handle.view(Consistency::Stale, Duration::ZERO).await.is_ok()
-        }
+        "/readyz/serializable_read" => context.node().is_readable(),
         "/readyz/linearizable_read" => cluster::readiness(&context, false).map(|_| true)?,
         "/readyz/data_corruption" => !has_alarm(&context, AlarmType::Corrupt),
-        "/readyz/non_learner" => context.handle.status().role != RoleName::Learner,
+        "/readyz/non_learner" => context.node().status().role != RoleName::Learner,
         _ => return Err(ApiError::NotFound("there is no such check".into())),
     };
     if passes { Ok("ok\n") } else { Err(ApiError::Draining("not ready: this check fails".into())) }

@@ -22,6 +22,7 @@ use crate::http::connection::Endpoint;
 use crate::http::request::counted_body::{WhenFull, read_body_into};
 use crate::http::request::json_body;
 use crate::http::request::layer::{Protocol, RouteLayer, Waited};
+use crate::http::request::policy::{Audience, Policy};
 use crate::service::admission::ByteShare;
 use crate::service::{ApiError, RequestContext, admission};
 use etcd::reflection::Method;
@@ -53,6 +54,7 @@ pub(super) struct Rpc {
     pub(super) method: Method,
     pub(super) gateway: Paths,
     kind: Kind,
+    audience: Audience,
     answer: Arc<dyn Fn(Call, HeaderMap, Body) -> Answer + Send + Sync>,
 }
 
@@ -89,7 +91,13 @@ impl Rpc {
                 Ok(response)
             })
         });
-        Self { method: method::<Q, A>(name, [false, false]), gateway, kind, answer }
+        Self {
+            method: method::<Q, A>(name, [false, false]),
+            gateway,
+            kind,
+            audience: Audience::Clients,
+            answer,
+        }
     }
 
     /// One request, many responses.
@@ -110,7 +118,13 @@ impl Rpc {
                 streams::many(&call, false, |replies| handler(call.clone(), request, replies)).await
             })
         });
-        Self { method: method::<Q, A>(name, [false, true]), gateway, kind: Kind::Other, answer }
+        Self {
+            method: method::<Q, A>(name, [false, true]),
+            gateway,
+            kind: Kind::Other,
+            audience: Audience::Clients,
+            answer,
+        }
     }
 
     /// Many requests, many responses.
@@ -133,7 +147,21 @@ impl Rpc {
                     .await
             })
         });
-        Self { method: method::<Q, A>(name, [true, true]), gateway, kind: Kind::Other, answer }
+        Self {
+            method: method::<Q, A>(name, [true, true]),
+            gateway,
+            kind: Kind::Other,
+            audience: Audience::Clients,
+            answer,
+        }
+    }
+
+    pub(super) fn serving(self, audience: Audience) -> Self {
+        Self { audience, ..self }
+    }
+
+    pub(super) fn is_probe(&self) -> bool {
+        self.audience == Audience::Probes
     }
 
     /// Adds the gateway's paths, which share one name in the metrics.
@@ -171,7 +199,7 @@ impl Rpc {
             let (mut head, body) = request.into_parts();
             Ok(answer(Call::new(context, codec, &mut head)?, head.headers, body))
         };
-        layer(context, name, codec, self.kind).endpoint(move |context, request| {
+        layer(context, name, codec, self.kind, self.audience).endpoint(move |context, request| {
             begin(context, request).unwrap_or_else(|error| Box::pin(ready(Err(error))))
         })
     }
@@ -187,7 +215,13 @@ pub(super) fn is_grpc(request: &Request) -> bool {
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-pub(super) fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Kind) -> RouteLayer {
+pub(super) fn layer(
+    context: &RequestContext,
+    name: &str,
+    codec: Codec,
+    kind: Kind,
+    audience: Audience,
+) -> RouteLayer {
     let protocol = Protocol {
         prepare: as_bearer,
         reject: if codec == Codec::Grpc { write_grpc } else { write_json },
@@ -195,7 +229,8 @@ pub(super) fn layer(context: &RequestContext, name: &str, codec: Codec, kind: Ki
         meets_caches: codec == Codec::Json,
     };
     let liveness = (kind == Kind::Release).then_some(axum::http::Method::POST);
-    RouteLayer::with_protocol(context, name, protocol, liveness, kind != Kind::Other)
+    let policy = Policy { liveness, is_data: kind != Kind::Other, ..Policy::of(audience) };
+    RouteLayer::with_protocol(context, name, policy, protocol)
 }
 
 /// Answers the calls of etcd that this service does not have.
@@ -206,7 +241,7 @@ pub(super) fn refuse_others(
     let refuse = |codec| {
         let why = "this call is not supported; docs/etcd.md lists those that are";
         let handler = move || async move { Error::from(Status::own(Code::Unimplemented, why)) };
-        post(handler).layer(layer(context, "unmatched", codec, Kind::Other))
+        post(handler).layer(layer(context, "unmatched", codec, Kind::Other, Audience::Observers))
     };
     for prefix in PREFIXES {
         for service in ["auth", "maintenance"] {

@@ -13,10 +13,11 @@ use tokio::time::Instant;
 
 use super::call::{Call, etcd_revision};
 use super::error::{CORRUPT, Code, Error, Result};
+use super::lease;
 use super::streams::Replies;
 use crate::node::Consistency;
 use crate::node::backup::padding;
-use crate::service::reads::{ReadOptions, long_read};
+use crate::service::reads::{ReadOptions, Reader, long_read};
 use crate::service::{ApiError, backups};
 use etcd::messages::{Lease, ResponseHeader, SnapshotRequest, SnapshotResponse};
 use etcd::{Message, bolt};
@@ -28,9 +29,10 @@ pub(super) async fn snapshot(
     _: SnapshotRequest,
     replies: Replies<SnapshotResponse>,
 ) -> Result<()> {
-    let mut file = send_database(&call, replies).await?;
+    let reader = backups::authorize(&call)?;
+    let mut file = send_database(&call, &reader, replies).await?;
     let (_, count, mut pieces) =
-        backups::begin(&call, ReadOptions::new(Consistency::Stale, call.timeout)).await?;
+        backups::begin(&call, &reader, ReadOptions::new(Consistency::Stale, call.timeout)).await?;
     for left in (1..=count).rev() {
         let piece =
             pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
@@ -67,11 +69,13 @@ impl File {
     }
 }
 
-async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Result<File> {
-    backups::authorize(call)?;
-    drop(call.own_view().await?);
-    // A view would keep every page that is written while the client reads.
-    let frozen = Arc::new(call.handle.freeze().await?);
+async fn send_database(
+    call: &Call,
+    reader: &Reader,
+    replies: Replies<SnapshotResponse>,
+) -> Result<File> {
+    drop(call.own_view(reader).await?);
+    let frozen = Arc::new(backups::freeze(call, reader).await?);
     let view = move || View::new(Arc::new(frozen.snapshot()));
     let header = call.header(view().revision());
     let (mut file, first) = (File { replies, header, hash: Sha256::new(), len: 0 }, view.clone());
@@ -80,10 +84,10 @@ async fn send_database(call: &Call, replies: Replies<SnapshotResponse>) -> Resul
         |_, mut database, share| Ok((database.count_pages()?, database, share)),
     );
     let (pages, mut database, _share) = listed.await?;
-    let total = pages * bolt::PAGE as u64 + call.handle.status().db_live_bytes;
+    let total = pages * bolt::PAGE as u64 + call.node().status().db_live_bytes;
     database.writer.out = bolt::head(pages);
     while database.pages.is_none() {
-        call.check(&backups::permissions())?;
+        reader.check(call)?;
         let view = view.clone();
         let read = move || {
             let view = view();
@@ -129,10 +133,12 @@ impl Database {
         })?;
         fits?;
         keys.sort_unstable_by_key(|key| key.mod_revision);
-        let leases = super::lease::all(view, None, meter)?.into_iter().map(|it| Lease {
-            id: it.id.cast_signed(),
-            ttl: it.lease.ttl_ms.div_ceil(1000).cast_signed(),
-        });
+        let leases = lease::all(|after| view.leases(after, lease::PAGE, None), meter)?
+            .into_iter()
+            .map(|it| Lease {
+                id: it.id.cast_signed(),
+                ttl: it.lease.ttl_ms.div_ceil(1000).cast_signed(),
+            });
         Ok(Self { revision: view.revision(), keys, leases: leases.collect(), ..Self::default() })
     }
 

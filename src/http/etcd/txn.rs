@@ -11,7 +11,7 @@ use crate::http::request::extract;
 use crate::service::admission::ByteShare;
 use crate::service::auth::required_by_txn;
 use crate::service::keys::TxnResult;
-use crate::service::{ApiError, keys};
+use crate::service::{ApiError, Reader, keys};
 use etcd::messages;
 use etcd::messages::{
     CompareResult, CompareTarget, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
@@ -29,8 +29,8 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
     let serializable = txn.is_read_only() && survey.serializable == Some(true);
     let (mut past, mut past_share) = (Past::new(), None);
     if !survey.past.is_empty() {
-        call.precheck(&required_by_txn(&txn))?;
-        (past, past_share) = Box::pin(read_past(&call, survey.past, serializable)).await?;
+        let reader = Reader::for_step(&call, required_by_txn(&txn))?;
+        (past, past_share) = Box::pin(read_past(&call, &reader, survey.past, serializable)).await?;
     }
     let reply = move |call: &Call, TxnResult { succeeded, revision, results }, share| {
         let answer = response(call.header(revision), &request, succeeded, results, &past);
@@ -38,8 +38,8 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
         Ok(call.reply(&answer).held(past_share.unwrap_or(share)))
     };
     if txn.is_read_only() {
-        call.allow(&required_by_txn(&txn))?;
-        let view = call.view(serializable).await?;
+        let reader = Reader::authorize(&call, required_by_txn(&txn))?;
+        let view = call.view(&reader, serializable).await?;
         // Boxed, so that writes do not pay for its size.
         return Box::pin(call.metered(
             move |meter| state::read(&view, &txn, meter),
@@ -53,10 +53,11 @@ pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<Tx
 
 async fn read_past(
     call: &Call,
+    reader: &Reader,
     ranges: Vec<RangeRequest>,
     serializable: bool,
 ) -> Result<(Past, Option<ByteShare>)> {
-    let view = call.view(serializable).await?;
+    let view = call.view(reader, serializable).await?;
     let checked = |range: &RangeRequest| Ok((query(range)?, readable(&view, range.revision)?));
     let queries = ranges.iter().map(checked).collect::<Result<Vec<_>>>()?;
     call.metered(

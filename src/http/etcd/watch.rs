@@ -17,18 +17,23 @@ use super::error::{COMPACTED, Error, Result, Status};
 use super::kv::{key_range, key_value};
 use super::streams::{Replies, Requests};
 use super::watcher::{Next, Watcher};
-use crate::auth::{Permission, Verb};
-use crate::service::{audit, reads};
+use crate::auth::Verb;
+use crate::node::Consistency;
+use crate::service::reads::ReadOptions;
+use crate::service::{Reader, audit, reads};
 use etcd::Message as _;
 use etcd::messages::{
     Event, EventType, FilterType, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use state::{Change, Kind};
+use state::{Change, KeyRange, Kind};
 
 /// The id in a message that is about all watches, or about one that was not created.
 const NO_WATCH: i64 = -1;
 /// The size of a fragment, unless one event is larger.
 const FRAGMENT: usize = 1 << 20;
+
+/// The error is the reason why a watch was not created.
+type Created<T> = std::result::Result<T, String>;
 
 pub(super) async fn watch(
     call: Call,
@@ -40,7 +45,8 @@ pub(super) async fn watch(
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (queue, mut woken) = mpsc::unbounded_channel();
-    let mut stream = Stream { call, replies, queue, watches: BTreeMap::new(), next_id: 0 };
+    let reader = Reader::for_step(&call, [])?;
+    let mut stream = Stream { call, reader, replies, queue, watches: BTreeMap::new(), next_id: 0 };
     let mut is_open = true;
     while is_open || !stream.watches.is_empty() {
         tokio::select! {
@@ -83,6 +89,8 @@ struct Running {
 
 struct Stream {
     call: Call,
+    /// Reads only revisions. Each watch has its own for its keys.
+    reader: Reader,
     replies: Replies<WatchResponse>,
     queue: mpsc::UnboundedSender<i64>,
     watches: BTreeMap<i64, Running>,
@@ -96,7 +104,7 @@ impl Stream {
 
     async fn answer(&mut self, request: WatchRequest) -> Result<()> {
         if let Some(create) = request.create_request {
-            let answer = match self.create(create).await {
+            let answer = match self.create(create).await? {
                 Ok((id, revision)) => self.message(id, revision),
                 Err(cancel_reason) => WatchResponse { cancel_reason, ..self.cancel(NO_WATCH) },
             };
@@ -107,7 +115,8 @@ impl Stream {
                 self.replies.send(&last).await;
             }
         } else if request.progress_request.is_some() {
-            let (revision, mut are_there) = (self.call.view(true).await?.revision(), true);
+            let (revision, mut are_there) =
+                (self.call.view(&self.reader, true).await?.revision(), true);
             for id in self.watches.keys().copied().collect::<Vec<_>>() {
                 are_there &= self.catch_up(id, revision).await? != Some(false);
             }
@@ -118,38 +127,33 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns the id of the new watch and the current revision, or why there is no watch.
-    async fn create(
-        &mut self,
-        request: WatchCreateRequest,
-    ) -> std::result::Result<(i64, u64), String> {
-        if request.start_revision < 0 {
-            return Err(COMPACTED.1.into_owned());
-        }
-        let call = &self.call;
+    /// Returns the id of the new watch and the current revision, or why there is no watch. An error
+    /// ends the stream, so that the client retries.
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<Created<(i64, u64)>> {
         // Copies, because the request shares its memory with others, and the watch may last long.
         let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
         let range_end = Bytes::copy_from_slice(&request.range_end);
-        let range = key_range(&key, &range_end).map_err(reason)?;
         let request = WatchCreateRequest { key, range_end, ..request };
-        if range.is_empty() {
-            return Err("mvcc: watcher range is empty".into());
-        }
-        let mut id = request.watch_id;
-        if id == NO_WATCH || id != 0 && self.watches.contains_key(&id) {
-            return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
-        }
-        call.allow(&[Permission::new(Verb::Read, range.clone())]).map_err(reason)?;
-        audit::flush(call, None);
+        let (reader, range) = match self.authorize(&request) {
+            Ok(authorized) => authorized,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let call = &self.call;
         let first = given(request.start_revision);
         if first.is_none() {
             // The watch starts after all acknowledged writes. As in etcd, it also starts without a
             // leader.
             reads::try_catch_up(call, call.timeout).await;
         }
-        let revision = call.handle.known_revision();
+        let local = ReadOptions::new(Consistency::Stale, call.timeout);
+        let revision = self.reader.view(call, local).await?.revision();
+        let revision = revision.max(call.node().known_revision());
         let start = first.map_or(revision, |first| first - 1);
-        let watcher = Watcher::new(call, vec![range], start).map_err(reason)?;
+        let watcher = match Watcher::new(call, &reader, vec![range], start) {
+            Ok(watcher) => watcher,
+            Err(error) => return Ok(Err(reason(error))),
+        };
+        let mut id = request.watch_id;
         if id == 0 {
             id = self.next_id;
             while self.watches.contains_key(&id) {
@@ -160,13 +164,31 @@ impl Stream {
         let bell = Arc::new(Bell { id, is_queued: false.into(), queue: self.queue.clone() });
         bell.wake_by_ref();
         self.watches.insert(id, Running { watcher, request, bell, start, is_quiet: true });
-        Ok((id, revision))
+        Ok(Ok((id, revision)))
+    }
+
+    /// Validates and authorizes a new watch, and returns its keys.
+    fn authorize(&self, request: &WatchCreateRequest) -> Created<(Reader, KeyRange)> {
+        if request.start_revision < 0 {
+            return Err(COMPACTED.1.into_owned());
+        }
+        let range = key_range(&request.key, &request.range_end).map_err(reason)?;
+        if range.is_empty() {
+            return Err("mvcc: watcher range is empty".into());
+        }
+        let id = request.watch_id;
+        if id == NO_WATCH || id != 0 && self.watches.contains_key(&id) {
+            return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
+        }
+        let reader = Reader::of_keys(&self.call, range.clone()).map_err(reason)?;
+        audit::flush(&self.call, None);
+        Ok((reader, range))
     }
 
     /// Ends a watch, and returns its last message.
     fn cancel(&mut self, id: i64) -> WatchResponse {
         self.watches.remove(&id);
-        WatchResponse { canceled: true, ..self.message(id, self.call.handle.known_revision()) }
+        WatchResponse { canceled: true, ..self.message(id, self.call.node().known_revision()) }
     }
 
     /// Sends the next changes of a watch. `end`: see [`Watcher::next`].
@@ -220,8 +242,11 @@ impl Stream {
         let is_due = |it: &mut Running| {
             std::mem::replace(&mut it.is_quiet, true) && it.request.progress_notify
         };
+        // A database that is being rebuilt would report old revisions.
+        let Ok(revision) = self.reader.newest_view(&self.call).map(|view| view.revision()) else {
+            return Ok(());
+        };
         let due = self.watches.iter_mut().filter_map(|(id, it)| is_due(it).then_some(*id));
-        let revision = self.call.handle.stale_view().revision();
         for id in due.collect::<Vec<_>>() {
             if self.catch_up(id, revision).await? == Some(true) {
                 self.replies.send(&self.message(id, revision)).await;

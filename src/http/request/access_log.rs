@@ -9,7 +9,6 @@ use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use tracing::Span;
 
-use super::is_probe;
 use crate::auth::Verb;
 use crate::http::connection::{Arrival, Unanswered};
 use crate::logs::{Audit, Line, TRACEPARENT, TRACESTATE, Trace};
@@ -40,6 +39,7 @@ impl RequestLog {
         request: &Request,
         id: &HeaderValue,
         name: Option<&Arc<str>>,
+        is_probe: bool,
         audit: &Audit,
     ) -> Self {
         let Unanswered { waited, .. } = request.extensions().get().copied().unwrap_or_default();
@@ -49,7 +49,7 @@ impl RequestLog {
             method: request.method().clone(),
             route: request.extensions().get().cloned(),
             name: name.cloned(),
-            is_probe: is_probe(request.uri().path()),
+            is_probe,
             start: Instant::now() - waited,
         }
     }

@@ -6,7 +6,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
 use super::access_log::RequestLog;
-use super::is_probe;
+use super::policy::Policy;
 use crate::auth::{AuthStore, Caller, Hash, bearer_token, is_account_token, is_same_host};
 use crate::http::connection::Arrival;
 use crate::node::wall_ms;
@@ -38,12 +38,13 @@ static RESTRICTED: [HeaderName; 5] =
 /// other members.
 pub(crate) fn validate(
     request: &Request,
+    policy: &Policy,
     access: &AuthStore,
     is_own: impl Fn(&str) -> bool,
 ) -> Result<(), ApiError> {
-    let (headers, path) = (request.headers(), request.uri().path());
+    let headers = request.headers();
     if let Some(arrival) = request.extensions().get::<Arrival>() {
-        super::ports::check(arrival.client.port, path, request.method().is_safe())?;
+        policy.check_port(arrival.client.port, request.method())?;
     }
     // RFC 9112, 3.2. With two hosts, a proxy may have routed by the one that this server ignores.
     let mut hosts = headers.get_all(header::HOST).iter();
@@ -53,9 +54,7 @@ pub(crate) fn validate(
     }
     // A target with a host takes precedence (RFC 9112, 3.2.2).
     let host = request.uri().authority().map_or_else(|| host.map_or("", text), Authority::as_str);
-    // Probers may use any name, and learn no data.
-    let is_for_probers = is_probe(path) || path == "/metrics";
-    if !is_for_probers && !access.accepts_host(host) && !is_own(host) {
+    if !policy.is_for_monitoring() && !access.accepts_host(host) && !is_own(host) {
         return Err(ApiError::Misdirected(format!(
             "{host:?} is not a name of this node; if clients use it, add it to http.hosts"
         )));
@@ -65,7 +64,7 @@ pub(crate) fn validate(
         return Ok(());
     }
     let use_of_answer = headers.get(FETCH_DEST).map_or("", text);
-    if CODE.iter().any(|code| use_of_answer.eq_ignore_ascii_case(code)) && !is_public(path) {
+    if CODE.iter().any(|code| use_of_answer.eq_ignore_ascii_case(code)) && !policy.is_public() {
         return Err(ApiError::FromPage("stored data may not be loaded as a script or stylesheet"));
     }
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
@@ -129,33 +128,36 @@ fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
 /// `Unauthenticated`: the credentials are unknown, expired or missing.
 /// [`ApiError::ACCOUNTS_BEHIND`]: call [`look_up`], and try again.
 pub(crate) fn caller(
+    server: &RequestContext,
     access: &AuthStore,
     request: &Request,
+    policy: &Policy,
     log: &RequestLog,
 ) -> Result<Caller, ApiError> {
     let refused = |why| {
         // Probes are answered without credentials.
-        if !is_probe(request.uri().path()) {
+        if !policy.is_probe() {
             log.refused(request, why);
         }
         ApiError::Unauthenticated
     };
     let caller = identify(access, request);
-    if !caller.as_ref().is_ok_and(Caller::has_token)
+    let has_unknown_token = !caller.as_ref().is_ok_and(Caller::has_token)
         && account_token(request).is_some()
-        && request.extensions().get::<LookedUp>().is_none()
-        && !is_probe(request.uri().path())
-    {
+        && !policy.is_probe();
+    let lacks_accounts = policy.needs_accounts()
+        && caller.as_ref().is_ok_and(|caller| server.lacks_accounts_for(access, caller));
+    if (has_unknown_token || lacks_accounts) && request.extensions().get::<LookedUp>().is_none() {
         return Err(ApiError::ACCOUNTS_BEHIND);
     }
     let caller = caller.map_err(|()| refused("unknown credentials"))?;
-    if access.has_no_rights(&caller) && !is_public(request.uri().path()) {
+    if access.has_no_rights(&caller) && !policy.is_public() {
         return Err(refused("no credentials"));
     }
     Ok(caller)
 }
 
-/// Marks a request whose token this node would know by now.
+/// Marks a request for which this node has caught up.
 #[derive(Clone, Copy)]
 struct LookedUp;
 
@@ -164,7 +166,7 @@ fn account_token(request: &Request) -> Option<&str> {
         .filter(|it| is_account_token(it))
 }
 
-/// Catches up with the cluster for a token that this node does not know.
+/// Catches up with the cluster, for a token that this node does not know or for its first accounts.
 pub(crate) async fn look_up(
     server: &RequestContext,
     request: &mut Request,
@@ -190,29 +192,10 @@ pub(crate) fn identify(access: &AuthStore, request: &Request) -> Result<Caller, 
     access.identify_on(port, credentials, certificate, wall_ms()).map_err(drop)
 }
 
-/// Whether the content is the same on every node of every cluster. These routes check only
-/// [`Verb::Probe`].
-///
-/// [`Verb::Probe`]: crate::auth::Verb::Probe
-fn is_public(path: &str) -> bool {
-    let below = |top: &str| {
-        path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    let is_description = matches!(path, "/openapi.json" | "/v1/openapi.json");
-    let has_credentials_in_body = is_login(path) || path == "/v1/cluster/enroll";
-    is_probe(path) || is_description || has_credentials_in_body || below("/ui") || below("/docs")
-}
-
-/// Whether a client asks for a token here. Its credentials are in the body.
-pub(crate) fn is_login(path: &str) -> bool {
-    matches!(path.strip_suffix("/auth/authenticate"), Some("/v3" | "/v3beta" | "/v3alpha"))
-        || matches!(path, "/etcdserverpb.Auth/Authenticate" | "/v1/auth/login")
-}
-
 /// Whether the host is the one in the URL of this node or of another member.
 pub(crate) fn is_own_host(context: &RequestContext, host: &str) -> bool {
     let is_of = |url: &str| is_host_of(url, host);
-    let status = context.handle.status();
+    let status = context.node().status();
     is_of(&context.config.node.advertise)
         || status.members.iter().any(|it| is_of(&it.url))
         || context.config.clients.urls().iter().any(|url| is_of(url))
@@ -222,13 +205,15 @@ pub(crate) fn is_own_host(context: &RequestContext, host: &str) -> bool {
 mod tests {
     use axum::body::Body;
 
+    use super::super::policy::Audience;
     use super::*;
 
     fn validated(method: &str, version: Version, headers: &[(&str, &str)]) -> Result<(), ApiError> {
-        validated_at("/v1/keys/a", method, version, headers)
+        validated_at(Audience::Clients, "/", method, version, headers)
     }
 
     fn validated_at(
+        audience: Audience,
         target: &str,
         method: &str,
         version: Version,
@@ -240,40 +225,42 @@ mod tests {
         }
         let request = request.body(Body::empty()).expect("a request");
         let is_own = |host: &str| is_host_of("http://own.example:3001", host);
-        validate(&request, &AuthStore::default(), is_own)
+        validate(&request, &Policy::of(audience), &AuthStore::default(), is_own)
     }
 
-    fn status(target: &str, headers: &[(&str, &str)]) -> u16 {
-        let valid = validated_at(target, "GET", Version::HTTP_11, headers);
+    fn status(audience: Audience, target: &str, headers: &[(&str, &str)]) -> u16 {
+        let valid = validated_at(audience, target, "GET", Version::HTTP_11, headers);
         valid.map_or_else(|error| error.problem("").status, |()| 200)
     }
 
     #[test]
     fn a_name_of_others_is_refused_except_for_probers() {
-        let of = |path, host| status(path, &[("host", host)]);
-        for path in ["/v1/keys/a", "/ui", "/v1/raft/vote", "/nothing"] {
-            assert_eq!(of(path, "evil.example:3001"), 421, "{path}");
-            assert_eq!(of(path, "own.example"), 200, "{path}");
+        let of = |audience, target, host| status(audience, target, &[("host", host)]);
+        for audience in
+            [Audience::Clients, Audience::Observers, Audience::Everyone, Audience::Peers]
+        {
+            assert_eq!(of(audience, "/", "evil.example:3001"), 421, "{audience:?}");
+            assert_eq!(of(audience, "/", "own.example"), 200, "{audience:?}");
         }
-        for path in ["/livez", "/readyz", "/metrics"] {
-            assert_eq!(of(path, "evil.example:3001"), 200, "{path}");
+        for audience in [Audience::Probes, Audience::Scrapers] {
+            assert_eq!(of(audience, "/", "evil.example:3001"), 200, "{audience:?}");
         }
         // The host in the target counts.
-        assert_eq!(of("http://evil.example/v1/keys/a", "own.example"), 421);
-        assert_eq!(of("http://own.example/v1/keys/a", "evil.example"), 200);
+        assert_eq!(of(Audience::Clients, "http://evil.example/v1/keys/a", "own.example"), 421);
+        assert_eq!(of(Audience::Clients, "http://own.example/v1/keys/a", "evil.example"), 200);
     }
 
     #[test]
     fn stored_data_is_never_code() {
-        let of = |path, dest| status(path, &[("host", "localhost:3001"), ("sec-fetch-dest", dest)]);
+        let of = |audience, dest| {
+            status(audience, "/", &[("host", "localhost:3001"), ("sec-fetch-dest", dest)])
+        };
         for dest in CODE {
-            assert_eq!(of("/v1/keys/a", dest), 403, "{dest}");
-            assert_eq!(of("/get/a", dest), 403, "{dest}");
-            assert_eq!(of("/ui/app.js", dest), 200, "{dest}");
-            assert_eq!(of("/docs/swagger-ui.css", dest), 200, "{dest}");
+            assert_eq!(of(Audience::Clients, dest), 403, "{dest}");
+            assert_eq!(of(Audience::Everyone, dest), 200, "{dest}");
         }
         for dest in ["document", "empty", "image"] {
-            assert_eq!(of("/v1/keys/a", dest), 200, "{dest}");
+            assert_eq!(of(Audience::Clients, dest), 200, "{dest}");
         }
     }
 
@@ -343,15 +330,5 @@ mod tests {
         let both =
             [("host", "localhost"), ("origin", "http://b"), ("sec-fetch-site", "same-origin")];
         assert_eq!(validated("PUT", Version::HTTP_11, &both), Ok(()));
-    }
-
-    #[test]
-    fn what_is_for_everybody_is_named_exactly() {
-        for path in ["/livez", "/ui", "/ui/", "/ui/app.js", "/docs", "/docs/x", "/openapi.json"] {
-            assert!(is_public(path), "{path}");
-        }
-        for path in ["/", "/uix", "/docsx", "/metrics", "/v1/keys/ui", "/v1/status", "/livezx"] {
-            assert!(!is_public(path), "{path}");
-        }
     }
 }

@@ -24,8 +24,9 @@ use tower::{Layer, Service, service_fn};
 use tracing::Instrument;
 
 use super::access_log::RequestLog;
+use super::policy::Policy;
 use super::problem::{name_unreachable, write_problem};
-use super::{activity, authenticate, is_probe, short_value};
+use super::{activity, authenticate, short_value};
 use crate::auth::{AuthStore, Caller, Permission, Verb};
 use crate::http::connection::{Arrival, CutHead, Endpoint, ResponseFuture};
 use crate::metrics;
@@ -58,7 +59,7 @@ pub(crate) struct NoCredentials;
 #[derive(Clone, Copy)]
 pub(crate) struct Protocol {
     /// Normalizes the credentials to a bearer token.
-    pub(crate) prepare: fn(&mut Request),
+    pub(crate) prepare: fn(&mut Request, &Policy),
     /// Writes an error into its response.
     pub(crate) reject: fn(&ApiError, &Problem, &mut Response),
     /// The route only reads, whatever its method says.
@@ -68,7 +69,7 @@ pub(crate) struct Protocol {
 }
 
 const REST: Protocol = Protocol {
-    prepare: |_| {},
+    prepare: |_, _| {},
     reject: |_, problem, response| write_problem(problem, response),
     only_reads: false,
     meets_caches: true,
@@ -83,38 +84,29 @@ struct Route {
     /// The name of the route in the metrics. `None`: the handler counts its requests itself.
     name: Option<Arc<str>>,
     series: RouteSeries,
-    /// Requests with this method are of [`Class::Liveness`].
-    liveness: Option<Method>,
-    /// Its requests count as load.
-    is_data: bool,
+    policy: Policy,
     protocol: Protocol,
 }
 
 impl RouteLayer {
     /// A layer for routes that are not measured.
-    pub(crate) fn any(context: &RequestContext) -> Self {
-        Self::new(context, None, None, false, REST)
+    pub(crate) fn unmeasured(context: &RequestContext, policy: Policy) -> Self {
+        Self::new(context, None, policy, REST)
     }
 
     /// A layer that counts and times requests under this name.
-    pub(crate) fn of(
-        context: &RequestContext,
-        name: &str,
-        liveness: Option<Method>,
-        is_data: bool,
-    ) -> Self {
-        Self::new(context, Some(name.into()), liveness, is_data, REST)
+    pub(crate) fn of(context: &RequestContext, name: &str, policy: Policy) -> Self {
+        Self::with_protocol(context, name, policy, REST)
     }
 
     /// The same for a route of another protocol.
     pub(crate) fn with_protocol(
         context: &RequestContext,
         name: &str,
+        policy: Policy,
         protocol: Protocol,
-        liveness: Option<Method>,
-        is_data: bool,
     ) -> Self {
-        Self::new(context, Some(name.into()), liveness, is_data, protocol)
+        Self::new(context, Some(name.into()), policy, protocol)
     }
 
     /// Wraps a handler that needs none of axum's extractors.
@@ -137,12 +129,11 @@ impl RouteLayer {
     fn new(
         context: &RequestContext,
         name: Option<Arc<str>>,
-        liveness: Option<Method>,
-        is_data: bool,
+        policy: Policy,
         protocol: Protocol,
     ) -> Self {
-        let (context, series) = (context.clone(), RouteSeries::default());
-        Self(Arc::new(Route { context, name, series, liveness, is_data, protocol }))
+        let series = RouteSeries::default();
+        Self(Arc::new(Route { context: context.clone(), name, series, policy, protocol }))
     }
 }
 
@@ -179,7 +170,7 @@ where
         let mut exchange = Exchange::begin(&self.route, &mut request);
         match exchange.admit(&mut request) {
             Ok(Admission::Admitted) => {}
-            Ok(Admission::UnknownToken) => {
+            Ok(Admission::AccountsBehind) => {
                 let mut layered = self.clone();
                 return Box::pin(async move {
                     match authenticate::look_up(&layered.route.context, &mut request).await {
@@ -197,8 +188,8 @@ where
 
 enum Admission {
     Admitted,
-    /// The token may be newer than this node's accounts.
-    UnknownToken,
+    /// This node's accounts may be too old to identify the caller.
+    AccountsBehind,
 }
 
 /// What the layer knows about a request until it has the response.
@@ -217,9 +208,11 @@ struct Exchange {
 
 impl Exchange {
     fn begin(route: &Arc<Route>, request: &mut Request) -> Self {
-        (route.protocol.prepare)(request);
+        (route.protocol.prepare)(request, &route.policy);
         let id = request_id(request.headers());
-        let log = RequestLog::begin(request, &id, route.name.as_ref(), &route.context.audit);
+        let is_probe = route.policy.is_probe();
+        let log =
+            RequestLog::begin(request, &id, route.name.as_ref(), is_probe, &route.context.audit);
         Self {
             route: Arc::clone(route),
             id,
@@ -259,9 +252,11 @@ impl Exchange {
                 });
                 self.origin = Some(origin);
             }
-            Err(error) if error == ApiError::ACCOUNTS_BEHIND => return Ok(Admission::UnknownToken),
+            Err(error) if error == ApiError::ACCOUNTS_BEHIND => {
+                return Ok(Admission::AccountsBehind);
+            }
             // Probes need no credentials.
-            Err(ApiError::Unauthenticated) if is_probe(request.uri().path()) => {}
+            Err(ApiError::Unauthenticated) if self.route.policy.is_probe() => {}
             Err(error) => return Err(Box::new(unmatched(request.method(), error))),
         }
         // This registers the series, so that even the first scrape includes the request metrics.
@@ -313,7 +308,7 @@ impl Exchange {
                 &context.activity,
                 now,
                 origin,
-                route.is_data,
+                route.policy.is_data,
                 error.as_ref(),
                 &mut response,
             );
@@ -336,7 +331,7 @@ impl Exchange {
         }
         if let Some(error) = error {
             let mut problem = error.problem(log.trace().request_id());
-            name_unreachable(&error, &mut problem, &context.handle.status().silent);
+            name_unreachable(&error, &mut problem, &context.node().status().silent);
             if status == StatusCode::UNAUTHORIZED && !has_credentials {
                 response.extensions_mut().insert(NoCredentials);
             }
@@ -391,7 +386,7 @@ impl Route {
             limit_reached("limits.header_bytes");
             return Err(ApiError::HeadTooLarge { limit, actual: head });
         }
-        let valid = authenticate::validate(request, access, |host| {
+        let valid = authenticate::validate(request, &self.policy, access, |host| {
             authenticate::is_own_host(&self.context, host)
         });
         if let Err(refused @ (ApiError::Misdirected(_) | ApiError::FromPage(_))) = valid {
@@ -400,7 +395,7 @@ impl Route {
             return Err(refused);
         }
         valid?;
-        authenticate::caller(access, request, log)
+        authenticate::caller(&self.context, access, request, &self.policy, log)
     }
 
     /// `None`: the route has no name.
@@ -421,7 +416,7 @@ impl Route {
         let status = status.as_u16();
         let took = (now - log.start()).saturating_sub(waited);
         series.record(status, took.as_secs_f64());
-        if self.is_data {
+        if self.policy.is_data {
             let is_read = self.protocol.only_reads || log.method().is_safe();
             self.context.load.record(now, is_read, status, took);
             if self.is_slow(took)
@@ -444,12 +439,12 @@ impl Route {
         origin: &Origin,
         arrival: &Arrival,
     ) -> Result<(), ApiError> {
-        let class = if self.liveness.as_ref() == Some(request.method()) {
+        let class = if self.policy.liveness.as_ref() == Some(request.method()) {
             Class::Liveness
-        } else if self.is_data {
+        } else if self.policy.is_data {
             Class::Data
         } else if arrival.client.streams.is_some() {
-            if is_probe(request.uri().path()) { Class::Probe } else { Class::Control }
+            if self.policy.is_probe() { Class::Probe } else { Class::Control }
         } else {
             // For HTTP/1.1, which other nodes use, the limit on connections is enough.
             return Ok(());
@@ -460,10 +455,10 @@ impl Route {
 
     /// Names the node, its term and the revision: the one that was `viewed`, or else the newest.
     fn add_node_headers(&self, viewed: Option<u64>, headers: &mut HeaderMap) {
-        let handle = &self.context.handle;
-        let revision = viewed.unwrap_or_else(|| handle.known_revision());
-        headers.entry(NODE).or_insert_with(|| handle.id().into());
-        headers.entry(TERM).or_insert_with(|| handle.term().into());
+        let node = self.context.node();
+        let revision = viewed.unwrap_or_else(|| node.known_revision());
+        headers.entry(NODE).or_insert_with(|| node.id().into());
+        headers.entry(TERM).or_insert_with(|| node.term().into());
         headers.entry(REVISION).or_insert_with(|| revision.into());
     }
 }
@@ -476,6 +471,11 @@ pub(crate) fn unmatched(method: &Method, error: ApiError) -> Response {
     // The duration is too short to matter.
     SERIES.of("unmatched", method).record(response.status().as_u16(), 0.0);
     response
+}
+
+/// Responds to a method that a path does not have.
+pub(crate) async fn no_method(method: Method) -> Response {
+    unmatched(&method, ApiError::MethodNotAllowed)
 }
 
 /// The metrics of one route, by method. Each is looked up once.

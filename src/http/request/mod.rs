@@ -12,7 +12,7 @@ pub(crate) mod json_body;
 pub(crate) mod layer;
 pub(crate) mod lazy_body;
 pub(crate) mod parameters;
-mod ports;
+pub(crate) mod policy;
 pub(crate) mod problem;
 pub(crate) mod schemas;
 
@@ -30,11 +30,4 @@ fn short_value(text: std::fmt::Arguments<'_>) -> HeaderValue {
     rest.write_fmt(text).expect("a short text");
     let unused = rest.len();
     HeaderValue::from_bytes(&bytes[..bytes.len() - unused]).expect("visible ASCII")
-}
-
-/// Whether this is the path of a health probe.
-pub(crate) fn is_probe(path: &str) -> bool {
-    matches!(path, "/livez" | "/readyz" | "/version" | "/health" | "/grpc.health.v1.Health/Check")
-        || path.starts_with("/livez/")
-        || path.starts_with("/readyz/")
 }

@@ -16,15 +16,20 @@ use super::keys::RawValue;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::policy::PeerPort;
 use crate::http::request::schemas;
 use crate::node::backup::Description;
 use crate::node::{Consistency, RELAYED};
+use crate::service::peer_requests::{BackupsRequest, ask};
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, RequestContext, backups, cluster};
+use crate::service::{ApiError, RequestContext, backups};
 use api::answers::BackupsBody;
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(backup)), Declared::other(routes!(status))]
+    vec![
+        Declared::other(routes!(backup)),
+        Declared::other(routes!(status)).on_peer_port(PeerPort::Reads),
+    ]
 }
 
 parameters! {
@@ -65,10 +70,10 @@ pub(crate) async fn backup(
     request: Request,
 ) -> Result<Response, ApiError> {
     let BackupParameters { consistency, timeout } = query(request.uri())?;
-    backups::authorize(&context)?;
+    let reader = backups::authorize(&context)?;
     let options = ReadOptions::new(consistency.unwrap_or_default(), context.timeout(timeout)?);
     let (Description { revision, digest, .. }, _, pieces) =
-        backups::begin(&context, options).await?;
+        backups::begin(&context, &reader, options).await?;
     let headers = [
         (HeaderName::from_static("mmapd-revision"), revision.to_string()),
         (HeaderName::from_static("mmapd-digest"), format!("{digest:032x}")),
@@ -95,14 +100,14 @@ pub(crate) async fn status(
 ) -> Result<Json<BackupsBody>, ApiError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let leader = context.handle.status().leader;
-    if leader == Some(context.handle.id()) {
+    let leader = context.node().status().leader;
+    if leader == Some(context.node().id()) {
         return Ok(Json(context.archiver.status()));
     }
     let leader = leader.filter(|_| !request.headers().contains_key(RELAYED));
-    let (mut statuses, _) =
-        cluster::ask_others(&context, "/v1/backups", |id| Some(id) == leader, |_, _| true).await;
-    statuses.pop().map(Json).ok_or(ApiError::NoLeader("the leader did not report its backups"))
+    let not_reported = ApiError::NoLeader("the leader did not report its backups");
+    let Some(leader) = leader else { return Err(not_reported) };
+    ask(&context, leader, &BackupsRequest).await.map(Json).map_err(|_| not_reported)
 }
 
 /// Pieces of a body that a thread reads.

@@ -14,7 +14,7 @@ use crate::service::{ApiError, RequestContext};
 use api::requests::LeftOut;
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(found))]
+    vec![Declared::cluster(routes!(found))]
 }
 
 /// Largest body: enough for the ids of a hundred nodes.
@@ -43,7 +43,7 @@ pub(crate) async fn found(
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, WITHOUT_MAX, &context.config.http).await?;
     read(&body)?;
-    let id = context.handle.cluster_id();
+    let id = context.node().cluster_id();
     Err(ApiError::Conflict(format!("this node already belongs to cluster {id}")))
 }
 
@@ -66,9 +66,9 @@ pub(crate) async fn initial_member(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<InitialMember>, ApiError> {
-    context.allow(&[Permission::all(Verb::Peer)])?;
+    let node = context.allow_peer()?;
     query::<()>(request.uri())?;
-    let initial_member = context.handle.initial_member();
+    let initial_member = node.initial_member();
     let none = || ApiError::NotFound("this node did not bootstrap a multi-node cluster".into());
     initial_member.map(Json).ok_or_else(none)
 }

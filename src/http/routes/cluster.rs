@@ -8,17 +8,19 @@ use super::{handover, upgrade};
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
+use crate::http::request::policy::{Audience, PeerPort};
 use crate::node::RELAYED;
+use crate::service::peer_requests::{StatusRequest, ask_others};
 use crate::service::{ApiError, RequestContext, cluster};
 use api::answers::{ClusterBody, ClusterStatus, Leader, StatusBody};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
-        Declared::other(routes!(status)),
-        Declared::other(routes!(cluster)),
-        Declared::other(routes!(statuses)),
-        Declared::other(routes!(leader, handover::hand_over)),
-        Declared::other(routes!(upgrade::finalize)),
+        Declared::other(routes!(status)).serving(Audience::Observers).on_peer_port(PeerPort::Reads),
+        Declared::cluster(routes!(cluster)),
+        Declared::cluster(routes!(statuses)),
+        Declared::cluster(routes!(leader, handover::hand_over)),
+        Declared::cluster(routes!(upgrade::finalize)),
     ]
 }
 
@@ -53,7 +55,9 @@ pub(crate) async fn statuses(
 ) -> Result<Json<ClusterStatus>, ApiError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let (mut members, missing) = cluster::statuses_of_others(&context).await;
+    let others = ask_others(&context, StatusRequest).await;
+    let missing = others.missing();
+    let mut members = others.responses;
     members.push(cluster::own_status(&context));
     members.sort_by_key(|member| member.id);
     Ok(Json(ClusterStatus { members, missing }))
@@ -94,7 +98,7 @@ pub(crate) async fn leader(
 ) -> Result<Json<Leader>, ApiError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
-    let status = context.handle.status();
+    let status = context.node().status();
     let member = status.members.iter().find(|member| Some(member.id) == status.leader);
     let member = member.ok_or(ApiError::NoLeader("this node knows no leader"))?;
     let url = crate::service::member_names::client_url(&context, member.id);

@@ -9,11 +9,10 @@ use super::keys::envelope::{content_type, entry_json};
 use super::keys::list::PAGE_BYTES;
 use super::moment::{self, Moment};
 use super::pages::{page_limit, percent_encode, read_page};
-use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, parameters, query};
 use crate::service::admission::ByteShare;
-use crate::service::reads::check_readable;
+use crate::service::reads::{Reader, check_readable};
 use crate::service::{ApiError, RequestContext};
 use api::answers::{DiffPage, Difference};
 use state::{KeyRange, Record, View};
@@ -68,12 +67,14 @@ pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Re
     let limit = page_limit(&context, wanted.limit)?;
     let range = KeyRange::prefix(wanted.prefix.as_deref().unwrap_or_default());
     let rest = range.after(wanted.after.as_deref().unwrap_or_default());
-    context.allow(&[Permission::new(Verb::Read, range)])?;
+    let reader = Reader::of_keys(&context, range)?;
     if let Some(at) = wanted.at {
-        wanted.from = Some(at.resolve(&context, &reading).await?);
+        wanted.from = Some(at.resolve(&context, &reader, &reading).await?);
     }
-    read_page(&context, uri, &reading, move |view, share| page(view, &rest, &wanted, limit, share))
-        .await
+    read_page(&context, &reader, uri, &reading, move |view, share| {
+        page(view, &rest, &wanted, limit, share)
+    })
+    .await
 }
 
 fn page(

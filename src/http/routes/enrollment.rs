@@ -11,9 +11,10 @@ use super::operator::read_operation;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Waiting, query};
+use crate::http::request::policy::Audience;
 use crate::http::request::{extract, json_body};
 use crate::service::enrollment::{self, PeerCredentials, TOKEN_TTL, token_hash, token_id};
-use crate::service::{ApiError, RequestContext};
+use crate::service::{ApiError, Reader, RequestContext};
 use api::enrollment::{
     ClusterCa, Enrolled, Enrollment, JoinTokenBody, JoinTokenList, NewJoinToken,
 };
@@ -22,15 +23,14 @@ use api::enrollment::{
 const ENROLLMENT_MAX: u64 = 16 << 10;
 
 pub(crate) fn routes() -> Vec<Declared> {
-    let all = [
-        routes!(list_tokens, create_token),
-        routes!(revoke_token),
-        routes!(enroll),
-        routes!(ca),
-        routes!(rotate),
-        routes!(peer_credentials),
-    ];
-    all.map(Declared::other).into()
+    vec![
+        Declared::cluster(routes!(list_tokens, create_token)),
+        Declared::cluster(routes!(revoke_token)),
+        Declared::cluster(routes!(enroll)).serving(Audience::Everyone),
+        Declared::cluster(routes!(ca)),
+        Declared::cluster(routes!(rotate)),
+        Declared::other(routes!(peer_credentials)).serving(Audience::Peers),
+    ]
 }
 
 fn token_body(hash: &str, expires_ms: u64, token: Option<String>) -> JoinTokenBody {
@@ -84,10 +84,9 @@ async fn list_tokens(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<JoinTokenList>, ApiError> {
-    context.allow(&[Permission::all(Verb::Operate)])?;
+    let reader = Reader::authorize(&context, [Permission::all(Verb::Operate)])?;
     query::<()>(request.uri())?;
-    context.confirm(context.timeout(None)?).await?;
-    let tokens = enrollment::read(&context).await?.tokens;
+    let tokens = enrollment::read(&context, &reader).await?.tokens;
     let items = tokens.iter().map(|(hash, it)| token_body(hash, it.expires_ms, None)).collect();
     Ok(Json(JoinTokenList { items }))
 }
@@ -149,9 +148,9 @@ async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enroll
     ),
 )]
 async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>, ApiError> {
-    context.allow(&[])?;
+    let reader = Reader::authorize(&context, [])?;
     query::<()>(request.uri())?;
-    Ok(Json(enrollment::describe(&enrollment::read(&context).await?.roster)))
+    Ok(Json(enrollment::describe(&enrollment::read(&context, &reader).await?.roster)))
 }
 
 /// Rotate the cluster's CA

@@ -20,8 +20,8 @@ use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
 use crate::http::routes::keys::KeyInPath;
 use crate::http::routes::write::WriteHeaders;
 use crate::node::Consistency;
-use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, RequestContext, maintenance, reads};
+use crate::service::reads::{ReadOptions, Reader};
+use crate::service::{ApiError, RequestContext, maintenance};
 use api::answers::{ChangeKind, HistoryKept, Past, PastChange, PastRevision, Reason, RevisionPage};
 use api::encoding::{encode, encode_key, id_text};
 use state::{Change, KeyRange, Kind, RevisionSummary, View};
@@ -95,10 +95,11 @@ impl HistoryParameters {
     async fn end(
         &self,
         context: &RequestContext,
+        reader: &Reader,
         reading: &Reading,
     ) -> Result<Option<u64>, ApiError> {
         let Some(at) = self.at else { return Ok(self.before) };
-        let end = at.resolve(context, reading).await? + 1;
+        let end = at.resolve(context, reader, reading).await? + 1;
         Ok(Some(self.before.map_or(end, |before| before.min(end))))
     }
 }
@@ -130,10 +131,10 @@ pub(crate) async fn history(
     let key = extract::key(uri, PREFIX)?;
     let (paging, reading) = query::<(HistoryParameters, Reading)>(uri)?;
     let limit = paging.page_size(&context)?;
-    context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
+    let reader = Reader::of_keys(&context, KeyRange::key(&key))?;
     let value_max = context.config.limits.value;
-    let before = paging.end(&context, &reading).await?;
-    read_page(&context, uri, &reading, move |view, share| {
+    let before = paging.end(&context, &reader, &reading).await?;
+    read_page(&context, &reader, uri, &reading, move |view, share| {
         // The first value may be larger than a page.
         share.reserve(value_max.max(PAGE_BYTES as u64))?;
         page(view, &key, before, limit)
@@ -198,9 +199,9 @@ pub(crate) async fn revisions(
         query::<((_, HistoryParameters), Reading)>(uri)?;
     let limit = paging.page_size(&context)?;
     let range = KeyRange::prefix(&prefix.unwrap_or_default());
-    context.allow(&[Permission::new(Verb::Read, range.clone())])?;
-    let before = paging.end(&context, &reading).await?;
-    read_page(&context, uri, &reading, move |view, share| {
+    let reader = Reader::of_keys(&context, range.clone())?;
+    let before = paging.end(&context, &reader, &reading).await?;
+    read_page(&context, &reader, uri, &reading, move |view, share| {
         after.map_or(Ok(()), |after| view.kept(after))?;
         let between = (after.unwrap_or(0), before.unwrap_or(u64::MAX).saturating_sub(1));
         let found = view.revisions(&range, between, after.is_none(), limit + 1)?;
@@ -245,12 +246,12 @@ pub(crate) async fn forget(
     let (ForgetParameters { before }, Forwarding { timeout, redirect }) = query(&head.uri)?;
     let missing = || ApiError::BadRequest("query parameter \"before\" is required".into());
     let revision = before.ok_or_else(missing)?;
-    context.precheck(&[Permission::all(Verb::Operate)])?;
+    let reader = Reader::for_step(&context, [Permission::all(Verb::Operate)])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
     let timeout = context.timeout(timeout)?;
-    let view = reads::view(&context, ReadOptions::new(Consistency::Linearizable, timeout)).await?;
+    let view = reader.view(&context, ReadOptions::new(Consistency::Linearizable, timeout)).await?;
     let (newest, oldest_revision) = (view.revision(), view.oldest_revision()?.max(revision));
     drop(view);
     if revision > newest {

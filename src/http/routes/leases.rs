@@ -20,7 +20,7 @@ use crate::http::request::{NUMBER_MAX, extract, json_body};
 use crate::http::routes::write::{FenceHeader, WriteHeaders, lease_ttl_ms};
 use crate::service::keys::Deletion;
 use crate::service::reads::long_read;
-use crate::service::{ApiError, Committed, RequestContext, leases, reads};
+use crate::service::{ApiError, Committed, RequestContext, leases};
 use api::answers::{
     AttachedKey, KeptAlive, LeaseEnded, LeaseInfo, LeaseMade, LeasePage, MaybeAlive,
 };
@@ -124,16 +124,16 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     let uri = request.uri();
     let (LeasesParameters { limit, after }, reading) = query::<(_, Reading)>(uri)?;
     let (limit, after) = (page_limit(&context, limit)?, after.unwrap_or(0));
-    context.allow(&[Permission::all(Verb::Lease)])?;
+    let reader = leases::reader(&context)?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
     let until = Instant::now() + context.timeout(reading.timeout)?;
-    let view = reads::view(&context, reading.options(&context)?).await?;
-    let owner = context.owner();
+    let view = reader.view(&context, reading.options(&context)?).await?;
+    let caller = context.clone();
     // The number of keys of each lease is found by counting them.
     let read_leases = move || {
-        let mut found = view.leases(after, limit + 1, owner.as_ref())?;
+        let mut found = leases::list(&caller, &view, after, limit + 1)?;
         let more = found.len() > limit;
         found.truncate(limit);
         let next = found.last().filter(|_| more).map(|last| last.id);
@@ -177,12 +177,15 @@ pub(crate) async fn look(
     let uri = request.uri();
     let (LeaseParameters { keys }, reading) = query::<(_, Reading)>(uri)?;
     let (id, with_keys) = (path_id(&id)?, keys == Some(true));
-    context.allow(&[Permission::all(Verb::Lease)])?;
+    let reader = leases::reader(&context)?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
     let until = Instant::now() + context.timeout(reading.timeout)?;
-    let view = reads::view(&context, reading.options(&context)?).await?;
+    let view = reader.view(&context, reading.options(&context)?).await?;
+    if with_keys {
+        leases::check_readable(&context, &view, id, context.timeout(reading.timeout)?).await?;
+    }
     let caller = context.clone();
     let read_leases = move || {
         let lease = leases::find(&caller, &view, id)?.ok_or(ApiError::NoLease(id))?;

@@ -15,8 +15,10 @@ use crate::http::declared::Declared;
 use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::extract;
 use crate::http::request::parameters::query;
+use crate::http::request::policy::Audience;
 use crate::node::{Consistency, RoleName};
 use crate::service::keys::Put;
+use crate::service::reads::{ReadOptions, authorized_view};
 use crate::service::{ApiError, Committed, RequestContext, admission, keys};
 use state::{Conditions, Content, KeyRange, Lifetime};
 
@@ -24,7 +26,7 @@ pub(crate) fn routes() -> Vec<Declared> {
     vec![
         Declared::data(routes!(set)),
         Declared::data(routes!(get)),
-        Declared::other(routes!(status)),
+        Declared::other(routes!(status)).serving(Audience::Observers),
     ]
 }
 
@@ -106,10 +108,9 @@ pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Res
 pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, ApiError> {
     let key = extract::key(request.uri(), "/get/")?;
     query::<()>(request.uri())?;
-    context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
-    let timeout = context.config.limits.request_timeout;
-    let view = context.handle.view(Consistency::Linearizable, timeout).await?;
-    context.recheck(&view)?;
+    let options =
+        ReadOptions::new(Consistency::Linearizable, context.config.limits.request_timeout);
+    let view = authorized_view(&context, KeyRange::key(&key), options).await?;
     let record = view.get(&key)?.ok_or(ApiError::NoKey)?;
     let mut share = admission::share(&context);
     share.reserve(record.value.len() as u64)?;
@@ -123,7 +124,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
 )]
 pub(crate) async fn status(context: RequestContext) -> Result<Json<Value>, ApiError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
-    let status = context.handle.status();
+    let status = context.node().status();
     let by_id = |number: fn(&crate::node::MemberStatus) -> Option<u64>| {
         let known = status.members.iter().filter(|member| !member.is_self);
         let known =
@@ -137,7 +138,7 @@ pub(crate) async fn status(context: RequestContext) -> Result<Json<Value>, ApiEr
         RoleName::Learner => "learner",
     };
     Ok(Json(json!({
-        "id": context.handle.id(),
+        "id": context.node().id(),
         "state": state,
         "term": status.term,
         "voted for": status.voted_for,

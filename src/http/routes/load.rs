@@ -12,11 +12,12 @@ use crate::http::request::parameters::{parameters, query};
 use crate::http::request::schemas;
 use crate::metrics::load::{Buckets, KEPT_SECONDS, Sample};
 use crate::node::RELAYED;
-use crate::service::{ApiError, RequestContext, cluster};
+use crate::service::peer_requests::{LoadRequest, ask_selected};
+use crate::service::{ApiError, RequestContext};
 use api::answers::{Latency, LoadBody, LoadSample};
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(load))]
+    vec![Declared::cluster(routes!(load))]
 }
 
 /// The most samples of one response.
@@ -58,7 +59,7 @@ pub(crate) async fn load(
             "query parameter \"last\" must be between 1s and 1h".into(),
         ));
     }
-    let (own, step) = (context.handle.id(), last.div_ceil(SAMPLES_MAX));
+    let (own, step) = (context.node().id(), last.div_ceil(SAMPLES_MAX));
     let node = if request.headers().contains_key(RELAYED) { Some(own) } else { node };
     let is_wanted = |id| node.is_none_or(|node| node == id);
     // Newest first. Samples of different nodes are aligned by age, so clock skew does not matter.
@@ -67,10 +68,9 @@ pub(crate) async fn load(
         sums.extend(context.load.samples(Instant::now(), step, last / step).into_iter().rev());
         nodes.push(own);
     }
-    let path = format!("/v1/cluster/load?last={last}s&buckets=true");
-    let (others, missing) =
-        cluster::ask_others(&context, &path, is_wanted, |it: &LoadBody, id| it.nodes == [id]).await;
-    for other in others {
+    let others = ask_selected(&context, node, LoadRequest { last_seconds: last }).await;
+    let missing = others.missing();
+    for other in others.responses {
         sums.resize(sums.len().max(other.samples.len()), Sample::default());
         for (sum, one) in sums.iter_mut().zip(other.samples.into_iter().rev()) {
             sum.reads.add(&one.reads.buckets.unwrap_or_default());

@@ -26,7 +26,7 @@ use crate::http::request::{extract, json_body};
 use crate::http::routes::pages::percent_encode;
 use crate::http::routes::write::{WriteHeaders, lease_ttl_ms};
 use crate::service::locks::LockOptions;
-use crate::service::{ApiError, RequestContext, admission, locks, reads};
+use crate::service::{ApiError, Reader, RequestContext, admission, locks};
 use api::answers::{LockHeld, LockInfo, LockPage, LockReleased, Waiter};
 use api::encoding::{encode_key, id_text};
 use api::requests::LockRequest;
@@ -221,11 +221,11 @@ pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Re
     let uri = request.uri();
     let name = lock_name(uri)?;
     let reading: Reading = query(uri)?;
-    context.allow(&[Permission::new(Verb::Lock, KeyRange::key(&name))])?;
+    let reader = Reader::authorize(&context, [Permission::new(Verb::Lock, KeyRange::key(&name))])?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, uri)? {
         return Ok(redirect);
     }
-    let view = reads::view(&context, reading.options(&context)?).await?;
+    let view = reader.view(&context, reading.options(&context)?).await?;
     let Some(lock) = view.lock(&name, WAITERS_MAX)? else {
         return Err(ApiError::NotFound("the lock is not held".into()));
     };
@@ -270,8 +270,8 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     let limit = page_limit(&context, limit)?;
     let names = KeyRange::prefix(&prefix.unwrap_or_default());
     let rest = names.after(&after.unwrap_or_default());
-    context.allow(&[Permission::new(Verb::Lock, names)])?;
-    read_page(&context, uri, &reading, move |view, share| {
+    let reader = Reader::authorize(&context, [Permission::new(Verb::Lock, names)])?;
+    read_page(&context, &reader, uri, &reading, move |view, share| {
         let mut found = view.locks(&rest, limit + 1)?;
         let more = found.len() > limit;
         found.truncate(limit);

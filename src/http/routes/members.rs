@@ -16,7 +16,7 @@ use api::answers::ClusterBody;
 use api::requests::{MemberPatch, MemberRole, MemberSet, NewMember};
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(add, replace)), Declared::other(routes!(set, remove))]
+    vec![Declared::cluster(routes!(add, replace)), Declared::cluster(routes!(set, remove))]
 }
 
 /// Add a member

@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use crate::http::request::parameters::{FromQuery, Query, Reading};
-use crate::service::reads::{self, check_readable, sliced_read};
+use crate::service::reads::{Reader, check_readable, sliced_read};
 use crate::service::{ApiError, RequestContext};
 
 /// A point in time, in Unix milliseconds.
@@ -24,11 +24,12 @@ impl Moment {
     pub(crate) async fn resolve(
         self,
         context: &RequestContext,
+        reader: &Reader,
         reading: &Reading,
     ) -> Result<u64, ApiError> {
         let options = reading.options(context)?;
         let until = Instant::now() + options.timeout;
-        let view = reads::view(context, options).await?;
+        let view = reader.view(context, options).await?;
         sliced_read(context, until, move |slice| {
             let (before, _) = view.changes_around(self.0, &mut || slice.proceed())?;
             // Without an earlier change, the time precedes the history or the first write.

@@ -12,6 +12,7 @@ use crate::http::declared::Declared;
 use crate::http::openapi::{ALL_ROUTES, CLIENT_ROUTES};
 use crate::http::request::accept;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::policy::Audience;
 use crate::http::request::schemas;
 use crate::metrics;
 use crate::service::{ApiError, RequestContext, admission, cluster, quotas};
@@ -19,11 +20,19 @@ use api::answers::Links;
 
 /// The routes that are also served on connections beyond the limit.
 pub(crate) fn probes() -> Vec<Declared> {
-    [routes!(livez), routes!(readyz), routes!(scrape)].map(Declared::other).into()
+    vec![
+        Declared::other(routes!(livez)).serving(Audience::Probes),
+        Declared::other(routes!(readyz)).serving(Audience::Probes),
+        Declared::other(routes!(scrape)).serving(Audience::Scrapers),
+    ]
 }
 
 pub(crate) fn routes() -> Vec<Declared> {
-    [routes!(root), routes!(client_description), routes!(description)].map(Declared::other).into()
+    vec![
+        Declared::other(routes!(root)).serving(Audience::Observers),
+        Declared::other(routes!(client_description)).serving(Audience::Everyone),
+        Declared::other(routes!(description)).serving(Audience::Everyone),
+    ]
 }
 
 parameters! {
@@ -96,7 +105,7 @@ pub(crate) async fn readyz(
         }
     };
     let is_local = !wants_leader && exclude.iter().any(|name| name == "linearizable_read");
-    let checks = if is_local && !context.handle.is_draining() {
+    let checks = if is_local && !context.node().is_draining() {
         admission::check_cluster(&context).and_then(|()| admission::check_available(&context))?;
         "[+] not draining\n".to_owned()
     } else {
@@ -125,13 +134,13 @@ pub(crate) async fn scrape(
     metrics::install().alarms.set(&raised);
     let mut text = metrics::render();
     if context.config.etcd.metrics {
-        let status = context.handle.status();
+        let status = context.node().status();
         let pending = status.last_log_index.saturating_sub(status.commit_index);
-        text += &metrics::etcd::render(&text, status.leader == Some(context.handle.id()), pending);
+        text += &metrics::etcd::render(&text, status.leader == Some(context.node().id()), pending);
     }
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     // Behind a load balancer, this header tells which node the numbers belong to.
-    let node = (HeaderName::from_static("mmapd-node"), context.handle.id().into());
+    let node = (HeaderName::from_static("mmapd-node"), context.node().id().into());
     Ok(([(header::CONTENT_TYPE, kind), node], text + &quotas::render_metrics(&context))
         .into_response())
 }

@@ -12,7 +12,7 @@ use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::Reading;
 use crate::service::admission::ByteShare;
 use crate::service::reads::long_read;
-use crate::service::{ApiError, RequestContext, admission, reads};
+use crate::service::{ApiError, Reader, RequestContext, admission};
 use state::View;
 
 /// The size of a page that the client asks for, within `limits.list_items`.
@@ -28,6 +28,7 @@ pub(crate) fn page_limit(context: &RequestContext, given: Option<u64>) -> Result
 /// Runs `read` as a long read and renders its page, or redirects to the leader.
 pub(crate) async fn read_page<P: Serialize>(
     context: &RequestContext,
+    reader: &Reader,
     uri: &Uri,
     reading: &Reading,
     read: impl FnOnce(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
@@ -36,8 +37,8 @@ pub(crate) async fn read_page<P: Serialize>(
         return Ok(redirect);
     }
     let until = Instant::now() + context.timeout(reading.timeout)?;
-    let (view, mut share) =
-        (reads::view(context, reading.options(context)?).await?, admission::share(context));
+    let view = reader.view(context, reading.options(context)?).await?;
+    let mut share = admission::share(context);
     let answer = move || {
         let page = read(&view, &mut share)?;
         Ok(counted_response(share, Json(page).into_response()))

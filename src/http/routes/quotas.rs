@@ -11,6 +11,7 @@ use utoipa_axum::routes;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, Waiting, parameters, query};
+use crate::http::request::policy::PeerPort;
 use crate::http::request::{extract, json_body};
 use crate::http::routes::redirect::leader_redirect;
 use crate::node::RELAYED;
@@ -19,7 +20,7 @@ use api::quotas::{QuotaChanged, Quotas, RateLimits, StorageLimits};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
-        Declared::other(routes!(list)),
+        Declared::other(routes!(list)).on_peer_port(PeerPort::Reads),
         Declared::data(routes!(set_storage, remove_storage)),
         Declared::data(routes!(set_rates, remove_rates)),
     ]

@@ -14,6 +14,7 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::policy::Audience;
 use crate::node::{
     CLUSTER, FORWARDED_MAX, PeerError, SENDER_URL, SENDER_VERSION, STRANGER, Sender,
 };
@@ -29,7 +30,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         routes!(keys),
         routes!(bootstrap::initial_member),
     ];
-    all.map(Declared::other).into()
+    all.map(|it| Declared::other(it).serving(Audience::Peers)).into()
 }
 
 /// Largest message of an election.
@@ -58,8 +59,8 @@ pub(crate) async fn append(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Permission::all(Verb::Peer)])?;
-    let stream = context.handle.peer_stream(body.into_data_stream(), sender(&context, &headers));
+    let node = context.allow_peer()?;
+    let stream = node.peer_stream(body.into_data_stream(), sender(&context, &headers));
     tokio::select! {
         ended = stream => Ok(match ended {
             Ok(()) => StatusCode::NO_CONTENT.into_response(),
@@ -74,7 +75,7 @@ pub(crate) async fn append(
 fn refusal(context: &RequestContext, error: PeerError) -> Response {
     let is_misdirected = matches!(error, PeerError::Misdirected(_));
     let mut response = ApiError::from(error).into_response();
-    if is_misdirected && let Ok(id) = HeaderValue::try_from(context.handle.cluster_id()) {
+    if is_misdirected && let Ok(id) = HeaderValue::try_from(context.node().cluster_id()) {
         response.headers_mut().insert(CLUSTER, id);
     }
     response
@@ -90,14 +91,13 @@ fn refusal(context: &RequestContext, error: PeerError) -> Response {
     ),
 )]
 pub(crate) async fn vote(context: RequestContext, request: Request) -> Result<Response, ApiError> {
-    context.allow(&[Permission::all(Verb::Peer)])?;
+    let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
-    let is_not_a_member =
-        match context.handle.peer_vote(body, sender(&context, &head.headers)).await {
-            Ok(is_not_a_member) => is_not_a_member,
-            Err(error) => return Ok(refusal(&context, error)),
-        };
+    let is_not_a_member = match node.peer_vote(body, sender(&context, &head.headers)).await {
+        Ok(is_not_a_member) => is_not_a_member,
+        Err(error) => return Ok(refusal(&context, error)),
+    };
     let mut response = StatusCode::NO_CONTENT.into_response();
     if is_not_a_member {
         response.headers_mut().insert(STRANGER, HeaderValue::from_static("true"));
@@ -132,10 +132,10 @@ pub(crate) async fn handover(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Permission::all(Verb::Peer)])?;
+    let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
-    Ok(context.handle.peer_handover(body).await?.into_response())
+    Ok(node.peer_handover(body).await?.into_response())
 }
 
 /// Keys of a damaged database
@@ -149,10 +149,10 @@ pub(crate) async fn handover(
     ),
 )]
 pub(crate) async fn keys(context: RequestContext, request: Request) -> Result<Response, ApiError> {
-    context.allow(&[Permission::all(Verb::Peer)])?;
+    let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
-    Ok(Body::from_stream(Pieces(context.handle.peer_keys(body)?)).into_response())
+    Ok(Body::from_stream(Pieces(node.peer_keys(body)?)).into_response())
 }
 
 parameters! {
@@ -186,18 +186,14 @@ pub(crate) async fn snapshot(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Permission::all(Verb::Peer)])?;
+    let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let SnapshotParameters { ask, resume } = query(&head.uri)?;
     if ask == Some(true) {
         let body = extract::body(&head.headers, body, HEADER_MAX, &context.config.http).await?;
-        return Ok(context.handle.peer_snapshot_kept(&body).await?.into_response());
+        return Ok(node.peer_snapshot_kept(&body).await?.into_response());
     }
-    Ok(context
-        .handle
-        .peer_snapshot(body.into_data_stream(), resume == Some(true))
-        .await?
-        .into_response())
+    Ok(node.peer_snapshot(body.into_data_stream(), resume == Some(true)).await?.into_response())
 }
 
 /// A command forwarded by a follower
@@ -213,10 +209,10 @@ pub(crate) async fn propose(
     context: RequestContext,
     request: Request,
 ) -> Result<Response, ApiError> {
-    context.allow(&[Permission::all(Verb::Peer)])?;
+    let node = context.allow_peer()?;
     // Nothing was proposed yet, so the follower can safely ask the next leader.
     let _permit = admission::shutdown_permit(&context)?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, FORWARDED_MAX, &context.config.http).await?;
-    Ok(context.handle.peer_propose(body).await?.into_response())
+    Ok(node.peer_propose(body).await?.into_response())
 }

@@ -14,15 +14,15 @@ pub(crate) fn leader_redirect(
     uri: &Uri,
 ) -> Result<Option<Response>, ApiError> {
     if wanted != Some(true)
-        || context.handle.status().leader == Some(context.handle.id())
+        || context.node().status().leader == Some(context.node().id())
         || context.origin.caller.has_token()
     {
         return Ok(None);
     }
     let client_url =
-        context.handle.status().leader.and_then(|id| member_names::client_url(context, id));
+        context.node().status().leader.and_then(|id| member_names::client_url(context, id));
     let leader = client_url
-        .or_else(|| context.handle.leader_url())
+        .or_else(|| context.node().leader_url())
         .ok_or(ApiError::NoLeader("there is no leader to redirect to"))?;
     let target = redirect_target(uri);
     let location = format!("{}{target}", leader.trim_end_matches('/'));

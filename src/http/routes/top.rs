@@ -14,7 +14,7 @@ use crate::service::{ApiError, RequestContext};
 use api::usage::TopReport;
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(top))]
+    vec![Declared::cluster(routes!(top))]
 }
 
 parameters! {
@@ -51,7 +51,7 @@ pub(crate) async fn top(
     let order =
         order.map_err(|why| ApiError::BadRequest(format!("query parameter \"sort\": {why}")))?;
     let node =
-        if request.headers().contains_key(RELAYED) { Some(context.handle.id()) } else { node };
+        if request.headers().contains_key(RELAYED) { Some(context.node().id()) } else { node };
     let limit = row_limit(limit.unwrap_or(10))?;
     Ok(Json(report(&context, node, order.unwrap_or_default(), limit).await?))
 }

@@ -16,6 +16,7 @@ use super::bootstrap::WITHOUT_MAX;
 use crate::auth::{Permission, SharedAuthStore, Verb};
 use crate::config::{Config, Http};
 use crate::http::request::layer::{REQUEST_ID, request_id};
+use crate::http::request::policy::{Audience, Policy};
 use crate::http::request::problem::write_problem;
 use crate::http::request::{authenticate, extract};
 use crate::node::bootstrap::Waiting;
@@ -60,7 +61,8 @@ impl WaitingState {
     fn allow(&self, verb: Verb, request: &Request) -> Result<(), ApiError> {
         let access = self.access.current();
         let is_own = |host: &str| authenticate::is_host_of(&self.advertise, host);
-        authenticate::validate(request, &access, is_own)?;
+        let audience = if verb == Verb::Peer { Audience::Peers } else { Audience::Clients };
+        authenticate::validate(request, &Policy::of(audience).on_peer_port(), &access, is_own)?;
         let caller =
             authenticate::identify(&access, request).map_err(|()| ApiError::Unauthenticated)?;
         auth::check(&access, &caller, &[Permission::all(verb)])

@@ -34,9 +34,9 @@ use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
 use crate::http::request::schemas;
 use crate::metrics;
-use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector, Watch};
-use crate::service::watches::CutOff;
-use crate::service::{ApiError, PinnedView, RequestContext, admission, log_late, watches};
+use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector};
+use crate::service::watches::{Cursor, CursorError, CutOff};
+use crate::service::{ApiError, Reader, RequestContext, admission, log_late, watches};
 use api::answers::{
     WatchChange, WatchDenied, WatchDraining, WatchEvent, WatchKind, WatchLagged, WatchPrev,
     WatchProgress, WatchReason,
@@ -213,7 +213,9 @@ pub(crate) async fn watch(context: RequestContext, request: Request) -> Result<R
     let given: WatchParameters = query(&head.uri)?;
     let after = after(&head.headers, given.from_revision)?;
     // A browser that has to reconnect must not miss the changes until then.
-    let resume = after.unwrap_or_else(|| context.handle.known_revision());
+    let node = context.node();
+    let resume =
+        after.unwrap_or_else(|| if node.is_readable() { node.known_revision() } else { 0 });
     let started = start(context, &head, given, after).await;
     started.or_else(|error| try_again(&head.headers, resume, error))
 }
@@ -225,17 +227,15 @@ async fn start(
     after: Option<u64>,
 ) -> Result<Response, ApiError> {
     let selectors = selectors(&given)?;
-    let permissions = watches::permissions(&selectors);
-    context.allow(&permissions)?;
-    let cut_off = Box::pin(watches::cut_off(&context, permissions));
+    let reader = Reader::authorize(&context, watches::permissions(&selectors))?;
+    let cut_off = Box::pin(watches::cut_off(&context, &reader));
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
     let timeout = context.timeout(given.timeout)?;
     let permit = admission::watch_permit(&context, &selectors)?;
-    let position = watches::start_position(&context, after, timeout).await?;
+    let position = watches::start_position(&context, &reader, after, timeout).await?;
     let settings = &context.config.watch;
-    let mut watch = permit.watch(selectors, position);
-    watch.omit_values_over(LONG);
+    let watch = Cursor::new(permit, reader, selectors, position).omitting_values_over(LONG);
     let stream = Stream::new(watch, fields, settings.progress, cut_off, context.clone());
     InFlightPermit::free(&head.extensions);
     let headers = [
@@ -292,13 +292,11 @@ type ValueRead = Pin<Box<dyn Future<Output = Result<(Bytes, Pieces), ApiError>> 
 
 /// The messages of one watch.
 struct Stream {
-    watch: Watch,
+    watch: Cursor,
     fields: EventFields,
     context: RequestContext,
     /// Messages that are ready to be sent.
     out: Pieces,
-    /// Has the long values of `out`, and the rest of the revision that is being sent.
-    pin: Option<PinnedView>,
     /// The revision whose message has begun and is not complete.
     open: Option<u64>,
     /// Set while a part of a long value is read. It has the rest of `out`.
@@ -313,7 +311,7 @@ struct Stream {
 
 impl Stream {
     fn new(
-        watch: Watch,
+        watch: Cursor,
         fields: EventFields,
         progress_interval: Duration,
         cut_off: Pin<Box<dyn Future<Output = CutOff> + Send>>,
@@ -325,7 +323,6 @@ impl Stream {
             fields,
             context,
             out: Pieces::default(),
-            pin: None,
             open: None,
             value_read: None,
             cut_off,
@@ -357,7 +354,7 @@ impl Stream {
             // A message is incomplete. The client ignores it, and resumes before it.
             log_late!(
                 debug,
-                self.context.handle.trace(),
+                &self.context.origin.trace,
                 ?why,
                 "a watch lost the rest of a revision"
             );
@@ -374,10 +371,21 @@ impl Stream {
                 self.message("draining", Some(revision), &WatchDraining { revision });
             }
             PastError::Store(error) => {
-                log_late!(error, self.context.handle.trace(), %error, "a watch cannot read the history");
+                log_late!(error, &self.context.origin.trace, %error, "a watch cannot read the history");
                 return Err(StreamError);
             }
         }
+        Ok(())
+    }
+
+    /// Ends the stream of a caller that has lost its permission.
+    fn deny(&mut self) -> Result<(), StreamError> {
+        self.ended = true;
+        if self.open.is_some() {
+            return Err(StreamError);
+        }
+        let revision = self.watch.position();
+        self.message("denied", Some(revision), &WatchDenied { revision });
         Ok(())
     }
 
@@ -386,7 +394,7 @@ impl Stream {
     fn push_changes(
         &mut self,
         revisions: &[Arc<Revision>],
-        view: View,
+        view: Option<View>,
         reached: Option<&ChangePosition>,
     ) {
         let (mut line, mut events) = (BytesMut::new(), 0);
@@ -401,7 +409,8 @@ impl Stream {
             let number = revision.revision;
             let before = number.saturating_sub(1);
             // The history may have been trimmed since the changes were read.
-            let is_readable = view.revision() >= number && view.kept(before).is_ok();
+            let has_values = |view: &View| view.revision() >= number && view.kept(before).is_ok();
+            let is_readable = view.as_ref().is_some_and(has_values);
             let is_begun = self.open == Some(number);
             if !is_begun {
                 let head = format!(
@@ -451,55 +460,28 @@ impl Stream {
         }
         self.watch.sent(events);
         self.out.push(line);
-        self.pin_for(view, pinned, reached);
-    }
-
-    /// Keeps `view` as long as it is needed: for values as of the revision `values`, or for the rest
-    /// of a revision.
-    fn pin_for(&mut self, view: View, values: Option<u64>, reached: Option<&ChangePosition>) {
-        let rest = reached.filter(|reached| reached.is_within_revision());
-        if values.is_none() && rest.is_none() {
-            self.pin = None;
-            return;
-        }
-        let revision = match rest {
-            Some(rest) if rest.needs_its_view() => None,
-            Some(rest) => values.or(Some(rest.revision())),
-            None => values,
-        };
-        if !self.pin.as_ref().is_some_and(|pin| pin.keep(&view, revision)) {
-            self.pin = Some(PinnedView::new(view, revision, &self.context));
-        }
+        self.watch.pin(&self.context, view, pinned, reached);
     }
 
     /// Finds the next messages. Ready once there is something to send, or the watch has ended.
     fn advance(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
         while self.out.is_empty() && !self.ended {
             if let Poll::Ready(why) = self.cut_off.as_mut().poll(cx) {
-                if why == CutOff::Unavailable {
-                    self.end(PastError::Stopping)?;
-                    break;
+                match why {
+                    CutOff::Unavailable => self.end(PastError::Stopping)?,
+                    CutOff::Denied => self.deny()?,
                 }
-                self.ended = true;
-                if self.open.is_some() {
-                    return Poll::Ready(Err(StreamError));
-                }
-                let revision = self.watch.position();
-                self.message("denied", Some(revision), &WatchDenied { revision });
                 break;
             }
-            let view = || self.pin.as_ref().and_then(PinnedView::last_view);
-            match self.watch.poll_next(PIECE, cx.waker(), cx, view) {
+            match self.watch.poll_piece(&self.context, PIECE, cx) {
                 Poll::Pending | Poll::Ready(Ok(None)) => return self.wait(cx),
                 Poll::Ready(Ok(Some(Piece { revisions, history, .. }))) => {
                     let (view, reached) = history.unzip();
-                    let view = view.unwrap_or_else(|| self.context.handle.stale_view());
+                    let view = view.or_else(|| self.watch.reader().newest_view(&self.context).ok());
                     self.push_changes(&revisions, view, reached.as_ref());
                 }
-                Poll::Ready(Err(PastError::Released)) if self.open.is_none() => {
-                    self.watch.restart_revision();
-                }
-                Poll::Ready(Err(why)) => self.end(why)?,
+                Poll::Ready(Err(CursorError::Denied(_))) => self.deny()?,
+                Poll::Ready(Err(CursorError::History(why))) => self.end(why)?,
             }
         }
         Poll::Ready(Ok(()))
@@ -547,7 +529,7 @@ impl futures_util::Stream for Stream {
         }
         if !self.out.is_empty() {
             let mut out = std::mem::take(&mut self.out);
-            let view = self.pin.as_ref().and_then(PinnedView::last_view);
+            let view = self.watch.pinned_view();
             let context = self.context.clone();
             self.value_read = Some(Box::pin(async move {
                 let late = || ApiError::Damaged("the client took too long".into());
@@ -561,14 +543,14 @@ impl futures_util::Stream for Stream {
         Poll::Ready(Some(match read {
             Ok((piece, rest)) => {
                 self.out = rest;
-                if self.out.is_empty() && !self.watch.is_within_revision() {
-                    self.pin = None;
+                if self.out.is_empty() {
+                    self.watch.release_values();
                 }
                 Ok(piece)
             }
             // A message is incomplete. The client ignores it, and resumes before it.
             Err(error) => {
-                log_late!(debug, self.context.handle.trace(), ?error, "a watch lost a long value");
+                log_late!(debug, &self.context.origin.trace, ?error, "a watch lost a long value");
                 self.ended = true;
                 Err(StreamError)
             }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::service::{RequestContext, cluster};
+use crate::service::RequestContext;
+use crate::service::peer_requests::{AuthStatusRequest, ask_others};
 use api::accounts::AuthStatus;
 
 /// How long a change waits for the other members to apply it.
@@ -28,7 +29,7 @@ pub(crate) fn status(context: &RequestContext) -> AuthStatus {
 
 /// Leaves out members that are unreachable or run an older release.
 async fn others(context: &RequestContext) -> Vec<AuthStatus> {
-    cluster::ask_others(context, "/v1/auth", |_| true, |it: &AuthStatus, id| it.node == id).await.0
+    ask_others(context, AuthStatusRequest).await.responses
 }
 
 /// Gives the other members a moment to apply a change, so that a new permission works on all of

@@ -13,6 +13,7 @@ use super::audit;
 use super::catalog::{self, Rows};
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::reads::{ReadOptions, Reader};
 use crate::auth::{AccountError, Accounts, AuthStore, PasswordHash, Permission, Verb};
 use crate::node::{Consistency, Handle, wall_ms};
 use state::Table;
@@ -23,9 +24,9 @@ pub(crate) async fn read(
     permissions: &[Permission],
     timeout: Duration,
 ) -> Result<Arc<AuthStore>, ApiError> {
-    context.allow(permissions)?;
+    let reader = Reader::authorize(context, permissions)?;
     audit::describe(context, "read", || "accounts".into());
-    context.recheck(&context.handle.view(Consistency::Linearizable, timeout).await?)?;
+    reader.view(context, ReadOptions::new(Consistency::Linearizable, timeout)).await?;
     Ok(context.access.current())
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Records, read, token_hash, token_id};
 use crate::auth::{Permission, Verb};
 use crate::node::{MemberChange, NodeId};
-use crate::service::{ApiError, Operation, RequestContext, audit, members};
+use crate::service::{ApiError, Operation, Reader, RequestContext, audit, members};
 use api::enrollment::{Enrolled, Enrollment, JoinToken};
 use credentials::pki::{Member, PublicKey, Roster, is_certifiable};
 
@@ -38,7 +38,7 @@ pub(crate) async fn enroll(
         url: members::checked_url(context, &request.url)?,
         token: Some(hash.clone()),
     };
-    let Records { roster, tokens } = read(context).await?;
+    let Records { roster, tokens } = read(context, &Reader::without_permissions()).await?;
     let is_retry = roster.members.values().any(|it| *it == member);
     if !is_retry && !tokens.contains_key(&hash) {
         audit::unknown_credentials(context);
@@ -56,7 +56,7 @@ pub(crate) async fn enroll(
         admit(&operation, &hash, &member, request.replace).await?;
     }
 
-    let Records { roster, .. } = read(context).await?;
+    let Records { roster, .. } = read(context, &Reader::without_permissions()).await?;
     let id = roster.id_of(&member.key).ok_or_else(invalid_token)?;
     audit::describe(context, "enroll", || {
         let replaced =

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::reads::{ReadOptions, Reader};
 use super::{ApiError, Operation, RequestContext, audit};
 use crate::auth::{Caller, Permission, Verb};
 use crate::node::{Consistency, NodeId, wall_ms};
@@ -27,12 +28,13 @@ pub(crate) fn token_expiry(ttl: Duration) -> Result<u64, ApiError> {
         })?)
 }
 
-/// Reads the records linearizably. The caller authorizes the request.
-pub(crate) async fn read(context: &RequestContext) -> Result<Records, ApiError> {
+/// Reads the records linearizably.
+pub(crate) async fn read(context: &RequestContext, reader: &Reader) -> Result<Records, ApiError> {
     if !context.config.tls.managed {
         return Err(records::no_ca());
     }
-    let view = context.handle.view(Consistency::Linearizable, context.timeout(None)?).await?;
+    let options = ReadOptions::new(Consistency::Linearizable, context.timeout(None)?);
+    let view = reader.view(context, options).await?;
     Records::read(&context.handle, &view)
 }
 
@@ -43,7 +45,7 @@ async fn update<T>(
     if !operation.context.config.tls.managed {
         return Err(records::no_ca());
     }
-    operation.context.confirm(operation.time_left()).await?;
+    operation.confirm().await?;
     Records::update(&operation.context.handle, operation.time_left(), change).await
 }
 

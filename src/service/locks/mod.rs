@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::auth::{Permission, Verb};
 use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
-use crate::service::leases;
+use crate::service::lease_access;
 use crate::service::writes::{Committed, WriteOptions, propose, typed};
 use queue::{QueuedLock, WaitError};
 use state::{Applied, Claim, Command, KeyRange, View};
@@ -74,7 +74,7 @@ pub(crate) async fn release(
         // A lease that was created for the lock ends with it.
         Ok(claim.filter(|claim| claim.lease == claim.ticket).map(|claim| claim.lease))
     };
-    leases::check_keys(context, options.timeout, own_lease).await?;
+    lease_access::check_deletion(context, options.timeout, own_lease).await?;
     let committed = propose(context, options, Command::Unlock { name, ticket }).await?;
     typed!(committed, Applied::Unlocked { revision } => revision)
 }
@@ -164,7 +164,7 @@ async fn wait_in_queue(
 /// A conflict that names the holder, if this replica knows it. `token` is the one that the
 /// leader gave.
 fn conflict(context: &RequestContext, name: &[u8], token: Option<u64>) -> ApiError {
-    let known = context.handle.stale_view().lock(name, 0).ok().flatten();
+    let known = context.handle.local_view().ok().and_then(|view| view.lock(name, 0).ok()?);
     let holder = known.map(|lock| lock.holder);
     let holder = holder.filter(|holder| token.is_none_or(|token| token == holder.token));
     let token = token.or(holder.as_ref().map(|holder| holder.token));

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::node::{Consistency, Handle, ReadError, WriteError};
+use crate::node::{Handle, WriteError};
 use crate::service::context::log_late;
 use crate::service::error::ApiError;
 use crate::tasks;
@@ -110,7 +110,7 @@ impl QueuedLock {
         }
         loop {
             applied.mark_unchanged();
-            match self.read_claim().await {
+            match self.read_claim() {
                 Ok(None) => return Err(WaitError::Removed),
                 Ok(Some(claim)) if claim.token != 0 => return Ok(claim),
                 Ok(Some(_)) => {}
@@ -122,10 +122,8 @@ impl QueuedLock {
         }
     }
 
-    async fn read_claim(&self) -> Result<Option<Claim>, ApiError> {
-        let view = self.handle.view(Consistency::Stale, Duration::ZERO).await;
-        let view = view.map_err(|error: ReadError| ApiError::from(error))?;
-        Ok(view.claim(&self.name, self.ticket)?)
+    fn read_claim(&self) -> Result<Option<Claim>, ApiError> {
+        Ok(self.handle.local_view()?.claim(&self.name, self.ticket)?)
     }
 
     async fn keep_alive(&self, ttl: Option<Duration>) -> Infallible {

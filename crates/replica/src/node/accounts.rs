@@ -1,4 +1,7 @@
 //! Keeps the accounts in memory equal to those in the database.
+//!
+//! Readers see an applied entry before the node has copied its accounts. Therefore every view that
+//! a client may read comes from [`AccountsMirror::guarded_view`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -14,15 +17,15 @@ pub struct AccountsMirror {
     access: SharedAuthStore,
     /// The table's version in `access`.
     version: Mutex<u64>,
-    /// The applied index at which both were last equal.
+    /// `access` has every change up to this index.
     checked: AtomicU64,
 }
 
 impl AccountsMirror {
     pub(super) fn new(published: Published, access: SharedAuthStore) -> Self {
         let version = Mutex::new(access.current().accounts_version());
-        let mirror = Self { published, access, version, checked: u64::MAX.into() };
-        mirror.follow(0);
+        let mirror = Self { published, access, version, checked: AtomicU64::new(0) };
+        drop(mirror.refresh());
         mirror
     }
 
@@ -32,14 +35,30 @@ impl AccountsMirror {
         drop(self.reach(applied));
     }
 
+    /// The newest state, for a client. The accounts are then at least as new as the state, so
+    /// permissions that are checked afterwards include every revocation in it. `None`: the database
+    /// is being rebuilt.
+    pub(super) fn guarded_view(&self) -> Result<Option<View>, StoreError> {
+        let was_withheld = self.published.is_withheld();
+        let view = View::new(self.published.snapshot());
+        self.reach(view.applied().0)?;
+        // A rebuild can begin or end at any time.
+        Ok((!was_withheld && !self.published.is_withheld()).then_some(view))
+    }
+
     /// Makes the accounts at least as new as the entry `applied`, which readers can already see.
+    /// Does nothing during a rebuild.
     pub fn reach(&self, applied: u64) -> Result<(), StoreError> {
-        // A database that is being rebuilt passes through old states, with revoked tokens.
-        if self.checked.load(Ordering::Acquire) == applied || self.published.is_withheld() {
-            return Ok(());
-        }
+        if self.checked.load(Ordering::Acquire) >= applied { Ok(()) } else { self.refresh() }
+    }
+
+    fn refresh(&self) -> Result<(), StoreError> {
         let mut version = self.version.lock().unwrap_or_else(PoisonError::into_inner);
         let view = View::new(self.published.snapshot());
+        // A database that is being rebuilt passes through old states, with revoked tokens.
+        if self.published.is_withheld() {
+            return Ok(());
+        }
         if view.catalog_version(Table::Accounts)? != *version {
             let table = view.catalog(Table::Accounts)?;
             let accounts = Accounts::decode(&table.rows).unwrap_or_else(|| {

@@ -162,15 +162,18 @@ impl Node {
             metrics,
         };
         let recent = config.watch.recent;
-        let changes = Changes::new(&core, applied.clone(), &metrics.watch, recent);
-        tasks::spawn_on(&runtime, Arc::clone(&changes).run());
         let accounts = Arc::new(AccountsMirror::new(core.published(), credentials.access.clone()));
+        let changes =
+            Changes::new(&core, Arc::clone(&accounts), applied.clone(), &metrics.watch, recent);
+        tasks::spawn_on(&runtime, Arc::clone(&changes).run());
+        let has_state = core.raft().commit().0 > 0 && !core.published().is_withheld();
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,
                 inbox: inbox.clone(),
                 status,
                 term: Arc::default(),
+                is_initialized: Arc::new(has_state.into()),
                 unavailable,
                 published: core.published(),
                 archive_log: core.retain_for_archive(&config.backup),
@@ -212,6 +215,7 @@ impl Node {
             tick: config.raft.tick,
             status: status_sender,
             term: Arc::clone(&handle.shared.term),
+            is_initialized: Arc::clone(&handle.shared.is_initialized),
             unavailable: unavailable_sender,
             applied: applied_sender,
             accounts,

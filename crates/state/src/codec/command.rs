@@ -491,6 +491,7 @@ const FENCE: u8 = 65;
 const WALL: u8 = 66;
 const OWNER: u8 = 67;
 const ACCOUNTS: u8 = 72;
+const LEASE_OWNER: u8 = 73;
 
 /// Is this a sweep or a compaction? Other requests are not decoded.
 pub(crate) fn trims_history(payload: &Bytes) -> bool {
@@ -499,7 +500,16 @@ pub(crate) fn trims_history(payload: &Bytes) -> bool {
     let first = rest.and_then(<[u8]>::first);
     matches!(
         first,
-        Some(&(SWEEP | SWEEP_OF_OLD | COMPACT | COMPACT_BEFORE | OWNER | IDEMPOTENCY | FENCE))
+        Some(
+            &(SWEEP
+                | SWEEP_OF_OLD
+                | COMPACT
+                | COMPACT_BEFORE
+                | OWNER
+                | LEASE_OWNER
+                | IDEMPOTENCY
+                | FENCE)
+        )
     ) && Request::decode(payload).is_some_and(|request| {
         use Command::{Compact, CompactBefore, Sweep};
         matches!(request.command, Sweep(_) | Compact { .. } | CompactBefore { .. })
@@ -525,6 +535,10 @@ impl Request {
         }
         if let Some(owner) = &self.owner {
             out.push(OWNER);
+            owner.put(&mut out);
+        }
+        if let Some(owner) = &self.lease_owner {
+            out.push(LEASE_OWNER);
             owner.put(&mut out);
         }
         if let Some(Idempotency { key, fingerprint }) = &self.idempotency {
@@ -558,6 +572,11 @@ impl Request {
             input.at += 1;
             owner = Some(input.bytes_of(0..=OWNER_MAX)?);
         }
+        let mut lease_owner = None;
+        if payload.get(input.at) == Some(&LEASE_OWNER) {
+            input.at += 1;
+            lease_owner = Some(input.bytes_of(1..=OWNER_MAX)?);
+        }
         if payload.get(input.at) == Some(&IDEMPOTENCY) {
             input.at += 1;
             let key = input.bytes_of(1..=IDEMPOTENCY_KEY_MAX)?;
@@ -577,6 +596,7 @@ impl Request {
         (input.at == payload.len()).then_some(Self {
             wall_ms,
             owner,
+            lease_owner,
             idempotency,
             fence,
             accounts_version,
@@ -687,8 +707,16 @@ mod tests {
                 let owner = fence.is_some().then(|| Bytes::from_static(b"team"));
                 let command = command.clone();
                 let accounts_version = owner.as_ref().map(|_| 7);
-                let request =
-                    Request { wall_ms, owner, idempotency, fence, accounts_version, command };
+                let lease_owner = owner.as_ref().map(|_| Bytes::from_static(b"other"));
+                let request = Request {
+                    wall_ms,
+                    owner,
+                    lease_owner,
+                    idempotency,
+                    fence,
+                    accounts_version,
+                    command,
+                };
                 let bytes = request.encode();
                 assert_eq!(Request::decode(&bytes), Some(request));
                 for cut in 0..bytes.len() {

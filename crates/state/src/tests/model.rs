@@ -46,6 +46,8 @@ pub(super) struct Model {
     wall_ms: u64,
     /// The owner of the caller's token.
     owner: Option<Bytes>,
+    /// The owner of the leases that the caller creates.
+    lease_owner: Bytes,
     /// The newest lease.
     new_lease: u64,
     pub(super) revision: u64,
@@ -159,6 +161,7 @@ impl Model {
         self.now_ms = self.now_ms.max(time_ms);
         self.wall_ms = request.wall_ms;
         self.owner = request.owner.clone();
+        self.lease_owner = request.lease_owner.clone().or(self.owner.clone()).unwrap_or_default();
         self.nth = 0;
         if let Some(idempotency) = &request.idempotency {
             let known = |name: &Bytes| self.outcomes.iter().find(|known| known.name == *name);
@@ -276,7 +279,7 @@ impl Model {
     /// Is there such a lease for the caller?
     fn is_own(&self, lease: u64) -> bool {
         let Some(Lease { owner, .. }) = self.leases.get(&lease) else { return false };
-        owner.is_empty() || self.owner.as_ref().is_none_or(|caller| caller == owner)
+        owner.is_empty() || self.owner.is_none() || *owner == self.lease_owner
     }
 
     /// The id of a new lease.
@@ -447,7 +450,7 @@ impl Model {
     }
 
     fn grant(&mut self, id: u64, ttl_ms: u64) -> Granted {
-        let (expiry_ms, owner) = (self.now_ms + ttl_ms, self.owner.clone().unwrap_or_default());
+        let (expiry_ms, owner) = (self.now_ms + ttl_ms, self.lease_owner.clone());
         self.leases.insert(id, Lease { ttl_ms, expiry_ms, owner });
         self.new_lease = id;
         Granted { id, ttl_ms }

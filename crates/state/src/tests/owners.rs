@@ -201,3 +201,40 @@ fn an_outcome_with_long_values_is_stored_without_them() {
     assert_eq!(machine.ask(request), again);
     assert!(machine.db.state().session_bytes < 1000);
 }
+
+#[test]
+fn a_lease_of_an_operator_has_an_owner_from_rules_7_on() {
+    let grant = Command::Grant { id: 8, ttl_ms: 60 };
+    let grant = Request { lease_owner: Some("ops".into()), ..grant.into() };
+    let revoke = Command::Revoke { id: 8 };
+
+    let mut machine = Machine::with_rules(RULES);
+    assert!(matches!(machine.ask(grant.clone()), Applied::Granted(_)));
+    for team in ["red", ""] {
+        assert_eq!(machine.ask(of(team, revoke.clone())), Applied::NoLease { id: 8 });
+    }
+    assert!(matches!(machine.ask(of("ops", revoke.clone())), Applied::Revoked { .. }));
+
+    // 0.3.0 cannot decode the request, so no node may apply it.
+    let mut machine = Machine::with_rules(Rules(6));
+    assert_eq!(machine.ask(grant.clone()), Applied::Unknown);
+    let mut restricted = grant;
+    restricted.restrict_to(Rules(6));
+    assert!(matches!(machine.ask(restricted), Applied::Granted(_)));
+    assert!(matches!(machine.ask(of("red", revoke)), Applied::Revoked { .. }));
+}
+
+#[test]
+fn a_request_keeps_exactly_the_fields_that_its_rules_support() {
+    let full = Request {
+        wall_ms: 1,
+        lease_owner: Some("ops".into()),
+        accounts_version: Some(0),
+        ..of("red", Command::Revoke { id: 8 })
+    };
+    for (active, needed) in (1..).zip([1, 1, 3, 3, 3, 6, 7]) {
+        let mut request = full.clone();
+        request.restrict_to(Rules(active));
+        assert_eq!(request.metadata_rules(), Rules(needed), "rules {active}");
+    }
+}

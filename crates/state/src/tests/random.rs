@@ -311,6 +311,11 @@ impl Draw<'_> {
         owner.filter(|_| !self.one_in(4))
     }
 
+    fn lease_owner(&mut self) -> Option<Bytes> {
+        let has_one = self.model.rules >= crate::rules::LEASE_OWNER && self.one_in(4);
+        has_one.then(|| Bytes::from(if self.one_in(2) { "red" } else { "green" }))
+    }
+
     fn request(&mut self) -> Request {
         let defers = self.model.defers();
         let command = if defers { self.settled_command() } else { self.command() };
@@ -326,6 +331,7 @@ impl Draw<'_> {
             wall_ms: self.rng.below(3) << 40,
             accounts_version: None,
             owner: self.owner(),
+            lease_owner: self.lease_owner(),
             idempotency,
             fence,
             command,
@@ -546,7 +552,7 @@ fn check_leases_and_locks(draw: &mut Draw<'_>, view: &View) {
     for lease in &leases {
         assert_eq!(view.lease(lease.id).unwrap(), Some(lease.clone()));
         let mut keys = Vec::new();
-        view.lease_keys(lease.id, |key| {
+        view.lease_keys(lease.id, b"", |key| {
             keys.push(Bytes::copy_from_slice(key));
             true
         })
@@ -719,7 +725,7 @@ fn random_requests_lead_to_the_state_of_the_model() {
 
 #[test]
 fn keys_are_gone_before_they_are_removed() {
-    for (rules, seeds) in [(Rules(5), 100..112), (RULES, 112..136)] {
+    for (rules, seeds) in [(Rules(5), 100..112), (Rules(6), 112..120), (RULES, 120..136)] {
         let mut kinds = Kinds::new();
         seeds.for_each(|seed| run(seed, 150, rules, &mut kinds));
         assert!(kinds["deferred"] > 100, "{kinds:?}");

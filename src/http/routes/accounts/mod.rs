@@ -16,6 +16,7 @@ use utoipa_axum::routes;
 use crate::auth::{AuthStore, Kind, Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Waiting, query};
+use crate::http::request::policy::{Audience, PeerPort};
 use crate::http::request::{extract, json_body};
 use crate::service::accounts::{self, Administration};
 use crate::service::{ApiError, RequestContext};
@@ -26,7 +27,10 @@ const BODY_MAX: u64 = 64 << 10;
 const LOGIN_MAX: u64 = 4 << 10;
 
 pub(crate) fn routes() -> Vec<Declared> {
-    let own = [Declared::other(routes!(status, switch)), Declared::other(routes!(log_in))];
+    let own = [
+        Declared::other(routes!(status, switch)).on_peer_port(PeerPort::Reads),
+        Declared::other(routes!(log_in)).serving(Audience::Logins),
+    ];
     own.into_iter().chain(roles::routes()).chain(credentials::routes()).collect()
 }
 

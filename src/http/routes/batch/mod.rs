@@ -383,10 +383,9 @@ impl Batch {
                 filled => filled,
             };
         }
-        let handle = self.context.handle.clone();
         tokio::select! {
             filled = self.input.fill() => filled.map(|()| true),
-            () = handle.stopped() => Err(ApiError::shutting_down()),
+            () = self.context.node().stopped() => Err(ApiError::shutting_down()),
             error = self.context.until_revoked(Vec::new()) => Err(error),
         }
     }

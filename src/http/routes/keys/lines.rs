@@ -21,9 +21,8 @@ use crate::auth::{Permission, Verb};
 use crate::http::request::lazy_body::Step;
 use crate::http::request::{accept, lazy_body};
 use crate::http::routes::pieces::{LONG, LongValue, Pieces};
-use crate::node::Consistency;
 use crate::service::admission::{SLICE, read_in_turn};
-use crate::service::{ApiError, PinnedView, RequestContext, log_late};
+use crate::service::{ApiError, PinnedView, Reader, RequestContext, log_late};
 use api::answers::ListLine;
 use api::encoding::encode_key;
 use state::{ChangedKeys, Item, View};
@@ -50,6 +49,7 @@ pub(crate) fn wanted(headers: &HeaderMap) -> bool {
 /// number `count`.
 pub(crate) fn response(
     context: RequestContext,
+    reader: Reader,
     view: View,
     wanted: Listing,
     revision: u64,
@@ -57,12 +57,14 @@ pub(crate) fn response(
 ) -> Response {
     let pinned = PinnedView::new(view, Some(revision), &context);
     let (rest, changed) = (Pieces::default(), ChangedKeys::with_capacity(CHANGED_BYTES));
-    let lines = Lines { context, wanted, revision, count, done: false, rest, pinned, changed };
+    let lines =
+        Lines { context, reader, wanted, revision, count, done: false, rest, pinned, changed };
     ([(header::CONTENT_TYPE, NDJSON)], lazy_body::body(lines, step)).into_response()
 }
 
 struct Lines {
     context: RequestContext,
+    reader: Reader,
     /// What was not sent yet.
     wanted: Listing,
     revision: u64,
@@ -81,7 +83,7 @@ fn step(mut lines: Lines) -> Step<Lines> {
         if lines.done && lines.rest.is_empty() {
             return Ok(None);
         }
-        let view = lines.view().await;
+        let view = lines.view();
         let context = lines.context.clone();
         let made = read_in_turn(&context, move |_| {
             let piece = match view.and_then(|view| lines.piece(&view)) {
@@ -97,7 +99,7 @@ fn step(mut lines: Lines) -> Step<Lines> {
 
 impl Lines {
     /// The view to read the next piece from.
-    async fn view(&mut self) -> Result<View, ApiError> {
+    fn view(&mut self) -> Result<View, ApiError> {
         self.context.precheck(&[Permission::new(Verb::Read, self.wanted.range.clone())])?;
         // Finish a partly sent value, so that the next line can report the error.
         if !self.rest.is_empty()
@@ -107,14 +109,13 @@ impl Lines {
         }
         // A search may go on for long without a line.
         let is_long = self.count > 0 || self.wanted.search.is_some();
-        if is_long && self.context.handle.is_draining() {
+        if is_long && self.context.node().is_draining() {
             return Err(ApiError::shutting_down());
         }
         if let Some(view) = self.pinned.view() {
             return Ok(view);
         }
-        let timeout = self.context.config.limits.request_timeout;
-        let view = self.context.handle.view(Consistency::Stale, timeout).await?;
+        let view = self.reader.newest_view(&self.context)?;
         if view.revision() < self.revision {
             return Err(ApiError::Rebuilding);
         }
@@ -195,7 +196,7 @@ impl Lines {
     }
 
     fn failed(&mut self, error: &ApiError) -> Vec<u8> {
-        log_late!(debug, self.context.handle.trace(), ?error, "a listing was not sent completely");
+        log_late!(debug, &self.context.origin.trace, ?error, "a listing was not sent completely");
         let error = Box::new(error.problem(self.context.request_id()));
         self.last(&ListLine::Failed { error })
     }

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use super::envelope::entry_json;
 use super::lines;
 use super::listing::{CHANGED_BYTES, ListEntry, ListParameters, Listing, list_view};
-use crate::auth::{Permission, Verb};
 use crate::http::connection::InFlightPermit;
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::{Reading, query};
@@ -17,7 +16,7 @@ use crate::http::routes::redirect::leader_redirect;
 use crate::service::admission::ByteShare;
 use crate::service::reads::long_read;
 use crate::service::reads::while_wanted;
-use crate::service::{ApiError, RequestContext, admission};
+use crate::service::{ApiError, Reader, RequestContext, admission};
 use api::answers::{Envelope, Group, ListLine, Page};
 use api::encoding::encode_key;
 use state::{ChangedKeys, Item, KeyRange, View};
@@ -54,12 +53,12 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     if wanted.counts_groups && lines::wanted(&head.headers) {
         return Err(ApiError::Unprocessable("counts is not supported for NDJSON streams".into()));
     }
-    context.allow(&[Permission::new(Verb::Read, wanted.range.clone())])?;
+    let reader = Reader::of_keys(&context, wanted.range.clone())?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
     let until = start + context.timeout(reading.timeout)?;
-    let (view, revision) = list_view(&context, &reading, &wanted).await?;
+    let (view, revision) = list_view(&context, &reader, &reading, &wanted).await?;
     let vary = [(header::VARY, "Accept")];
     let count = if wanted.count_only {
         let counting = count(&context, view.clone(), wanted.clone(), revision);
@@ -69,7 +68,9 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     };
     if lines::wanted(&head.headers) {
         InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(&context)?);
-        return Ok((vary, lines::response(context, view, wanted, revision, count)).into_response());
+        return Ok(
+            (vary, lines::response(context, reader, view, wanted, revision, count)).into_response()
+        );
     }
     if wanted.count_only {
         let (items, prefixes) = (Vec::new(), Vec::new());

@@ -17,8 +17,8 @@ use crate::http::request::schemas;
 use crate::http::routes::moment::{self, Moment};
 use crate::node::Consistency;
 use crate::service::admission::SLICE;
-use crate::service::reads::check_kept;
-use crate::service::{ApiError, RequestContext, reads};
+use crate::service::reads::{ReadOptions, Reader, check_kept};
+use crate::service::{ApiError, RequestContext};
 use state::{ChangedKeys, Item, KEY_MAX, KeyRange, Range, View};
 use store::StoreError;
 
@@ -366,14 +366,16 @@ impl Cursor {
 /// The view to list from, and the revision to show.
 pub(crate) async fn list_view(
     context: &RequestContext,
+    reader: &Reader,
     reading: &Reading,
     listing: &Listing,
 ) -> Result<(View, u64), ApiError> {
     let wanted = match (listing.pinned, listing.at) {
-        (None, Some(at)) => Some(Box::pin(at.resolve(context, reading)).await?),
+        (None, Some(at)) => Some(Box::pin(at.resolve(context, reader, reading)).await?),
         (pinned, _) => pinned.or(listing.revision),
     };
-    let mut view = reads::view(context, reading.options(context)?).await?;
+    let options = reading.options(context)?;
+    let mut view = reader.view(context, options).await?;
     let newest = view.revision();
     let Some(revision) = wanted else { return Ok((view, newest)) };
     if listing.pinned.is_some() && revision > newest {
@@ -383,10 +385,8 @@ pub(crate) async fn list_view(
         if reading.consistency != Some(Consistency::Stale) {
             return Err(ApiError::BadRequest("this cursor belongs to another store".into()));
         }
-        if !context.handle.reached(revision, context.timeout(reading.timeout)?).await {
-            return Err(ApiError::NoLeader("this replica has not applied that page in time"));
-        }
-        view = reads::view(context, reading.options(context)?).await?;
+        view =
+            reader.view(context, ReadOptions { min_revision: Some(revision), ..options }).await?;
     }
     check_kept(&view, revision)?;
     context.origin.viewed.set(revision);

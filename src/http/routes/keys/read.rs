@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use super::envelope::{BYTES, RawValue, content_type, entry_json};
 use super::wait::Wait;
 use super::{KeyInPath, PREFIX, range, value};
-use crate::auth::{Permission, Verb};
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Reading, parameters, query};
@@ -21,7 +20,7 @@ use crate::http::request::{accept, extract};
 use crate::http::routes::moment::{self, Moment};
 use crate::http::routes::redirect::leader_redirect;
 use crate::service::reads::{check_kept, long_read};
-use crate::service::{ApiError, RequestContext, admission, reads};
+use crate::service::{ApiError, Reader, RequestContext, admission};
 use api::answers::Envelope;
 use state::{Conditions, KeyRange, Record, Tags, View};
 
@@ -82,25 +81,26 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
         }
         Some(_) | None => None,
     };
-    context.allow(&[Permission::new(Verb::Read, KeyRange::key(&key))])?;
+    let reader = Reader::of_keys(&context, KeyRange::key(&key))?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
     if let Some(time) = at {
         moment::exclude(at, "revision", revision)?;
-        revision = Some(Box::pin(time.resolve(&context, &reading)).await?);
+        revision = Some(Box::pin(time.resolve(&context, &reader, &reading)).await?);
     }
     let options = reading.options(&context)?;
     let timeout = options.timeout;
-    let view = reads::view(&context, options).await?;
-    let lookup = KeyLookup { context, head, key, conditions };
+    let view = reader.view(&context, options).await?;
+    let lookup = KeyLookup { context, reader, head, key, conditions };
     let Some(wait) = wait else {
         return lookup.answer_in_turn(view, revision, start + timeout).await;
     };
     // A failed `If-Match` is rejected at once, without a wait.
     lookup.check_if_match(view.get(&lookup.key)?.as_ref())?;
     let waiting = Instant::now();
-    let view = Box::pin(wait.until_changed(&lookup.context, &lookup.head, &lookup.key, view)).await;
+    let KeyLookup { context, reader, head, key, .. } = &lookup;
+    let view = Box::pin(wait.until_changed(context, reader, head, key, view)).await;
     let waited = Waited(waiting.elapsed());
     let response = match view {
         Ok(view) => lookup.answer_in_turn(view, None, Instant::now() + timeout).await,
@@ -114,6 +114,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
 /// A read of one key.
 struct KeyLookup {
     context: RequestContext,
+    reader: Reader,
     head: request::Parts,
     key: Bytes,
     conditions: Conditions,
@@ -189,8 +190,9 @@ impl KeyLookup {
     ) -> Result<Response, ApiError> {
         let bytes = part.clone().unwrap_or(0..record.value.len());
         let newest = || -> value::Newest {
-            let handle = self.context.handle.clone();
-            Box::new(move || handle.stale_view())
+            let context = self.context.clone();
+            let reader = self.reader.clone();
+            Box::new(move || reader.newest_view(&context).ok())
         };
         let share = admission::share(&self.context);
         let mut response = value::response(view, &self.key, record, bytes, share, newest)?;

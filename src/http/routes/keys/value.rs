@@ -29,8 +29,8 @@ const SLICE: usize = 256 << 10;
 /// How long a client may keep the database from reusing the pages of a snapshot.
 const PIN_LIMIT: Duration = Duration::from_secs(10);
 
-/// Finds the newest state.
-pub(crate) type Newest = Box<dyn Fn() -> View + Send>;
+/// Finds the newest state, if the caller can still read it.
+pub(crate) type Newest = Box<dyn Fn() -> Option<View> + Send>;
 
 /// A response with a part of the value of `key`. `record` is its current record in `view`, or an
 /// earlier one. Earlier values are copied, since only current ones can be pinned. Copies count in
@@ -85,9 +85,9 @@ struct MappedBody {
 impl MappedBody {
     fn release(&mut self) -> Result<(), ApiError> {
         self.is_slow = true;
-        let view = (self.newest)();
         let is_same = |record: Record<'_>| record.mod_revision == self.revision;
-        if view.get(&self.key)?.is_some_and(is_same)
+        if let Some(view) = (self.newest)()
+            && view.get(&self.key)?.is_some_and(is_same)
             && let Some(held) = view.held(&self.key)?
         {
             self.rest = held.slice(self.part.clone());
@@ -268,7 +268,7 @@ mod tests {
         let unpinned = Arc::strong_count(&snapshot);
         let (_other_db, other) = stored(&value);
         let newest = other.clone();
-        let newest = Box::new(move || View::new(newest.clone()));
+        let newest = Box::new(move || Some(View::new(newest.clone())));
         let mut body = mapped(&View::new(snapshot.clone()), Duration::ZERO, newest);
         assert_eq!(Arc::strong_count(&snapshot), unpinned + 1);
         let (pinned, first) = (Arc::strong_count(&other), next(&mut body).await);
@@ -287,7 +287,7 @@ mod tests {
         let mut txn = db.begin();
         txn.delete(Tree::Kv, &KEY).expect("intact");
         let newest = txn.commit().expect("a whole batch");
-        let newest = Box::new(move || View::new(newest.clone()));
+        let newest = Box::new(move || Some(View::new(newest.clone())));
         let mut body = mapped(&View::new(snapshot.clone()), Duration::ZERO, newest);
         let first = next(&mut body).await;
         // The database has let go of this snapshot too.

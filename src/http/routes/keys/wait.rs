@@ -11,13 +11,12 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, request};
 use axum::response::Response;
 use tokio::time::{Instant, sleep_until};
 
-use crate::auth::{Permission, Verb};
 use crate::http::connection::InFlightPermit;
 use crate::http::request::layer::Waited;
 use crate::node::Consistency;
 use crate::service::reads::ReadOptions;
-use crate::service::{ApiError, RequestContext, admission, reads};
-use state::{KeyRange, Tags, View};
+use crate::service::{ApiError, Reader, RequestContext, admission};
+use state::{Tags, View};
 
 /// A request to wait for a change.
 #[derive(Debug)]
@@ -58,16 +57,16 @@ impl Wait {
     pub(crate) async fn until_changed(
         &self,
         context: &RequestContext,
+        reader: &Reader,
         head: &request::Parts,
         key: &[u8],
         first: View,
     ) -> Result<View, ApiError> {
         // Subscribe first, so that no change after `first` is missed.
-        let mut applied = context.handle.applied();
+        let mut applied = context.node().applied();
         let mut view = first;
         let (mut timed_out, mut is_waiting) = (false, false);
-        let revoked = context.until_revoked(vec![Permission::new(Verb::Read, KeyRange::key(key))]);
-        let mut revoked = pin!(revoked);
+        let mut revoked = pin!(reader.until_revoked(context));
         loop {
             let current = view.get(key)?.map(|record| record.mod_revision);
             if timed_out || !self.is_known(current) {
@@ -81,12 +80,12 @@ impl Wait {
             tokio::select! {
                 biased;
                 error = &mut revoked => return Err(error),
-                why = context.handle.leaving() => return Err(why.into()),
+                why = context.node().leaving() => return Err(why.into()),
                 change = applied.changed() => change.map_err(|_| ApiError::shutting_down())?,
                 () = sleep_until(self.deadline) => timed_out = true,
             }
             view =
-                reads::view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
+                reader.view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
         }
     }
 

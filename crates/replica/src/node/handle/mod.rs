@@ -65,6 +65,8 @@ pub(super) struct Shared {
     pub(super) status: watch::Receiver<Arc<Status>>,
     /// A copy of the status's term, so that every response can include it without taking a lock.
     pub(super) term: Arc<AtomicU64>,
+    /// See [`Handle::is_initialized`].
+    pub(super) is_initialized: Arc<AtomicBool>,
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) published: Published,
     pub(super) archive_log: super::archive_log::ArchiveLog,

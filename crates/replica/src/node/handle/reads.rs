@@ -9,7 +9,8 @@ use tokio::time::{Instant, timeout_at};
 use super::{Handle, wait_for_leader};
 use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::task::{Readable, Task, Waiter};
-use crate::write::Unavailable;
+use crate::write::{Unavailable, WriteError};
+use raft::types::Rules;
 use state::View;
 use store::Frozen;
 
@@ -41,18 +42,36 @@ pub enum ReadError {
     TimedOut,
     #[error("this node's database was corrupt and is being rebuilt")]
     Rebuilding,
+    /// The accounts could not be read from the database.
+    #[error("{0}")]
+    Corrupt(String),
+}
+
+/// For a read that precedes a write. Nothing was proposed yet.
+impl From<ReadError> for WriteError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Draining => Self::Draining,
+            ReadError::Unavailable(why) => Self::Unavailable(why),
+            ReadError::Overloaded => Self::Overloaded,
+            ReadError::NoLeader
+            | ReadError::TimedOut
+            | ReadError::Rebuilding
+            | ReadError::Corrupt(_) => Self::NoLeader,
+        }
+    }
 }
 
 impl Handle {
-    /// The state to read from. While no node leads, a linearizable read waits until `timeout`.
+    /// The state to read from. While no node leads, a linearizable read waits until `timeout`. The
+    /// accounts are at least as new as the view.
     pub async fn view(
         &self,
         consistency: Consistency,
         timeout: Duration,
     ) -> Result<View, ReadError> {
         if consistency == Consistency::Stale {
-            let withheld = self.shared.published.is_withheld();
-            return if withheld { Err(ReadError::Rebuilding) } else { Ok(self.stale_view()) };
+            return self.local_view();
         }
         let deadline = Instant::now() + timeout;
         let mut status = self.shared.status.clone();
@@ -69,7 +88,13 @@ impl Handle {
                 SubmitError::Stopped => ReadError::Draining,
             })?;
             match timeout_at(deadline, answer).await {
-                Ok(Ok(Readable::Yes)) => return Ok(self.stale_view()),
+                Ok(Ok(Readable::Yes)) => {
+                    let view = self.local_view()?;
+                    if !self.is_initialized() {
+                        self.shared.is_initialized.store(true, Ordering::Release);
+                    }
+                    return Ok(view);
+                }
                 Ok(Ok(Readable::No)) => {}
                 Ok(Err(_)) => return Err(ReadError::Draining),
                 Err(_) if status.borrow().leader.is_none() => return Err(ReadError::NoLeader),
@@ -84,7 +109,33 @@ impl Handle {
         }
     }
 
-    /// The local state, without waiting for a read index.
+    /// [`Self::view`] with [`Consistency::Stale`], which never waits.
+    pub fn local_view(&self) -> Result<View, ReadError> {
+        let view = self.shared.accounts.guarded_view();
+        let view = view.map_err(|error| ReadError::Corrupt(error.to_string()))?;
+        Ok(view.ok_or(ReadError::Rebuilding)?.at(self.shared.time_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Whether this node started with a state of its cluster, or has caught up since. Until then,
+    /// the absence of a key or of accounts means nothing.
+    #[must_use]
+    pub fn is_initialized(&self) -> bool {
+        self.shared.is_initialized.load(Ordering::Acquire)
+    }
+
+    /// The feature version for a request that needs `wanted`. It is lower only if the cluster's was
+    /// lower at some moment of this call: the local state alone cannot show that, because it may be
+    /// empty or outdated.
+    pub async fn rules_for(&self, wanted: Rules, timeout: Duration) -> Result<Rules, ReadError> {
+        if self.stale_view().rules() >= wanted {
+            return Ok(wanted);
+        }
+        // Boxed, so that other requests do not pay for its size.
+        Ok(Box::pin(self.view(Consistency::Linearizable, timeout)).await?.rules().min(wanted))
+    }
+
+    /// The local state, which may be empty, outdated or half rebuilt. Use it for estimates and for
+    /// facts that stay true once seen, never for a response or to conclude that something is absent.
     #[must_use]
     pub fn stale_view(&self) -> View {
         View::new(self.shared.published.snapshot()).at(self.shared.time_ms.load(Ordering::Relaxed))

@@ -11,15 +11,17 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Consistency, Handle};
+use crate::node::runtime::status::RoleName;
 use crate::peers::LeaderPosition;
 use crate::tasks;
 use crate::write::{WriteError, WriteResult};
 use raft::types::NodeId;
-use state::{Applied, Command, Request};
+use state::{Applied, Command, Request, Table, View};
 
 /// Maximum number of leases in one entry.
 pub const RENEWALS_MAX: usize = 4096;
@@ -101,27 +103,68 @@ impl Renewals {
 /// No lease has this id.
 const NO_LEASE: u64 = 0;
 
-impl Handle {
-    /// The leases to renew, if the request is a plain renewal. A batched entry has no owner, so
-    /// leases of other owners are masked here.
-    pub(super) fn renewed_by(&self, request: &Request) -> Option<Vec<u64>> {
-        let Request {
-            idempotency: None,
-            fence: None,
-            command: Command::KeepAlive { ids },
-            owner,
-            ..
-        } = request
+/// A request that only renews leases, so that it can share an entry with others.
+#[derive(Debug)]
+pub(super) struct PlainRenewal {
+    ids: Vec<u64>,
+    /// See [`Request::lease_scope`].
+    scope: Option<Bytes>,
+    accounts_version: Option<u64>,
+}
+
+impl PlainRenewal {
+    pub(super) fn of(request: &Request) -> Option<Self> {
+        let Request { idempotency: None, fence: None, command: Command::KeepAlive { ids }, .. } =
+            request
         else {
             return None;
         };
-        let view = self.stale_view();
-        let own = |id: &u64| if view.is_foreign(*id, owner.as_ref()) { NO_LEASE } else { *id };
-        Some(ids.iter().map(own).collect())
+        Some(Self {
+            ids: ids.clone(),
+            scope: request.lease_scope().cloned(),
+            accounts_version: request.accounts_version,
+        })
+    }
+
+    /// The rejection if the accounts in `view` are newer than those that authorized the renewal.
+    fn outdated(&self, view: &View) -> Option<Applied> {
+        let authorized = self.accounts_version?;
+        let version = view.catalog_version(Table::Accounts).unwrap_or(u64::MAX);
+        (version > authorized).then_some(Applied::AccountsChanged { version })
+    }
+}
+
+impl Handle {
+    /// The local state, if this node leads and has applied all entries of earlier leaders.
+    fn leader_view(&self) -> Option<View> {
+        let view = self.local_view().ok()?;
+        let status = self.shared.status.borrow();
+        (status.role == RoleName::Leader && view.applied_term() == status.term).then_some(view)
+    }
+
+    /// Renews leases in a shared entry. That entry names no caller, so the owner and the accounts are
+    /// checked here instead of in the state machine. Returns `None` if this node's state is not
+    /// current enough for that.
+    pub(super) async fn renew_in_batch(
+        &self,
+        renewal: &PlainRenewal,
+        deadline: Instant,
+    ) -> Option<WriteResult> {
+        let view = self.leader_view()?;
+        if let Some(rejection) = renewal.outdated(&view) {
+            return Some(Ok(rejection));
+        }
+        let scope = renewal.scope.as_ref();
+        let own = |id: &u64| if view.is_foreign(*id, scope) { NO_LEASE } else { *id };
+        let ids = renewal.ids.iter().map(own).collect();
+        drop(view);
+        let renewed = self.renew(ids, deadline).await;
+        // A deposed leader can renew without the log, after it has caught up with its successor.
+        Some(renewed.map(|renewed| renewal.outdated(&self.stale_view()).unwrap_or(renewed)))
     }
 
     /// Renews leases on the leader, together with the renewals of other clients.
-    pub(super) async fn renew(&self, ids: Vec<u64>, deadline: Instant) -> WriteResult {
+    async fn renew(&self, ids: Vec<u64>, deadline: Instant) -> WriteResult {
         let (reply, outcome) = oneshot::channel();
         if self.shared.renewals.add(Renewal { ids, deadline, reply }) {
             // Use a separate task, because this future is dropped if the client disconnects.

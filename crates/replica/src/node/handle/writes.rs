@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::accounts::Reauthorize;
+use super::renewals::PlainRenewal;
 use super::{Handle, LEADER_POLL, PeerError, wait_for_leader};
 use crate::node::clock::wall_ms;
 use crate::node::runtime::executor::SubmitError;
@@ -80,25 +81,14 @@ impl Handle {
             self.within_quota()?;
         }
         let deadline = Instant::now() + timeout;
-        if request.accounts_version == Some(0) && !self.has_catalog() {
-            request.accounts_version = Box::pin(self.first_accounts_version(timeout)).await?;
-        }
-        if self.stale_view().takes_time_and_owner() {
-            request.wall_ms = wall_ms();
-        } else {
-            request.owner = None;
-        }
-        let (mut payload, mut authorized) = (request.encode(), request.accounts_version);
         let grows = request.command.grows();
-        let mut renewed = self.renewed_by(&request);
-        // Free the request, so that a large value is in memory only once during replication.
-        drop(request);
+        request.wall_ms = wall_ms();
+        let (mut payload, mut renewed) = self.encode(request, timeout).await?;
         let mut status = self.shared.status.clone();
         loop {
             status.mark_unchanged();
             self.wait_for_space(grows, renewed.is_some(), deadline).await?;
-            let proposed =
-                self.propose_or_renew(payload.clone(), renewed.as_deref(), authorized, deadline);
+            let proposed = self.propose_or_renew(payload.clone(), renewed.as_ref(), deadline);
             let result = match proposed.await {
                 Ok(applied) => Ok((applied, self.seen())),
                 Err(WriteError::NotLeader(Some(leader))) if leader != self.shared.us.node => {
@@ -120,8 +110,8 @@ impl Handle {
                     let Some(request) = next.await else {
                         return Ok((Applied::AccountsChanged { version }, seen));
                     };
-                    (payload, authorized) = (request.encode(), request.accounts_version);
-                    renewed = self.renewed_by(&request);
+                    let left = deadline.saturating_duration_since(Instant::now());
+                    (payload, renewed) = self.encode(request, left).await?;
                     continue;
                 }
                 // The command was certainly not applied, so the next leader may get it.
@@ -137,6 +127,18 @@ impl Handle {
                 return Err(WriteError::NoLeader);
             }
         }
+    }
+
+    /// Encodes a request with all fields that the cluster's members can decode. Consumes it, so that
+    /// a large value is in memory only once during replication.
+    async fn encode(
+        &self,
+        mut request: Box<Request>,
+        timeout: Duration,
+    ) -> WriteResult<(Bytes, Option<PlainRenewal>)> {
+        let rules = self.rules_for(request.metadata_rules(), timeout).await?;
+        request.restrict_to(rules);
+        Ok((request.encode(), PlainRenewal::of(&request)))
     }
 
     async fn forward(
@@ -173,18 +175,10 @@ impl Handle {
             if grows {
                 self.within_quota()?;
             }
-            let (deadline, renewed) = (Instant::now() + timeout, self.renewed_by(&request));
+            let deadline = Instant::now() + timeout;
+            let renewed = PlainRenewal::of(&request);
             self.wait_for_space(grows, renewed.is_some(), deadline).await?;
-            Ok((
-                self.propose_or_renew(
-                    payload,
-                    renewed.as_deref(),
-                    request.accounts_version,
-                    deadline,
-                )
-                .await?,
-                self.seen(),
-            ))
+            Ok((self.propose_or_renew(payload, renewed.as_ref(), deadline).await?, self.seen()))
         };
         Ok(peers::encode_reply(&result.await))
     }
@@ -251,16 +245,15 @@ impl Handle {
     async fn propose_or_renew(
         &self,
         payload: Bytes,
-        renewed: Option<&[u64]>,
-        authorized: Option<u64>,
+        renewal: Option<&PlainRenewal>,
         deadline: Instant,
     ) -> WriteResult {
-        match renewed {
-            Some(ids) if self.shared.status.borrow().role == RoleName::Leader => {
-                Box::pin(self.renew_authorized(ids, authorized, deadline)).await
-            }
-            Some(_) | None => self.propose_here(payload, deadline).await,
+        if let Some(renewal) = renewal
+            && let Some(result) = Box::pin(self.renew_in_batch(renewal, deadline)).await
+        {
+            return result;
         }
+        self.propose_here(payload, deadline).await
     }
 
     /// Proposes a command to this node, without forwarding it.

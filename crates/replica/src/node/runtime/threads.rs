@@ -102,6 +102,7 @@ pub(crate) struct Context {
     pub(crate) tick: Duration,
     pub(crate) status: watch::Sender<Arc<Status>>,
     pub(crate) term: Arc<AtomicU64>,
+    pub(crate) is_initialized: Arc<AtomicBool>,
     pub(crate) unavailable: watch::Sender<Option<Unavailable>>,
     /// The last applied index that is visible to readers.
     pub(crate) applied: watch::Sender<u64>,
@@ -380,7 +381,6 @@ impl NodeLoop {
         if runs_second_half {
             self.core.end_step(&mut actions)?;
             let applied = self.core.applied().0;
-            // Before watches wake up, so that a revoked one ends first.
             self.context.accounts.follow(applied);
             let update = |newest: &mut u64| std::mem::replace(newest, applied) != applied;
             self.context.applied.send_if_modified(update);
@@ -590,6 +590,9 @@ impl NodeLoop {
             );
         }
         self.context.term.store(status.term, Ordering::Relaxed);
+        if status.caught_up {
+            self.context.is_initialized.store(true, Ordering::Release);
+        }
         self.context.status.send_replace(Arc::new(status));
     }
 }

@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
+use super::accounts::AccountsMirror;
 use super::backlog::Backlog;
 use super::core::Core;
 use crate::tasks;
@@ -183,6 +184,7 @@ struct Demand {
 #[derive(Debug)]
 pub(super) struct Changes {
     published: Published,
+    accounts: Arc<AccountsMirror>,
     backlog: Arc<Backlog>,
     applied: watch::Receiver<u64>,
     /// Signals that the hub has newer revisions, or has ended.
@@ -208,12 +210,14 @@ enum NextStep {
 impl Changes {
     pub(super) fn new<W>(
         core: &Core<W>,
+        accounts: Arc<AccountsMirror>,
         applied: watch::Receiver<u64>,
         metrics: &'static WatchMetrics,
         recent_bytes: u64,
     ) -> Arc<Self> {
         Arc::new(Self {
             published: core.published(),
+            accounts,
             backlog: core.backlog(),
             applied,
             advanced: watch::Sender::default(),
@@ -284,10 +288,7 @@ impl Changes {
     /// Reads some of the new changes.
     fn step(&self) -> Result<NextStep, StoreError> {
         let from = self.hub().newest();
-        let view = View::new(self.published.snapshot());
-        if self.published.is_withheld() {
-            return Ok(NextStep::Retry);
-        }
+        let Some(view) = self.accounts.guarded_view()? else { return Ok(NextStep::Retry) };
         let view = match view.kept(from).map_err(|gone| (gone, self.backlog.state_after(from))) {
             Ok(()) => view,
             Err((_, Some(older))) => older,
@@ -610,10 +611,10 @@ impl Changes {
         from: &ChangePosition,
         view: Option<View>,
     ) -> Result<Option<Past>, PastError> {
-        let view = view.unwrap_or_else(|| View::new(self.published.snapshot()));
-        if self.published.is_withheld() {
+        let Some(newest) = self.accounts.guarded_view().map_err(PastError::Store)? else {
             return Ok(None);
-        }
+        };
+        let view = view.unwrap_or(newest);
         view.kept(from.revision()).map_err(PastError::Gone)?;
         if !view.continues(from) {
             return Err(PastError::Released);

@@ -1,0 +1,214 @@
+//! Who owns a lease, and who may use it.
+//!
+//! | creator | owner of its leases |
+//! |---|---|
+//! | a caller with an owner, also an operator | that owner |
+//! | a user from etcd's API | [`ETCD_USERS`] |
+//! | another operator | [`OPERATORS`] |
+//! | anyone else, and everyone while authentication is disabled | none, so every caller may use them |
+//!
+//! The state machine hides a lease from other owners. etcd's users share one owner, and are kept
+//! apart by etcd's rule instead: using a lease needs permission on everything attached to it.
+//!
+//! That check precedes the write. Keys that are attached in between are not checked: their writer
+//! accepted that the lease deletes them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::auth::forbidden;
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::reads::long_read;
+use crate::auth::{Caller, Permission, Right, Verb};
+use crate::node::{Consistency, wall_ms};
+use state::{KeyRange, Request, View};
+use store::StoreError;
+
+/// No configured owner has a control character, so none equals these two.
+const ETCD_USERS: Bytes = Bytes::from_static(b"\x01etcd");
+const OPERATORS: Bytes = Bytes::from_static(b"\x01operators");
+
+/// The owner of the leases that the caller creates.
+fn owner(context: &RequestContext) -> Bytes {
+    let access = context.access.current();
+    let caller = &context.origin.caller;
+    let declared = access.declared_owner(caller);
+    if !declared.is_empty() || !access.is_enabled() {
+        return Bytes::copy_from_slice(declared.as_bytes());
+    }
+    if let Caller::Account { name, is_user: true, .. } = caller
+        && access.accounts().users.get(&**name).is_some_and(|user| user.from_etcd)
+    {
+        return ETCD_USERS;
+    }
+    if context.has(&Permission::all(Verb::Operate)) { OPERATORS } else { Bytes::new() }
+}
+
+/// The value of [`Request::lease_owner`], for a request that already has its `owner`.
+pub(super) fn owner_for(context: &RequestContext, request: &Request) -> Option<Bytes> {
+    let is_needed = match &request.owner {
+        Some(declared) if !declared.is_empty() => false,
+        Some(_) => request.command.creates_lease() || !request.command.named_leases().is_empty(),
+        None => request.command.creates_lease(),
+    };
+    is_needed.then(|| owner(context)).filter(|owner| !owner.is_empty())
+}
+
+/// The owner whose leases the caller may use. `None`: all leases.
+pub(super) fn scope(context: &RequestContext) -> Option<Bytes> {
+    context.owner().map(|_| owner(context))
+}
+
+/// Whether the request needs [`check_named`].
+pub(super) fn follows_etcd_rule(request: &Request) -> bool {
+    request.lease_scope().is_some_and(|scope| *scope == ETCD_USERS)
+}
+
+/// Applies etcd's rule to the leases that a write names. Subtracts its time from `timeout`.
+pub(super) async fn check_named(
+    context: &RequestContext,
+    request: &Request,
+    timeout: &mut Duration,
+) -> Result<(), ApiError> {
+    let mut ids = request.command.named_leases();
+    ids.sort_unstable();
+    ids.dedup();
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let start = Instant::now();
+    check_current(context, *timeout, move |attached| {
+        ids.into_iter().try_for_each(|id| attached.check_etcd_rule(id, Verb::Write))
+    })
+    .await?;
+    *timeout = timeout.saturating_sub(start.elapsed());
+    Ok(())
+}
+
+/// Checks that the caller may delete the keys of the lease that `which` finds.
+pub(super) async fn check_deletion(
+    context: &RequestContext,
+    timeout: Duration,
+    which: impl FnOnce(&View) -> Result<Option<u64>, ApiError> + Send + 'static,
+) -> Result<(), ApiError> {
+    if context.has(&Permission::all(Verb::Write)) {
+        return Ok(());
+    }
+    check_current(context, timeout, |attached| {
+        which(attached.view)?.map_or(Ok(()), |id| attached.check(id, Verb::Write))
+    })
+    .await
+}
+
+/// Runs `check` on a linearizable view.
+async fn check_current(
+    context: &RequestContext,
+    timeout: Duration,
+    check: impl FnOnce(&Attachments<'_>) -> Result<(), ApiError> + Send + 'static,
+) -> Result<(), ApiError> {
+    let until = Instant::now() + timeout;
+    let view = context.handle.view(Consistency::Linearizable, timeout).await?;
+    check_in(context, view, until, check).await
+}
+
+/// Runs `check` on this thread if it is certain to be short.
+pub(super) async fn check_in(
+    context: &RequestContext,
+    view: View,
+    until: Instant,
+    check: impl FnOnce(&Attachments<'_>) -> Result<(), ApiError> + Send + 'static,
+) -> Result<(), ApiError> {
+    if view.has_finished_deletions(view.revision()) {
+        return check(&Attachments::new(context, &view));
+    }
+    // The check may have to skip any number of deleted keys.
+    let caller = context.clone();
+    long_read(context, until, move || check(&Attachments::new(&caller, &view))).await
+}
+
+/// Compares the keys and locks of leases with the caller's permissions.
+pub(super) struct Attachments<'a> {
+    context: &'a RequestContext,
+    view: &'a View,
+    rights: Vec<Right>,
+    is_etcd_user: bool,
+}
+
+impl<'a> Attachments<'a> {
+    pub(super) fn new(context: &'a RequestContext, view: &'a View) -> Self {
+        let rights = context.access.current().granted(&context.origin.caller, wall_ms());
+        let is_etcd_user = scope(context).is_some_and(|scope| scope == ETCD_USERS);
+        Self { context, view, rights, is_etcd_user }
+    }
+
+    /// Whether etcd's rule lets the caller use a lease. `verb` is the permission for its keys.
+    pub(super) fn meets_etcd_rule(&self, id: u64, verb: Verb) -> Result<bool, StoreError> {
+        Ok(!self.is_shared(id)?
+            || self.first_denied(id, verb)?.is_none()
+                && self.first_denied(id, Verb::Lock)?.is_none())
+    }
+
+    /// Like [`Self::meets_etcd_rule`], with an error that is recorded in the audit log.
+    pub(super) fn check_etcd_rule(&self, id: u64, verb: Verb) -> Result<(), ApiError> {
+        if self.is_shared(id)? {
+            self.check(id, verb)?;
+            self.check(id, Verb::Lock)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the caller can see this lease only because etcd's users share an owner.
+    fn is_shared(&self, id: u64) -> Result<bool, StoreError> {
+        Ok(self.is_etcd_user && self.view.lease_owner(id)?.is_some_and(|owner| owner == ETCD_USERS))
+    }
+
+    fn check(&self, id: u64, verb: Verb) -> Result<(), ApiError> {
+        let Some(name) = self.first_denied(id, verb)? else { return Ok(()) };
+        self.context.precheck(&[Permission::new(verb, KeyRange::key(&name))]).map_err(|error| {
+            let ApiError::Forbidden(_) = error else { return error };
+            // The caller did not name the key, and may have no permission to learn its name.
+            let noun = if verb == Verb::Lock { "lock" } else { "key" };
+            forbidden(
+                &self.context.origin.caller,
+                verb,
+                &format!("a {noun} attached to lease {id}"),
+            )
+        })
+    }
+
+    /// The first key, or lock for [`Verb::Lock`], on which the caller lacks `verb`. Takes one lookup
+    /// for each of the caller's ranges, however many keys the lease has.
+    fn first_denied(&self, id: u64, verb: Verb) -> Result<Option<Vec<u8>>, StoreError> {
+        let mut from = &[][..];
+        while let Some(name) = self.first_attached(id, verb, from)? {
+            let covers =
+                |right: &&Right| right.verbs.contains(&verb) && right.range.contains(&name);
+            let Some(right) = self.rights.iter().find(covers) else { return Ok(Some(name)) };
+            let Some(end) = &right.range.end else { break };
+            from = end;
+        }
+        Ok(None)
+    }
+
+    fn first_attached(
+        &self,
+        id: u64,
+        verb: Verb,
+        from: &[u8],
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let mut first = None;
+        let keep = |name: &[u8]| {
+            first = Some(name.to_vec());
+            false
+        };
+        if verb == Verb::Lock {
+            self.view.lease_locks(id, from, keep)?;
+        } else {
+            self.view.lease_keys(id, from, keep)?;
+        }
+        Ok(first)
+    }
+}
