@@ -1,22 +1,21 @@
 //! Replicated accounts on clusters: lagging followers, lost databases, tokens files and `mmapctl`.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::fs;
+use std::io::Write;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
-use std::{fs, thread};
 
 use etcd::messages::RangeResponse;
 use mmapd::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::gate::{Gate, Held};
 use crate::support::etcd::Http2;
-use crate::support::process::{Client, Cluster, Node, PATIENCE, Reply, free_port, wait};
+use crate::support::process::{Client, Cluster, Node, PATIENCE, Reply, wait};
 
 /// Sends a request without waiting for the response. `line` is the method and the target.
-fn begin(node: &Node, token: &str, line: &str, body: Value) -> Client {
+pub(crate) fn begin(node: &Node, token: &str, line: &str, body: Value) -> Client {
     let (method, target) = line.split_once(' ').unwrap();
     let (mut client, bearer) = (node.client().with_timeout(PATIENCE), format!("Bearer {token}"));
     let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -41,12 +40,12 @@ fn root_token(node: &Node, admin: &str, name: &str) -> String {
     ok(node, admin, "POST /v1/auth/tokens", json!({"name": name, "roles": ["root"]}))
 }
 
-fn set_file(node: &mut Node, setting: &str, text: &str) {
+pub(crate) fn set_file(node: &mut Node, setting: &str, text: &str) {
     fs::write(node.dir.join(setting), text).unwrap();
     node.env.push((format!("MMAPD_AUTH__{setting}"), node.dir.join(setting).into()));
 }
 
-fn set_secret(node: &mut Node) {
+pub(crate) fn set_secret(node: &mut Node) {
     set_file(node, "PEER_SECRET", "the-nodes-of-this-test-share-this-secret");
 }
 
@@ -65,41 +64,23 @@ pub(crate) fn set_tokens(node: &mut Node, names: &[&str]) {
     set_secret(node);
 }
 
-/// Three nodes. While the gate is locked, node 3 receives no entries but still reaches the leader.
-fn with_gated_follower() -> (Cluster, Arc<Mutex<()>>) {
+/// Three nodes. While the gate holds everything, node 3 receives no entries but still reaches the
+/// leader.
+fn with_gated_follower() -> (Cluster, Gate) {
     let mut cluster = Cluster::new(3, "[limits]\nrequest_timeout = \"20s\"\n");
-    let (gate, port, target) = (Arc::new(Mutex::new(())), free_port(), cluster.nodes[2].addr);
-    let (listener, shared) =
-        (TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap(), gate.clone());
-    thread::spawn(move || {
-        for from in listener.incoming().map_while(Result::ok) {
-            let Ok(to) = TcpStream::connect(target) else { continue };
-            for pair in [[&from, &to], [&to, &from]] {
-                let ([mut from, mut to], gate) =
-                    (pair.map(|it| it.try_clone().unwrap()), shared.clone());
-                thread::spawn(move || {
-                    let mut bytes = [0; 4096];
-                    while let Ok(count @ 1..) = from.read(&mut bytes) {
-                        drop(gate.lock());
-                        drop(to.write_all(&bytes[..count]));
-                    }
-                    drop(to.shutdown(Shutdown::Write));
-                });
-            }
-        }
-    });
-    let url = format!("http://127.0.0.1:{port}");
+    let target = cluster.nodes[2].addr;
+    let gate = Gate::before(target);
     for node in &mut cluster.nodes {
         let path = node.dir.join("node.toml");
         fs::write(
             &path,
-            fs::read_to_string(&path).unwrap().replace(&format!("http://{target}"), &url),
+            fs::read_to_string(&path).unwrap().replace(&format!("http://{target}"), &gate.url),
         )
         .unwrap();
         set_secret(node);
     }
     cluster.nodes[2].env.extend([
-        ("MMAPD_NODE__ADVERTISE".into(), url.into()),
+        ("MMAPD_NODE__ADVERTISE".into(), gate.url.clone().into()),
         ("MMAPD_RAFT__ELECTION_TIMEOUT".into(), "10s".into()),
     ]);
     cluster.start_all();
@@ -141,7 +122,7 @@ fn a_lagging_follower_honours_revocations_and_new_credentials() {
         grpc.headers.extend((!token.is_empty()).then(|| ("token", token.into())));
         let range = || grpc.begin_range(json!({"key": "a"}));
         range().next::<RangeResponse>().unwrap();
-        let closed = gate.lock().unwrap();
+        gate.hold(Held::Everything);
         ok(current, &admin, change, body);
         let new = root_token(current, &admin, change);
         let login = ok(current, "", "POST /v1/auth/login", json!({"name": "a", "password": "p"}));
@@ -152,7 +133,7 @@ fn a_lagging_follower_honours_revocations_and_new_credentials() {
         assert!(ask(lagging, token, "DELETE /v1/keys/a?timeout=300ms").status >= 503);
         let stale = || ask(lagging, token, "GET /v1/keys/a?consistency=stale").status;
         assert_eq!(stale(), 200, "the follower has not applied {change}");
-        drop(closed);
+        gate.hold(Held::Nothing);
         let error = batched.next::<RangeResponse>().unwrap_err();
         assert_eq!(Err(error), range().next::<RangeResponse>(), "after {change}");
         for (line, mut client) in denied {

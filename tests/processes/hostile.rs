@@ -15,9 +15,9 @@ use mmapd::auth::Hash;
 use serde_json::json;
 use testing::Rng;
 
+use crate::routes::{self, Target};
 use crate::support::etcd::{Exchange, Http2};
 use crate::support::process::{Client, Cluster, Node, PATIENCE, Reply, whole_machine};
-use targets::Target;
 
 /// `limits.value` and `limits.txn_bytes`.
 const LARGEST: usize = 256 << 10;
@@ -158,7 +158,7 @@ fn a_quiet_team_notices_nothing_of_a_hostile_one() {
     let (node, mut rng) = (&cluster.nodes[0], Rng::new(setting("HOSTILE_SEED")));
     seed_data(node);
     let (mut quiet, mut open, mut peak) = (QuietTeam::new(node), VecDeque::new(), 0);
-    let targets = targets::all(node);
+    let targets = routes::all(node, "b");
     assert!(targets.len() > 90, "both APIs describe themselves");
     for _ in 0..setting("HOSTILE_PASSES") {
         let mut left: Vec<&Target> = targets.iter().collect();

@@ -4,6 +4,7 @@
 //! them; they are never made again. The ignored tests run the binaries of each release:
 //! `.ci/long upgrades` builds them, in directories below `MMAPD_RELEASED`.
 
+use crate::accounts::{ask, ok, set_secret, set_tokens};
 use crate::support;
 
 use std::collections::BTreeMap;
@@ -204,8 +205,11 @@ struct Release {
     rules: u64,
 }
 
-const RELEASES: [Release; 2] =
-    [Release { version: "0.1.0", rules: 1 }, Release { version: "0.2.0", rules: 5 }];
+const RELEASES: [Release; 3] = [
+    Release { version: "0.1.0", rules: 1 },
+    Release { version: "0.2.0", rules: 5 },
+    Release { version: "0.3.0", rules: 6 },
+];
 
 impl Release {
     fn binary(self) -> PathBuf {
@@ -349,9 +353,12 @@ fn rolling_upgrade(release: Release) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_tokens_file_grants_the_same_throughout_an_upgrade() {
-    use crate::accounts::{ask, ok, set_tokens};
+    // 0.1.0 has no etcd API.
+    RELEASES[1..].iter().copied().for_each(upgrade_with_a_tokens_file);
+}
 
-    let ([.., release], mut cluster) = (RELEASES, Cluster::new(3, ""));
+fn upgrade_with_a_tokens_file(release: Release) {
+    let mut cluster = Cluster::new(3, "");
     for node in &mut cluster.nodes {
         set_tokens(node, &["admin", "ci"]);
         node.program = release.binary();
@@ -377,6 +384,43 @@ fn a_tokens_file_grants_the_same_throughout_an_upgrade() {
     for node in &cluster.nodes {
         assert_eq!(ask(node, &token, "GET /v1/whoami").status, 200);
         assert_eq!(behaviour(node), before);
+    }
+}
+
+/// 0.3.0 cannot decode the owner of an operator's lease, and must apply the same entries.
+#[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn leases_of_operators_get_an_owner_once_the_upgrade_is_complete() {
+    let [.., release] = RELEASES;
+    let mut cluster = Cluster::new(3, "");
+    for node in &mut cluster.nodes {
+        set_secret(node);
+        node.program = release.binary();
+    }
+    cluster.start_all();
+    let first = &cluster.nodes[0];
+    ok(first, "", "PUT /v1/auth/roles/team", json!({"rights": [{"verbs": ["lease"]}]}));
+    let [admin, team] = [("admin", "root"), ("team", "team")].map(|(name, role)| {
+        ok(first, "", "POST /v1/auth/tokens", json!({"name": name, "roles": [role]}))
+    });
+    ok(first, "", "PUT /v1/auth", json!({"enabled": true}));
+    for (id, upgraded) in (1..).zip([None, Some(0), Some(1), Some(2)]) {
+        if let Some(at) = upgraded {
+            restart(&mut cluster.nodes[at], today());
+        }
+        if upgraded == Some(2) {
+            wait("the newest feature version", || {
+                (ask(&cluster.nodes[0], &admin, "GET /v1/status").json()["rules"] == NEWEST)
+                    .then_some(())
+            });
+        }
+        ok(&cluster.nodes[0], &admin, "POST /v1/leases", json!({"id": id, "ttl": "1h"}));
+    }
+    for node in &cluster.nodes {
+        let statuses =
+            |token| [1, 2, 3, 4].map(|id| ask(node, token, &format!("GET /v1/leases/{id}")).status);
+        assert_eq!(statuses(&admin), [200; 4]);
+        assert_eq!(statuses(&team), [200, 200, 200, 404]);
     }
 }
 

@@ -192,17 +192,30 @@ impl Exchange<'_> {
         Ok(std::mem::take(&mut self.unread))
     }
 
+    /// The body until the stream ends or is reset, or until it contains `marker`.
+    pub(crate) fn until(&mut self, marker: Option<&[u8]>) -> Bytes {
+        let has =
+            |body: &[u8], marker: &[u8]| body.windows(marker.len()).any(|part| part == marker);
+        while !marker.is_some_and(|marker| has(&self.unread, marker)) && self.read() == Ok(true) {}
+        std::mem::take(&mut self.unread)
+    }
+
+    /// Code and text of a call whose messages have been read.
+    pub(crate) fn ending(&mut self) -> Result<String, String> {
+        let head = self.head()?;
+        if head.status() != 200 || head.headers().contains_key("grpc-status") {
+            return Ok(ending(head.headers()));
+        }
+        let (of, body) = (self.of, self.head()?.body_mut());
+        Ok(ending(&of.wait(body.trailers())?.unwrap_or_default()))
+    }
+
     /// The next message, or code and text of the end.
     pub(crate) fn next<A: Message + Default>(&mut self) -> Result<A, String> {
         let mut message = A::default();
         while !Codec::Grpc.take(&mut self.unread, usize::MAX, &mut message).expect("a message") {
-            let head = self.head()?;
-            if head.status() != 200 || head.headers().contains_key("grpc-status") {
-                return Err(ending(head.headers()));
-            }
-            if !self.read()? {
-                let (of, body) = (self.of, self.head()?.body_mut());
-                return Err(ending(&of.wait(body.trailers())?.unwrap_or_default()));
+            if self.head()?.status() != 200 || !self.read()? {
+                return Err(self.ending()?);
             }
         }
         Ok(message)

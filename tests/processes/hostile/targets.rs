@@ -1,65 +1,11 @@
-//! Finds all routes in the OpenAPI document and all calls by gRPC reflection, and draws requests for
-//! them by the names of their parameters and fields.
+//! Draws requests for all routes and calls, by the names of their parameters and fields.
 
 use bytes::Bytes;
-use etcd::reflection::{DescriptorProto, ServerReflectionRequest, ServerReflectionResponse};
 use serde_json::json;
 use testing::Rng;
 
-use super::{LARGEST, ask};
-use crate::support::etcd::Http2;
-use crate::support::process::Node;
-
-pub(super) struct Target {
-    pub(super) method: String,
-    pub(super) path: String,
-    input: Input,
-}
-
-enum Input {
-    /// The names of the query parameters.
-    Rest(Vec<String>),
-    /// The request's type, and the types of its package.
-    Grpc(String, Vec<DescriptorProto>),
-}
-
-pub(super) fn all(node: &Node) -> Vec<Target> {
-    let mut targets = Vec::new();
-    let document = ask(&mut node.client(), "b", "GET", "/openapi.json", "").json();
-    for (path, item) in document["paths"].as_object().unwrap() {
-        for (method, operation) in item.as_object().unwrap() {
-            let parameters = operation["parameters"].as_array().into_iter().flatten();
-            let names = parameters
-                .filter(|it| it["in"] == "query")
-                .map(|it| it["name"].as_str().unwrap().into());
-            let input = Input::Rest(names.collect());
-            targets.push(Target { method: method.to_uppercase(), path: path.clone(), input });
-        }
-    }
-    let mut grpc = Http2::to(node.addr);
-    grpc.headers.push(("authorization", "Bearer b".into()));
-    let reflect = |request: ServerReflectionRequest| -> ServerReflectionResponse {
-        grpc.call("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &request).unwrap()
-    };
-    let list =
-        reflect(ServerReflectionRequest { list_services: Some("*".into()), ..Default::default() });
-    for name in list.list_services_response.unwrap().service.into_iter().map(|it| it.name) {
-        let found = reflect(ServerReflectionRequest {
-            file_containing_symbol: Some(name.clone()),
-            ..Default::default()
-        });
-        for file in found.file_descriptor_response.unwrap().file_descriptor_proto {
-            let services =
-                file.service.iter().filter(|it| name == format!("{}.{}", file.package, it.name));
-            targets.extend(services.flat_map(|it| &it.method).map(|call| Target {
-                method: "POST".into(),
-                path: format!("/{name}/{}", call.name),
-                input: Input::Grpc(call.input_type.clone(), file.message_type.clone()),
-            }));
-        }
-    }
-    targets
-}
+use super::LARGEST;
+use crate::routes::{Field, Input, Target, grpc_body};
 
 /// Headers that make a request stream or wait.
 pub(super) fn headers(rng: &mut Rng) -> Vec<(&'static str, String)> {
@@ -79,10 +25,10 @@ impl Target {
                 (self.rest_path(parameters, rng), self.rest_body(value).into())
             }
             Input::Grpc(name, types) => {
-                let message = encode(name, types, &value, rng);
-                let mut length = u32::try_from(message.len()).unwrap().to_le_bytes();
-                length.reverse();
-                (self.path.clone(), [&[0], &length[..], &message].concat().into())
+                let operation = ["request_range", "request_put"][rng.index(2)];
+                let mut fill =
+                    |message: &str, name: &str| field(message, name, operation, &value, rng);
+                (self.path.clone(), grpc_body(name, types, &mut fill))
             }
         }
     }
@@ -125,36 +71,18 @@ impl Target {
     }
 }
 
-/// A protobuf message of this type.
-fn encode(name: &str, types: &[DescriptorProto], value: &str, rng: &mut Rng) -> Vec<u8> {
-    let message = types.iter().find(|it| name.rsplit('.').next() == Some(&it.name)).unwrap();
-    let (writes, mut out) = (name.contains("Put") || name.contains("Delete"), Vec::new());
-    let operation = ["request_range", "request_put"][rng.index(2)];
-    for field in &message.field {
-        let tag = field.number as usize * 8;
-        let bytes = match &*field.name {
-            "key" | "name" => if writes { "a/other" } else { "a/data" }.into(),
-            "range_end" => "a0".into(),
-            "value" => value.into(),
-            nested if ["success", "create_request", operation].contains(&nested) => {
-                encode(&field.type_name, types, value, rng)
-            }
-            other => {
-                let number = match other {
-                    "ID" | "lease" if !name.contains("Revoke") => 7,
-                    "prev_kv" | "start_revision" | "sort_target" | "keys" | "TTL" => rng.index(2),
-                    _ => continue,
-                };
-                out.extend([varint(tag), varint(number)].concat());
-                continue;
-            }
-        };
-        out.extend([varint(tag + 2), varint(bytes.len()), bytes].concat());
-    }
-    out
-}
-
-fn varint(number: usize) -> Vec<u8> {
-    let low = u8::try_from(number % 128).unwrap();
-    if number < 128 { vec![low] } else { [vec![low + 128], varint(number / 128)].concat() }
+/// A field of a protobuf message. `operation` is the kind of a transaction's step.
+fn field(message: &str, name: &str, operation: &str, value: &str, rng: &mut Rng) -> Option<Field> {
+    let writes = message.contains("Put") || message.contains("Delete");
+    Some(match name {
+        "key" | "name" => Field::Text(if writes { "a/other" } else { "a/data" }.into()),
+        "range_end" => Field::Text("a0".into()),
+        "value" => Field::Text(value.into()),
+        _ if ["success", "create_request", operation].contains(&name) => Field::Nested,
+        "ID" | "lease" if !message.contains("Revoke") => Field::Number(7),
+        "prev_kv" | "start_revision" | "sort_target" | "keys" | "TTL" => {
+            Field::Number(rng.index(2))
+        }
+        _ => return None,
+    })
 }
