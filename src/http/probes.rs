@@ -21,7 +21,7 @@ use super::request::problem::write_problem;
 use super::router::router;
 use super::routes::waiting;
 use crate::auth::{Port, SharedAuthStore};
-use crate::config::Config;
+use crate::config::{Config, ProbeMetrics};
 use crate::node::Handle;
 use crate::node::bootstrap::Waiting;
 use crate::service::{ApiError, RequestContext};
@@ -86,7 +86,7 @@ impl Probes {
 
     /// From now on, probes show a node that runs.
     pub fn show_node(&self, handle: Handle, config: Config, mut resources: Resources) {
-        if config.etcd.access_rules {
+        if config.policies().probe_metrics == ProbeMetrics::Public {
             resources.credentials.access = SharedAuthStore::default();
         }
         self.show(router(RequestContext::new(handle, config, resources)).router);

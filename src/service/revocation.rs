@@ -68,7 +68,8 @@ impl RequestContext {
     /// Repeats the last [`Self::allow`] with every acknowledged change to the accounts.
     pub(crate) async fn confirm(&self, timeout: Duration) -> Result<(), ApiError> {
         // Without peer authentication, several members cannot enable client authentication.
-        let can_enable = || self.config.etcd.access_rules || self.access.current().knows_nodes();
+        let access = self.access.current();
+        let can_enable = || access.trusts_peer_port() || access.knows_nodes();
         if self.accounts_version().is_none_or(|it| it == 0 && !can_enable()) {
             return Ok(());
         }

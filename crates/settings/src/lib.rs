@@ -20,6 +20,7 @@ mod load;
 mod manual;
 mod paths;
 mod peers;
+mod policies;
 mod spelling;
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,7 @@ pub use api::{parse_duration, parse_size, show_duration, show_size};
 pub use check::url_problem;
 pub use listeners::ListenUrl;
 pub use load::{Flag, FlagKind, Loaded, Sources, load};
+pub use policies::{JoinRole, MemberStart, PeerPort, Policies, ProbeMetrics};
 
 /// Why the settings cannot be used, as a complete message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -103,7 +105,7 @@ pub struct Node {
 }
 
 /// `[clients]`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Clients {
     /// Comma-separated URLs to bind for clients, such as `https://10.0.0.1:2379`. If set,
@@ -118,9 +120,26 @@ pub struct Clients {
     /// PEM file with that certificate's private key.
     pub key: PathBuf,
     /// PEM file with a CA. If set, the `https` URLs require a client certificate signed by it.
-    ///
-    /// Once authentication is enabled, the certificate's CN is the user.
     pub ca: PathBuf,
+    /// With `clients.ca`, a client that sends no token acts as the user in its certificate's CN.
+    ///
+    /// If `false`, users need their password. Certificates that are listed in `auth.tokens` keep
+    /// their roles.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub cert_login: bool,
+}
+
+impl Default for Clients {
+    fn default() -> Self {
+        Self {
+            listen: Vec::new(),
+            advertise: String::new(),
+            cert: PathBuf::new(),
+            key: PathBuf::new(),
+            ca: PathBuf::new(),
+            cert_login: true,
+        }
+    }
 }
 
 /// `[storage]`
@@ -491,8 +510,11 @@ pub struct Etcd {
     /// Also export [etcd's metrics](replace-etcd.md#monitoring).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub metrics: bool,
-    /// As in etcd, trust everyone on a peer port that has no authentication, and serve metrics on
-    /// `http.probe_listen` without a token. Requires `clients.listen`.
+    /// Follow etcd's rules for the peer port, metrics and new members. Requires `clients.listen`.
+    ///
+    /// Everyone on a peer port without authentication is trusted as a member, and
+    /// `http.probe_listen` serves metrics without a token. See
+    /// [all effects](replace-etcd.md#access-rules).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub access_rules: bool,
 }

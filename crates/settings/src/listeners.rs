@@ -85,8 +85,14 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
         || "requires http.probe_listen".into(),
     )?;
     let is_separate = !clients.listen.is_empty();
-    let keys =
-        ["etcd.access_rules", "clients.advertise", "clients.cert", "clients.key", "clients.ca"];
+    let keys = [
+        "etcd.access_rules",
+        "clients.advertise",
+        "clients.cert",
+        "clients.key",
+        "clients.ca",
+        "clients.cert_login",
+    ];
     let is_unused = *clients == Clients::default() && !etcd.access_rules;
     rule(loaded, is_separate || is_unused, &keys, || "requires clients.listen".into())?;
     rule(loaded, !(is_separate && tls.managed), &["clients.listen"], || {

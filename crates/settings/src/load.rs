@@ -147,9 +147,11 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
         loaded.credentials.certificates = Tls::new(identity);
     }
     loaded.credentials.client_certificates = super::listeners::read_certificates(&loaded)?;
-    if loaded.config.etcd.access_rules {
+    if loaded.config.policies().peer_port == super::PeerPort::Trusted {
         access.trust_peer_port();
     }
+    let clients = &loaded.config.clients;
+    access.set_certificate_login(clients.cert_login && !clients.ca.as_os_str().is_empty());
     let hosts = loaded.config.http.host_names();
     loaded.credentials.access =
         SharedAuthStore::new(access.with_hosts(hosts, loaded.config.auth.open));
@@ -205,13 +207,13 @@ pub(super) fn read(loaded: &Loaded, key: &str, path: &Path) -> Result<Vec<u8>, C
 
 /// Loads the files of `auth`.
 fn read_access(loaded: &Loaded) -> Result<AuthStore, ConfigError> {
-    let Auth { tokens, peer_secret, .. } = &loaded.config.auth;
+    let Auth { tokens, peer_secret, required, .. } = &loaded.config.auth;
     let text = |key: &str, path: &Path| {
         let bytes = read(loaded, key, path)?;
         let text = read_text(&bytes).map_err(|why| blame(loaded, key, path, &why.to_string()))?;
         Ok::<_, ConfigError>(text.into_owned())
     };
-    let mut directory = AuthStore::default();
+    let mut directory = if *required { AuthStore::required() } else { AuthStore::default() };
     if !tokens.as_os_str().is_empty() {
         let key = "auth.tokens";
         directory = AuthStore::parse(&text(key, tokens)?)
@@ -223,7 +225,7 @@ fn read_access(loaded: &Loaded) -> Result<AuthStore, ConfigError> {
             .map_err(|error| blame(loaded, key, peer_secret, &error.to_string()))?;
         directory = directory.with_secrets(secrets);
     }
-    Ok(directory.with_required(loaded.config.auth.required))
+    Ok(directory)
 }
 
 /// Loads the files of `tls`.

@@ -6,6 +6,7 @@ use super::error::{
     Status, TOO_FEW_MEMBERS, URL_EXISTS,
 };
 use crate::auth::{Permission, Verb};
+use crate::config::MemberStart;
 use crate::node::{MemberChange, NodeId};
 use crate::service::{ApiError, Operation, cluster, member_names, members};
 use api::answers::ClusterBody;
@@ -144,10 +145,9 @@ fn to_proto(call: &Call, cluster: ClusterBody) -> Vec<Member> {
         let unstarted = Member { id, peer_urls, is_learner: !member.voter, ..Member::default() };
         // In etcd a member gets its name and its client URLs when it starts.
         let published = member_names::of(call, id);
-        let has_started = if call.config.etcd.access_rules {
-            published.is_some()
-        } else {
-            member.incarnation.is_some() || id == cluster.node
+        let has_started = match call.config.policies().member_start {
+            MemberStart::Published => published.is_some(),
+            MemberStart::Joined => member.incarnation.is_some() || id == cluster.node,
         };
         if !has_started {
             return unstarted;

@@ -126,7 +126,7 @@ impl<'a> Administration<'a> {
             return Err(ApiError::Unprocessable(why.into()).into());
         }
         // With client certificates, a user needs no password.
-        let by_certificate = !self.context.config.clients.ca.as_os_str().is_empty();
+        let by_certificate = access.allows_certificate_login();
         let has_administrator = |accounts: &Accounts| {
             accounts.has_administrator(now_ms)
                 || by_certificate

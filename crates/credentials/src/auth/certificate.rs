@@ -3,6 +3,7 @@
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::AuthStore;
+use super::store::PeerAuth;
 use crate::pki::{PublicKey, Roster};
 
 /// The names and the expiry of a certificate.
@@ -88,12 +89,12 @@ impl Nodes {
 impl AuthStore {
     /// Accepts exactly the members of this roster as nodes.
     pub fn set_members(&mut self, roster: &Roster) {
-        self.nodes =
-            Some(Nodes::Enrolled(roster.members.values().map(|it| it.key.clone()).collect()));
+        let keys = roster.members.values().map(|it| it.key.clone()).collect();
+        self.peers = PeerAuth::Certificates(Nodes::Enrolled(keys));
     }
 
     /// Whether certificates may identify clients. Those of the cluster's own CA never do.
     pub(super) fn certifies_clients(&self) -> bool {
-        !matches!(self.nodes, Some(Nodes::Enrolled(_)))
+        !matches!(self.peers.nodes(), Some(Nodes::Enrolled(_)))
     }
 }

@@ -1,7 +1,6 @@
 //! Parsers for the token file and for the file of peer secrets.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -10,12 +9,10 @@ use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use toml::value::{Datetime, Offset};
 
-use super::certificate::Nodes;
-use super::hosts::Hosts;
-use super::index::{AccountIndex, Logins};
+use super::index::Principal;
 use super::secret::{is_secret, redacted, without_quotes};
 use super::token::Hash;
-use super::{Caller, Right, Role, Verb};
+use super::{Right, Role, Verb};
 use keyrange::KeyRange;
 
 /// Shortest accepted peer secret, in bytes.
@@ -28,77 +25,16 @@ const NAME_MAX: usize = 64;
 #[error("{0}")]
 pub struct AuthError(String);
 
-/// All known tokens, roles and secrets.
-#[derive(Clone, Debug, Default)]
-pub struct AuthStore {
-    pub(super) tokens: Vec<Token>,
-    /// There is a token file, even if it has no tokens.
-    pub(super) has_file: bool,
-    /// `auth.required`
-    pub(super) required: bool,
-    pub(super) accounts: Arc<AccountIndex>,
-    pub(super) logins: Arc<Logins>,
-    /// The tokens file is empty.
-    pub(super) is_blank: bool,
-    /// The permissions of callers without a token.
+/// The contents of the tokens file, with its roles resolved.
+#[derive(Debug)]
+pub(super) struct TokensFile {
+    pub(super) tokens: Vec<(Hash, Principal)>,
+    /// Clients with a certificate, by a name in that certificate.
+    pub(super) certificates: Vec<Principal>,
+    /// The permissions of callers without credentials.
     pub(super) anonymous: Vec<Right>,
-    /// The hashes of the accepted peer secrets.
-    pub(super) secrets: Vec<Hash>,
-    /// Clients that authenticate with certificates.
-    pub(super) clients: Vec<Client>,
-    /// The certificates of nodes. `None`: nodes have none.
-    pub(super) nodes: Option<Nodes>,
-    /// Some nodes have no certificate yet, because the cluster is moving from http to https.
-    pub(super) is_moving: bool,
-    /// Reaching the peer port identifies a node.
-    pub(super) trusts_peer_port: bool,
-    pub(super) hosts: Hosts,
-    /// The peer secret that this node sends.
-    own_secret: Option<Secret>,
-    warnings: Vec<String>,
-}
-
-/// A secret in plain text. Its debug output hides it.
-#[derive(Clone)]
-struct Secret(String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("..")
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Token {
-    pub(super) name: Arc<str>,
-    pub(super) hash: Hash,
-    pub(super) rights: Arc<[Right]>,
-    /// The owner of leases created with this token, or empty for none. Tokens may share an owner.
-    pub(super) owner: Arc<str>,
-    /// When the token expires, in milliseconds since 1970.
-    pub(super) expires_ms: Option<u64>,
-}
-
-/// A client with a certificate.
-#[derive(Clone, Debug)]
-pub(super) struct Client {
-    /// A name in the certificate.
-    pub(super) name: Arc<str>,
-    pub(super) rights: Arc<[Right]>,
-    /// See [`Token::owner`].
-    pub(super) owner: Arc<str>,
-}
-
-impl Token {
-    /// Whether the token has not expired.
-    pub(super) fn is_valid(&self, now_ms: u64) -> bool {
-        self.expires_ms.is_none_or(|end| now_ms < end)
-    }
-
-    /// The caller with this token.
-    pub(super) fn caller(&self) -> Caller {
-        Caller::Token { name: Arc::clone(&self.name), hash: self.hash.clone() }
-    }
+    pub(super) is_blank: bool,
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -152,12 +88,8 @@ struct RawToken {
     expires: Option<toml::Value>,
 }
 
-impl AuthStore {
-    /// Parses the token file.
-    ///
-    /// # Errors
-    /// What is wrong with the file.
-    pub fn parse(text: &str) -> Result<Self, AuthError> {
+impl TokensFile {
+    pub(super) fn parse(text: &str) -> Result<Self, AuthError> {
         let is_blank = text.parse::<toml::Table>().is_ok_and(|table| table.is_empty());
         let raw: RawFile =
             toml::from_str(text).map_err(|error| AuthError(without_quotes(text, &error)))?;
@@ -187,17 +119,17 @@ impl AuthStore {
             }
             Ok(all)
         };
-        let mut tokens: Vec<Token> = Vec::new();
+        let mut tokens: Vec<(Hash, Principal)> = Vec::new();
         for token in raw.tokens {
             let name = token.name.trim().to_owned();
             let wrong = |why: &str| AuthError(format!("token {}: {why}", redacted(&name)));
             let hash = Hash::parse(token.sha256.trim()).ok_or_else(|| {
                 wrong("sha256 must be 64 hex digits, as printed by `mmapd token`")
             })?;
-            if tokens.iter().any(|other| *other.name == *name) {
+            if tokens.iter().any(|(_, other)| *other.name == *name) {
                 return Err(wrong("duplicate name"));
             }
-            if tokens.iter().any(|other| other.hash == hash) {
+            if tokens.iter().any(|(other, _)| *other == hash) {
                 return Err(wrong("another token has the same hash"));
             }
             read_name(&name).map_err(wrong)?;
@@ -208,48 +140,26 @@ impl AuthStore {
             let rights = of(&format!("token {}", redacted(&name)), &token.roles)?.into();
             let expires_ms = expires_ms.transpose()?;
             let owner = read_owner(&token.owner).map_err(wrong)?;
-            tokens.push(Token { name: name.into(), hash, rights, owner, expires_ms });
+            tokens.push((hash, Principal { name: name.into(), rights, owner, expires_ms }));
         }
-        let mut clients: Vec<Client> = Vec::new();
+        let mut certificates: Vec<Principal> = Vec::new();
         for RawClient { name, roles, owner } in raw.certificates {
             let name = name.trim().to_owned();
             let who = format!("certificate {}", redacted(&name));
-            if name.is_empty() || clients.iter().any(|other| other.name.eq_ignore_ascii_case(&name))
-            {
+            let is_taken = certificates.iter().any(|other| other.name.eq_ignore_ascii_case(&name));
+            if name.is_empty() || is_taken {
                 return Err(AuthError(format!("{who}: the name must be unique and not empty")));
             }
             let rights = of(&who, &roles)?.into();
             let owner = read_owner(&owner).map_err(|why| AuthError(format!("{who}: {why}")))?;
-            clients.push(Client { name: name.into(), rights, owner });
+            certificates.push(Principal { name: name.into(), rights, owner, expires_ms: None });
         }
         let anonymous = of("anonymous", &raw.anonymous)?;
-        Ok(Self {
-            tokens,
-            clients,
-            has_file: true,
-            is_blank,
-            anonymous,
-            warnings,
-            ..Self::default()
-        })
+        Ok(Self { tokens, certificates, anonymous, is_blank, warnings })
     }
 
-    /// Describes the permissions in the tokens file that do not mean what they seem to.
-    #[must_use]
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings
-    }
-
-    /// Requires clients to authenticate even without a tokens file.
-    #[must_use]
-    pub fn with_required(self, required: bool) -> Self {
-        Self { required, ..self }
-    }
-
-    /// A hash of what the tokens file grants, without its comments, layout or order of tokens. `None`
-    /// without a file. Nodes of different releases compare it, so its input must not change.
-    #[must_use]
-    pub fn file_digest(&self) -> Option<Hash> {
+    /// Nodes of different releases compare this hash, so its input must not change.
+    pub(super) fn digest(&self) -> Hash {
         let sorted = |rights: &[Right]| {
             let mut role = Role::default();
             rights.iter().for_each(|right| role.grant(right));
@@ -258,52 +168,15 @@ impl AuthStore {
         let tokens: BTreeMap<_, _> = self
             .tokens
             .iter()
-            .map(|it| (&*it.name, (&it.hash, &*it.owner, it.expires_ms, sorted(&it.rights))))
+            .map(|(hash, it)| (&*it.name, (hash, &*it.owner, it.expires_ms, sorted(&it.rights))))
             .collect();
-        let clients: Vec<_> =
-            self.clients.iter().map(|it| (&*it.name, &*it.owner, sorted(&it.rights))).collect();
-        let all =
-            serde_json::to_vec(&(tokens, clients, sorted(&self.anonymous))).expect("plain data");
-        self.has_file.then(|| Hash::of(&all))
-    }
-
-    /// Sets the secrets that nodes share.
-    #[must_use]
-    pub fn with_secrets(mut self, secrets: Vec<String>) -> Self {
-        self.secrets = secrets.iter().map(|secret| Hash::of(secret.as_bytes())).collect();
-        self.own_secret = secrets.into_iter().next().map(Secret);
-        self
-    }
-
-    /// Requires nodes to present a certificate, with one of `names` unless that is empty. With
-    /// `also_plain`, some nodes still use plain HTTP and cannot present one.
-    #[must_use]
-    pub fn with_certificates(mut self, names: Vec<String>, also_plain: bool) -> Self {
-        self.nodes = Some(Nodes::Named(names));
-        self.is_moving = also_plain;
-        self
-    }
-
-    /// The `Authorization` header that identifies this node to others.
-    #[must_use]
-    pub fn credentials(&self) -> Option<String> {
-        self.own_secret.as_ref().map(|secret| format!("Bearer {}", secret.0))
-    }
-
-    /// Whether the tokens file is empty, for example because a write was interrupted.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        self.is_blank
-    }
-
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.tokens.len()
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.tokens.is_empty()
+        let certificates: Vec<_> = self
+            .certificates
+            .iter()
+            .map(|it| (&*it.name, &*it.owner, sorted(&it.rights)))
+            .collect();
+        let all = (tokens, certificates, sorted(&self.anonymous));
+        Hash::of(&serde_json::to_vec(&all).expect("plain data"))
     }
 }
 
@@ -426,7 +299,7 @@ fn millis(when: &Datetime) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Denied, Permission};
+    use super::super::{AuthStore, Caller, Denied, Permission};
     use super::*;
 
     const FILE: &str = r#"

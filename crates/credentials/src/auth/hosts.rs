@@ -5,7 +5,7 @@
 //! the page read its responses. The `Host` header still has the attacker's name, so checking it
 //! stops the attack. IP addresses and `localhost` cannot be rebound.
 
-use super::file::Token;
+use super::index::Principal;
 use super::{AuthStore, Verb};
 
 /// Which names are accepted besides addresses and `localhost`.
@@ -50,7 +50,7 @@ impl AuthStore {
 
     /// Warns if the node is more open than its configuration suggests.
     pub fn warn(&self) {
-        if self.nodes.as_ref().is_some_and(|nodes| nodes.include_all()) {
+        if self.peers.nodes().is_some_and(|nodes| nodes.include_all()) {
             telemetry::log!(
                 WARN,
                 "tls.ca: anyone with a certificate from this CA is trusted as a node and has \
@@ -58,9 +58,11 @@ impl AuthStore {
             );
         }
         let has =
-            |token: &Token, verb| token.rights.iter().any(|right| right.verbs.contains(&verb));
-        let makes_leases = |token: &&Token| has(token, Verb::Lease) && !has(token, Verb::Operate);
-        let some: Vec<&Token> = self.tokens.iter().filter(makes_leases).collect();
+            |token: &Principal, verb| token.rights.iter().any(|right| right.verbs.contains(&verb));
+        let makes_leases =
+            |token: &&Principal| has(token, Verb::Lease) && !has(token, Verb::Operate);
+        let tokens = self.file().into_iter().flat_map(|file| &file.tokens);
+        let some: Vec<_> = tokens.map(|(_, token)| token).filter(makes_leases).collect();
         if some.len() > 1
             && let Some(token) = some.iter().find(|token| token.owner.is_empty())
         {

@@ -1,19 +1,59 @@
-//! One version of the accounts, indexed by credentials, and the logins that this node has seen.
+//! The index of all tokens and users, from the tokens file and from the accounts, and the logins
+//! that this node has seen.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::file::Token;
-use super::{Account, Accounts, AuthStore, Caller, Hash, Right, SharedAuthStore};
+use super::file::TokensFile;
+use super::{Account, Accounts, AuthStore, Caller, Hash, Right};
 
+/// A token, user or client certificate, with the permissions of its roles.
+#[derive(Clone, Debug)]
+pub(super) struct Principal {
+    pub(super) name: Arc<str>,
+    pub(super) rights: Arc<[Right]>,
+    /// The owner of the leases that it creates, or empty for none. Principals may share an owner.
+    pub(super) owner: Arc<str>,
+    /// When it expires, in milliseconds since 1970.
+    pub(super) expires_ms: Option<u64>,
+}
+
+impl Principal {
+    /// Whether the principal has not expired.
+    pub(super) fn is_valid(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_none_or(|end| now_ms < end)
+    }
+}
+
+/// Identifies a [`Principal`] in the index.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PrincipalId {
+    /// The hash of a token in the tokens file.
+    FileToken(Hash),
+    /// The hash of a replicated token.
+    AccountToken(Hash),
+    /// A [`user_id`], which is not a credential.
+    User(Hash),
+}
+
+/// The time of a lookup can reveal only bits of a hash, never of a token.
 #[derive(Debug, Default)]
-pub(super) struct AccountIndex {
+pub(super) struct Index(BTreeMap<PrincipalId, Principal>);
+
+impl Index {
+    pub(super) fn new(file: Option<&TokensFile>, accounts: &VersionedAccounts) -> Self {
+        let tokens = file.into_iter().flat_map(|file| &file.tokens);
+        let tokens = tokens.map(|(hash, it)| (PrincipalId::FileToken(hash.clone()), it.clone()));
+        Self(tokens.chain(accounts.principals.iter().cloned()).collect())
+    }
+}
+
+/// One version of the accounts, with their roles resolved.
+#[derive(Debug, Default)]
+pub(super) struct VersionedAccounts {
     version: u64,
-    pub(super) records: Accounts,
-    /// By the hash of the secret. The time of a lookup can reveal only bits of a hash.
-    tokens: BTreeMap<Hash, Token>,
-    /// By [`user_id`], which is no credential.
-    users: BTreeMap<Hash, Token>,
+    records: Accounts,
+    principals: Vec<(PrincipalId, Principal)>,
 }
 
 /// Changes with the password, which ends the user's logins.
@@ -23,29 +63,30 @@ fn user_id(name: &str, user: &Account) -> Hash {
         .map_or_else(|| Hash::of(format!("user/{name}").as_bytes()), super::PasswordHash::id)
 }
 
-impl AccountIndex {
-    fn new(version: u64, records: Accounts) -> Self {
+impl VersionedAccounts {
+    pub(super) fn new(version: u64, records: Accounts) -> Self {
         let mut by_roles = HashMap::new();
-        let mut entry = |name: &str, account: &Account, hash: Hash| {
+        let mut resolve = |name: &str, account: &Account| {
             let rights: &mut Arc<[Right]> = by_roles
                 .entry((account.roles.clone(), account.from_etcd))
                 .or_insert_with(|| records.rights_of(account).into());
-            let (name, owner, rights) =
-                (name.into(), account.owner.as_str().into(), Arc::clone(rights));
-            (hash.clone(), Token { name, hash, rights, owner, expires_ms: account.expires_ms })
+            Principal {
+                name: name.into(),
+                rights: Arc::clone(rights),
+                owner: account.owner.as_str().into(),
+                expires_ms: account.expires_ms,
+            }
         };
-        let tokens = records
-            .tokens
-            .iter()
-            .filter_map(|(name, it)| Some(entry(name, it, it.sha256.clone()?)))
-            .collect();
-        let users =
-            records.users.iter().map(|(name, it)| entry(name, it, user_id(name, it))).collect();
-        Self { version, records, tokens, users }
-    }
-
-    pub(super) fn get(&self, id: &Hash, is_user: bool) -> Option<&Token> {
-        if is_user { &self.users } else { &self.tokens }.get(id)
+        let mut principals = Vec::new();
+        for (name, token) in &records.tokens {
+            if let Some(hash) = &token.sha256 {
+                principals.push((PrincipalId::AccountToken(hash.clone()), resolve(name, token)));
+            }
+        }
+        for (name, user) in &records.users {
+            principals.push((PrincipalId::User(user_id(name, user)), resolve(name, user)));
+        }
+        Self { version, records, principals }
     }
 }
 
@@ -114,24 +155,35 @@ impl AuthStore {
         all.insert(token, Login { user, ttl_ms, used_ms: now_ms });
     }
 
-    /// The caller whose token or login has this hash.
+    /// The caller whose replicated token or login has this hash.
     #[must_use]
     pub fn account_of(&self, hash: &Hash, now_ms: u64) -> Option<Caller> {
-        let (found, is_user) = match self.accounts.tokens.get(hash) {
-            Some(token) => (token, false),
-            None => (self.accounts.users.get(&self.logins.touch(hash, now_ms)?)?, true),
-        };
-        found.is_valid(now_ms).then(|| Caller::Account {
-            name: Arc::clone(&found.name),
-            id: found.hash.clone(),
-            is_user,
+        self.caller(PrincipalId::AccountToken(hash.clone()), now_ms)
+            .or_else(|| self.caller(PrincipalId::User(self.logins.touch(hash, now_ms)?), now_ms))
+    }
+
+    /// The caller with this id, unless it is unknown or expired.
+    pub(super) fn caller(&self, id: PrincipalId, now_ms: u64) -> Option<Caller> {
+        let principal = self.index.0.get(&id).filter(|it| it.is_valid(now_ms))?;
+        let name = Arc::clone(&principal.name);
+        Some(match id {
+            PrincipalId::FileToken(hash) => Caller::Token { name, hash },
+            PrincipalId::AccountToken(id) => Caller::Account { name, id, is_user: false },
+            PrincipalId::User(id) => Caller::Account { name, id, is_user: true },
         })
     }
-}
 
-impl SharedAuthStore {
-    pub fn set_accounts(&self, version: u64, records: Accounts) {
-        let index = Arc::new(AccountIndex::new(version, records));
-        self.modify(|store| store.accounts = index);
+    /// The current entry of a client with credentials. It may have expired.
+    pub(super) fn principal(&self, caller: &Caller) -> Option<&Principal> {
+        let id = match caller {
+            Caller::Token { hash, .. } => PrincipalId::FileToken(hash.clone()),
+            Caller::Account { id, is_user: false, .. } => PrincipalId::AccountToken(id.clone()),
+            Caller::Account { id, is_user: true, .. } => PrincipalId::User(id.clone()),
+            Caller::Certificate { certificate, .. } => return self.client(certificate),
+            Caller::Anonymous | Caller::Peer(_) | Caller::CertifiedPeer(_) | Caller::OnPeerPort => {
+                return None;
+            }
+        };
+        self.index.0.get(&id)
     }
 }

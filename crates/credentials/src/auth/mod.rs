@@ -24,20 +24,21 @@ mod password;
 mod port;
 mod rows;
 mod secret;
+mod store;
 mod token;
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 pub use accounts::{Account, AccountError, Accounts, Kind, ROOT, Role};
 pub use certificate::Certificate;
-pub use file::{AuthError, AuthStore, SECRET_MIN, read_name, read_owner, read_secrets};
-use file::{Client, Token};
+pub use file::{AuthError, SECRET_MIN, read_name, read_owner, read_secrets};
 pub use hosts::is_same_host;
+use index::{Principal, PrincipalId};
 pub use password::PasswordHash;
 pub use port::Port;
 pub use secret::{is_secret, without_quotes};
+use store::PeerAuth;
+pub use store::{AuthStore, SharedAuthStore};
 pub use token::{Hash, bearer_token, is_account_token, new_account_token, new_token};
 
 use keyrange::KeyRange;
@@ -228,47 +229,6 @@ impl Caller {
     }
 }
 
-/// The current [`AuthStore`], shared by all requests and replaced atomically on reload.
-#[derive(Clone, Debug, Default)]
-pub struct SharedAuthStore {
-    auth_store: Arc<watch::Sender<Arc<AuthStore>>>,
-}
-
-impl SharedAuthStore {
-    #[must_use]
-    pub fn new(auth_store: AuthStore) -> Self {
-        Self { auth_store: Arc::new(watch::Sender::new(Arc::new(auth_store))) }
-    }
-
-    /// The current tokens, roles and secrets.
-    #[must_use]
-    pub fn current(&self) -> Arc<AuthStore> {
-        Arc::clone(&self.auth_store.borrow())
-    }
-
-    /// Notifies the receiver on every reload.
-    #[must_use]
-    pub fn changes(&self) -> watch::Receiver<Arc<AuthStore>> {
-        self.auth_store.subscribe()
-    }
-
-    /// Takes everything that comes from files and settings from `other`.
-    pub fn replace_with(&self, other: &Self) {
-        let mut next = AuthStore::clone(&other.current());
-        self.modify(|store| {
-            next.accounts = Arc::clone(&store.accounts);
-            next.logins = Arc::clone(&store.logins);
-            *store = next;
-        });
-        self.current().warn();
-    }
-
-    /// Changes the contents atomically.
-    pub fn modify(&self, change: impl FnOnce(&mut AuthStore)) {
-        self.auth_store.send_modify(|store| change(Arc::make_mut(store)));
-    }
-}
-
 /// Why a request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denied {
@@ -303,28 +263,13 @@ impl AuthStore {
     /// The caller with the token or peer secret in this header, unless that is unknown or expired.
     fn owner_of_token(&self, credentials: &str, now_ms: u64) -> Option<Caller> {
         let hash = Hash::of(bearer_token(credentials)?.as_bytes());
-        // Every hash is compared, so that the time reveals nothing about the match.
-        let mut caller = None;
-        for known in &self.secrets {
-            if known.equals(&hash) {
-                caller = Some(Caller::Peer(known.clone()));
-            }
+        if let Some(caller) = self.caller(PrincipalId::FileToken(hash.clone()), now_ms) {
+            return Some(caller);
         }
-        for known in &self.tokens {
-            if known.hash.equals(&hash) && known.is_valid(now_ms) {
-                caller = Some(known.caller());
-            }
+        if self.secrets.iter().any(|secret| secret.equals(&hash)) {
+            return Some(Caller::Peer(hash));
         }
-        caller.or_else(|| self.account_of(&hash, now_ms))
-    }
-
-    /// The entry of a caller with a token or login.
-    fn token_of(&self, caller: &Caller) -> Option<&Token> {
-        if let Caller::Account { id, is_user, .. } = caller {
-            return self.accounts.get(id, *is_user);
-        }
-        let Caller::Token { hash, .. } = caller else { return None };
-        self.tokens.iter().find(|token| token.hash == *hash)
+        self.account_of(&hash, now_ms)
     }
 
     fn certified(&self, certificate: &Arc<Certificate>) -> Caller {
@@ -342,12 +287,12 @@ impl AuthStore {
     /// Whether a certificate of `tls.ca` is that of a node.
     #[must_use]
     pub fn is_node(&self, certificate: &Certificate) -> bool {
-        self.nodes.as_ref().is_some_and(|names| names.include(certificate))
+        self.peers.nodes().is_some_and(|nodes| nodes.include(certificate))
     }
 
     /// The client entry for this certificate. The first name with an entry wins.
-    fn client(&self, certificate: &Certificate) -> Option<&Client> {
-        self.clients.iter().find(|client| certificate.has_name(&client.name))
+    fn client(&self, certificate: &Certificate) -> Option<&Principal> {
+        self.file()?.certificates.iter().find(|client| certificate.has_name(&client.name))
     }
 
     /// What the caller may do now.
@@ -355,19 +300,18 @@ impl AuthStore {
     /// # Errors
     /// `Unauthenticated`: the caller is no longer known, or its token expired.
     fn rights_of(&self, caller: &Caller, now_ms: u64) -> Result<Rights<'_>, Denied> {
+        let listed = |ranges| {
+            let principal = self.principal(caller).filter(|it| it.is_valid(now_ms))?;
+            Some(Rights::These(&principal.rights, ranges))
+        };
         let rights = match caller {
             Caller::Anonymous | Caller::Account { .. } if !self.is_enabled() => Some(Rights::All),
-            Caller::Anonymous => Some(Rights::These(&self.anonymous)),
-            Caller::Token { .. } | Caller::Account { .. } => {
-                let token = self.token_of(caller).filter(|token| token.is_valid(now_ms));
-                token.map(|token| Rights::These(&token.rights))
-            }
-            Caller::Certificate { certificate, .. } => {
-                self.client(certificate).map(|client| Rights::These(&client.rights))
-            }
+            Caller::Anonymous => Some(Rights::These(self.anonymous(), Ranges::Separate)),
+            Caller::Token { .. } | Caller::Certificate { .. } => listed(Ranges::Separate),
+            Caller::Account { .. } => listed(Ranges::Combined),
             // A node can put any command into the log anyway.
             Caller::Peer(hash) => self.secrets.contains(hash).then_some(Rights::OfNode),
-            Caller::OnPeerPort => self.trusts_peer_port.then_some(Rights::OfNode),
+            Caller::OnPeerPort => self.trusts_peer_port().then_some(Rights::OfNode),
             Caller::CertifiedPeer(certificate) => {
                 self.is_node(certificate).then_some(Rights::OfNode)
             }
@@ -379,7 +323,7 @@ impl AuthStore {
     #[must_use]
     pub fn granted(&self, caller: &Caller, now_ms: u64) -> Vec<Right> {
         match self.rights_of(caller, now_ms) {
-            Ok(Rights::These(rights)) => rights.to_vec(),
+            Ok(Rights::These(rights, _)) => rights.to_vec(),
             Ok(Rights::All | Rights::OfNode) => {
                 vec![Right::everything()]
             }
@@ -400,24 +344,13 @@ impl AuthStore {
     /// The owner that the caller's token or certificate names, or an empty string.
     #[must_use]
     pub fn declared_owner(&self, caller: &Caller) -> Arc<str> {
-        match caller {
-            Caller::Token { .. } | Caller::Account { .. } => {
-                self.token_of(caller).map(|token| Arc::clone(&token.owner)).unwrap_or_default()
-            }
-            Caller::Certificate { certificate, .. } => {
-                let client = self.client(certificate);
-                client.map(|client| Arc::clone(&client.owner)).unwrap_or_default()
-            }
-            Caller::Anonymous | Caller::Peer(_) | Caller::CertifiedPeer(_) | Caller::OnPeerPort => {
-                Arc::default()
-            }
-        }
+        self.principal(caller).map(|it| Arc::clone(&it.owner)).unwrap_or_default()
     }
 
     /// When the credentials of `caller` expire, in milliseconds since 1970. `None`: never.
     #[must_use]
     pub fn expiry_of(&self, caller: &Caller) -> Option<u64> {
-        self.token_of(caller).filter(|_| self.is_enabled())?.expires_ms
+        self.principal(caller).filter(|_| self.is_enabled())?.expires_ms
     }
 
     /// Whether `caller` has one of `verbs` on at least one key. If not, its request can be rejected
@@ -426,7 +359,7 @@ impl AuthStore {
     pub fn allows_any(&self, caller: &Caller, verbs: &[Verb], now_ms: u64) -> bool {
         match self.rights_of(caller, now_ms) {
             Ok(Rights::All | Rights::OfNode) => true,
-            Ok(Rights::These(rights)) => {
+            Ok(Rights::These(rights, _)) => {
                 rights.iter().any(|right| right.verbs.iter().any(|verb| verbs.contains(verb)))
             }
             Err(_) => false,
@@ -436,37 +369,7 @@ impl AuthStore {
     /// Whether `caller` is anonymous and has no permission except [`Verb::Probe`].
     #[must_use]
     pub fn has_no_rights(&self, caller: &Caller) -> bool {
-        matches!(caller, Caller::Anonymous) && self.is_enabled() && self.anonymous.is_empty()
-    }
-
-    /// Whether authentication is enabled.
-    #[must_use]
-    pub fn is_enabled(&self) -> bool {
-        self.is_required() || self.accounts.records.enabled
-    }
-
-    /// Whether this node's settings enable authentication, whatever the accounts say.
-    #[must_use]
-    pub fn is_required(&self) -> bool {
-        self.has_file || self.required
-    }
-
-    /// Whether all members can authenticate, as they must once clients do.
-    #[must_use]
-    pub fn authenticates_all_nodes(&self) -> bool {
-        self.trusts_peer_port || !self.secrets.is_empty() || self.nodes.is_some() && !self.is_moving
-    }
-
-    /// Whether another node could take part in the protocol.
-    #[must_use]
-    pub fn allows_peers(&self) -> bool {
-        self.trusts_peer_port || self.knows_nodes() || !self.is_enabled()
-    }
-
-    /// Whether nodes can be identified, by a peer secret or a certificate.
-    #[must_use]
-    pub fn knows_nodes(&self) -> bool {
-        !self.secrets.is_empty() || self.nodes.is_some()
+        matches!(caller, Caller::Anonymous) && self.is_enabled() && self.anonymous().is_empty()
     }
 
     /// Checks that `caller` is still known, and has all these permissions now.
@@ -481,17 +384,17 @@ impl AuthStore {
     ) -> Result<(), Denied> {
         let rights = self.rights_of(caller, now_ms)?;
         let is_anonymous = matches!(caller, Caller::Anonymous);
-        if is_anonymous && permissions.is_empty() && self.is_enabled() && !self.has_file {
+        if is_anonymous && permissions.is_empty() && self.is_enabled() && self.file().is_none() {
             // Authentication was enabled while the request was running.
             return Err(Denied::Unauthenticated);
         }
-        if permissions.iter().all(|permission| self.allows(caller, &rights, permission)) {
+        if permissions.iter().all(|permission| self.allows(&rights, permission)) {
             return Ok(());
         }
         Err(if is_anonymous { Denied::Unauthenticated } else { Denied::Forbidden })
     }
 
-    fn allows(&self, caller: &Caller, rights: &Rights<'_>, permission: &Permission) -> bool {
+    fn allows(&self, rights: &Rights<'_>, permission: &Permission) -> bool {
         match (permission.verb, rights) {
             (Verb::Probe, _) | (_, Rights::OfNode) => true,
             // A node that takes part in the protocol can bypass the permissions of tokens. So
@@ -499,17 +402,17 @@ impl AuthStore {
             // neither, certificates close it too, but only once the move to TLS is complete: until
             // then, nodes without a certificate must get through.
             (Verb::Peer, _) => {
-                let by_certificate = self.nodes.is_some() && !self.is_moving;
+                let by_certificate = matches!(self.peers, PeerAuth::Certificates(_));
                 !self.is_enabled() && self.secrets.is_empty() && !by_certificate
             }
             (_, Rights::All) => true,
-            (verb, Rights::These(rights)) => {
-                let has =
-                    |permission: &Permission| rights.iter().any(|right| right.covers(permission));
-                has(permission)
-|| verb == Verb::Backup && Permission::implying_backup().iter().all(has)
-// As in etcd. The tokens file has always needed one entry for the whole range.
-|| matches!(caller, Caller::Account { .. }) && cover_together(rights, permission)
+            (verb, Rights::These(rights, ranges)) => {
+                let has = |needed: &Permission| rights.iter().any(|right| right.covers(needed));
+                let is_implied =
+                    || verb == Verb::Backup && Permission::implying_backup().iter().all(has);
+                let is_combined =
+                    || *ranges == Ranges::Combined && cover_together(rights, permission);
+                has(permission) || is_implied() || is_combined()
             }
         }
     }
@@ -520,9 +423,18 @@ enum Rights<'a> {
     /// All client permissions, because authentication is disabled.
     All,
     /// The permissions of its roles.
-    These(&'a [Right]),
+    These(&'a [Right], Ranges),
     /// Everything.
     OfNode,
+}
+
+/// Whether a request may span the ranges of several permissions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ranges {
+    /// One permission must cover the request. This is the rule of the tokens file.
+    Separate,
+    /// Adjacent ranges add up, as in etcd. This is the rule of the accounts.
+    Combined,
 }
 
 #[cfg(test)]

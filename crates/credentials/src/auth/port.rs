@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::store::PeerAuth;
 use super::{AuthStore, Caller, Certificate, Denied};
 
 /// Whom a port serves.
@@ -18,7 +19,20 @@ pub enum Port {
 impl AuthStore {
     /// Trusts everyone on the peer port, unless nodes have credentials.
     pub fn trust_peer_port(&mut self) {
-        self.trusts_peer_port = !self.knows_nodes();
+        if !self.knows_nodes() {
+            self.peers = PeerAuth::TrustedPort;
+        }
+    }
+
+    /// Sets whether, on a client port, a certificate's CN names a user.
+    pub fn set_certificate_login(&mut self, is_allowed: bool) {
+        self.certificate_login = is_allowed;
+    }
+
+    /// Whether a user can authenticate with a certificate instead of a password.
+    #[must_use]
+    pub fn allows_certificate_login(&self) -> bool {
+        self.certificate_login
     }
 
     /// Like [`Self::identify`], for a request on this port.
@@ -30,7 +44,7 @@ impl AuthStore {
         now_ms: u64,
     ) -> Result<Caller, Denied> {
         match port {
-            Port::Peer if self.trusts_peer_port => Ok(Caller::OnPeerPort),
+            Port::Peer if self.trusts_peer_port() => Ok(Caller::OnPeerPort),
             Port::Shared | Port::Peer => self.identify(credentials, certificate, now_ms),
             Port::Client => Ok(match (self.identify(credentials, None, now_ms)?, certificate) {
                 (Caller::Anonymous, Some(certificate)) => {
@@ -48,7 +62,8 @@ impl AuthStore {
                 name: Arc::clone(&client.name),
                 certificate: Arc::clone(certificate),
             }),
-            None => self.user(certificate.common_name()?),
+            None if self.certificate_login => self.user(certificate.common_name()?),
+            None => None,
         }
     }
 }

@@ -18,7 +18,7 @@ pub(super) const MAPPED: &[Mapping] = &[
     ("--cert-file", "", &["clients.cert"]),
     ("--key-file", "", &["clients.key"]),
     ("--trusted-ca-file", "", &["clients.ca"]),
-    ("--client-cert-auth", "false", &["clients.ca"]),
+    ("--client-cert-auth", "false", &["clients.cert_login"]),
     ("--peer-cert-file", "", &["tls.cert"]),
     ("--peer-key-file", "", &["tls.key"]),
     ("--peer-trusted-ca-file", "", &["tls.ca", "tls.require_client_cert"]),

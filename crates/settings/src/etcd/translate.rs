@@ -198,7 +198,14 @@ impl Translation<'_> {
         }
         self.copy(&[&cert, &key]);
         match trusted {
-            Some(path) => self.set(&ca, &[&path, &true]),
+            Some(path) => {
+                self.set(&ca, &[&path, &true]);
+                // In etcd the CA alone makes certificates mandatory, but only this flag makes
+                // their CN a user.
+                if prefix == "--" {
+                    self.set(&auth, &[&self.options.is_on(&auth)]);
+                }
+            }
             None if self.options.is_on(&auth) => {
                 return Err(invalid(&auth, format!("requires {ca}")));
             }

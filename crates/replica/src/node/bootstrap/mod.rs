@@ -335,7 +335,7 @@ async fn join(
         url: config.node.advertise.clone(),
         role,
         incarnation: format!("{incarnation:016x}"),
-        keeps_role: config.etcd.access_rules,
+        keeps_role: config.policies().join_role == settings::JoinRole::Assigned,
     };
     waiting.say(asks_to_join(&urls));
     let (cluster, membership) = ask(&urls, &request, credentials).await?;
