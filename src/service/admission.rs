@@ -5,6 +5,7 @@
 mod byte_budget;
 mod limit_log;
 mod long_reads;
+mod passwords;
 mod pool;
 mod queue;
 mod tenant;
@@ -23,6 +24,7 @@ use crate::config::Config;
 use crate::node::watch::{HISTORY_READERS, Selector, WatchAdmission, WatchPermit};
 use crate::node::{RENEWALS_MAX, WriteError};
 use long_reads::LongReads;
+use passwords::Passwords;
 use pool::{Pool, counter};
 use queue::{Queue, Turn};
 use state::Command;
@@ -75,6 +77,7 @@ pub(crate) struct Budgets {
     /// Watches that read the history.
     catch_ups: Arc<Queue>,
     long_reads: Arc<LongReads>,
+    passwords: Passwords,
 }
 
 impl Budgets {
@@ -95,6 +98,7 @@ impl Budgets {
             renewals: Queue::new(2 * RENEWALS_MAX as u64, RENEWALS_MAX as u64),
             catch_ups: Queue::new(HISTORY_READERS as u64, HISTORY_READERS as u64),
             long_reads: LongReads::new(),
+            passwords: Passwords::new(),
         }
     }
 }
@@ -213,6 +217,41 @@ pub(crate) async fn read_in_turn<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     let _timer = context.origin.timings.start(Phase::Read);
     Arc::clone(&context.budgets.long_reads).run(caller(context), read).await
+}
+
+/// Runs `hash`, which hashes a new password, when it is the caller's turn.
+pub(super) async fn hash_password<T: Send + 'static>(
+    context: &RequestContext,
+    timeout: Duration,
+    hash: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    within(context, timeout, context.budgets.passwords.hash(caller(context), hash)).await
+}
+
+/// Runs `verify`, which returns `None` for a wrong password, within the limit on guesses. That limit
+/// applies to the client's address, so other credentials on the request do not raise it.
+pub(super) async fn verify_password<T: Send + 'static>(
+    context: &RequestContext,
+    name: &str,
+    password: &str,
+    timeout: Duration,
+    verify: impl FnOnce() -> Option<T> + Send + 'static,
+) -> Result<Option<T>, ApiError> {
+    let address = Tenant::at(context.origin.address).id();
+    within(context, timeout, context.budgets.passwords.verify(address, name, password, verify))
+        .await
+}
+
+/// Abandons queued work after `timeout`, or when this node stops serving clients.
+async fn within<T>(
+    context: &RequestContext,
+    timeout: Duration,
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    tokio::select! {
+        done = tokio::time::timeout(timeout, work) => done.map_err(|_| ApiError::Overloaded)?,
+        why = context.handle.leaving() => Err(why.into()),
+    }
 }
 
 /// Fails if nodes of another cluster claim this node as their member.

@@ -8,10 +8,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::auth::required_by_txn;
 use super::context::RequestContext;
 use super::error::ApiError;
-use crate::auth::{Permission, Verb};
+use crate::auth::{Kind, NAME_MAX, Permission, Verb};
 use crate::logs::{Audit, Line};
 use api::answers::Outcome;
 use state::{Applied, Command, KeyRange, Op, OpResult, Txn};
+
+const LOGIN: &str = "login";
 
 /// The outcome of an allowed action, with the reason if it was not done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,14 @@ struct Pending {
     permission: Permission,
     /// The action and its object, where the permission names no keys.
     change: Option<(&'static str, String)>,
+    grants: Grants,
+}
+
+/// The permissions that a role gains and loses, or the roles that a user or token does.
+#[derive(Debug, Default)]
+pub(super) struct Grants {
+    pub(super) granted: Vec<String>,
+    pub(super) revoked: Vec<String>,
 }
 
 impl AuditRecord {
@@ -77,7 +87,7 @@ impl AuditRecord {
                 !self.request.is_relayed
             }
             Verb::Read => self.reads && !self.request.is_relayed,
-            Verb::Observe | Verb::Peer | Verb::Probe => false,
+            Verb::Observe | Verb::Discover | Verb::Peer | Verb::Probe => false,
         }
     }
 
@@ -94,7 +104,11 @@ impl AuditRecord {
     /// Remembers allowed actions until their outcome is known.
     pub(super) fn allowed(&self, permissions: &[Permission]) {
         let written = permissions.iter().filter(|permission| self.is_written(permission)).cloned();
-        self.pending().extend(written.map(|permission| Pending { permission, change: None }));
+        self.pending().extend(written.map(|permission| Pending {
+            permission,
+            change: None,
+            grants: Grants::default(),
+        }));
     }
 
     pub(super) fn refused(&self, permission: &Permission) {
@@ -104,7 +118,7 @@ impl AuditRecord {
     /// Writes a line for each pending action.
     pub(crate) fn end(&self, replayed: bool, mut ending: impl FnMut(&Permission) -> Ending) {
         let ended = std::mem::take(&mut *self.pending());
-        for Pending { permission, change } in ended {
+        for Pending { permission, change, grants } in ended {
             let (outcome, why) = match ending(&permission) {
                 Ending::Done => ("done", None),
                 Ending::NotDone(why) => ("not_done", Some(why.into())),
@@ -118,6 +132,8 @@ impl AuditRecord {
                 replayed,
                 action,
                 object,
+                granted: grants.granted,
+                revoked: grants.revoked,
                 ..self.line_of(&permission)
             });
         }
@@ -132,6 +148,10 @@ impl AuditRecord {
             end: end.as_ref().map(|end| end.escape_ascii().to_string()),
             ..self.request.line.clone()
         }
+    }
+
+    fn unknown_credentials(&self) -> Line {
+        Line { why: Some("unknown credentials".into()), ..self.request.line.clone() }
     }
 
     fn pending(&self) -> MutexGuard<'_, Vec<Pending>> {
@@ -155,6 +175,14 @@ pub(super) fn describe(
     let Some(audit_record) = &context.origin.audit_record else { return };
     for pending in audit_record.pending().iter_mut().filter(|it| !it.permission.verb.has_keys()) {
         pending.change = Some((action, object()));
+    }
+}
+
+/// Adds what the change to the accounts that was just allowed grants and revokes.
+pub(super) fn describe_grants(context: &RequestContext, grants: impl Fn() -> Grants) {
+    let Some(audit_record) = &context.origin.audit_record else { return };
+    for pending in audit_record.pending().iter_mut() {
+        pending.grants = grants();
     }
 }
 
@@ -246,7 +274,49 @@ pub(super) fn flush_batch<T>(context: &RequestContext, results: &[Result<T, ApiE
 /// Records the rejection of credentials that were in the request body.
 pub(crate) fn unknown_credentials(context: &RequestContext) {
     if let Some(audit_record) = &context.origin.audit_record {
-        let why = Some("unknown credentials".into());
-        audit_record.audit.refuse(Line { why, ..audit_record.request.line.clone() });
+        audit_record.audit.refuse(audit_record.unknown_credentials());
     }
+}
+
+/// Records a login with valid credentials. `error` is why it got no token nevertheless.
+pub(super) fn logged_in(
+    context: &RequestContext,
+    kind: Kind,
+    name: &str,
+    error: Option<&ApiError>,
+) {
+    let Some(audit_record) = &context.origin.audit_record else { return };
+    audit_record.audit.write(&Line {
+        action: Some(LOGIN),
+        object: Some(kind.describe(name)),
+        user: (kind == Kind::User).then(|| name.into()),
+        allowed: true,
+        outcome: Some(if error.is_some() { "not_done" } else { "done" }),
+        why: error.map(|error| error.code().into()),
+        ..audit_record.request.line.clone()
+    });
+}
+
+/// The name that a failed login gave.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ClaimedUser<'a> {
+    Known(&'a str),
+    Unknown(&'a str),
+    /// The name may be a token or a password.
+    Secret,
+}
+
+/// Records a login with a wrong name or password.
+pub(super) fn login_failed(context: &RequestContext, claimed: ClaimedUser<'_>) {
+    let Some(audit_record) = &context.origin.audit_record else { return };
+    let (user, object) = match claimed {
+        ClaimedUser::Known(name) => (name.into(), Some(Kind::User.describe(name))),
+        ClaimedUser::Unknown(name) if name.len() > NAME_MAX => {
+            (format!("{}...", &name[..name.floor_char_boundary(NAME_MAX)]), None)
+        }
+        ClaimedUser::Unknown(name) => (name.into(), None),
+        ClaimedUser::Secret => ("(a secret)".into(), None),
+    };
+    let line = audit_record.unknown_credentials();
+    audit_record.audit.refuse(Line { action: Some(LOGIN), object, user: Some(user), ..line });
 }

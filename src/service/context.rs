@@ -1,5 +1,6 @@
 //! The context of a request: the node, the settings, and the caller.
 
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -7,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
+use super::accounts::PendingLogins;
 use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
-use super::hashing_queue::HashingQueue;
 use super::rates::RateLimiter;
 use super::revocation::Authorized;
 use super::timings::Timings;
@@ -41,7 +42,7 @@ pub(crate) struct RequestContext {
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) access: SharedAuthStore,
-    pub(crate) hashing: HashingQueue,
+    pub(super) logins: PendingLogins,
     /// Another member's tokens file differs from this node's.
     pub(crate) tokens_differ: AtomicBool,
     pub(crate) certificates: Tls,
@@ -72,7 +73,7 @@ impl RequestContext {
         } = resources;
         let shared = Shared {
             access,
-            hashing: HashingQueue::default(),
+            logins: PendingLogins::default(),
             tokens_differ: AtomicBool::new(false),
             certificates,
             log_filter,
@@ -130,6 +131,8 @@ pub(crate) struct Origin {
     pub(crate) authorized: Authorized,
     /// Whose share of the node the request uses.
     pub(crate) tenant: admission::Tenant,
+    /// The client's IP address.
+    pub(crate) address: Option<IpAddr>,
     /// The first keys that the request was authorized for.
     pub(crate) range: OnceLock<KeyRange>,
     pub(crate) timings: Timings,

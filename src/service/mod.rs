@@ -16,7 +16,6 @@ pub(crate) mod cluster;
 mod context;
 pub(crate) mod enrollment;
 mod error;
-mod hashing_queue;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;

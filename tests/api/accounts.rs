@@ -1,6 +1,6 @@
 //! Replicated users, roles and tokens on one node.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mmapd::config::Config;
 use serde_json::{Value, json};
@@ -11,11 +11,11 @@ use crate::support::http::Server;
 use crate::support::process::{stays, wait};
 
 /// A caller of the REST API and of etcd's gateway.
-struct Caller<'a>(&'a Server, String);
+pub(crate) struct Caller<'a>(pub(crate) &'a Server, pub(crate) String);
 
 impl Caller<'_> {
     /// `line` is the method and the target.
-    fn send(&self, line: &str, body: &Value) -> (u16, Value) {
+    pub(crate) fn send(&self, line: &str, body: &Value) -> (u16, Value) {
         let (method, target) = line.split_once(' ').expect("two words");
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let reply = ask(self.0, &self.1, method, target, &body);
@@ -27,7 +27,7 @@ impl Caller<'_> {
     }
 
     #[track_caller]
-    fn ok(&self, line: &str, body: Value) -> Value {
+    pub(crate) fn ok(&self, line: &str, body: Value) -> Value {
         let (status, response) = self.send(line, &body);
         assert!(status < 300, "{line}: {response}");
         response
@@ -38,12 +38,12 @@ impl Caller<'_> {
     }
 
     /// Creates a role and a token with the same name.
-    fn team(&self, name: &str, rights: Value) -> Self {
+    pub(crate) fn team(&self, name: &str, rights: Value) -> Self {
         self.ok(&format!("PUT /v1/auth/roles/{name}"), json!({"rights": rights}));
         self.with(&self.ok("POST /v1/auth/tokens", json!({"name": name, "roles": [name]})))
     }
 
-    fn log_in(&self, name: &str, password: &str) -> Self {
+    pub(crate) fn log_in(&self, name: &str, password: &str) -> Self {
         self.with(&self.ok("POST /v1/auth/login", json!({"name": name, "password": password})))
     }
 
@@ -54,7 +54,7 @@ impl Caller<'_> {
 }
 
 /// Enables authentication, and returns the only administrator.
-fn secure(server: &Server) -> Caller<'_> {
+pub(crate) fn secure(server: &Server) -> Caller<'_> {
     let anyone = Caller(server, String::new());
     assert_eq!(anyone.send("PUT /v1/auth", &json!({"enabled": true})).0, 422);
     let issued = anyone.ok("POST /v1/auth/tokens", json!({"name": "admin", "roles": ["root"]}));
@@ -183,7 +183,6 @@ fn a_login_lasts_while_it_is_used_and_ends_with_its_password() {
     assert_eq!(idle.status("GET /v1/whoami"), 401);
     wait("the token expires", || (short.status("GET /v1/whoami") == 401).then_some(()));
 
-    let start = Instant::now();
     for (name, wrong) in [("a/b c", &*format!("{password}y")), ("nobody", &password)] {
         assert_eq!(
             admin.send("POST /v1/auth/login", &json!({"name": name, "password": wrong})).0,
@@ -191,7 +190,6 @@ fn a_login_lasts_while_it_is_used_and_ends_with_its_password() {
         );
     }
     let fresh = admin.log_in("a/b c", &password);
-    assert!(start.elapsed() >= Duration::from_secs(1), "each failure delays the next attempt");
     admin.ok("PATCH /v1/auth/users/a%2Fb%20c", json!({"password": "new"}));
     assert_eq!(fresh.status("GET /v1/whoami"), 401);
     assert_eq!(admin.log_in("any name", &admin.1).1, admin.1);

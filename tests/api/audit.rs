@@ -16,7 +16,7 @@ use crate::support::process::{Cluster, Node, Reply, wait};
 const SECRET: &str = "a-secret-of-nodes-with-enough-characters";
 
 /// Nodes that know two tokens: `admin` may do everything, `app` may write below `app/`.
-fn guarded(size: u64, settings: &str) -> Cluster {
+pub(crate) fn guarded(size: u64, settings: &str) -> Cluster {
     let mut cluster = Cluster::new(size, "");
     let token = |name: &str| {
         let hash = Hash::of(name.as_bytes());
@@ -38,7 +38,7 @@ fn guarded(size: u64, settings: &str) -> Cluster {
     cluster
 }
 
-fn ask(
+pub(crate) fn ask(
     node: &Node,
     token: &str,
     request: (&str, &str),
@@ -59,7 +59,7 @@ fn lines(path: &Path) -> Vec<Json> {
 }
 
 /// Waits for so many lines. The node answers without waiting for them.
-fn told(path: &Path, count: usize) -> Vec<Json> {
+pub(crate) fn told(path: &Path, count: usize) -> Vec<Json> {
     wait("the lines are written", || Some(lines(path)).filter(|lines| lines.len() >= count))
 }
 

@@ -202,7 +202,8 @@ def certificates(mmapd: Path) -> None:
         probes = [f"http://127.0.0.1:{free_port()}" for _ in range(2)]
         files = {"CERT": "member.pem", "KEY": "member.key", "TRUSTED_CA": "ca.pem"}
         store.settings = {f"ETCD_{side}{name}_FILE": file for name, file in files.items() for side in ("", "PEER_")} | {
-            "ETCD_TLS_MIN_VERSION": "TLS1.3", "ETCD_LISTEN_METRICS_URLS": ",".join(probes)}
+            "ETCD_CLIENT_CERT_AUTH": "true", "ETCD_TLS_MIN_VERSION": "TLS1.3",
+            "ETCD_LISTEN_METRICS_URLS": ",".join(probes)}
         store.start(0)
         client, peer = f"https://127.0.0.2:{store.ports[0]}", store.peers[0].replace("http:", "https:")
 

@@ -23,7 +23,7 @@ printf '[tls]\ncert="server.pem"\nkey="server.key"\nca="ca.pem"\nrequire_client_
 
 /// Runs a shell command, and checks whether it succeeds and what it prints.
 #[track_caller]
-fn check(dir: &Path, line: &str, succeeds: bool, expected: &str) {
+pub(crate) fn check(dir: &Path, line: &str, succeeds: bool, expected: &str) {
     let binaries = env!("CARGO_BIN_EXE_mmapd").trim_end_matches("mmapd");
     let done = Command::new("sh")
         .args(["-ec", line])

@@ -8,6 +8,7 @@ mod addresses;
 mod archive;
 mod backup;
 mod batched_reads;
+mod certificate_login;
 mod client_certificates;
 mod clocks;
 mod cluster;

@@ -18,12 +18,13 @@ pub(super) async fn authenticate(
     call: Call,
     request: pb::AuthenticateRequest,
 ) -> Result<Reply<pb::AuthenticateResponse>> {
-    let token = match accounts::log_in(&call, &request.name, request.password, call.timeout).await {
-        Err(error @ ApiError::Unauthenticated) => {
-            return Err(Error::from(error).with_status(AUTH_FAILED));
-        }
-        token => token?.ok_or(AUTH_OFF)?,
-    };
+    let token =
+        match accounts::log_in(&call, &request.name, &request.password, call.local_timeout).await {
+            Err(error @ ApiError::Unauthenticated) => {
+                return Err(Error::from(error).with_status(AUTH_FAILED));
+            }
+            token => token?.ok_or(AUTH_OFF)?,
+        };
     Ok(call.reply(&pb::AuthenticateResponse { header: call.newest_header(), token }))
 }
 

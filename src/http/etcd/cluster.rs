@@ -20,7 +20,7 @@ pub(super) async fn list(
     call: Call,
     request: MemberListRequest,
 ) -> Result<Reply<MemberListResponse>> {
-    call.allow(&[Permission::all(Verb::Observe)])?;
+    call.allow(&[Permission::all(Verb::Discover)])?;
     if request.linearizable {
         call.handle.wait_for_members(call.timeout).await?;
     }

@@ -77,6 +77,7 @@ pub(super) async fn observe(
     call.allow(&permissions)?;
     audit::flush(&call, None);
     let (mut revision, mut last_sent) = (call.view(false).await?.revision(), None);
+    replies.accept().await;
     loop {
         call.check(&permissions)?;
         let view = call.view(true).await?;

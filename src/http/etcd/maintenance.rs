@@ -41,7 +41,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
     let raised = action == AlarmAction::Activate;
     let mut alarms = Vec::new();
     if action == AlarmAction::Get {
-        call.allow(&[Permission::all(Verb::Observe)])?;
+        call.allow(&[Permission::all(Verb::Discover)])?;
         alarms = all_alarms(&call).await?;
         alarms.retain(|it| alarm == AlarmType::None || it.alarm == alarm);
     } else if alarm == AlarmType::NoSpace {

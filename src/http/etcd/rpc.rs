@@ -3,6 +3,7 @@
 use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -107,7 +108,10 @@ impl Rpc {
             Box::pin(async move {
                 let mut request = Q::default();
                 read(&call, Kind::Other, headers, body, &mut request).await?;
-                streams::many(&call, false, |replies| handler(call.clone(), request, replies)).await
+                streams::many(&call, Duration::MAX, |replies| {
+                    handler(call.clone(), request, replies)
+                })
+                .await
             })
         });
         Self { method: method::<Q, A>(name, [false, true]), gateway, kind: Kind::Other, answer }
@@ -127,9 +131,8 @@ impl Rpc {
         let answer = Arc::new(move |call: Call, _, body| -> Answer {
             Box::pin(async move {
                 let requests = Requests::new(call.codec, body);
-                // Gateway clients detect errors only by the HTTP status.
-                let waits = call.codec == Codec::Json;
-                streams::many(&call, waits, |replies| handler(call.clone(), requests, replies))
+                let limit = call.config.http.body_timeout + call.timeout;
+                streams::many(&call, limit, |replies| handler(call.clone(), requests, replies))
                     .await
             })
         });

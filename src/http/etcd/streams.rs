@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::response::Response;
@@ -119,6 +120,13 @@ impl<A: Message> Replies<A> {
         self.send_held(message, None).await;
     }
 
+    /// Lets the gateway send its status, for a call whose first message may take arbitrarily long.
+    pub(super) async fn accept(&self) {
+        if self.codec == Codec::Json {
+            drop(self.sender.send(Bytes::new()).await);
+        }
+    }
+
     /// The message counts in this share until it is sent.
     pub(super) async fn send_held(&self, message: &A, share: Option<ByteShare>) {
         // The receiver owns the handler, so the channel is still open.
@@ -203,21 +211,22 @@ pub(super) fn single(codec: Codec, message: Bytes) -> Response {
     response(codec, Body::new(Messages { codec, first, handler: None, sent: None, ending }))
 }
 
-/// A streaming response with the handler's messages. With `waits`, the headers are delayed until
-/// the first message, so that an earlier error becomes the HTTP status.
+/// A streaming response with the handler's messages. Gateway clients detect errors only by the HTTP
+/// status, so their headers are delayed until the first message or [`Replies::accept`]. The call
+/// fails if that takes longer than `limit`.
 pub(super) async fn many<A, F: Future<Output = Result<()>> + Send + 'static>(
     call: &Call,
-    waits: bool,
+    limit: Duration,
     handler: impl FnOnce(Replies<A>) -> F,
 ) -> Result<Response> {
     let (sender, sent) = mpsc::channel(1);
     let replies = Replies { codec: call.codec, sender, message: PhantomData };
-    begin(call, waits, Box::pin(handler(replies)), sent).await
+    begin(call, limit, Box::pin(handler(replies)), sent).await
 }
 
 async fn begin(
     call: &Call,
-    waits: bool,
+    limit: Duration,
     handler: Handler,
     sent: mpsc::Receiver<Bytes>,
 ) -> Result<Response> {
@@ -232,13 +241,13 @@ async fn begin(
     });
     let mut messages =
         Messages { codec, first: None, handler: Some(handler), sent: Some(sent), ending: None };
-    if waits {
+    if codec == Codec::Json {
         let first = poll_fn(|context| messages.poll_message(context));
-        let limit = call.config.http.body_timeout + call.timeout;
         messages.first = tokio::time::timeout(limit, first).await.map_err(|_| ApiError::TooSlow)?;
         if messages.first.is_none() {
             messages.ending.take().transpose()?;
         }
+        messages.first.take_if(|first| first.is_empty());
     }
     let mut response = response(codec, Body::new(messages));
     let cut_off = metrics::install().watch.lagged.clone();

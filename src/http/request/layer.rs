@@ -252,6 +252,7 @@ impl Exchange {
                 let origin = Arc::new(Origin {
                     audit_record: self.audit_record(&access, request, &caller, remote),
                     tenant: admission::Tenant::of(&access, &caller, remote.map(|it| it.ip())),
+                    address: remote.map(|it| it.ip()),
                     disconnect: arrival.map(|it| it.disconnect.for_service()),
                     caller,
                     trace: Some(Arc::clone(self.log.trace())),

@@ -4,16 +4,21 @@
 //! the token in that time keeps it in memory for as long as it is in use, as etcd does. Signed
 //! tokens would need no write, but anyone with a backup would have the key.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
 
 use crate::auth::{
-    AccountError, Caller, Hash, PasswordHash, Permission, Verb, is_account_token, new_account_token,
+    AccountError, AuthStore, Caller, Hash, Kind, PasswordHash, Permission, Verb, is_account_token,
+    is_secret, new_account_token,
 };
 use crate::node::{Consistency, wall_ms};
+use crate::service::audit::{self, ClaimedUser};
 use crate::service::catalog::{self, Rows};
-use crate::service::{ApiError, RequestContext, audit};
+use crate::service::{ApiError, RequestContext, admission};
 use state::{Table, View};
 
 /// Beyond this, the oldest logins work only on the nodes that have seen them.
@@ -27,76 +32,178 @@ struct Login {
     expires_ms: u64,
 }
 
+/// The logins that this node has verified and not yet stored. Concurrent updates of the table would
+/// conflict, so one request at a time stores all of them.
+#[derive(Debug, Default)]
+pub(crate) struct PendingLogins {
+    /// Weak, so that the login of a request that has ended is not stored.
+    queued: Mutex<Vec<Weak<PendingLogin>>>,
+    writer: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug)]
+struct PendingLogin {
+    token: Hash,
+    user: Hash,
+    is_stored: AtomicBool,
+}
+
+impl PendingLogins {
+    fn queued(&self) -> MutexGuard<'_, Vec<Weak<PendingLogin>>> {
+        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        queued.retain(|it| it.upgrade().is_some_and(|it| !it.is_stored.load(Ordering::Relaxed)));
+        queued
+    }
+}
+
 /// Returns the token, or `None` if authentication is disabled. A token is a valid password for any
 /// name, and is returned unchanged.
+///
+/// `timeout` is the client's deadline, or `limits.max_timeout` if it gave none. A login may wait that
+/// long for other logins, but a node without a quorum fails after `limits.request_timeout`.
 pub(crate) async fn log_in(
     context: &RequestContext,
     name: &str,
-    password: String,
+    password: &str,
     timeout: Duration,
 ) -> Result<Option<String>, ApiError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
-    let token = password.trim().to_owned();
-    let is_token = || {
-        let access = context.access.current();
-        let caller = access.identify(Some(&format!("Bearer {token}")), None, wall_ms());
-        access.is_enabled()
-            && matches!(caller, Ok(Caller::Token { .. } | Caller::Account { is_user: false, .. }))
-    };
-    if !is_token() {
+    let deadline = Instant::now() + timeout;
+    let token = password.trim();
+    if token_name(&context.access.current(), token).is_none() {
         // Without accounts, a node needs no quorum to respond.
         let needs_quorum =
-            is_account_token(&token) || context.access.current().accounts_version() > 0;
+            is_account_token(token) || context.access.current().accounts_version() > 0;
         if needs_quorum || context.handle.status().leader.is_some() {
-            catch_up(context, timeout).await?;
+            catch_up(context, timeout.min(context.config.limits.request_timeout)).await?;
         }
     }
     let access = context.access.current();
-    if !access.is_enabled() || is_token() {
-        return Ok(access.is_enabled().then_some(token));
+    if !access.is_enabled() {
+        return Ok(None);
     }
-    let (users, mut user) = (&access.accounts().users, None);
-    if !users.is_empty() {
-        let hash = users.get(name).and_then(|user| user.password.clone());
-        let verify = move || PasswordHash::verify(hash.as_ref(), &password).then_some(hash?.id());
-        user = context.hashing.run(context.origin.tenant.to_string(), timeout, verify).await?;
+    if let Some(token_name) = token_name(&access, token) {
+        audit::logged_in(context, Kind::Token, &token_name, None);
+        return Ok(Some(token.into()));
     }
-    let Some(user) = user else {
-        audit::unknown_credentials(context);
+    // A waiting login must not keep this version of the accounts in memory.
+    drop(access);
+    let user = verify(context, name, password, left(deadline)).await?;
+    let issued = issue(context, user, deadline).await;
+    audit::logged_in(context, Kind::User, name, issued.as_ref().err());
+    issued.map(Some)
+}
+
+fn left(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}
+
+fn bearer(access: &AuthStore, token: &str) -> Option<Caller> {
+    let caller = access.identify(Some(&format!("Bearer {token}")), None, wall_ms());
+    caller.ok().filter(|_| access.is_enabled())
+}
+
+/// The name of the token that `text` is, if any.
+fn token_name(access: &AuthStore, text: &str) -> Option<String> {
+    let caller = bearer(access, text)?;
+    let is_token = matches!(caller, Caller::Token { .. } | Caller::Account { is_user: false, .. });
+    is_token.then(|| caller.name().into())
+}
+
+/// Returns the [`PasswordHash::id`] of the user.
+async fn verify(
+    context: &RequestContext,
+    name: &str,
+    password: &str,
+    timeout: Duration,
+) -> Result<Hash, ApiError> {
+    if context.access.current().accounts().users.is_empty() {
+        audit_failure(context, name, password);
         return Err(ApiError::Unauthenticated);
+    }
+    // This closure also writes the audit log, because it finishes even if the client disconnects.
+    let verify = {
+        let context = context.clone();
+        let name = name.to_owned();
+        let password = password.to_owned();
+        move || {
+            let access = context.access.current();
+            let hash = access.accounts().users.get(&name).and_then(|user| user.password.as_ref());
+            if PasswordHash::verify(hash, &password) {
+                return hash.map(PasswordHash::id);
+            }
+            audit_failure(&context, &name, &password);
+            None
+        }
     };
-    issue(context, user, timeout).await.map(Some)
+    let user = admission::verify_password(context, name, password, timeout, verify).await?;
+    user.ok_or(ApiError::Unauthenticated)
+}
+
+fn audit_failure(context: &RequestContext, name: &str, password: &str) {
+    let access = context.access.current();
+    let users = &access.accounts().users;
+    let are_swapped = users.contains_key(password);
+    let claimed = if users.contains_key(name) {
+        ClaimedUser::Known(name)
+    } else if are_swapped || is_secret(name) || bearer(&access, name.trim()).is_some() {
+        ClaimedUser::Secret
+    } else {
+        ClaimedUser::Unknown(name)
+    };
+    audit::login_failed(context, claimed);
 }
 
 async fn issue(
     context: &RequestContext,
     user: Hash,
-    timeout: Duration,
+    deadline: Instant,
 ) -> Result<String, ApiError> {
     let token = new_account_token().map_err(AccountError::from)?;
     let hash = Hash::of(token.as_bytes());
-    catalog::update(&context.handle, Table::Logins, timeout, |rows| {
-        prune(rows, wall_ms());
-        let login =
-            Login { user: user.clone(), expires_ms: wall_ms().saturating_add(ttl_ms(context)) };
-        rows.insert(
-            hash.to_string().into(),
-            serde_json::to_vec(&login).expect("plain data").into(),
-        );
-        Ok(())
-    })
-    .await?;
+    let login =
+        Arc::new(PendingLogin { token: hash.clone(), user: user.clone(), is_stored: false.into() });
+    context.logins.queued().push(Arc::downgrade(&login));
+    let writer = timeout_at(deadline, context.logins.writer.lock()).await;
+    if !login.is_stored.load(Ordering::Relaxed) {
+        let _writer = writer.map_err(|_| ApiError::Overloaded)?;
+        store_pending(context, left(deadline)).await?;
+    }
     context.access.current().add_login(hash, user, ttl_ms(context), wall_ms());
     Ok(token)
 }
 
-fn prune(rows: &mut Rows, now_ms: u64) {
+/// Stores all pending logins in one log entry. After a conflict with another node, the next attempt
+/// includes the logins that were verified meanwhile.
+async fn store_pending(context: &RequestContext, timeout: Duration) -> Result<(), ApiError> {
+    let stored = catalog::update(&context.handle, Table::Logins, timeout, |rows| {
+        let pending: Vec<_> = context.logins.queued().iter().filter_map(Weak::upgrade).collect();
+        let now_ms = wall_ms();
+        prune(rows, now_ms, LOGINS_MAX.saturating_sub(pending.len()));
+        let expires_ms = now_ms.saturating_add(ttl_ms(context));
+        for login in &pending {
+            let row = serde_json::to_vec(&Login { user: login.user.clone(), expires_ms });
+            rows.insert(login.token.to_string().into(), row.expect("plain data").into());
+        }
+        Ok(pending)
+    });
+    for login in stored.await? {
+        login.is_stored.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Removes the expired logins, and the oldest ones beyond `limit`.
+fn prune(rows: &mut Rows, now_ms: u64, limit: usize) {
     let expiry = |row: &[u8]| serde_json::from_slice(row).map_or(0, |it: Login| it.expires_ms);
-    rows.retain(|_, row| now_ms < expiry(row));
-    if rows.len() >= LOGINS_MAX
-        && let Some((oldest, _)) = rows.iter().min_by_key(|(_, row)| expiry(row))
-    {
-        rows.remove(&oldest.clone());
+    let mut by_expiry: Vec<_> =
+        rows.iter().map(|(name, row)| (expiry(row), name.clone())).collect();
+    by_expiry.sort_unstable();
+    for (expires_ms, name) in by_expiry {
+        if now_ms < expires_ms && rows.len() <= limit {
+            break;
+        }
+        rows.remove(&name);
     }
 }
 

@@ -1,18 +1,19 @@
 //! Reads and changes the replicated users, roles and tokens.
 
+mod grants;
 mod logins;
 mod members;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use logins::{log_in, look_up};
+pub(crate) use logins::{PendingLogins, log_in, look_up};
 pub(crate) use members::{compare_tokens_files, status};
 
-use super::audit;
 use super::catalog::{self, Rows};
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::{admission, audit};
 use crate::auth::{AccountError, Accounts, AuthStore, PasswordHash, Permission, Verb};
 use crate::node::{Consistency, Handle, wall_ms};
 use state::Table;
@@ -56,13 +57,12 @@ impl<'a> Administration<'a> {
         password: Option<String>,
     ) -> Result<Option<PasswordHash>, ApiError> {
         let Some(password) = password else { return Ok(None) };
-        let (caller, hash) =
-            (self.context.origin.tenant.to_string(), move || Some(PasswordHash::new(&password)));
-        Ok(self.context.hashing.run(caller, self.timeout, hash).await?.transpose()?)
+        let hash = move || PasswordHash::new(&password);
+        Ok(Some(admission::hash_password(self.context, self.timeout, hash).await??))
     }
 
     /// Applies `change` atomically, or nothing if it fails. It may run more than once. `action` and
-    /// `object` go to the audit log.
+    /// `object` go to the audit log, with the permissions or roles that the object gains and loses.
     pub(crate) async fn change<T: Send, E: From<ApiError> + From<AccountError> + Send>(
         &self,
         action: &'static str,
@@ -74,6 +74,8 @@ impl<'a> Administration<'a> {
             let before = accounts.clone();
             let result =
                 change(accounts).and_then(|done| self.check(&before, accounts).map(|()| done));
+            let after = if result.is_ok() { &*accounts } else { &before };
+            audit::describe_grants(self.context, || grants::between(&before, after));
             outcome.insert(result).is_ok()
         })
         .await?;

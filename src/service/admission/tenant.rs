@@ -26,10 +26,15 @@ pub(crate) struct TenantId(pub(crate) u64);
 impl Tenant {
     pub(crate) fn of(access: &AuthStore, caller: &auth::Caller, address: Option<IpAddr>) -> Self {
         if let auth::Caller::Anonymous = caller {
-            return address.map(address_group).map_or(Self::Node, Self::Address);
+            return Self::at(address);
         }
         let owner = access.declared_owner(caller);
         if owner.is_empty() { Self::Token(caller.name().into()) } else { Self::Owner(owner) }
+    }
+
+    /// The tenant of a client that is known only by its address.
+    pub(super) fn at(address: Option<IpAddr>) -> Self {
+        address.map(address_group).map_or(Self::Node, Self::Address)
     }
 
     pub(super) fn id(&self) -> TenantId {

@@ -13,7 +13,7 @@ use keyrange::KeyRange;
 /// The role with all permissions. As in etcd, it can be granted without being created.
 pub const ROOT: &str = "root";
 /// The longest name, in bytes.
-const NAME_MAX: usize = 128;
+pub const NAME_MAX: usize = 128;
 /// The most permissions of a role, and the most roles of a user or token.
 const LIST_MAX: usize = 256;
 /// The most users, roles and tokens together. Every node indexes all of them after each change.

@@ -29,7 +29,7 @@ mod token;
 
 use std::sync::Arc;
 
-pub use accounts::{Account, AccountError, Accounts, Kind, ROOT, Role};
+pub use accounts::{Account, AccountError, Accounts, Kind, NAME_MAX, ROOT, Role};
 pub use certificate::Certificate;
 pub use file::{AuthError, SECRET_MIN, read_name, read_owner, read_secrets};
 pub use hosts::is_same_host;
@@ -70,6 +70,10 @@ pub enum Verb {
     /// credentials.
     #[serde(skip)]
     Probe,
+    /// List members and alarms through etcd's API. Every authenticated caller may. Anonymous callers
+    /// need [`Self::Observe`].
+    #[serde(skip)]
+    Discover,
 }
 
 impl Verb {
@@ -91,7 +95,7 @@ impl Verb {
             Self::Write => "write",
             Self::Lease => "lease",
             Self::Lock => "lock",
-            Self::Observe => "observe",
+            Self::Observe | Self::Discover => "observe",
             Self::Operate => "operate",
             Self::Backup => "backup",
             Self::Peer => "peer",
@@ -388,13 +392,13 @@ impl AuthStore {
             // Authentication was enabled while the request was running.
             return Err(Denied::Unauthenticated);
         }
-        if permissions.iter().all(|permission| self.allows(&rights, permission)) {
+        if permissions.iter().all(|permission| self.allows(caller, &rights, permission)) {
             return Ok(());
         }
         Err(if is_anonymous { Denied::Unauthenticated } else { Denied::Forbidden })
     }
 
-    fn allows(&self, rights: &Rights<'_>, permission: &Permission) -> bool {
+    fn allows(&self, caller: &Caller, rights: &Rights<'_>, permission: &Permission) -> bool {
         match (permission.verb, rights) {
             (Verb::Probe, _) | (_, Rights::OfNode) => true,
             // A node that takes part in the protocol can bypass the permissions of tokens. So
@@ -406,6 +410,10 @@ impl AuthStore {
                 !self.is_enabled() && self.secrets.is_empty() && !by_certificate
             }
             (_, Rights::All) => true,
+            (Verb::Discover, _) => {
+                !matches!(caller, Caller::Anonymous)
+                    || self.allows(caller, rights, &Permission::all(Verb::Observe))
+            }
             (verb, Rights::These(rights, ranges)) => {
                 let has = |needed: &Permission| rights.iter().any(|right| right.covers(needed));
                 let is_implied =

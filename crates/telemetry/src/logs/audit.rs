@@ -50,6 +50,13 @@ pub struct Line {
     pub action: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
+    /// The user name that a login gave.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub granted: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revoked: Vec<String>,
     pub allowed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<&'static str>,

@@ -11,12 +11,15 @@ use super::audit::Line;
 /// The period over which identical denials are aggregated.
 const PERIOD: Duration = Duration::from_mins(1);
 /// Maximum number of kinds tracked by client address. Further addresses are counted together.
+/// Failed logins have a limit of their own, so that invented names cannot displace other denials.
 const KINDS: usize = 100;
 
 /// Denials of one caller, from one address, for one reason.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Kind {
     caller: String,
+    /// The name in a failed login.
+    user: Option<String>,
     address: Option<IpAddr>,
     reason: Cow<'static, str>,
 }
@@ -38,9 +41,13 @@ impl Repeated {
     pub(super) fn add(&mut self, line: Line, now: Instant) -> Option<Line> {
         let reason = line.why.clone().or(line.verb.map(Cow::from)).unwrap_or_default();
         let address = line.remote.map(|remote| remote.ip());
-        let mut kind = Kind { caller: line.caller.clone(), address, reason };
-        if self.0.len() >= KINDS && !self.0.contains_key(&kind) {
+        let mut kind =
+            Kind { caller: line.caller.clone(), user: line.user.clone(), address, reason };
+        let similar = self.0.keys().filter(|it| it.user.is_some() == kind.user.is_some());
+        if !self.0.contains_key(&kind) && similar.take(KINDS).count() == KINDS {
             kind.address = None;
+            // Only the login of an existing user has an object, and there are few of those.
+            kind.user.take_if(|_| line.object.is_none());
         }
         if let Some(count) = self.0.get_mut(&kind) {
             count.more += 1;
@@ -108,6 +115,18 @@ mod tests {
         assert_eq!(counts(all.rest()), [("a".into(), Some(1))]);
         assert!(all.due(start + 3 * PERIOD).is_empty());
         assert!(all.0.is_empty(), "nothing is remembered for ever");
+    }
+
+    #[test]
+    fn invented_user_names_share_a_line_and_hide_no_other_denial() {
+        let mut all = Repeated::default();
+        let now = Instant::now();
+        let login = |name: String| Line { user: Some(name), ..refusal("-", 1, "x") };
+        let written = (0..1000).filter_map(|name| all.add(login(name.to_string()), now)).count();
+        assert_eq!(written, KINDS + 1);
+        let existing = Line { object: Some("user \"root\"".into()), ..login("root".into()) };
+        assert!(all.add(existing, now).is_some());
+        assert!(all.add(refusal("-", 2, "x"), now).is_some());
     }
 
     #[test]

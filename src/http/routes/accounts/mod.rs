@@ -77,6 +77,7 @@ async fn switch(context: RequestContext, request: Request) -> Result<Json<AuthSt
 /// Log in with a password
 ///
 /// Returns a token for all nodes. It expires on a node that has not seen it for `auth.login_ttl`.
+/// A login waits for its turn until `timeout`, which defaults to `limits.max_timeout` here.
 #[utoipa::path(
     post, path = "/v1/auth/login", operation_id = "logIn", tag = "accounts",
     params(Waiting),
@@ -90,9 +91,10 @@ async fn switch(context: RequestContext, request: Request) -> Result<Json<AuthSt
     ),
 )]
 async fn log_in(context: RequestContext, request: Request) -> Result<Json<IssuedToken>, ApiError> {
-    let timeout = timeout(&context, request.uri())?;
+    let Waiting { timeout } = query(request.uri())?;
+    let timeout = context.timeout(timeout.or(Some(context.config.limits.max_timeout)))?;
     let Login { name, password } = read_body(&context, request, LOGIN_MAX).await?;
-    let token = accounts::log_in(&context, &name, password.0, timeout).await?;
+    let token = accounts::log_in(&context, &name, &password.0, timeout).await?;
     let token =
         token.ok_or_else(|| ApiError::Unprocessable("authentication is not enabled".into()))?;
     Ok(Json(IssuedToken { token: Secret(token) }))
