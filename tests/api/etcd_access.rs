@@ -30,8 +30,8 @@ fn every_authenticated_caller_lists_members_and_alarms() {
     // The tokens file lets anonymous callers read some keys, which is not enough.
     for server in [&server, &with_file] {
         for request in LISTS {
-            let (_, error) = Caller(server, String::new()).send(request, &json!({}));
-            assert_eq!(error["error"], "etcdserver: user name is empty", "{request}");
+            let (status, _) = Caller(server, String::new()).send(request, &json!({}));
+            assert_eq!(status, 401, "{request}");
         }
     }
 }
