@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
-use super::accounts::PendingLogins;
 use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::error::ApiError;
+use super::pending_logins::PendingLogins;
 use super::rates::RateLimiter;
 use super::revocation::Authorized;
 use super::timings::Timings;

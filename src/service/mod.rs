@@ -23,6 +23,7 @@ pub(crate) mod maintenance;
 pub(crate) mod member_names;
 pub(crate) mod members;
 mod operation;
+mod pending_logins;
 mod pinned_view;
 mod quota_error;
 pub(crate) mod quotas;

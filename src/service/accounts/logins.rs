@@ -4,8 +4,7 @@
 //! the token in that time keeps it in memory for as long as it is in use, as etcd does. Signed
 //! tokens would need no write, but anyone with a backup would have the key.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -30,30 +29,6 @@ struct Login {
     /// [`PasswordHash::id`]
     user: Hash,
     expires_ms: u64,
-}
-
-/// The logins that this node has verified and not yet stored. Concurrent updates of the table would
-/// conflict, so one request at a time stores all of them.
-#[derive(Debug, Default)]
-pub(crate) struct PendingLogins {
-    /// Weak, so that the login of a request that has ended is not stored.
-    queued: Mutex<Vec<Weak<PendingLogin>>>,
-    writer: tokio::sync::Mutex<()>,
-}
-
-#[derive(Debug)]
-struct PendingLogin {
-    token: Hash,
-    user: Hash,
-    is_stored: AtomicBool,
-}
-
-impl PendingLogins {
-    fn queued(&self) -> MutexGuard<'_, Vec<Weak<PendingLogin>>> {
-        let mut queued = self.queued.lock().unwrap_or_else(PoisonError::into_inner);
-        queued.retain(|it| it.upgrade().is_some_and(|it| !it.is_stored.load(Ordering::Relaxed)));
-        queued
-    }
 }
 
 /// Returns the token, or `None` if authentication is disabled. A token is a valid password for any
@@ -161,9 +136,7 @@ async fn issue(
 ) -> Result<String, ApiError> {
     let token = new_account_token().map_err(AccountError::from)?;
     let hash = Hash::of(token.as_bytes());
-    let login =
-        Arc::new(PendingLogin { token: hash.clone(), user: user.clone(), is_stored: false.into() });
-    context.logins.queued().push(Arc::downgrade(&login));
+    let login = context.logins.add(hash.clone(), user.clone());
     let writer = timeout_at(deadline, context.logins.writer.lock()).await;
     if !login.is_stored.load(Ordering::Relaxed) {
         let _writer = writer.map_err(|_| ApiError::Overloaded)?;
@@ -177,7 +150,7 @@ async fn issue(
 /// includes the logins that were verified meanwhile.
 async fn store_pending(context: &RequestContext, timeout: Duration) -> Result<(), ApiError> {
     let stored = catalog::update(&context.handle, Table::Logins, timeout, |rows| {
-        let pending: Vec<_> = context.logins.queued().iter().filter_map(Weak::upgrade).collect();
+        let pending = context.logins.all();
         let now_ms = wall_ms();
         prune(rows, now_ms, LOGINS_MAX.saturating_sub(pending.len()));
         let expires_ms = now_ms.saturating_add(ttl_ms(context));

@@ -7,7 +7,7 @@ mod members;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use logins::{PendingLogins, log_in, look_up};
+pub(crate) use logins::{log_in, look_up};
 pub(crate) use members::{compare_tokens_files, status};
 
 use super::catalog::{self, Rows};

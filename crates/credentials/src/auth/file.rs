@@ -27,7 +27,7 @@ pub struct AuthError(String);
 
 /// The contents of the tokens file, with its roles resolved.
 #[derive(Debug)]
-pub(super) struct TokensFile {
+pub(super) struct FileCredentials {
     pub(super) tokens: Vec<(Hash, Principal)>,
     /// Clients with a certificate, by a name in that certificate.
     pub(super) certificates: Vec<Principal>,
@@ -88,7 +88,7 @@ struct RawToken {
     expires: Option<toml::Value>,
 }
 
-impl TokensFile {
+impl FileCredentials {
     pub(super) fn parse(text: &str) -> Result<Self, AuthError> {
         let is_blank = text.parse::<toml::Table>().is_ok_and(|table| table.is_empty());
         let raw: RawFile =

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::file::TokensFile;
+use super::file::FileCredentials;
 use super::{Account, Accounts, AuthStore, Caller, Hash, Right};
 
 /// A token, user or client certificate, with the permissions of its roles.
@@ -41,7 +41,7 @@ pub(super) enum PrincipalId {
 pub(super) struct Index(BTreeMap<PrincipalId, Principal>);
 
 impl Index {
-    pub(super) fn new(file: Option<&TokensFile>, accounts: &VersionedAccounts) -> Self {
+    pub(super) fn new(file: Option<&FileCredentials>, accounts: &VersionedAccounts) -> Self {
         let tokens = file.into_iter().flat_map(|file| &file.tokens);
         let tokens = tokens.map(|(hash, it)| (PrincipalId::FileToken(hash.clone()), it.clone()));
         Self(tokens.chain(accounts.principals.iter().cloned()).collect())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::certificate::Nodes;
-use super::file::{AuthError, TokensFile};
+use super::file::{AuthError, FileCredentials};
 use super::hosts::Hosts;
 use super::index::{Index, Logins, VersionedAccounts};
 use super::{Accounts, Hash, Right};
@@ -39,7 +39,7 @@ pub(super) enum ClientAuth {
     /// `auth.required`: every client needs an account.
     Required,
     /// `auth.tokens`: the file adds credentials, and may grant permissions to anonymous clients.
-    File(Arc<TokensFile>),
+    File(Arc<FileCredentials>),
 }
 
 /// How this node recognizes other nodes. A configured peer secret is accepted in every case.
@@ -81,7 +81,7 @@ impl AuthStore {
     /// # Errors
     /// What is wrong with the file.
     pub fn parse(text: &str) -> Result<Self, AuthError> {
-        let clients = ClientAuth::File(Arc::new(TokensFile::parse(text)?));
+        let clients = ClientAuth::File(Arc::new(FileCredentials::parse(text)?));
         let mut store = Self { clients, ..Self::default() };
         store.reindex();
         Ok(store)
@@ -118,7 +118,7 @@ impl AuthStore {
         self.index = Arc::new(Index::new(self.file(), &self.accounts));
     }
 
-    pub(super) fn file(&self) -> Option<&TokensFile> {
+    pub(super) fn file(&self) -> Option<&FileCredentials> {
         match &self.clients {
             ClientAuth::File(file) => Some(file),
             ClientAuth::Optional | ClientAuth::Required => None,
@@ -179,7 +179,7 @@ impl AuthStore {
     /// without a file.
     #[must_use]
     pub fn file_digest(&self) -> Option<Hash> {
-        self.file().map(TokensFile::digest)
+        self.file().map(FileCredentials::digest)
     }
 
     /// The `Authorization` header that identifies this node to others.
