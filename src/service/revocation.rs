@@ -56,7 +56,7 @@ impl RequestContext {
     /// Whether accounts that this node has not applied yet could take a permission from the caller.
     pub(super) fn may_be_revoked(&self, access: &AuthStore, caller: &Caller) -> bool {
         // Without peer authentication, several members cannot enable client authentication.
-        let can_enable = || self.config.etcd.access_rules || access.knows_nodes();
+        let can_enable = || access.trusts_peer_port() || access.knows_nodes();
         access.depends_on_accounts(caller) && (access.accounts_version() > 0 || can_enable())
     }
 

@@ -75,6 +75,7 @@ pub(super) async fn observe(
     let reader = Reader::of_keys(&call, queue(&request.name))?;
     audit::flush(&call, None);
     let (mut revision, mut last_sent) = (call.view(&reader, false).await?.revision(), None);
+    replies.accept().await;
     loop {
         let view = call.view(&reader, true).await?;
         revision = revision.max(view.compact_revision());

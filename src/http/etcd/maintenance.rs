@@ -42,7 +42,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<Reply<Ala
     let raised = action == AlarmAction::Activate;
     let mut alarms = Vec::new();
     if action == AlarmAction::Get {
-        let reader = Reader::authorize(&call, [Permission::all(Verb::Observe)])?;
+        let reader = Reader::authorize(&call, [Permission::all(Verb::Discover)])?;
         alarms = all_alarms(&call, &reader).await?;
         alarms.retain(|it| alarm == AlarmType::None || it.alarm == alarm);
     } else if alarm == AlarmType::NoSpace {

@@ -1,5 +1,6 @@
 //! Reads and changes the replicated users, roles and tokens.
 
+mod grants;
 mod logins;
 mod members;
 
@@ -9,11 +10,11 @@ use std::time::Duration;
 pub(crate) use logins::{log_in, look_up};
 pub(crate) use members::{compare_tokens_files, status};
 
-use super::audit;
 use super::catalog::{self, Rows};
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::reads::{ReadOptions, Reader};
+use super::{admission, audit};
 use crate::auth::{AccountError, Accounts, AuthStore, PasswordHash, Permission, Verb};
 use crate::node::{Consistency, Handle, wall_ms};
 use state::Table;
@@ -57,13 +58,12 @@ impl<'a> Administration<'a> {
         password: Option<String>,
     ) -> Result<Option<PasswordHash>, ApiError> {
         let Some(password) = password else { return Ok(None) };
-        let (caller, hash) =
-            (self.context.origin.tenant.to_string(), move || Some(PasswordHash::new(&password)));
-        Ok(self.context.hashing.run(caller, self.timeout, hash).await?.transpose()?)
+        let hash = move || PasswordHash::new(&password);
+        Ok(Some(admission::hash_password(self.context, self.timeout, hash).await??))
     }
 
     /// Applies `change` atomically, or nothing if it fails. It may run more than once. `action` and
-    /// `object` go to the audit log.
+    /// `object` go to the audit log, with the permissions or roles that the object gains and loses.
     pub(crate) async fn change<T: Send, E: From<ApiError> + From<AccountError> + Send>(
         &self,
         action: &'static str,
@@ -75,6 +75,8 @@ impl<'a> Administration<'a> {
             let before = accounts.clone();
             let result =
                 change(accounts).and_then(|done| self.check(&before, accounts).map(|()| done));
+            let after = if result.is_ok() { &*accounts } else { &before };
+            audit::describe_grants(self.context, || grants::between(&before, after));
             outcome.insert(result).is_ok()
         })
         .await?;
@@ -127,7 +129,7 @@ impl<'a> Administration<'a> {
             return Err(ApiError::Unprocessable(why.into()).into());
         }
         // With client certificates, a user needs no password.
-        let by_certificate = !self.context.config.clients.ca.as_os_str().is_empty();
+        let by_certificate = access.allows_certificate_login();
         let has_administrator = |accounts: &Accounts| {
             accounts.has_administrator(now_ms)
                 || by_certificate
