@@ -47,8 +47,9 @@ pub(crate) async fn log_in(
     let token = password.trim();
     if token_name(&context.access.current(), token).is_none() {
         // Without accounts, a node needs no quorum to respond.
-        let needs_quorum =
-            is_account_token(token) || context.access.current().accounts_version() > 0;
+        let needs_quorum = is_account_token(token)
+            || context.access.current().accounts_version() > 0
+            || context.lacks_accounts_for(&context.access.current(), &Caller::Anonymous);
         if needs_quorum || context.handle.status().leader.is_some() {
             catch_up(context, timeout.min(context.config.limits.request_timeout)).await?;
         }
@@ -183,7 +184,8 @@ fn prune(rows: &mut Rows, now_ms: u64, limit: usize) {
 /// Makes this node know a token that another node may just have issued. If the node still does not
 /// know it afterwards, the token is invalid.
 pub(crate) async fn look_up(context: &RequestContext, token: &Hash) -> Result<(), ApiError> {
-    if !adopt(context, &context.handle.stale_view(), token)? {
+    let local = context.handle.local_view().ok().filter(|_| context.handle.is_initialized());
+    if !local.map_or(Ok(false), |view| adopt(context, &view, token))? {
         adopt(context, &catch_up(context, context.config.limits.request_timeout).await?, token)?;
     }
     Ok(())
@@ -202,9 +204,7 @@ fn adopt(context: &RequestContext, view: &View, token: &Hash) -> Result<bool, Ap
 
 async fn catch_up(context: &RequestContext, timeout: Duration) -> Result<View, ApiError> {
     let view = context.handle.view(Consistency::Linearizable, timeout).await;
-    let view = view.map_err(|_| ApiError::ACCOUNTS_BEHIND)?;
-    context.handle.accounts().reach(view.applied().0)?;
-    Ok(view)
+    view.map_err(|_| ApiError::ACCOUNTS_BEHIND)
 }
 
 fn ttl_ms(context: &RequestContext) -> u64 {

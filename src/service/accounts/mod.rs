@@ -92,10 +92,8 @@ impl<'a> Administration<'a> {
     ) -> Result<(), ApiError> {
         let Self { context, timeout } = *self;
         audit::describe(context, action, || object.clone());
-        let refresh = || context.handle.accounts().reach(context.handle.stale_view().applied().0);
         let is_changed = catalog::update(&context.handle, Table::Accounts, timeout, |rows| {
             // The update fails if these rows change, so the caller is authorized by exactly them.
-            refresh()?;
             context.check(&Permission::administer())?;
             let mut accounts = decode(rows)?;
             let is_changed = change(&mut accounts);
@@ -105,7 +103,8 @@ impl<'a> Administration<'a> {
             Ok(is_changed)
         })
         .await?;
-        if is_changed && refresh().is_ok() {
+        // A view brings this node's accounts up to date.
+        if is_changed && context.handle.local_view().is_ok() {
             members::wait_for_others(context).await;
         }
         Ok(())

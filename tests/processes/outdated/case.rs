@@ -135,7 +135,10 @@ impl<'a> Case<'a> {
                 || path == name
                     && (method != "PUT" && path != "/v1/cluster/leader" || method == "GET")
         };
+        // A node runs one of these at a time, and a snapshot aborts it.
+        let is_maintenance = self.mentions(&["/admin/compact", "/admin/scrub", "defragment"]);
         STATELESS.contains(&&**path)
+            || is_maintenance && self.caller.name == "admin"
             || node != Outdated::Empty && LOCAL.iter().any(is_local_route)
             || node == Outdated::Lagging && self.is_local
     }

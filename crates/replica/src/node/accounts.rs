@@ -12,7 +12,7 @@ use store::{Published, StoreError};
 
 /// Copies [`Table::Accounts`] to the store that authenticates requests.
 #[derive(Debug)]
-pub struct AccountsMirror {
+pub(crate) struct AccountsMirror {
     published: Published,
     access: SharedAuthStore,
     /// The table's version in `access`.
@@ -48,7 +48,7 @@ impl AccountsMirror {
 
     /// Makes the accounts at least as new as the entry `applied`, which readers can already see.
     /// Does nothing during a rebuild.
-    pub fn reach(&self, applied: u64) -> Result<(), StoreError> {
+    pub(super) fn reach(&self, applied: u64) -> Result<(), StoreError> {
         if self.checked.load(Ordering::Acquire) >= applied { Ok(()) } else { self.refresh() }
     }
 

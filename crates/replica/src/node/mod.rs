@@ -39,7 +39,7 @@ use tokio::sync::{self, mpsc};
 pub use self::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
 pub use self::core::{Core, CoreOptions};
 pub use crate::write::{Unavailable, WriteError};
-pub use accounts::AccountsMirror;
+use accounts::AccountsMirror;
 pub use alarm::Alarm;
 pub use archive_log::ArchiveLog;
 pub use clock::wall_ms;
