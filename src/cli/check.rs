@@ -46,7 +46,7 @@ pub(super) fn explain(error: StoreError, config: &Config) -> Fatal {
         worst.file,
         worst.offset,
         worst.what,
-        worst.why,
+        worst.why_without_keys(),
         meaning(worst, &checked).1
     );
     Fatal { exit: Exit::Corrupt, message }

@@ -3,6 +3,7 @@
 
 use crate::support::process;
 use std::fs;
+use std::io::Write;
 
 use mmapd::auth::Hash;
 use process::{Cluster, Node, Reply, wait};
@@ -248,7 +249,7 @@ fn nothing_that_is_planted_shows_in_the_logs() {
         fs::write(node.dir.join("tokens.toml"), &tokens).expect("a file");
         fs::write(node.dir.join("secret"), SECRET).expect("a file");
         node.tune("\n[auth]\ntokens = \"tokens.toml\"\npeer_secret = \"secret\"\n");
-        let audit = "audit = \"audit.json\"\naudit_reads = true";
+        let audit = "audit = \"audit.json\"\naudit_reads = true\nslow_request = \"1ms\"";
         node.tune(&format!("[log]\nlevel = \"trace\"\nformat = \"{format}\"\n{audit}\n"));
     }
     cluster.start_all();
@@ -291,6 +292,15 @@ fn nothing_that_is_planted_shows_in_the_logs() {
         assert!(audit.contains(KEY), "the requests were carried out");
         assert!(!audit.contains(VALUE) && !audit.contains("planted-token"));
     }
+    // A body that arrives late makes a request slow on any machine.
+    let mut slow = std::net::TcpStream::connect(cluster.nodes[0].addr).expect("a connection");
+    let head = format!("PUT {one} HTTP/1.1\r\nHost: localhost\r\nAuthorization: {bearer}\r\n");
+    wait("a slow request", || {
+        write!(slow, "{head}Content-Length: 1\r\n\r\n").expect("the headers");
+        process::pause();
+        write!(slow, "x").expect("the body");
+        log(&cluster.nodes[0]).find("slow request")
+    });
     for node in &cluster.nodes {
         let log = log(node);
         assert!(log.contains("TRACE") && log.contains("/v1/keys/{key}"), "all is told");

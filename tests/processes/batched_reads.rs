@@ -226,7 +226,10 @@ fn calls_that_must_be_logged_take_the_ordinary_route() {
 
 #[test]
 fn a_slow_call_is_logged_with_the_time_in_its_batch() {
-    let mut cluster = start(2, "[limits]\nrequest_timeout = '60s'\n[log]\nslow_request = '200ms'");
+    let mut cluster = start(
+        2,
+        "[limits]\nrequest_timeout = '60s'\n[log]\nslow_request = '200ms'\nslow_request_keys = true",
+    );
     let client = authenticated(Http2::to(cluster.nodes[0].addr));
     cluster.nodes[1].kill();
     let slow = client.burst(vec![call(&client, json!({"key": "app/slow"}), &[])]).remove(0);

@@ -684,10 +684,13 @@ pub struct Log {
     /// Reject changes (503 `not-audited`) while the audit log cannot be written.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub audit_required: bool,
-    /// Log [data requests that take this long](sharing.md#slow-requests), with their caller and keys.
+    /// Log [data requests that take this long](sharing.md#slow-requests), with their caller and route.
     /// `0` disables it.
     #[serde(with = "units::duration")]
     pub slow_request: Duration,
+    /// Name the key or key range in the log line of a slow request.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub slow_request_keys: bool,
 }
 
 /// The severity of a log line.
@@ -956,6 +959,7 @@ impl Default for Log {
             audit_reads: false,
             audit_required: false,
             slow_request: Duration::from_secs(1),
+            slow_request_keys: false,
         }
     }
 }

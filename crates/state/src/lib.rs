@@ -397,6 +397,9 @@ fn decode<'a>(key: &[u8], bytes: &'a [u8]) -> Result<Record<'a>, StoreError> {
         file: "the database".into(),
         what: "record",
         offset: 0,
-        why: format!("the value of key {} is not a record", key.escape_ascii()),
+        why: format!(
+            "the value of a key of {} bytes is not a record; `mmapd check` names the key",
+            key.len()
+        ),
     })
 }

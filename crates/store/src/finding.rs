@@ -40,6 +40,17 @@ pub struct Finding {
     pub entry: Option<LogId>,
 }
 
+impl Finding {
+    /// [`Self::why`] without the keys that it quotes, for the log.
+    #[must_use]
+    pub fn why_without_keys(&self) -> String {
+        match (self.why.split_once('"'), self.why.rsplit_once('"')) {
+            (Some((before, _)), Some((_, after))) => format!("{before}\"...\"{after}"),
+            _ => self.why.clone(),
+        }
+    }
+}
+
 /// All findings, in order of discovery.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
@@ -63,5 +74,21 @@ impl Findings {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_removed_for_the_log() {
+        let logged =
+            |why: &str| Finding { why: why.into(), ..Finding::default() }.why_without_keys();
+        assert_eq!(
+            logged(r#"lost: the keys from "a\"" to below "b" on"#),
+            r#"lost: the keys from "..." on"#
+        );
+        assert_eq!(logged("lost: all keys"), "lost: all keys");
     }
 }

@@ -19,7 +19,7 @@ use crate::service::{Origin, auth};
 
 /// The log target of the access log.
 const ACCESS: &str = "mmapd::access";
-/// The log target of slow requests. Unlike the access log, these lines name keys.
+/// The log target of slow requests. These lines name keys only with `log.slow_request_keys`.
 const SLOW: &str = "mmapd::slow";
 
 /// What the log says about a request.
@@ -110,16 +110,17 @@ impl RequestLog {
     }
 
     /// Logs a request that took longer than `log.slow_request`.
-    pub(crate) fn slow(&self, origin: &Origin, status: u16, took: Duration) {
+    pub(crate) fn slow(&self, origin: &Origin, status: u16, took: Duration, names_keys: bool) {
         // A stalled disk makes every request slow.
         let Some(skipped) = sample(SLOW, Duration::from_millis(100)) else { return };
+        let range = origin.range.get().filter(|_| names_keys);
         tracing::warn!(
             target: SLOW,
             request_id = self.trace.request_id(),
             caller = origin.tenant.to_string(),
             method = method(&self.method),
             route = self.route(),
-            range = origin.range.get().map(|range| auth::describe(Verb::Read, range)),
+            range = range.map(|range| auth::describe(Verb::Read, range)),
             status,
             duration_ms = millis(took),
             queue_ms = millis(origin.timings.of(Phase::Queue)),

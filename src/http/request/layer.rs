@@ -427,7 +427,7 @@ impl Route {
             if self.is_slow(took)
                 && let Some(origin) = origin
             {
-                log.slow(origin, status, took);
+                log.slow(origin, status, took, self.context.config.log.slow_request_keys);
             }
         }
     }

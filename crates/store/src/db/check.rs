@@ -67,7 +67,9 @@ pub(crate) fn verify(
     walk.all(bitmap);
     let about = walk.about;
     match first.0 {
-        Some(Finding { file, offset, what, why, .. }) => {
+        Some(finding) => {
+            let why = finding.why_without_keys();
+            let Finding { file, offset, what, .. } = finding;
             Err(StoreError::Corrupt { file, what, offset, why })
         }
         None => Ok(CheckSummary {
