@@ -3,8 +3,8 @@
 //! The calling thread both allocates and frees the buffer of an object. The allocator is slow to
 //! reuse large blocks that another thread has freed, so memory would grow with the backup.
 
-use std::fs::DirBuilder;
-use std::io::{self, Read};
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -21,6 +21,7 @@ use crate::destination::{Destination, Service};
 use crate::error::Error;
 use crate::layout;
 use crate::s3;
+use files::Draft;
 use replica::tasks;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -83,15 +84,15 @@ impl Bucket {
     }
 
     pub(crate) fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Error> {
-        if let Some(directory) = self.directory.clone() {
-            let bytes = content.len() as u64;
-            wait(async { tasks::spawn_blocking(move || prepare(&directory, bytes)).await })?
-                .map_err(Error::unavailable)?
-                .map_err(|why| {
-                    Error::unavailable(format!("cannot write to {}: {why}", self.url))
-                })?;
-        }
         let content = Bytes::from(content);
+        if let Some(directory) = self.directory.clone() {
+            let name = name.to_owned();
+            let content = content.clone();
+            let write = move || write_object(&directory, &name, &content);
+            return wait(async { tasks::spawn_blocking(write).await })?
+                .map_err(Error::unavailable)?
+                .map_err(|why| Error::unavailable(format!("cannot write to {}: {why}", self.url)));
+        }
         wait(self.store.put(&self.path(name), content.clone().into()))?
             .map(drop)
             .map_err(Error::unavailable)
@@ -144,9 +145,27 @@ impl Bucket {
     }
 }
 
-/// Creates a private directory, and checks that it has space for `bytes`.
-fn prepare(directory: &std::path::Path, bytes: u64) -> io::Result<()> {
+fn write_object(directory: &std::path::Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let path = directory.join(name);
+    create_directory(path.parent().unwrap_or(directory))?;
+    check_space(directory, content.len() as u64)?;
+    // A temporary name that began with the object's name would be listed as that object.
+    let (draft, mut file) = Draft::create_as(&path.with_file_name("incomplete"), &path)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    draft.replace()
+}
+
+/// Creates a private directory and its parents durably.
+fn create_directory(directory: &std::path::Path) -> io::Result<()> {
+    let Some(parent) = directory.parent().filter(|_| !directory.is_dir()) else { return Ok(()) };
+    create_directory(parent)?;
+    // `recursive` accepts a directory that another node has just created.
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    File::open(parent)?.sync_all()
+}
+
+fn check_space(directory: &std::path::Path, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(directory)?;
     let [size, free] = [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
     if size > 0 && free < bytes + FREE_BYTES.min(size / 10) {

@@ -101,6 +101,9 @@ pub(super) async fn read_keys(
     when: When,
     range: KeyRange,
 ) -> Result<(u64, BTreeMap<Bytes, Entry>), Failure> {
+    if let Some(identity) = &identity {
+        show::warn_if_exposed(identity);
+    }
     let (point, mut keys) = access(url, move |destination| {
         let bar =
             show::progress(Some(0), "{msg} {wide_bar} {percent}%", "reading the archive".into());

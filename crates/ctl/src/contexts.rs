@@ -65,10 +65,8 @@ impl Saved {
         let _ = lock.lock();
         let mut saved = Self::load()?;
         change(&mut saved)?;
-        let mut file = tempfile::NamedTempFile::new_in(&dir).map_err(failed)?;
-        serde_json::to_writer_pretty(&mut file, &saved).map_err(|error| failed(error.into()))?;
-        file.as_file().sync_all().map_err(failed)?;
-        file.persist(dir.join(FILE)).map(drop).map_err(|error| failed(error.error))
+        let text = serde_json::to_vec_pretty(&saved).map_err(|error| failed(error.into()))?;
+        files::write(&dir.join(FILE), &text).map_err(failed)
     }
 
     fn get(&mut self, name: &str) -> Result<&mut Context, Failure> {
@@ -80,6 +78,9 @@ impl Saved {
 
 /// Fills in the options that were not given. A context's credentials go only to its own endpoints.
 pub(super) fn apply(common: &mut Common) -> Result<(), Failure> {
+    if let Some(directory) = directory() {
+        show::warn_if_exposed(&directory.join(FILE));
+    }
     let mut saved = Saved::load()?;
     let Some(name) = common.context.clone().or(saved.current.take()) else {
         if common.endpoints.is_empty() {

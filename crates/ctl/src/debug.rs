@@ -4,9 +4,7 @@
 //! files. If a page is unavailable, its file contains the reason.
 
 use std::fmt::Write as _;
-use std::fs::File;
-use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -128,19 +126,18 @@ fn manifest(files: &[(String, String)], now: i64) -> String {
     format!("{all:#}\n")
 }
 
-fn write(out: &PathBuf, files: &[(String, String)], now: i64) -> std::io::Result<()> {
-    let mut archive = tar::Builder::new(GzEncoder::new(File::create(out)?, Compression::default()));
+fn write(out: &Path, files: &[(String, String)], now: i64) -> std::io::Result<()> {
+    let output = files::Output::create(out)?;
+    let mut archive = tar::Builder::new(GzEncoder::new(output, Compression::default()));
     for (name, text) in files {
         let mut header = tar::Header::new_gnu();
         header.set_size(u64::try_from(text.len()).unwrap_or_default());
-        header.set_mode(0o644);
+        header.set_mode(0o600);
         header.set_mtime(u64::try_from(now).unwrap_or_default());
         header.set_cksum();
         archive.append_data(&mut header, format!("mmapd-debug/{name}"), text.as_bytes())?;
     }
-    let mut file = archive.into_inner()?.finish()?;
-    file.flush()?;
-    file.sync_all()
+    archive.into_inner()?.finish()?.finish()
 }
 
 #[cfg(test)]

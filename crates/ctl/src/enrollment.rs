@@ -72,7 +72,7 @@ pub enum Ca {
     Cert,
     /// Show the CA's pin and the progress of a rotation.
     Status,
-    /// Replace the CA and all node certificates, and revoke all join tokens.
+    /// Replace the CA and all node keys and certificates, and revoke all join tokens.
     Rotate,
 }
 

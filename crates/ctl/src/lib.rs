@@ -132,6 +132,9 @@ impl Common {
             }
         }
         contexts::apply(&mut self)?;
+        if let Some(key) = &self.cert_key {
+            show::warn_if_exposed(key);
+        }
         self.token = self.token.as_deref().map(plain).transpose()?;
         if self.token.as_ref().is_some_and(|token| token.contains(char::is_control)) {
             let why = "a token must be one line without control characters; copy it again";

@@ -7,6 +7,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -68,7 +69,7 @@ impl Node {
     fn start(&mut self, mmapd: &Path) -> Result<(), Failure> {
         let wrong = |what: &Path, error| Failure::other(format!("{}: {error}", what.display()));
         let log = self.home.join("node.log");
-        let open = || File::options().create(true).append(true).open(&log);
+        let open = || File::options().create(true).append(true).mode(0o600).open(&log);
         let (out, err) = (open(), open());
         let mut command = Command::new(mmapd);
         command.arg("--config").arg("node.toml").current_dir(&self.home);
@@ -183,7 +184,8 @@ impl Playground {
             let home = dir.join(format!("node{id}"));
             fs::create_dir_all(&home).map_err(|error| wrong(&home, error))?;
             let file = home.join("node.toml");
-            fs::write(&file, config(id, port, &ports)).map_err(|error| wrong(&file, error))?;
+            files::write(&file, config(id, port, &ports).as_bytes())
+                .map_err(|error| wrong(&file, error))?;
             let client = Client::builder([format!("http://127.0.0.1:{port}")]);
             let client = client.attempts(1).timeout(Duration::from_secs(1)).build()?;
             cluster.nodes.push(Node { id, port, home, child: None, client });

@@ -46,6 +46,13 @@ pub fn aside(text: &str) {
     let _ = writeln!(io::stderr(), "{}: {text}", program());
 }
 
+/// Warns if other users can read this secret file.
+pub fn warn_if_exposed(path: &std::path::Path) {
+    if let Some(warning) = files::exposure(path) {
+        aside(&format!("warning: {}: {warning}", path.display()));
+    }
+}
+
 /// A progress bar on standard error, if that is a terminal. `steps` is the total, if it is known.
 /// `template` is in the format of `indicatif`.
 pub fn progress(steps: Option<u64>, template: &str, what: String) -> ProgressBar {

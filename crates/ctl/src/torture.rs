@@ -218,8 +218,11 @@ fn write(history: &History, file: &Path) -> Result<(), Failure> {
             writeln!(text, "{}", write_line(key, op)).expect("a string grows");
         }
     }
-    std::fs::write(file, text)
-        .map_err(|error| Failure::other(format!("{}: {error}", file.display())))
+    let written = files::Output::create(file).and_then(|mut output| {
+        std::io::Write::write_all(&mut output, text.as_bytes())?;
+        output.finish()
+    });
+    written.map_err(|error| Failure::other(format!("{}: {error}", file.display())))
 }
 
 /// A client that sends random requests.
