@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use indicatif::ProgressStyle;
 
-use super::draft::Draft;
 use super::exit::{Exit, Fatal};
 use super::node_files::{NodeFiles, bar};
 use crate::node::backup::Backup;
 use crate::node::node_ids;
 use crate::node::offline::{Files, OfflineError, Saved};
+use files::Draft;
 
 /// Writes a backup for `mmapd restore` from the files of a stopped node, without changing them. The
 /// backup includes all entries of the node's log. Use this for the last node of a cluster that has

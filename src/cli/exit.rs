@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use rustix::process::{Resource, getegid, geteuid, getrlimit};
 
-use super::private::shell_word;
 use crate::config::{ConfigError, show_size};
 use crate::node;
 use crate::node::bootstrap::StartupError;
+use files::shell_word;
 use store::StoreError;
 
 /// Exit codes. Most are those of `sysexits.h`.

@@ -1,8 +1,7 @@
 //! `mmapd export`: prints all keys as one JSON map.
 
-use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine;
@@ -13,6 +12,7 @@ use super::node_files::{Paths, bar, stdout, written};
 use crate::config::show_duration;
 use crate::node::node_ids;
 use crate::node::offline::Newest;
+use files::Output;
 
 /// Prints {"key":"value",...} in key order, from the last checkpoint and the log after it. A single
 /// node uses its whole log, and a cluster member only the entries known to be committed, so pass
@@ -21,7 +21,7 @@ use crate::node::offline::Newest;
 pub(super) struct ExportArgs {
     #[command(flatten)]
     paths: Paths,
-    /// The file to write; it appears when the export is complete
+    /// The file to write, with mode 0600; it appears when the export is complete
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// How to write values that are not UTF-8: {"key":{"base64":"..."}}
@@ -45,25 +45,14 @@ pub(super) fn export(args: &ExportArgs) -> Result<Exit, Fatal> {
         let outcome = write_map(args, &newest, &mut out);
         return finish(&newest, outcome, |result| written(result.and_then(|()| out.flush())));
     };
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".part");
-    let draft = PathBuf::from(draft);
     let failed = |error: io::Error| Fatal::failure(format!("{}: {error}", path.display()));
-    let mut out = BufWriter::new(File::create(&draft).map_err(failed)?);
+    let mut out = BufWriter::new(Output::create(path).map_err(failed)?);
     let outcome = write_map(args, &newest, &mut out);
-    let done = finish(&newest, outcome, |result| {
-        result.and_then(|()| publish(out, &draft, path)).map_err(failed)
-    });
-    if done.is_err() {
-        // The draft may not exist any more. The first failure is the one to report.
-        let _ = fs::remove_file(&draft);
-    }
-    done
+    finish(&newest, outcome, |result| result.and_then(|()| publish(out)).map_err(failed))
 }
 
-fn publish(out: BufWriter<File>, draft: &Path, path: &Path) -> io::Result<()> {
-    out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-    fs::rename(draft, path)
+fn publish(out: BufWriter<Output>) -> io::Result<()> {
+    out.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
 }
 
 /// Why a map could not be written.

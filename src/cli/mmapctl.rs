@@ -13,9 +13,10 @@ use ctl::signals::{Signals, apart};
 use ctl::{Common, Failure, show};
 use serde_json::json;
 
-use super::{Draft, Fatal, RestoreArgs, Verified, restore, verify, verify_transfer};
+use super::{Fatal, RestoreArgs, Verified, restore, verify, verify_transfer};
 use crate::auth::is_secret;
 use crate::node::backup::{BackupReader, Description};
+use files::Draft;
 
 /// Read, write and administer an mmapd cluster.
 #[derive(Parser, Debug)]

@@ -9,7 +9,6 @@ mod as_etcd;
 mod audit;
 mod backup;
 mod check;
-mod draft;
 mod dump;
 mod exit;
 mod export;
@@ -36,7 +35,6 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 
-use draft::Draft;
 pub use exit::{Exit, Fatal};
 use restore::{RestoreArgs, restore};
 use verify::{Verified, verify, verify_transfer};
@@ -254,7 +252,7 @@ fn dispatch(args: &Args) -> Result<Exit, Fatal> {
 /// Runs the node that `init` or `join` has set up, unless it is started in another way.
 fn start(sources: Option<Sources>) -> Result<Exit, Fatal> {
     if let Some(sources) = sources {
-        serve::serve(load(&sources)?, &sources)?;
+        serve::serve(managed::load_repaired(&sources)?, &sources)?;
     }
     Ok(Exit::Normal)
 }
@@ -273,17 +271,16 @@ fn daemon(args: &Args) -> Result<(), Fatal> {
         return print(&format!("mmapd {VERSION} (commit {COMMIT})\n"));
     }
     let sources = args.sources();
+    if !args.print_config && !args.check_config {
+        return serve::serve(managed::load_repaired(&sources)?, &sources);
+    }
     let loaded = load(&sources)?;
+    warn(&loaded);
     if args.print_config {
-        warn(&loaded);
         return print(&loaded.print());
     }
-    if args.check_config {
-        warn(&loaded);
-        audit::check(&loaded.config)?;
-        return print(&summary(&loaded));
-    }
-    serve::serve(loaded, &sources)
+    audit::check(&loaded.config)?;
+    print(&summary(&loaded))
 }
 
 /// Prints what the operator should correct in the settings.

@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use super::exit::Fatal;
 use super::{environment, warn};
-use crate::config::{Config, Flag, Sources, load};
+use crate::config::{Config, Flag, Sources, load_with};
 use crate::node::offline::Files;
 
 /// The files of a stopped node. The defaults are those of the daemon.
@@ -67,13 +67,18 @@ impl NodeFiles {
             flags.extend(value.map(|text| Flag::key(name, key, text)));
         }
         let sources = Sources { files: self.config.clone(), env: environment(), flags };
-        let loaded = load(&sources)?;
+        // The store stays accessible if a managed TLS file is corrupt.
+        let loaded = load_with(&sources, &mut |_| false)?;
         warn(&loaded);
         Ok(loaded.config)
     }
 }
 
 impl Paths {
+    pub(super) fn config_files(&self) -> &[PathBuf] {
+        &self.node_files.config
+    }
+
     /// Loads the settings, then opens and locks the files.
     pub(super) fn open(&self) -> Result<(Config, Files), Fatal> {
         let config =

@@ -8,88 +8,38 @@ use std::ffi::OsString;
 use std::fs::{self, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::config::Config;
 
 /// All permissions of other users.
 const OTHERS: u32 = 0o077;
-/// The permissions of other users to read.
-const READABLE_BY_ALL: u32 = 0o004;
-const READABLE_BY_GROUP: u32 = 0o040;
 /// The sticky bit of directories that all users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Warns about world-readable token, secret and key files. The suggested fix keeps them readable
-/// for the node.
+/// The path settings that name no secret. Any other path setting, also a new one, counts as secret.
+const NOT_SECRET: [&str; 7] =
+    ["storage.db", "storage.log", "log.audit", "tls.cert", "tls.ca", "clients.cert", "clients.ca"];
+
+/// Warns about token, secret and key files that other users can read. The suggested fix keeps them
+/// readable for the node.
 pub(super) fn warn_of_readable(config: &Config) {
-    for (path, remedy) in readable(config) {
+    for (path, warning) in readable(config) {
         let path = path.display();
-        tracing::warn!(%path, "other users on this machine can read this file; {remedy}");
+        tracing::warn!(%path, "{warning}");
     }
 }
 
-/// The world-readable files, each with the command that fixes it.
-fn readable(config: &Config) -> Vec<(&Path, String)> {
-    let secret = [&config.auth.tokens, &config.auth.peer_secret, &config.tls.key];
-    let named = secret.into_iter().filter(|path| !path.as_os_str().is_empty());
-    let open = named.filter_map(|path| {
-        let meta = fs::metadata(path).ok()?;
-        Some((path.as_path(), Reader::current().remedy(path, &meta)?))
-    });
-    open.collect()
-}
-
-/// The user and the groups of this process.
-struct Reader {
-    user: u32,
-    groups: Vec<u32>,
-}
-
-impl Reader {
-    fn current() -> Self {
-        let others = rustix::process::getgroups().unwrap_or_default();
-        let groups = std::iter::once(rustix::process::getegid()).chain(others);
-        Self {
-            user: rustix::process::geteuid().as_raw(),
-            groups: groups.map(|group| group.as_raw()).collect(),
-        }
+/// The secret files that other users can read, each with its warning.
+fn readable(config: &Config) -> Vec<(PathBuf, String)> {
+    let named = config.paths().into_iter().filter(|(key, _)| !NOT_SECRET.contains(key));
+    let mut secrets: Vec<_> = named.map(|(_, path)| path.to_owned()).collect();
+    if config.tls.managed {
+        secrets.extend([config.tls.ca_key(), config.tls.next_key()]);
     }
-
-    /// The command that makes a file private but keeps it readable for this process, if one is
-    /// needed.
-    fn remedy(&self, path: &Path, file: &Metadata) -> Option<String> {
-        let path = shell_word(path);
-        // An operator who starts the node as root may have assigned the file to the service's
-        // group.
-        let is_shared = self.user == 0 || self.groups.contains(&file.gid());
-        let others = if is_shared { READABLE_BY_ALL } else { READABLE_BY_ALL | READABLE_BY_GROUP };
-        if file.mode() & others == 0 {
-            return None;
-        }
-        if self.user == 0 {
-            return Some(format!("chmod o= {path}"));
-        }
-        if file.uid() == self.user {
-            return Some(format!("chmod 600 {path}"));
-        }
-        let chgrp = match self.groups.first() {
-            Some(group) if !is_shared => format!("chgrp {group} {path} && "),
-            Some(_) | None => String::new(),
-        };
-        Some(format!("{chgrp}chmod 640 {path}"))
-    }
-}
-
-/// The path as one word for a shell.
-pub(super) fn shell_word(path: &Path) -> String {
-    let path = path.to_string_lossy();
-    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
-    if path.chars().all(is_plain) {
-        path.into()
-    } else {
-        format!("'{}'", path.replace('\'', r"'\''"))
-    }
+    secrets.sort();
+    secrets.dedup();
+    secrets.into_iter().filter_map(|path| files::exposure(&path).map(|it| (path, it))).collect()
 }
 
 /// Makes the data directories private, or warns if that is not possible.
@@ -155,8 +105,6 @@ fn close_open(
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use super::*;
 
     fn mode(path: &Path) -> u32 {
@@ -205,7 +153,7 @@ mod tests {
         };
         let mut config = Config::default();
         let named = |config: &Config| -> Vec<PathBuf> {
-            readable(config).into_iter().map(|(path, _)| path.to_owned()).collect()
+            readable(config).into_iter().map(|(path, _)| path).collect()
         };
         assert!(readable(&config).is_empty());
         config.auth.tokens = file("tokens", 0o600);
@@ -213,53 +161,11 @@ mod tests {
         config.tls.key = file("key", 0o604);
         config.tls.cert = file("cert", 0o644);
         // Our own group may read the secret.
-        assert_eq!(named(&config), [config.tls.key]);
-    }
-
-    #[test]
-    fn a_path_is_one_word_for_a_shell() {
-        assert_eq!(shell_word(Path::new("/etc/mmapd/key.pem")), "/etc/mmapd/key.pem");
-        assert_eq!(shell_word(Path::new("a b;'c'")), r"'a b;'\''c'\'''");
-    }
-
-    #[test]
-    fn whoever_makes_a_file_private_as_told_leaves_it_readable_for_this_process() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let path = dir.path().join("secret");
-        fs::write(&path, "").expect("a file");
-        let (owner, group) = (fs::metadata(&path).expect("a file").uid(), 7);
-        // What the commands in a remedy make of the file.
-        let follow = |reader: &Reader, remedy: &str, meta: (u32, u32), mode: u32| {
-            let given = remedy.rsplit("chmod ").next().and_then(|rest| rest.split(' ').next());
-            let mode = match given.expect("a mode") {
-                "o=" => mode & !0o007,
-                octal => u32::from_str_radix(octal, 8).expect("octal"),
-            };
-            let group = if remedy.contains("chgrp") { reader.groups[0] } else { meta.1 };
-            let is_readable = reader.user == 0
-                || reader.user == meta.0 && mode & 0o400 != 0
-                || reader.groups.contains(&group) && mode & 0o040 != 0;
-            (is_readable, mode & 0o004 == 0)
-        };
-        let own = fs::metadata(&path).expect("a file").gid();
-        for (mode, groups, is_private) in [
-            (0o640, vec![own], true),
-            (0o640, vec![group], false),
-            (0o644, vec![own], false),
-            (0o644, vec![group], false),
-            (0o604, vec![group, own], false),
-        ] {
-            fs::set_permissions(&path, Permissions::from_mode(mode)).expect("it is ours");
-            let meta = fs::metadata(&path).expect("a file");
-            for user in [owner, owner + 1, 0] {
-                let is_private = is_private || user == 0 && mode == 0o640;
-                let reader = Reader { user, groups: groups.clone() };
-                let remedy = reader.remedy(&path, &meta);
-                assert_eq!(remedy.is_none(), is_private, "{mode:o} {groups:?}: {remedy:?}");
-                let Some(remedy) = remedy else { continue };
-                let followed = follow(&reader, &remedy, (meta.uid(), meta.gid()), mode);
-                assert_eq!(followed, (true, true), "{mode:o} {user} {groups:?}: {remedy}");
-            }
-        }
+        assert_eq!(named(&config), [config.tls.key.as_path()]);
+        config.clients.key = config.tls.key.clone();
+        config.backup.credentials = file("s3", 0o644);
+        config.tls.managed = true;
+        let ca_key = file("ca.key", 0o644);
+        assert_eq!(named(&config), [ca_key, config.tls.key, config.backup.credentials]);
     }
 }

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
+use super::exit::Fatal;
 use super::private;
 use super::serve::warn_of_settings;
 use crate::auth::Certificate;
-use crate::config::{Config, ConfigError, Loaded, Sources, load};
+use crate::config::{Config, Loaded, Sources, load};
 use crate::{Credentials, Resources, metrics};
 
 const LOOK: Duration = Duration::from_mins(1);
@@ -94,7 +95,7 @@ impl Reloader {
                 reloads.done.increment(1);
                 tracing::info!("credentials reloaded");
             }
-            Err(error) if self.unfit.as_ref() == Some(&stamps) => {
+            Err(Fatal { message: error, .. }) if self.unfit.as_ref() == Some(&stamps) => {
                 self.files.note(stamps);
                 self.unfit = None;
                 reloads.failed.increment(1);
@@ -123,7 +124,7 @@ impl Reloader {
                     "configuration reloaded: log level, tokens, peer secrets and certificates"
                 );
             }
-            Err(error) => {
+            Err(Fatal { message: error, .. }) => {
                 self.files.note(stamps); // the next look need not say it again
                 reloads.failed.increment(1);
                 tracing::error!("configuration not reloaded: {error}");
@@ -148,8 +149,9 @@ fn load_again(
     sources: &Sources,
     config: &Config,
     credentials: &Credentials,
-) -> Result<Loaded, ConfigError> {
+) -> Result<Loaded, Fatal> {
     let loaded = load(sources)?;
+    super::managed::verify(&loaded.config)?;
     loaded.may_replace(config, credentials)?;
     warn_of_settings(&loaded.warnings);
     Ok(loaded)

@@ -159,6 +159,9 @@ fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String
         let _ = writeln!(io::stderr(), "mmapd: restoring the state at {}", moment::local(at));
     }
     let destination = Destination::new(args.from.as_deref().unwrap_or_default(), &config.backup)?;
+    if let Some(identity) = &args.identity {
+        show::warn_if_exposed(identity);
+    }
     let archive = Archive::open(destination, args.identity.as_deref())?;
     let (progress, target) = (bar(0, "restoring"), Target::new(args.revision, args.at));
     let report = |event| show::archive_progress(&progress, event);

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-use super::draft::Draft;
 use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, bar};
 use crate::config::Storage;
 use crate::node::backup::{BackupError, BackupReader};
 use crate::node::offline::restore::{self, RestoreError};
+use files::Draft;
 use store::disk::parent;
 
 /// The description of a complete backup.

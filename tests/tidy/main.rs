@@ -12,8 +12,29 @@ const UNSAFE_FILES: [(&str, usize); 2] =
     [("crates/store/src/disk/map.rs", 13), ("crates/store/src/c_runtime.rs", 3)];
 
 /// Files outside of the store that may touch the file system.
-const FILES_OUTSIDE_STORE: &[&str] =
-    &["crates/settings", "src/cli", "crates/ctl", "crates/archive", "crates/dashboard/build.rs"];
+const FILES_OUTSIDE_STORE: &[&str] = &[
+    "crates/files",
+    "crates/settings",
+    "src/cli",
+    "crates/ctl",
+    "crates/archive",
+    "crates/dashboard/build.rs",
+];
+
+/// Code that may create files itself. All other code uses the crate `files`.
+const CREATES_FILES: &[&str] = &[
+    "crates/files",
+    "crates/store",
+    // Not shipped.
+    "crates/testing",
+    "crates/settings/src/manual.rs",
+    "crates/dashboard/build.rs",
+    // Logs are appended to, with mode 0600.
+    "src/cli/audit.rs",
+    "crates/ctl/src/playground.rs",
+    // A systemd drop-in holds no secret, and everyone should be able to read it.
+    "src/cli/managed/systemd.rs",
+];
 
 /// What the protocol does without, so that it answers the same twice and lives a year in a second.
 const IMPURE: &[&str] = &["std::time", "std::thread", "std::fs", "std::net", "std::env", "std::io"];
@@ -186,6 +207,31 @@ fn only_the_store_touches_files() {
         for (number, line) in source.code() {
             if ["std::fs", "tokio::fs", "File::"].iter().any(|word| line.contains(word)) {
                 complaints.push(format!("{}:{number}: ask store::Disk for it", source.path));
+            }
+        }
+    }
+    tidy(&complaints);
+}
+
+#[test]
+fn files_are_created_by_the_private_atomic_writer() {
+    let creators = [
+        "File::create",
+        "File::options",
+        "OpenOptions::new",
+        "fs::write",
+        "fs::copy",
+        "NamedTempFile",
+    ];
+    let mut complaints = Vec::new();
+    for source in product() {
+        if CREATES_FILES.iter().any(|prefix| source.path.starts_with(prefix)) {
+            continue;
+        }
+        for (number, line) in source.code() {
+            if creators.iter().any(|word| line.contains(word)) {
+                let path = &source.path;
+                complaints.push(format!("{path}:{number}: use files::write, Draft or Output"));
             }
         }
     }

@@ -6,6 +6,7 @@
 
 pub mod auth;
 pub mod pki;
+pub mod stored;
 pub mod tls;
 
 /// The live tokens, secrets and certificates of a node. All clones see a reload.

@@ -364,6 +364,21 @@ impl Tls {
     }
 }
 
+/// Whether `root` has signed the first certificate of `chain`, regardless of the current time.
+pub(crate) fn is_signed_by(chain: &str, root: &str) -> bool {
+    let verify = || {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(root.as_bytes()).ok()?).ok()?;
+        let own = certificates(CERT, chain.as_bytes()).ok()?.swap_remove(0);
+        let parsed = ParsedCertificate::try_from(&own).ok()?;
+        let expiry = std::time::Duration::from_secs(Certificate::read(&own).end().into());
+        let at = UnixTime::since_unix_epoch(expiry);
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], at, algorithms).ok()
+    };
+    verify().is_some()
+}
+
 /// The first certificate of a PEM chain, unverified. A corrupt one counts as expired.
 #[must_use]
 pub fn leaf(chain: &str) -> Certificate {

@@ -39,7 +39,7 @@ use api::units;
 pub use api::{parse_duration, parse_size, show_duration, show_size};
 pub use check::url_problem;
 pub use listeners::ListenUrl;
-pub use load::{Flag, FlagKind, Loaded, Sources, load};
+pub use load::{Flag, FlagKind, Loaded, Sources, load, load_with};
 
 /// Why the settings cannot be used, as a complete message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -638,6 +638,18 @@ impl TlsFiles {
     #[must_use]
     pub fn roster(&self) -> PathBuf {
         self.cert.with_file_name("roster.json")
+    }
+
+    /// The file with the CA's private keys, if `managed` is set.
+    #[must_use]
+    pub fn ca_key(&self) -> PathBuf {
+        self.key.with_file_name("ca.key")
+    }
+
+    /// The file with the key that replaces `key` during a CA rotation, if `managed` is set.
+    #[must_use]
+    pub fn next_key(&self) -> PathBuf {
+        self.key.with_file_name("next.key")
     }
 
     /// The names in `names`.

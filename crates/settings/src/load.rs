@@ -19,7 +19,7 @@ use credentials::Credentials;
 use credentials::auth::{
     AuthStore, Certificate, SECRET_MIN, SharedAuthStore, is_secret, read_secrets, without_quotes,
 };
-use credentials::pki::Roster;
+use credentials::stored::StoredRoster;
 use credentials::tls::{Files, Tls, TlsError, TlsIdentity};
 
 const DEFAULT: &str = "default";
@@ -82,9 +82,21 @@ pub struct Loaded {
 /// # Errors
 /// The first mistake, as a message for the operator.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
+    load_with(sources, &mut |_| true)
+}
+
+/// Like [`load`]. With `tls.managed`, it calls `prepare` before it reads the TLS files, so that the
+/// caller can repair them. If `prepare` returns `false`, they are not read.
+///
+/// # Errors
+/// As for [`load`].
+pub fn load_with(
+    sources: &Sources,
+    prepare: &mut dyn FnMut(&Config) -> bool,
+) -> Result<Loaded, ConfigError> {
     let mut sources = sources.clone();
     loop {
-        let loaded = load_once(&sources);
+        let loaded = load_once(&sources, prepare);
         let Err(ConfigError(why)) = &loaded else { return loaded };
         let is_mistake = |(name, text): &(String, String)| {
             bare(text).is_empty() && why.starts_with(&format!("{}: ", describe(name)))
@@ -94,7 +106,10 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     }
 }
 
-fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
+fn load_once(
+    sources: &Sources,
+    prepare: &mut dyn FnMut(&Config) -> bool,
+) -> Result<Loaded, ConfigError> {
     let mut layers = Layers::new();
     for path in &sources.files {
         layers.add_file(path)?;
@@ -120,7 +135,9 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
     check(&loaded)?;
     let mut access = read_access(&loaded)?;
     loaded.warnings.extend(access.warnings().iter().map(|why| format!("auth.tokens: {why}")));
-    if let Some(identity) = read_certificates(&loaded)? {
+    if (!loaded.config.tls.managed || prepare(&loaded.config))
+        && let Some(identity) = read_certificates(&loaded)?
+    {
         if let Some(problem) = identity.client_problem() {
             if loaded.config.names_others() || !loaded.config.cluster.id.is_empty() {
                 return Err(blame(&loaded, "tls.cert", &loaded.config.tls.cert, problem));
@@ -129,8 +146,8 @@ fn load_once(sources: &Sources) -> Result<Loaded, ConfigError> {
         }
         if loaded.config.tls.managed {
             let (key, path) = ("tls.managed", loaded.config.tls.roster());
-            let roster = Roster::decode(&read(&loaded, key, &path)?);
-            let why = "the file is corrupt; copy it from another member";
+            let roster = StoredRoster::decode(&read(&loaded, key, &path)?).map(|file| file.roster);
+            let why = "the file is corrupt; `mmapd check` says how to repair it";
             access.set_members(&roster.ok_or_else(|| blame(&loaded, key, &path, why))?);
         } else if identity.knows_nodes() {
             let names = loaded.config.tls.node_names();

@@ -1,13 +1,13 @@
 //! A managed node's keys, certificates and roster on disk.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::cli::draft::Draft;
 use crate::cli::exit::Fatal;
 use crate::config::TlsFiles;
 use credentials::pki::{PrivateKey, Roster};
+use credentials::stored::{Credential, StoredCredentials, StoredRoster};
 
 pub(super) fn io_failure(path: &Path) -> impl Fn(io::Error) -> Fatal {
     move |error| Fatal::failure(format!("{}: {error}", path.display()))
@@ -27,16 +27,51 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), Fatal> {
     if read(path)? == text {
         return Ok(());
     }
-    let written = Draft::create(path).and_then(|(draft, mut file)| {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        draft.replace()
-    });
-    written.map_err(io_failure(path))
+    files::write(path, text.as_bytes()).map_err(io_failure(path))?;
+    store::disk::give_to_folder(path);
+    Ok(())
 }
 
-pub(super) fn ca_key_path(tls: &TlsFiles) -> PathBuf {
-    tls.key.with_file_name("ca.key")
+pub(super) fn remove(path: &Path) -> Result<(), Fatal> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_failure(path)(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Deletes the private keys that a crash has left in temporary files.
+pub(super) fn remove_drafts(tls: &TlsFiles) {
+    let keys = [tls.key.clone(), tls.next_key(), tls.ca_key()];
+    for entry in fs::read_dir(store::disk::parent(&tls.key)).into_iter().flatten().flatten() {
+        let path = tls.key.with_file_name(entry.file_name());
+        if keys.iter().any(|key| files::is_draft_of(&path, key)) {
+            // The next start tries again.
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+pub(super) fn path_of(tls: &TlsFiles, file: Credential) -> PathBuf {
+    match file {
+        Credential::Roster => tls.roster(),
+        Credential::Ca => tls.ca.clone(),
+        Credential::Certificate => tls.cert.clone(),
+        Credential::Key => tls.key.clone(),
+        Credential::NextKey => tls.next_key(),
+        Credential::CaKeys => tls.ca_key(),
+    }
+}
+
+pub(super) fn read_all(tls: &TlsFiles) -> Result<StoredCredentials, Fatal> {
+    let text = |file| read(&path_of(tls, file));
+    Ok(StoredCredentials {
+        roster: text(Credential::Roster)?,
+        ca: text(Credential::Ca)?,
+        certificate: text(Credential::Certificate)?,
+        key: text(Credential::Key)?,
+        next_key: text(Credential::NextKey)?,
+        ca_keys: text(Credential::CaKeys)?,
+    })
 }
 
 pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKey>, Fatal> {
@@ -44,7 +79,7 @@ pub(super) fn read_keys(path: &Path) -> Result<Vec<PrivateKey>, Fatal> {
 }
 
 pub(super) fn read_roster(tls: &TlsFiles) -> Result<Option<Roster>, Fatal> {
-    Ok(Roster::decode(read(&tls.roster())?.as_bytes()))
+    Ok(StoredRoster::decode(read(&tls.roster())?.as_bytes()).map(|file| file.roster))
 }
 
 /// A node can start after a crash between any two of these writes, and then repeats them.
@@ -55,5 +90,5 @@ pub(super) fn write_identity(
 ) -> Result<(), Fatal> {
     write(&tls.ca, &roster.trusted())?;
     write(&tls.cert, certificate)?;
-    write(&tls.roster(), &roster.encode())
+    write(&tls.roster(), &StoredRoster::encode(roster))
 }

@@ -7,13 +7,14 @@ use tokio::time::Instant;
 
 use super::setup::{Setup, SetupArgs, block_on, conflict};
 use super::{failure, files, systemd};
+use crate::auth::Hash;
 use crate::cli::exit::Fatal;
 use crate::cli::print;
 use crate::config::{Config, Sources, parse_duration, show_duration};
 use crate::node::bootstrap::{StartupAction, Waiting, settle, startup_action};
 use crate::node::{Handle, Node};
 use crate::service::accounts::create_administrator;
-use crate::service::enrollment::{Records, TOKEN_TTL, token_expiry};
+use crate::service::enrollment::{Creator, Records, TOKEN_TTL, token_expiry};
 use crate::{Credentials, metrics};
 use credentials::pki::{Authority, Member, PrivateKey, Roster};
 
@@ -101,7 +102,7 @@ async fn create(args: &InitArgs, setup: &Setup<'_>, handle: &Handle) -> Result<S
     check_alone(handle).await?;
     let (id, url) = (handle.id(), &args.setup.advertise);
     let (key, (ca, ca_key)) = (PrivateKey::generate()?, Authority::generate(None)?);
-    let member = Member { key: key.public(), url: url.clone(), token: None };
+    let member = Member { key: key.public(), url: url.clone(), token: None, next_key: None };
     let roster = Roster {
         cluster: handle.cluster_id(),
         version: 1,
@@ -111,22 +112,26 @@ async fn create(args: &InitArgs, setup: &Setup<'_>, handle: &Handle) -> Result<S
         confirmed: BTreeSet::new(),
         members: BTreeMap::from([(id, member.clone())]),
         last_id: id,
+        replaces_keys: false,
     };
+    let admin = create_administrator(handle, TIMEOUT).await.map_err(failure)?;
+    let creator = Creator::Token(Hash::of(admin.as_bytes()));
     let mut records = Records { roster, tokens: BTreeMap::new() };
     let mut joins = String::new();
     let flag = if systemd::is_state_directory(&setup.dir) { " --systemd" } else { "" };
     for _ in 0..2 {
-        let token =
-            token_expiry(TOKEN_TTL).and_then(|end| records.add_token(end)).map_err(failure)?;
+        let token = token_expiry(TOKEN_TTL)
+            .and_then(|end| records.add_token(end, creator.clone()))
+            .map_err(failure)?;
         joins += &format!("  mmapd join {}{flag} --advertise HOST\n", token.encode());
     }
     records.store(handle, TIMEOUT).await.map_err(failure)?;
-    let admin = create_administrator(handle, TIMEOUT).await.map_err(failure)?;
 
     let (roster, tls) = (&records.roster, &setup.tls);
+    files::remove(&tls.next_key())?;
     files::write(&tls.key, &key.pem())?;
-    files::write(&files::ca_key_path(tls), &ca_key.pem())?;
-    files::write_identity(tls, roster, &roster.issue(&ca_key, id, &member)?)?;
+    files::write(&tls.ca_key(), &ca_key.pem())?;
+    files::write_identity(tls, roster, &roster.issue(&ca_key, id, url, &member.key)?)?;
     Ok(format!(
         "Created cluster {}.\n\
          Within an hour, run one of these on each of two other machines:\n{joins}\

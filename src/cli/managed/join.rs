@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use super::setup::{Setup, SetupArgs, block_on, conflict};
-use super::{files, systemd};
+use super::{files, integrity, systemd};
 use crate::cli::exit::{Exit, Fatal};
 use crate::cli::print;
 use crate::config::Sources;
@@ -56,6 +56,14 @@ pub(in crate::cli) fn join(args: &JoinArgs) -> Result<Option<Sources>, Fatal> {
         return systemd::install(&command, &args.setup).map(|()| None);
     }
     let setup = Setup::open(&args.setup)?;
+    if let Some(existing) = &setup.existing
+        && files::read_roster(&setup.tls)?.is_none()
+    {
+        // What cannot be repaired here is fetched from the cluster below.
+        for warning in integrity::repair(existing).unwrap_or_default() {
+            print(&format!("{warning}\n"))?;
+        }
+    }
     if let Some(existing) = &setup.existing
         && let Some(roster) = files::read_roster(&setup.tls)?
         && let Some(member) = roster.members.get(&existing.node.id)

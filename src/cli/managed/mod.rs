@@ -3,6 +3,7 @@
 mod agent;
 mod files;
 mod init;
+mod integrity;
 mod join;
 mod setup;
 mod systemd;
@@ -13,6 +14,7 @@ use credentials::pki::PkiError;
 
 pub(super) use agent::maintain;
 pub(super) use init::{InitArgs, init};
+pub(super) use integrity::{check, load_repaired, verify};
 pub(super) use join::{JoinArgs, hoist_join_token, join};
 
 impl From<PkiError> for Fatal {

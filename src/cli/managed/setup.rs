@@ -10,11 +10,12 @@ use std::path::PathBuf;
 use toml::{Table, Value};
 
 use super::files::{self, io_failure};
+use super::integrity::{CONFIG_FILE, with_checksum};
 use crate::auth::without_quotes;
 use crate::cli::exit::{Exit, Fatal};
-use crate::cli::private::shell_word;
 use crate::cli::{environment, print};
 use crate::config::{Config, Flag, Sources, TlsFiles, load, url_problem};
+use ::files::shell_word;
 use credentials::pki::{host_of, is_certifiable};
 
 const DEFAULT_PORT: u16 = 3001;
@@ -122,7 +123,7 @@ impl<'a> Setup<'a> {
     }
 
     fn config_path(&self) -> PathBuf {
-        self.dir.join("mmapd.toml")
+        self.dir.join(CONFIG_FILE)
     }
 
     fn read_config<T: serde::de::DeserializeOwned>(&self) -> Result<T, Fatal> {
@@ -197,7 +198,7 @@ impl<'a> Setup<'a> {
                 section.insert(key.into(), value);
             }
         }
-        files::write(&self.config_path(), &file.to_string())
+        files::write(&self.config_path(), &with_checksum(&file.to_string()))
     }
 
     /// Finishes a repeated command, which must not silently ignore a new address.

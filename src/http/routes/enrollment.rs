@@ -43,7 +43,8 @@ fn token_body(hash: &str, expires_ms: u64, token: Option<String>) -> JoinTokenBo
 
 /// Create a join token
 ///
-/// The token lets one machine become a member with `mmapd join`. It is returned only once.
+/// The token lets one machine become a member with `mmapd join`. It is returned only once, and is
+/// valid only while the caller's credentials are valid and have all permissions.
 #[utoipa::path(
     post, path = "/v1/cluster/join-tokens", operation_id = "createJoinToken", tag = "cluster",
     params(Waiting),
@@ -157,7 +158,7 @@ async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>
 /// Rotate the cluster's CA
 ///
 /// Revokes all join tokens and starts a rotation, unless one is in progress. It completes once
-/// every member has a certificate of the new CA.
+/// every member has a new key and a certificate of the new CA.
 #[utoipa::path(
     post, path = "/v1/cluster/ca/rotate", operation_id = "rotateCa", tag = "cluster",
     params(Waiting),

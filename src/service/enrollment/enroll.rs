@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Records, read, token_hash, token_id};
+use super::{Records, read, read_with_view, token_hash, token_id};
 use crate::auth::{Permission, Verb};
 use crate::node::{MemberChange, NodeId};
 use crate::service::{ApiError, Operation, RequestContext, audit, members};
 use api::enrollment::{Enrolled, Enrollment, JoinToken};
 use credentials::pki::{Member, PublicKey, Roster, is_certifiable};
+use state::View;
 
 /// How long a member that is to be replaced has to show that it is alive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn invalid_token() -> ApiError {
     ApiError::Forbidden(
-        "the join token is expired, revoked or already used; create another with \
-         `mmapctl join-token create`"
+        "the join token is expired, revoked or already used, or its creator lost access; create \
+         another with `mmapctl join-token create`"
             .into(),
     )
 }
@@ -37,9 +38,11 @@ pub(crate) async fn enroll(
         key,
         url: members::checked_url(context, &request.url)?,
         token: Some(hash.clone()),
+        next_key: None,
     };
-    let Records { roster, tokens } = read(context).await?;
-    let is_retry = roster.members.values().any(|it| *it == member);
+    let (Records { roster, tokens }, view) = read_with_view(context).await?;
+    let is_retry =
+        roster.members.values().any(|it| Member { next_key: None, ..it.clone() } == member);
     if !is_retry && !tokens.contains_key(&hash) {
         audit::unknown_credentials(context);
         return Err(invalid_token());
@@ -52,8 +55,8 @@ pub(crate) async fn enroll(
     context.certificates.key_of(&roster.ca).ok_or_else(cannot_sign)?;
     let operation = Operation::of_join_token(context)?;
     if !is_retry {
-        check(&operation, &roster, &request, &member).await?;
-        admit(&operation, &hash, &member, request.replace).await?;
+        check(&operation, &view, &roster, &request, &member).await?;
+        admit(&operation, view.highest_member_id()?, &hash, &member, request.replace).await?;
     }
 
     let Records { roster, .. } = read(context).await?;
@@ -64,7 +67,7 @@ pub(crate) async fn enroll(
         format!("member {id} at {} with join token {}{replaced}", member.url, token_id(&hash))
     });
     let signer = context.certificates.key_of(&roster.ca).ok_or_else(cannot_sign)?;
-    let certificate = roster.issue(&signer, id, &member)?;
+    let certificate = roster.issue(&signer, id, &member.url, &member.key)?;
     // The new node's next request comes here, with this certificate.
     let (parsed, mut access) = (credentials::tls::leaf(&certificate), context.access.changes());
     let accepted =
@@ -78,6 +81,7 @@ pub(crate) async fn enroll(
 /// Rejects a mistaken request before it uses up the token.
 async fn check(
     operation: &Operation<'_>,
+    view: &View,
     roster: &Roster,
     request: &Enrollment,
     member: &Member,
@@ -92,7 +96,7 @@ async fn check(
             "node {id} was removed or belongs to another cluster; join with an empty directory"
         )));
     }
-    let current = handle.stale_view().membership().unwrap_or_default().members();
+    let current = view.membership().unwrap_or_default().members();
     let is_member = |id| id == handle.id() || current.contains(&NodeId(id));
     let mut others = roster
         .members
@@ -116,6 +120,7 @@ async fn check(
 
 async fn admit(
     operation: &Operation<'_>,
+    highest_id: u64,
     hash: &str,
     member: &Member,
     replace: Option<u64>,
@@ -124,7 +129,7 @@ async fn admit(
     let (id, is_new) =
         Records::update(handle, operation.time_left(), |Records { roster, tokens }| {
             let known = roster.id_of(&member.key);
-            let highest = handle.stale_view().highest_member_id()?.max(roster.last_id);
+            let highest = highest_id.max(roster.last_id);
             let token = tokens.get_mut(hash).ok_or_else(invalid_token)?;
             let (id, key) = token
                 .claim

@@ -1,5 +1,6 @@
 //! Join tokens and the cluster's CA. Each node acts on these records in `cli/managed/agent.rs`.
 
+mod creator;
 mod enroll;
 mod records;
 
@@ -11,9 +12,11 @@ use super::{ApiError, Operation, RequestContext, audit};
 use crate::auth::{Caller, Permission, Verb};
 use crate::node::{Consistency, NodeId, wall_ms};
 use api::enrollment::{ClusterCa, JoinToken};
-use credentials::pki::{PrivateKey, Roster, Rotation};
+pub(crate) use creator::Creator;
+use credentials::pki::{Roster, Rotation};
 pub(crate) use enroll::enroll;
-pub(crate) use records::{Records, token_hash, token_id};
+pub(crate) use records::{Records, stored_roster, token_hash, token_id};
+use state::View;
 
 pub(crate) const TOKEN_TTL: Duration = Duration::from_hours(1);
 const TOKEN_TTL_MAX: Duration = Duration::from_hours(30 * 24);
@@ -29,11 +32,17 @@ pub(crate) fn token_expiry(ttl: Duration) -> Result<u64, ApiError> {
 
 /// Reads the records linearizably. The caller authorizes the request.
 pub(crate) async fn read(context: &RequestContext) -> Result<Records, ApiError> {
+    Ok(read_with_view(context).await?.0)
+}
+
+async fn read_with_view(context: &RequestContext) -> Result<(Records, View), ApiError> {
     if !context.config.tls.managed {
         return Err(records::no_ca());
     }
     let view = context.handle.view(Consistency::Linearizable, context.timeout(None)?).await?;
-    Records::read(&context.handle, &view)
+    let mut records = Records::read(&context.handle, &view)?;
+    records.drop_orphaned_tokens(&context.handle, &context.access)?;
+    Ok((records, view))
 }
 
 async fn update<T>(
@@ -57,7 +66,9 @@ pub(crate) async fn create_token(
             let ApiError::Forbidden(why) = error else { return error };
             ApiError::Forbidden(format!("{why}; creating a join token needs all permissions"))
         })?;
-        records.add_token(expires_ms)
+        let context = operation.context;
+        records.drop_orphaned_tokens(&context.handle, &context.access)?;
+        records.add_token(expires_ms, Creator::of(&context.origin.caller))
     })
     .await?;
     audit::describe(operation.context, "create", || {
@@ -108,7 +119,9 @@ pub(crate) struct PeerCredentials {
     pub(crate) ca_keys: String,
 }
 
-/// Uses the local state, because the caller may need the response to restore quorum.
+/// Uses the local state, because the caller may need the response to restore quorum. That state
+/// may be outdated: the caller ignores an older roster, and gets no key of a CA that is newer than
+/// the membership that authorized it.
 pub(crate) async fn for_peer(context: &RequestContext) -> Result<PeerCredentials, ApiError> {
     context.allow(&[Permission::all(Verb::Peer)])?;
     let view = context.handle.view(Consistency::Stale, Duration::ZERO).await?;
@@ -120,7 +133,11 @@ pub(crate) async fn for_peer(context: &RequestContext) -> Result<PeerCredentials
     let membership = view.membership().filter(|it| it.members().contains(&NodeId(id)));
     let is_voter = membership.ok_or(ApiError::Unauthenticated)?.is_voter(NodeId(id));
     let signer = context.certificates.key_of(&roster.ca);
-    let certificate = signer.map(|key| roster.issue(&key, id, &roster.members[&id])).transpose()?;
-    let keys = if is_voter { context.certificates.ca_keys() } else { Vec::new() };
-    Ok(PeerCredentials { roster, certificate, ca_keys: keys.iter().map(PrivateKey::pem).collect() })
+    let member = &roster.members[&id];
+    let issue = |signer| roster.issue(&signer, id, &member.url, roster.key_to_certify(member));
+    let certificate = signer.map(issue).transpose()?;
+    let shared = roster.authorities().filter(|_| is_voter);
+    let keys = shared.filter_map(|ca| context.certificates.key_of(ca));
+    let ca_keys = keys.map(|key| key.pem()).collect();
+    Ok(PeerCredentials { roster, certificate, ca_keys })
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::auth::Hash;
+use super::Creator;
+use crate::auth::{Hash, SharedAuthStore};
 use crate::node::{Handle, wall_ms};
 use crate::service::ApiError;
 use crate::service::catalog::{self, Rows};
@@ -20,7 +21,7 @@ const TOKENS_MAX: u64 = 100;
 #[derive(Debug)]
 pub(crate) struct Records {
     pub(crate) roster: Roster,
-    /// The valid join tokens, by [`token_hash`].
+    /// The unexpired join tokens, by [`token_hash`].
     pub(crate) tokens: BTreeMap<String, TokenRecord>,
 }
 
@@ -29,6 +30,9 @@ pub(crate) struct TokenRecord {
     pub(crate) expires_ms: u64,
     /// The ID and key of the machine that has begun to use the token. Only it may continue.
     pub(super) claim: Option<(u64, PublicKey)>,
+    /// `None` if version 0.3.0 wrote the record. Such a token ends only when it expires.
+    #[serde(default)]
+    creator: Option<Creator>,
 }
 
 pub(crate) fn token_hash(token: &JoinToken) -> String {
@@ -38,6 +42,11 @@ pub(crate) fn token_hash(token: &JoinToken) -> String {
 /// The public ID of the token with this hash.
 pub(crate) fn token_id(hash: &str) -> String {
     format!("{hash:.12}")
+}
+
+/// The roster in the database of a stopped node.
+pub(crate) fn stored_roster(view: &View) -> Option<Roster> {
+    Roster::decode(view.catalog(Table::Enrollment).ok()?.rows.get(ROSTER)?)
 }
 
 impl Records {
@@ -63,16 +72,42 @@ impl Records {
         .await
     }
 
-    /// Replaces the stored records, which may be those of a backup.
-    pub(crate) async fn store(&self, handle: &Handle, timeout: Duration) -> Result<(), ApiError> {
+    /// Replaces the stored records, which may be those of a backup. The roster's version keeps
+    /// increasing, so that a node that replays the log does not prefer the replaced roster.
+    pub(crate) async fn store(
+        &mut self,
+        handle: &Handle,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
         catalog::update(handle, Table::Enrollment, timeout, |rows| {
+            let replaced = rows.get(ROSTER).and_then(|row| Roster::decode(row));
+            self.roster.version = replaced.map_or(0, |it| it.version) + 1;
             self.encode(rows);
             Ok(())
         })
         .await
     }
 
-    pub(crate) fn add_token(&mut self, expires_ms: u64) -> Result<JoinToken, ApiError> {
+    /// Drops the join tokens whose creators are no longer authorized. Call it only on records from
+    /// a linearizable read, which makes the node's accounts current too.
+    pub(super) fn drop_orphaned_tokens(
+        &mut self,
+        handle: &Handle,
+        access: &SharedAuthStore,
+    ) -> Result<(), ApiError> {
+        handle.accounts().reach(handle.stale_view().applied().0)?;
+        let access = access.current();
+        self.tokens.retain(|_, token| {
+            token.creator.as_ref().is_none_or(|it| it.is_authorized(&access, &self.roster))
+        });
+        Ok(())
+    }
+
+    pub(crate) fn add_token(
+        &mut self,
+        expires_ms: u64,
+        creator: Creator,
+    ) -> Result<JoinToken, ApiError> {
         if self.roster.rotation.is_some() {
             return Err(ApiError::Conflict(
                 "the CA is being rotated; see `mmapctl ca status`".into(),
@@ -84,7 +119,8 @@ impl Records {
         }
         let endpoints = self.roster.members.values().map(|it| it.url.clone()).collect();
         let token = JoinToken { secret: random()?, pin: self.roster.ca.key.pin(), endpoints };
-        self.tokens.insert(token_hash(&token), TokenRecord { expires_ms, claim: None });
+        let record = TokenRecord { expires_ms, claim: None, creator: Some(creator) };
+        self.tokens.insert(token_hash(&token), record);
         Ok(token)
     }
 

@@ -91,12 +91,60 @@ fn one_minute_certificates_are_renewed_under_load_and_after_an_outage() {
     site.ok("mmapctl --endpoint $M3 put a 1");
 }
 
+fn node_keys(site: &Site) -> Vec<String> {
+    (0..site.nodes.len()).map(|n| site.read(&format!("{n}/data/tls/node.key"))).collect()
+}
+
+#[test]
+fn a_key_rotation_survives_crashes_and_a_lost_next_key() {
+    let mut site = Site::new().bootstrap(3, "");
+    site.wait_for_voters(&[1, 2, 3]);
+    let old_keys = node_keys(&site);
+    site.nodes[2].kill();
+    site.fails("mmapctl ca rotate --timeout 1s", "waiting for members");
+    wait("two next keys", || {
+        (site.read("1/data/tls/roster.json").matches("next_key").count() == 2).then_some(())
+    });
+    assert_eq!(node_keys(&site), old_keys, "no key changes while a member cannot learn of it");
+    site.nodes[1].kill();
+    site.ok("echo lost >1/data/tls/next.key");
+    site.restart(1);
+    site.restart(2);
+
+    // The files are set back to a crash between saving the certificate and saving its key.
+    wait("the switch", || (node_keys(&site)[2] != old_keys[2]).then_some(()));
+    site.nodes[2].kill();
+    site.ok("cd 2/data/tls; mv node.key next.key");
+    std::fs::write(site.path("2/data/tls/node.key"), &old_keys[2]).expect("a file");
+    site.restart(2);
+    wait("the rotation ends", || {
+        (site.json("mmapctl ca status")["rotating"] == false).then_some(())
+    });
+    assert!(node_keys(&site).iter().all(|key| !old_keys.contains(key)));
+    site.ok("for node in $M0 $M1 $M2; do mmapctl --endpoint $node put a 1; done");
+    assert_eq!(site.ok("find . -name next.key"), "");
+}
+
+#[test]
+fn a_held_upgrade_rotates_the_ca_and_keeps_the_node_keys() {
+    let mut site = Site::new();
+    site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
+    site = site.bootstrap(1, "--config ../hold.toml");
+    let old_keys = node_keys(&site);
+    let old_ca_key = site.ca_key(0);
+    site.ok("mmapctl ca rotate");
+    assert_ne!(site.ca_key(0), old_ca_key);
+    assert_eq!(node_keys(&site), old_keys);
+    assert!(site.output(0).contains("keeps the nodes' keys"));
+}
+
 #[test]
 fn the_ca_is_rotated_under_load() {
     let site = calm_site(3, "");
     site.wait_for_voters(&[1, 2, 3]);
     let (old_key, token) = (site.ca_key(0), site.join_token());
     site.ok("mmapctl ca cert >old.pem; cp -r 1/data/tls old");
+    let old_node_keys = node_keys(&site);
     under_load(&site, || drop(site.ok("mmapctl ca rotate; mmapctl ca rotate")));
     site.ok("mmapctl ca cert >new.pem");
     for machine in 0..3 {
@@ -105,6 +153,14 @@ fn the_ca_is_rotated_under_load() {
         });
         assert_ne!(site.ca_key(machine), old_key);
     }
+    assert!(node_keys(&site).iter().all(|key| !old_node_keys.contains(key)));
+    // A stolen key is useless, even with a certificate of the new CA.
+    let status =
+        site.ok("openssl req -x509 -key old/node.key -subj /CN=thief -CA 0/data/tls/ca.pem \
+         -CAkey 0/data/tls/ca.key -addext basicConstraints=CA:FALSE -out thief.pem
+         curl -s -o /dev/null -w '%{http_code}' --cacert new.pem --cert thief.pem \
+         --key old/node.key https://$M0/v1/keys");
+    assert_eq!(status, "401");
     for ca in ["old.pem", "new.pem"] {
         site.ok(&format!("curl -fsS --cacert {ca} https://$M1/livez"));
         site.ok(&format!(

@@ -1,6 +1,7 @@
 //! `mmapd init`, `mmapd join` and `mmapctl login`.
 
 mod certificates;
+mod files;
 mod site;
 
 use api::enrollment::JoinToken;
@@ -107,6 +108,56 @@ fn a_join_token_works_once_and_survives_mistakes() {
         );
     }
     site.ok("diff -r before 0/data/tls");
+}
+
+#[test]
+fn a_join_token_ends_with_the_access_of_its_creator() {
+    let mut site = Site::new();
+    site.ok(r#"printf '[auth]\ntokens = "../tokens.toml"' >tokens.conf"#);
+    site.ok(r#"printf '[[roles]]\nname = "all"\nrights = [{ verbs = [%s] }]\n' \
+               '"read", "write", "lease", "lock", "observe", "operate"' >roles.toml
+               printf '[[tokens]]\nname = "file"\nroles = ["all"]\nsha256 = "%s"\n' \
+               $(printf from-file | sha256sum | cut -c-64) | cat roles.toml - >tokens.toml"#);
+    site = site.bootstrap(1, "--config ../tokens.conf");
+    let join = |token: &str| format!("mmapd join --no-start --dir 1/data --advertise $M1 {token}");
+    let create = |creator: &str| site.ok(&format!("mmapctl --token {creator} join-token create"));
+    let count = || site.ok("mmapctl join-token list").lines().count() - 1;
+    let log_in = "echo secret | mmapctl user login ann";
+    let add_user = "echo secret | mmapctl user create ann --role root";
+    let add_token = "mmapctl token create ops --role root";
+    for (credentials, end) in [
+        (add_token.to_owned(), format!("mmapctl token revoke ops; {add_token}")),
+        (
+            format!("{add_user} >/dev/null; {log_in}"),
+            format!("mmapctl user delete ann; {add_user}"),
+        ),
+        (
+            "mmapctl role set all --verbs read,write,lease,lock,observe,operate --all >/dev/null
+             mmapctl token create weak --role all"
+                .into(),
+            "mmapctl role set all --verbs observe,operate".into(),
+        ),
+    ] {
+        let token = create(&site.ok(&credentials));
+        assert_eq!(count(), 3, "{credentials}");
+        site.ok(&end);
+        assert_eq!(count(), 2, "{end}");
+        site.fails(&join(&token), "its creator lost access");
+    }
+
+    let expiring = create(&site.ok("mmapctl token create brief --role root --ttl 2s"));
+    let from_file = create("from-file");
+    wait("the creator expires", || (count() == 3).then_some(()));
+    site.ok("cp roles.toml tokens.toml");
+    site.nodes[0].signal(rustix::process::Signal::HUP);
+    wait("the reload", || (count() == 2).then_some(()));
+    let successor = site.ok("mmapctl token create successor --role root");
+    let valid = create(&successor);
+    site.ok("mmapctl token revoke admin");
+    for token in [&expiring, &from_file, &site.printed(0, "mmapd-join-")[0]] {
+        site.fails(&join(token), "its creator lost access");
+    }
+    site.ok(&join(&valid));
 }
 
 #[test]

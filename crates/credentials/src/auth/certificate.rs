@@ -88,8 +88,9 @@ impl Nodes {
 impl AuthStore {
     /// Accepts exactly the members of this roster as nodes.
     pub fn set_members(&mut self, roster: &Roster) {
-        self.nodes =
-            Some(Nodes::Enrolled(roster.members.values().map(|it| it.key.clone()).collect()));
+        self.nodes = Some(Nodes::Enrolled(
+            roster.members.values().flat_map(|it| it.keys().cloned()).collect(),
+        ));
     }
 
     /// Whether certificates may identify clients. Those of the cluster's own CA never do.

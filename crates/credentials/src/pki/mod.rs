@@ -1,15 +1,21 @@
 //! The cluster's own CA, for clusters created by `mmapd init`. The callers do all I/O.
 //!
-//! A member keeps one key pair for life. The replicated [`Roster`] lists the public keys, and peers
-//! accept no others. Voters hold the CA's private key, and sign only what the roster lists.
+//! A member keeps its key pair until a CA rotation. The replicated [`Roster`] lists the public keys,
+//! and peers accept no others.
+//! Voters hold the CA's private key, and sign only what the roster lists.
 
 mod keys;
 mod roster;
+mod rotation;
 
 use rustls::pki_types::ServerName;
 
 pub use keys::{CLOCK_SKEW, PrivateKey, PublicKey};
 pub use roster::{Authority, Member, Roster, Rotation};
+pub use rotation::{LocalCredentials, RotationStep};
+
+#[cfg(test)]
+pub(crate) use roster::tests::roster_of;
 
 /// A key or a certificate could not be created. The message contains no key material.
 #[derive(Debug, thiserror::Error)]

@@ -27,6 +27,9 @@ pub struct Roster {
     pub members: BTreeMap<u64, Member>,
     /// The highest ID ever assigned. IDs are not reused.
     pub last_id: u64,
+    /// The rotation in progress also replaces the members' keys. Needs feature version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaces_keys: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -35,6 +38,16 @@ pub struct Member {
     pub url: String,
     /// The hash of the join token that it used, to recognize a retry.
     pub token: Option<String>,
+    /// Replaces `key` at the end of the rotation. Until then, both are accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_key: Option<PublicKey>,
+}
+
+impl Member {
+    /// The keys that identify this member.
+    pub fn keys(&self) -> impl Iterator<Item = &PublicKey> {
+        std::iter::once(&self.key).chain(&self.next_key)
+    }
 }
 
 /// The public part of a CA, with certificates in PEM.
@@ -54,9 +67,10 @@ pub struct Authority {
 pub enum Rotation {
     /// The leader creates a CA.
     Requested,
-    /// Members begin to trust this next CA, and voters fetch its key.
+    /// Members begin to trust this next CA, and voters fetch its key. Members publish their next
+    /// keys.
     Distributing(Authority),
-    /// Members replace the certificates of this previous CA.
+    /// Members replace the certificates of this previous CA, and switch to their next keys.
     Retiring(Authority),
 }
 
@@ -82,6 +96,11 @@ impl Authority {
         pem.strip_suffix(&self.chain.concat())
             .is_some_and(|own| own.matches("-----BEGIN").count() == 1)
     }
+
+    /// The self-signed certificate.
+    pub(crate) fn root(&self) -> &str {
+        &self.root
+    }
 }
 
 impl Roster {
@@ -98,12 +117,16 @@ impl Roster {
     /// The CA certificates to trust, in PEM.
     #[must_use]
     pub fn trusted(&self) -> String {
-        match &self.rotation {
-            Some(Rotation::Distributing(other) | Rotation::Retiring(other)) => {
-                format!("{}{}", self.ca.root, other.root)
-            }
-            Some(Rotation::Requested) | None => self.ca.root.clone(),
-        }
+        self.authorities().map(|ca| ca.root.as_str()).collect()
+    }
+
+    /// The trusted CAs, beginning with the one that signs.
+    pub fn authorities(&self) -> impl Iterator<Item = &Authority> {
+        let other = match &self.rotation {
+            Some(Rotation::Distributing(other) | Rotation::Retiring(other)) => Some(other),
+            Some(Rotation::Requested) | None => None,
+        };
+        std::iter::once(&self.ca).chain(other)
     }
 
     /// The CA that signs, or is about to.
@@ -114,13 +137,40 @@ impl Roster {
 
     #[must_use]
     pub fn id_of(&self, key: &PublicKey) -> Option<u64> {
-        self.members.iter().find(|(_, member)| member.key == *key).map(|(id, _)| *id)
+        self.members.iter().find(|(_, member)| member.keys().any(|it| it == key)).map(|(id, _)| *id)
     }
 
     /// Issues a member's certificate chain in PEM. `signer` is the key of [`Self::ca`].
-    pub fn issue(&self, signer: &PrivateKey, id: u64, member: &Member) -> Result<String, PkiError> {
-        Ok(signer.sign_member(id, host_of(&member.url), &member.key, self.lifetime)?
-            + &self.ca.chain.concat())
+    pub fn issue(
+        &self,
+        signer: &PrivateKey,
+        id: u64,
+        url: &str,
+        key: &PublicKey,
+    ) -> Result<String, PkiError> {
+        Ok(signer.sign_member(id, host_of(url), key, self.lifetime)? + &self.ca.chain.concat())
+    }
+
+    /// The key that the member should use: its next one, once all members accept that.
+    #[must_use]
+    pub fn key_to_certify<'a>(&self, member: &'a Member) -> &'a PublicKey {
+        let is_retiring = matches!(self.rotation, Some(Rotation::Retiring(_)));
+        member.next_key.as_ref().filter(|_| is_retiring).unwrap_or(&member.key)
+    }
+
+    /// Begins to distribute the next CA, or replaces one whose key was lost.
+    pub fn distribute(&mut self, next: Authority, replaces_keys: bool) {
+        self.rotation = Some(Rotation::Distributing(next));
+        self.replaces_keys |= replaces_keys;
+        self.confirmed.clear();
+    }
+
+    /// Lists a member's next key. Earlier confirmations did not cover it, so they are discarded.
+    pub fn publish_key(&mut self, id: u64, key: PublicKey) {
+        if let Some(member) = self.members.get_mut(&id) {
+            member.next_key = Some(key);
+            self.confirmed.clear();
+        }
     }
 
     /// The members that the rotation is waiting for.
@@ -141,7 +191,53 @@ impl Roster {
             Some(Rotation::Distributing(next)) => {
                 Some(Rotation::Retiring(std::mem::replace(&mut self.ca, next)))
             }
-            Some(Rotation::Retiring(_)) | None => None,
+            Some(Rotation::Retiring(_)) | None => {
+                self.retire_keys();
+                None
+            }
         };
+    }
+
+    fn retire_keys(&mut self) {
+        self.replaces_keys = false;
+        for member in self.members.values_mut() {
+            if let Some(next) = member.next_key.take() {
+                member.key = next;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A roster whose members have these keys and the IDs from 1, and the key of its CA.
+    pub(crate) fn roster_of(keys: &[PublicKey]) -> (Roster, PrivateKey) {
+        let (ca, ca_key) = Authority::generate(None).unwrap();
+        let member = |key: &PublicKey| Member {
+            key: key.clone(),
+            url: "https://a:1".into(),
+            token: None,
+            next_key: None,
+        };
+        let roster = Roster {
+            cluster: "c".into(),
+            version: 1,
+            lifetime: Duration::from_hours(1),
+            ca,
+            rotation: None,
+            confirmed: BTreeSet::new(),
+            members: (1..).zip(keys.iter().map(member)).collect(),
+            last_id: keys.len() as u64,
+            replaces_keys: false,
+        };
+        (roster, ca_key)
+    }
+
+    #[test]
+    fn a_roster_without_key_rotation_has_only_the_fields_of_0_3_0() {
+        let json = roster_of(&[PrivateKey::generate().unwrap().public()]).0.encode();
+        assert!(!json.contains("next_key") && !json.contains("replaces_keys"), "{json}");
     }
 }

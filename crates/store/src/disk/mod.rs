@@ -34,7 +34,7 @@ use rustix::fs::{OFlags, StatxFlags};
 
 use super::error::{StoreError, is_no_space};
 use map::Memory;
-use owner::give_to_folder;
+pub use owner::give_to_folder;
 pub use unreadable::read_around;
 
 /// What a file is for; the label of its metrics.

@@ -9,7 +9,7 @@ use super::parent;
 
 /// Changes the owner of a root-owned file or directory to the owner of its parent directory, if
 /// permitted.
-pub(crate) fn give_to_folder(path: &Path) {
+pub fn give_to_folder(path: &Path) {
     let Ok(folder) = fs::metadata(parent(path)) else { return };
     let is_roots = || fs::symlink_metadata(path).is_ok_and(|file| file.uid() == 0);
     if folder.uid() != 0 && is_roots() {

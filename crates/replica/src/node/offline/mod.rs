@@ -80,6 +80,18 @@ pub struct Checked {
     pub findings: Findings,
     /// Observations that do not indicate corruption.
     pub notes: Vec<String>,
+    /// The [`meaning`] of findings outside the store, by file.
+    remedies: BTreeMap<String, (Repair, String)>,
+}
+
+impl Checked {
+    /// Adds a corrupt file of `tls.managed`.
+    pub fn add_credential_file(&mut self, path: &Path, why: &str, remedy: (Repair, String)) {
+        let file = path.display().to_string();
+        self.remedies.insert(file.clone(), remedy);
+        let why = why.to_owned();
+        self.findings.push(Finding { file, what: "credential file", why, ..Finding::default() });
+    }
 }
 
 /// What [`Files::check`] found in the database.
@@ -192,7 +204,7 @@ impl Files {
                 ..Finding::default()
             });
         }
-        Ok(Checked { log, db, alone, findings, notes })
+        Ok(Checked { log, db, alone, findings, notes, remedies: BTreeMap::new() })
     }
 
     /// The node's cluster and its members, if log and database name them.
@@ -505,6 +517,9 @@ fn agree(
 /// What a finding means for the operator: whether the data can be recovered, and what to do.
 #[must_use]
 pub fn meaning(finding: &Finding, checked: &Checked) -> (Repair, String) {
+    if let Some(remedy) = checked.remedies.get(&finding.file) {
+        return remedy.clone();
+    }
     let text = |repair, text: &str| (repair, text.to_owned());
     let replace = "repairable from peers, which have a copy: replace this node as \"Replace a \
                    machine\" in docs/members.md says";
