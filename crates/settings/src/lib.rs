@@ -40,7 +40,7 @@ use api::units;
 pub use api::{parse_duration, parse_size, show_duration, show_size};
 pub use check::url_problem;
 pub use listeners::ListenUrl;
-pub use load::{Flag, FlagKind, Loaded, Sources, load};
+pub use load::{Flag, FlagKind, Loaded, Sources, load, load_with};
 pub use policies::{JoinRole, MemberStart, PeerPort, Policies, ProbeMetrics};
 
 /// Why the settings cannot be used, as a complete message for the operator.
@@ -662,6 +662,18 @@ impl TlsFiles {
         self.cert.with_file_name("roster.json")
     }
 
+    /// The file with the CA's private keys, if `managed` is set.
+    #[must_use]
+    pub fn ca_key(&self) -> PathBuf {
+        self.key.with_file_name("ca.key")
+    }
+
+    /// The file with the key that replaces `key` during a CA rotation, if `managed` is set.
+    #[must_use]
+    pub fn next_key(&self) -> PathBuf {
+        self.key.with_file_name("next.key")
+    }
+
     /// The names in `names`.
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {
@@ -706,10 +718,13 @@ pub struct Log {
     /// Reject changes (503 `not-audited`) while the audit log cannot be written.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub audit_required: bool,
-    /// Log [data requests that take this long](sharing.md#slow-requests), with their caller and keys.
+    /// Log [data requests that take this long](sharing.md#slow-requests), with their caller and route.
     /// `0` disables it.
     #[serde(with = "units::duration")]
     pub slow_request: Duration,
+    /// Name the key or key range in the log line of a slow request.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub slow_request_keys: bool,
 }
 
 /// The severity of a log line.
@@ -978,6 +993,7 @@ impl Default for Log {
             audit_reads: false,
             audit_required: false,
             slow_request: Duration::from_secs(1),
+            slow_request_keys: false,
         }
     }
 }

@@ -89,7 +89,7 @@ impl Nodes {
 impl AuthStore {
     /// Accepts exactly the members of this roster as nodes.
     pub fn set_members(&mut self, roster: &Roster) {
-        let keys = roster.members.values().map(|it| it.key.clone()).collect();
+        let keys = roster.members.values().flat_map(|it| it.keys().cloned()).collect();
         self.peers = PeerAuth::Certificates(Nodes::Enrolled(keys));
     }
 

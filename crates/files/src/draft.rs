@@ -2,32 +2,58 @@
 
 use std::fs::{self, File};
 use std::hash::BuildHasher;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
+pub(crate) const MODE: u32 = 0o600;
+
+/// Replaces a file atomically and durably.
+pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let (draft, mut file) = Draft::create(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    draft.replace()
+}
+
+/// Whether `path` is a temporary file for `target`, which a crash may have left behind.
+#[must_use]
+pub fn is_draft_of(path: &Path, target: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "part")
+        && path.with_extension("").with_extension("") == target
+}
+
+pub(crate) fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 /// An incomplete file. If it is dropped before it is published, it is deleted.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub struct Draft {
     to: PathBuf,
     part: PathBuf,
 }
 
 impl Draft {
-    /// Creates a temporary file for the later `to`. Only its owner can read it, since it will hold
-    /// all data of the store. The temporary name is unique, so that two processes with the same
-    /// target do not write into one file.
+    /// Creates a temporary file for the later `to`. Only its owner can read it. The temporary name
+    /// is unique, so that two processes with the same target do not write into one file. The caller
+    /// syncs the file before publishing it.
     ///
     /// # Errors
     /// Those of the file system.
-    pub(crate) fn create(to: &Path) -> io::Result<(Self, File)> {
+    pub fn create(to: &Path) -> io::Result<(Self, File)> {
+        Self::create_as(to, to)
+    }
+
+    /// Like [`Self::create`], with a temporary name that begins with `stem`.
+    pub fn create_as(stem: &Path, to: &Path) -> io::Result<(Self, File)> {
         loop {
-            let mut part = to.as_os_str().to_owned();
+            let mut part = stem.as_os_str().to_owned();
             part.push(format!(".{:08x}.part", std::hash::RandomState::new().hash_one(0) >> 32));
-            match File::options().write(true).create_new(true).mode(0o600).open(&part) {
+            match File::options().write(true).create_new(true).mode(MODE).open(&part) {
                 Ok(file) => return Ok((Self { to: to.to_owned(), part: part.into() }, file)),
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
@@ -35,7 +61,8 @@ impl Draft {
         }
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    #[must_use]
+    pub fn path(&self) -> &Path {
         &self.part
     }
 
@@ -43,7 +70,7 @@ impl Draft {
     ///
     /// # Errors
     /// `AlreadyExists`, or those of the file system.
-    pub(crate) fn publish(self) -> io::Result<()> {
+    pub fn publish(self) -> io::Result<()> {
         match renameat_with(CWD, &self.part, CWD, &self.to, RenameFlags::NOREPLACE) {
             // The file system does not support a rename that fails for an existing file.
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
@@ -51,21 +78,32 @@ impl Draft {
             }
             renamed => renamed?,
         }
-        self.sync_folder()
+        self.sync_directory()
     }
 
     /// Like [`Self::publish`], but replaces an existing file.
     ///
     /// # Errors
     /// Those of the file system.
-    pub(crate) fn replace(self) -> io::Result<()> {
-        fs::rename(&self.part, &self.to)?;
-        self.sync_folder()
+    pub fn replace(self) -> io::Result<()> {
+        self.rename()
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
-        let folder = self.to.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    pub(crate) fn target(&self) -> &Path {
+        &self.to
+    }
+
+    pub(crate) fn rename(&self) -> io::Result<()> {
+        fs::rename(&self.part, &self.to)?;
+        self.sync_directory()
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        match File::open(directory_of(&self.to)) {
+            // A write-only directory cannot be synced.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+            directory => directory?.sync_all(),
+        }
     }
 }
 
@@ -89,8 +127,6 @@ fn publish_in_steps(part: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
 
     fn names(dir: &Path) -> Vec<String> {
@@ -107,6 +143,7 @@ mod tests {
         let (one, mut file) = Draft::create(&to).expect("a draft");
         let (two, _) = Draft::create(&to).expect("another");
         assert_ne!(one.path(), two.path(), "they do not share a file");
+        assert!(is_draft_of(one.path(), &to) && !is_draft_of(&to, &to));
         file.write_all(b"one").expect("it is written");
         one.publish().expect("nobody has that name");
         let refused = two.publish().expect_err("somebody has");
