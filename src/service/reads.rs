@@ -68,9 +68,10 @@ impl Reader {
         Ok(Self { permissions })
     }
 
-    /// For a caller that was authorized in another way. Only its identity is checked again.
+    /// For a caller that was authorized in another way, and may be anonymous.
     pub(super) fn without_permissions() -> Self {
-        Self { permissions: Vec::new() }
+        // An empty list would still require authentication. Everyone may probe.
+        Self { permissions: vec![Permission::all(Verb::Probe)] }
     }
 
     /// Checks the permissions against the current accounts.
