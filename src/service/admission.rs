@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::reads::while_wanted;
 use super::timings::Phase;
 use crate::config::Config;
 use crate::node::watch::{HISTORY_READERS, Selector, WatchAdmission, WatchPermit};
@@ -242,14 +243,17 @@ pub(super) async fn verify_password<T: Send + 'static>(
         .await
 }
 
-/// Abandons queued work after `timeout`, or when this node stops serving clients.
+/// Abandons queued work after `timeout`, when the client disconnects, or when this node stops serving clients.
 async fn within<T>(
     context: &RequestContext,
     timeout: Duration,
     work: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
+    let done = async { Ok(work.await) };
     tokio::select! {
-        done = tokio::time::timeout(timeout, work) => done.map_err(|_| ApiError::Overloaded)?,
+        done = while_wanted(context, tokio::time::Instant::now() + timeout, done) => {
+            done.map_err(|_| ApiError::Overloaded)?
+        }
         why = context.handle.leaving() => Err(why.into()),
     }
 }

@@ -24,7 +24,7 @@ use super::error::ApiError;
 use super::reads::long_read;
 use crate::auth::{Caller, Permission, Right, Verb};
 use crate::node::{Consistency, wall_ms};
-use state::{KeyRange, Request, View};
+use state::{Claim, Command, KeyRange, Request, View};
 use store::StoreError;
 
 /// No configured owner has a control character, so none equals these two.
@@ -62,56 +62,55 @@ pub(super) fn scope(context: &RequestContext) -> Option<Bytes> {
     context.owner().map(|_| owner(context))
 }
 
-/// Whether the request needs [`check_named`].
-pub(super) fn follows_etcd_rule(request: &Request) -> bool {
+/// Whether the caller's current accounts require [`check_write`] for this request.
+pub(super) fn needs_check(context: &RequestContext, request: &Request) -> bool {
+    if matches!(request.command, Command::Revoke { .. } | Command::Unlock { .. })
+        && !context.has(&Permission::all(Verb::Write))
+    {
+        return true;
+    }
     request.lease_scope().is_some_and(|scope| *scope == ETCD_USERS)
+        && !request.command.named_leases().is_empty()
 }
 
-/// Applies etcd's rule to the leases that a write names. Subtracts its time from `timeout`.
-pub(super) async fn check_named(
+/// Checks on a linearizable view that the caller may delete the keys of a lease that the write
+/// ends, and applies etcd's rule to the leases that it names. Subtracts its time from `timeout`.
+pub(super) async fn check_write(
     context: &RequestContext,
-    request: &Request,
+    command: &Command,
     timeout: &mut Duration,
 ) -> Result<(), ApiError> {
-    let mut ids = request.command.named_leases();
-    ids.sort_unstable();
-    ids.dedup();
-    if ids.is_empty() {
-        return Ok(());
-    }
-    let start = Instant::now();
-    check_current(context, *timeout, move |attached| {
-        ids.into_iter().try_for_each(|id| attached.check_etcd_rule(id, Verb::Write))
+    let until = Instant::now() + *timeout;
+    let view = context.handle.view(Consistency::Linearizable, *timeout).await?;
+    let ended = ended_lease(context, &view, command)?;
+    let mut named = command.named_leases();
+    named.sort_unstable();
+    named.dedup();
+    check_in(context, view, until, move |attached| {
+        ended.map_or(Ok(()), |id| attached.check(id, Verb::Write))?;
+        named.into_iter().try_for_each(|id| attached.check_etcd_rule(id, Verb::Write))
     })
     .await?;
-    *timeout = timeout.saturating_sub(start.elapsed());
+    *timeout = until.saturating_duration_since(Instant::now());
     Ok(())
 }
 
-/// Checks that the caller may delete the keys of the lease that `which` finds.
-pub(super) async fn check_deletion(
+/// The lease whose keys `command` would delete.
+fn ended_lease(
     context: &RequestContext,
-    timeout: Duration,
-    which: impl FnOnce(&View) -> Result<Option<u64>, ApiError> + Send + 'static,
-) -> Result<(), ApiError> {
-    if context.has(&Permission::all(Verb::Write)) {
-        return Ok(());
+    view: &View,
+    command: &Command,
+) -> Result<Option<u64>, StoreError> {
+    if let Command::Revoke { id } = command {
+        // A rejection for its keys would reveal that another owner's lease exists.
+        return Ok((!view.is_foreign(*id, scope(context).as_ref())).then_some(*id));
     }
-    check_current(context, timeout, |attached| {
-        which(attached.view)?.map_or(Ok(()), |id| attached.check(id, Verb::Write))
-    })
-    .await
-}
-
-/// Runs `check` on a linearizable view.
-async fn check_current(
-    context: &RequestContext,
-    timeout: Duration,
-    check: impl FnOnce(&Attachments<'_>) -> Result<(), ApiError> + Send + 'static,
-) -> Result<(), ApiError> {
-    let until = Instant::now() + timeout;
-    let view = context.handle.view(Consistency::Linearizable, timeout).await?;
-    check_in(context, view, until, check).await
+    let Command::Unlock { name, ticket } = command else { return Ok(None) };
+    let Some(lock) = view.lock(name, usize::MAX)? else { return Ok(None) };
+    let is_it = |claim: &Claim| claim.ticket == *ticket || claim.token == *ticket;
+    let claim = [lock.holder].into_iter().chain(lock.waiting).find(is_it);
+    // A lease that was created for the lock ends with it.
+    Ok(claim.filter(|claim| claim.lease == claim.ticket).map(|claim| claim.lease))
 }
 
 /// Runs `check` on this thread if it is certain to be short.

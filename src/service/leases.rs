@@ -41,11 +41,6 @@ pub(crate) async fn revoke(
     options: WriteOptions,
     id: u64,
 ) -> Result<Committed<Deletion>, ApiError> {
-    context.precheck(&[Permission::all(Verb::Lease)])?;
-    // A rejection for its keys would reveal that another owner's lease exists.
-    let scope = lease_access::scope(context);
-    let visible = move |view: &View| Ok((!view.is_foreign(id, scope.as_ref())).then_some(id));
-    lease_access::check_deletion(context, options.timeout, visible).await?;
     let committed = propose(context, options, Command::Revoke { id }).await?;
     typed!(committed, Applied::Revoked { deleted, revision } =>
         Deletion { deleted, revision, prev: None })

@@ -34,10 +34,12 @@ impl RequestContext {
         request.lease_owner = lease_access::owner_for(self, request);
     }
 
-    /// Proposes a request that [`Self::allow`] has accepted.
+    /// Proposes a request that [`Self::allow`] has accepted. `has_checked_leases`: so has
+    /// [`lease_access::check_write`].
     pub(super) async fn propose_authorized(
         &self,
         request: Box<Request>,
+        has_checked_leases: bool,
         timeout: Duration,
     ) -> Result<(Applied, LeaderPosition), ApiError> {
         let rejection = OnceLock::new();
@@ -45,6 +47,8 @@ impl RequestContext {
             request.accounts_version = self.accounts_version();
             self.name_owners(request);
             self.check(&required_by(request)).map_err(|error| rejection.set(error)).is_ok()
+                // That check needs a read, so the client has to retry.
+                && (has_checked_leases || !lease_access::needs_check(self, request))
         };
         let outcome = self.handle.propose_authorized(request, timeout, &reauthorize).await?;
         if let (Applied::AccountsChanged { .. }, _) = outcome {

@@ -45,6 +45,8 @@ pub(crate) async fn start_position(
     let view = reader.view(context, ReadOptions::new(consistency, timeout)).await?;
     let Some(revision) = after else { return Ok(view.revision()) };
     view.kept(revision)?;
+    // The watch is not limited to this view, and will deliver what the node has acknowledged.
+    context.origin.viewed.set(context.handle.known_revision());
     Ok(revision)
 }
 

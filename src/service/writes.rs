@@ -87,9 +87,10 @@ async fn replicate(
     super::rates::admit_write(context, &request.command, || context.allow(&required_by(&request)))?;
     let txn = audit::proposing(context, &request.command);
     context.name_owners(&mut request);
-    if lease_access::follows_etcd_rule(&request) {
+    let checks_leases = lease_access::needs_check(context, &request);
+    if checks_leases {
         // Boxed, so that other writes do not pay for its size.
-        Box::pin(lease_access::check_named(context, &request, &mut timeout)).await?;
+        Box::pin(lease_access::check_write(context, &request.command, &mut timeout)).await?;
     }
     let _turn = match admission::write_turn(context, &request.command) {
         Ok(turn) => turn,
@@ -100,7 +101,8 @@ async fn replicate(
     share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
     let _timer = context.origin.timings.start(Phase::Raft);
     wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
-    let (mut result, position) = context.propose_authorized(request, timeout).await?;
+    let (mut result, position) =
+        context.propose_authorized(request, checks_leases, timeout).await?;
     if let Applied::Replayed(first) = result {
         let replay;
         (result, replay) = if let Applied::WithoutValues(rest) = *first {

@@ -110,6 +110,14 @@ fn a_call_on_a_lease_needs_permission_on_its_keys_and_locks() {
     root.ok("/v1/locks/migration", json!({"lease": 5}));
     assert_eq!(shop.uses(5, "shop/x"), ["ttl"]);
 
+    // A stream renews the leases before the one that ends it.
+    shop.grant(8, &[]);
+    let renewals = r#"{"ID":8}{"ID":8}{"ID":5}"#;
+    let reply = ask(&server, &shop.token, "POST", "/v3/lease/keepalive", renewals);
+    let text = String::from_utf8(reply.body).expect("text");
+    assert_eq!(text.matches(r#""TTL":"3600""#).count(), 2, "{text}");
+    assert!(text.contains("permission denied"), "{text}");
+
     // A page skips the hidden leases.
     shop.grant(6, &[]);
     shop.grant(7, &[]);

@@ -109,3 +109,15 @@ fn a_flood_of_names_starves_no_other_address() {
     let elsewhere = node.client().with_source(Ipv4Addr::new(127, 0, 0, 2));
     assert_eq!(status(begin(elsewhere, "/v1/auth/login?timeout=10s", "ann", "right")), 200);
 }
+
+#[test]
+fn abandoned_logins_leave_the_queue() {
+    let cluster = with_users(1, "");
+    let node = &cluster.nodes[0];
+    let guess = |number: u32| begin(node.client(), GATEWAY, "ann", &number.to_string());
+    // At two guesses a second, these would take 50 seconds.
+    let mut guesses: Vec<_> = (0..100).map(guess).collect();
+    assert_eq!(status(guesses.remove(0)), 401);
+    drop(guesses);
+    assert_eq!(log_in(node, "/v1/auth/login?timeout=15s", "ann", "right"), 200);
+}

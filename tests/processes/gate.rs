@@ -15,6 +15,8 @@ pub(crate) enum Held {
     Nothing,
     /// The node still gets heartbeats and entries.
     Snapshots,
+    /// The first message that contains this text, and those behind it.
+    From(&'static str),
     Everything,
 }
 
@@ -52,9 +54,13 @@ impl Gate {
 fn copy(mut from: TcpStream, mut to: TcpStream, (held, changed): &(Mutex<Held>, Condvar)) {
     let mut bytes = [0; 4096];
     while let Ok(count @ 1..) = from.read(&mut bytes) {
-        let is_snapshot = bytes[..count].windows(SNAPSHOT.len()).any(|part| part == SNAPSHOT);
-        let waits =
-            |held: &mut Held| *held == Held::Everything || *held == Held::Snapshots && is_snapshot;
+        let contains = |text: &[u8]| bytes[..count].windows(text.len()).any(|part| part == text);
+        let waits = |held: &mut Held| match held {
+            Held::Nothing => false,
+            Held::Snapshots => contains(SNAPSHOT),
+            Held::From(text) => contains(text.as_bytes()),
+            Held::Everything => true,
+        };
         drop(changed.wait_while(held.lock().unwrap(), waits));
         drop(to.write_all(&bytes[..count]));
     }

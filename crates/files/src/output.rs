@@ -22,7 +22,8 @@ impl Output {
     pub fn create(path: &Path) -> io::Result<Self> {
         let is_special = fs::metadata(path).is_ok_and(|meta| !meta.is_file());
         let Some(target) = resolve(path).filter(|_| !is_special) else {
-            return Ok(Self { file: File::create(path)?, draft: None });
+            // Truncating would undo a shell's `>>`.
+            return Ok(Self { file: File::options().append(true).open(path)?, draft: None });
         };
         match Draft::create(&target) {
             Ok((draft, file)) => Ok(Self { file, draft: Some(draft) }),
@@ -34,7 +35,8 @@ impl Output {
         }
     }
 
-    /// Publishes a regular file. If the output is dropped instead, the previous file remains.
+    /// Publishes a regular file. If the output is dropped instead, the previous file remains,
+    /// unless it had to be written in place.
     pub fn finish(self) -> io::Result<()> {
         let Some(draft) = self.draft else { return Ok(()) };
         self.file.sync_all()?;

@@ -75,11 +75,24 @@ pub(super) async fn keep_alive(
         {
             ids.push(next.id.cast_unsigned());
         }
-        let done = leases::renew(&call, call.write_options(), ids.clone()).await?;
-        audit::flush(&call, None);
-        for (id, ttl_ms) in ids.into_iter().zip(done.result) {
-            let (header, ttl) = (call.header(done.position.revision), ttl_ms.map_or(0, seconds));
-            replies.send(&LeaseKeepAliveResponse { header, id: id.cast_signed(), ttl }).await;
+        let mut batches = vec![ids];
+        while let Some(ids) = batches.pop() {
+            let done = match leases::renew(&call, call.write_options(), ids.clone()).await {
+                // The renewals before a denied one succeed, as if they had arrived separately.
+                Err(error @ ApiError::Forbidden(_)) if ids.len() > 1 => {
+                    let (first, second) = ids.split_at(ids.len() / 2);
+                    audit::flush(&call, Some(&error));
+                    batches.extend([second.to_vec(), first.to_vec()]);
+                    continue;
+                }
+                done => done?,
+            };
+            audit::flush(&call, None);
+            for (id, ttl_ms) in ids.into_iter().zip(done.result) {
+                let header = call.header(done.position.revision);
+                let ttl = ttl_ms.map_or(0, seconds);
+                replies.send(&LeaseKeepAliveResponse { header, id: id.cast_signed(), ttl }).await;
+            }
         }
     }
     Ok(())

@@ -10,10 +10,9 @@ use tokio::time::Instant;
 use crate::auth::{Permission, Verb};
 use crate::service::context::RequestContext;
 use crate::service::error::ApiError;
-use crate::service::lease_access;
 use crate::service::writes::{Committed, WriteOptions, propose, typed};
 use queue::{QueuedLock, WaitError};
-use state::{Applied, Claim, Command, KeyRange, View};
+use state::{Applied, Claim, Command, KeyRange};
 
 /// How long a conflict waits for this replica to learn the holder, in order to name it.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,15 +65,6 @@ pub(crate) async fn release(
     name: Bytes,
     ticket: u64,
 ) -> Result<Committed<u64>, ApiError> {
-    let lock_name = name.clone();
-    let own_lease = move |view: &View| {
-        let Some(lock) = view.lock(&lock_name, usize::MAX)? else { return Ok(None) };
-        let is_it = |claim: &Claim| claim.ticket == ticket || claim.token == ticket;
-        let claim = [lock.holder].into_iter().chain(lock.waiting).find(is_it);
-        // A lease that was created for the lock ends with it.
-        Ok(claim.filter(|claim| claim.lease == claim.ticket).map(|claim| claim.lease))
-    };
-    lease_access::check_deletion(context, options.timeout, own_lease).await?;
     let committed = propose(context, options, Command::Unlock { name, ticket }).await?;
     typed!(committed, Applied::Unlocked { revision } => revision)
 }

@@ -9,11 +9,11 @@ use std::thread;
 
 use serde_json::json;
 
-use crate::accounts::{begin, ok};
+use crate::accounts::{ask, begin, ok};
 use crate::gate::Held;
 use crate::routes;
 use crate::support::etcd::Http2;
-use crate::support::process::{Node, PATIENCE};
+use crate::support::process::{Node, PATIENCE, wait};
 use case::{Case, NEW, OLD, Outcome};
 use scene::{Auth, Outdated, Scene};
 
@@ -179,4 +179,53 @@ fn a_revoked_token_reads_nothing_that_was_written_afterwards() {
         started.wait();
         scene.gate.hold(Held::Nothing);
     });
+}
+
+#[test]
+fn a_reduced_role_cannot_delete_keys_by_revoking_a_lease() {
+    let mut scene = Scene::new(Auth::Accounts);
+    let set_role = |scene: &Scene, prefix: &str| {
+        let rights = json!([{"verbs": ["write"], "prefix": prefix}, {"verbs": ["lease"]}]);
+        ok(scene.leader(), &scene.admin, "PUT /v1/auth/roles/app", json!({"rights": rights}));
+    };
+    set_role(&scene, "");
+    scene.restrict_access();
+    let grant = begin(scene.leader(), &scene.stranger, "POST /v1/leases", json!({"ttl": "1h"}));
+    let lease = { grant }.receive().unwrap().json()["id"].clone();
+    ok(scene.leader(), &scene.admin, &format!("PUT /v1/keys/bank?lease={lease}"), json!(1));
+    scene.outdate(Outdated::Lagging, |scene| set_role(scene, "app/"));
+    let line = format!("DELETE /v1/leases/{lease}");
+    let revoke = || begin(scene.follower(), &scene.stranger, &line, json!(null));
+    let mut first = revoke();
+    let probe = ask(scene.follower(), &scene.admin, "GET /v1/keys/bank?timeout=500ms");
+    assert_eq!(probe.status, 503, "the follower is not outdated");
+    scene.gate.hold(Held::Nothing);
+    assert!(matches!(first.receive().unwrap().status, 403 | 503));
+    assert_eq!(revoke().receive().unwrap().status, 403);
+    assert_eq!(ask(scene.leader(), &scene.admin, "GET /v1/keys/bank").status, 200);
+}
+
+#[test]
+fn a_member_that_restarts_while_it_joins_serves_no_anonymous_client() {
+    let mut scene =
+        Scene::with_settings(Auth::Accounts, "[storage]\ncheckpoint_interval = '100ms'\n");
+    ok(scene.leader(), "", "PUT /v1/keys/secret", json!(OLD));
+    let secret_index = scene.leader().number("applied_index").unwrap();
+    // These fill more than one message.
+    for _ in 0..40 {
+        ok(scene.leader(), "", "PUT /v1/keys/filler", json!("x".repeat(200_000)));
+    }
+    ok(scene.leader(), "", "PUT /v1/keys/filler", json!("late".repeat(100)));
+    scene.restrict_access();
+    scene.gate.hold(Held::From("latelate"));
+    for is_restart in [false, true] {
+        scene.follower_mut().spawn();
+        scene.wait_for_follower(|status| status["applied_index"].as_u64() >= Some(secret_index));
+        let reply =
+            ask(scene.follower(), "", "GET /v1/keys/secret?consistency=stale&timeout=300ms");
+        assert_eq!(reply.status, 503, "{}", reply.text());
+        // The next start finds the key in the database.
+        wait("a checkpoint", || (is_restart || scene.follower().checkpoints() > 0).then_some(()));
+        scene.follower_mut().kill();
+    }
 }

@@ -54,7 +54,11 @@ pub(super) struct Scene {
 impl Scene {
     /// Starts the leader.
     pub(super) fn new(auth: Auth) -> Self {
-        let mut cluster = Cluster::new(1, SETTINGS);
+        Self::with_settings(auth, SETTINGS)
+    }
+
+    pub(super) fn with_settings(auth: Auth, settings: &str) -> Self {
+        let mut cluster = Cluster::new(1, settings);
         let leader = &mut cluster.nodes[0];
         let port = free_port();
         let join = format!("http://{}", leader.addr);
@@ -108,6 +112,10 @@ impl Scene {
 
     pub(super) fn follower(&self) -> &Node {
         &self.cluster.nodes[1]
+    }
+
+    pub(super) fn follower_mut(&mut self) -> &mut Node {
+        &mut self.cluster.nodes[1]
     }
 
     pub(super) fn callers(&self) -> Vec<Caller> {
@@ -169,7 +177,7 @@ impl Scene {
         });
     }
 
-    fn wait_for_follower(&self, is_there: impl Fn(&Value) -> bool) {
+    pub(super) fn wait_for_follower(&self, is_there: impl Fn(&Value) -> bool) {
         let bearer = [("Authorization", "Bearer admin")];
         wait("the follower is outdated", || {
             let reply = self.follower().client().ask("GET", "/v1/status", &bearer, b"").ok()?;

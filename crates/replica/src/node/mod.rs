@@ -166,14 +166,13 @@ impl Node {
         let changes =
             Changes::new(&core, Arc::clone(&accounts), applied.clone(), &metrics.watch, recent);
         tasks::spawn_on(&runtime, Arc::clone(&changes).run());
-        let has_state = core.raft().commit().0 > 0 && !core.published().is_withheld();
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,
                 inbox: inbox.clone(),
                 status,
                 term: Arc::default(),
-                is_initialized: Arc::new(has_state.into()),
+                is_initialized: Arc::new(core.has_state_of_member().into()),
                 unavailable,
                 published: core.published(),
                 archive_log: core.retain_for_archive(&config.backup),

@@ -294,6 +294,20 @@ impl<W> Core<W> {
             && membership.knows(self.us.node, self.us.incarnation)
     }
 
+    /// Whether the database is at least as new as this node's admission to the cluster, and as
+    /// everything that the node knows to be committed. A node that restarts while it joins or
+    /// replays its log has an older state.
+    pub(crate) fn has_state_of_member(&self) -> bool {
+        let is_admitted = |applied: Membership| {
+            applied.incarnations.get(&self.us.node) == Some(&self.us.incarnation)
+        };
+        // A single node records no incarnation.
+        let is_alone = self.applied.0 > 0 && self.raft.membership().members() == [self.us.node];
+        self.is_caught_up()
+            && (is_alone
+                || wire::decode_membership(&self.db.state().membership).is_ok_and(is_admitted))
+    }
+
     /// The address of a member: the one it announces, or else the stored one.
     #[must_use]
     pub fn address(&self, id: NodeId) -> Option<&str> {

@@ -116,8 +116,8 @@ impl Handle {
         Ok(view.ok_or(ReadError::Rebuilding)?.at(self.shared.time_ms.load(Ordering::Relaxed)))
     }
 
-    /// Whether this node started with a state of its cluster, or has caught up since. Until then,
-    /// the absence of a key or of accounts means nothing.
+    /// Whether this node has applied its own admission to the cluster and replayed its log, or has
+    /// caught up with a leader. Until then, the absence of a key or of accounts means nothing.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         self.shared.is_initialized.load(Ordering::Acquire)

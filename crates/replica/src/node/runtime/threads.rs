@@ -590,8 +590,11 @@ impl NodeLoop {
             );
         }
         self.context.term.store(status.term, Ordering::Relaxed);
-        if status.caught_up {
-            self.context.is_initialized.store(true, Ordering::Release);
+        let is_initialized = &self.context.is_initialized;
+        if !is_initialized.load(Ordering::Relaxed)
+            && (status.caught_up || self.core.has_state_of_member())
+        {
+            is_initialized.store(true, Ordering::Release);
         }
         self.context.status.send_replace(Arc::new(status));
     }
