@@ -116,8 +116,8 @@ fn abandoned_logins_leave_the_queue() {
     let node = &cluster.nodes[0];
     let guess = |number: u32| begin(node.client(), GATEWAY, "ann", &number.to_string());
     // At two guesses a second, these would take 50 seconds.
-    let mut guesses: Vec<_> = (0..100).map(guess).collect();
-    assert_eq!(status(guesses.remove(0)), 401);
+    let guesses: Vec<_> = (0..100).map(guess).collect();
+    assert_eq!(log_in(node, REST, "bob", "right"), 200);
     drop(guesses);
     assert_eq!(log_in(node, "/v1/auth/login?timeout=15s", "ann", "right"), 200);
 }
