@@ -1,7 +1,14 @@
 //! The target of a log line: the path of its module below `mmapd`, whichever crate has it.
 //! Operators filter by these paths, so a module that moves to another crate must keep its own.
 
-const ROOT: &[u8] = b"mmapd";
+/// Crates whose modules are not directly below `mmapd`, and the target of their root module.
+const ROOTS: [(&str, &str); 5] = [
+    ("mmapd_engine", "mmapd::node"),
+    ("mmapd_service", "mmapd::service"),
+    ("mmapd_http", "mmapd::http"),
+    ("mmapd_rest", "mmapd::http::routes"),
+    ("mmapd_etcd_api", "mmapd::http::etcd"),
+];
 
 /// The target for the Raft protocol. The crate `raft` is pure, so the node logs on its behalf.
 pub const RAFT: &str = "mmapd::raft";
@@ -22,30 +29,39 @@ macro_rules! log {
 
 pub use tracing;
 
-/// What follows the name of the crate in the path of a module.
-const fn below_crate(path: &str) -> &[u8] {
-    let mut rest = path.as_bytes();
-    while let [first, others @ ..] = rest
-        && *first != b':'
-    {
-        rest = others;
+/// The two parts of a module's target: the root of its crate, and the path below the crate.
+const fn parts(path: &str) -> (&[u8], &[u8]) {
+    let path = path.as_bytes();
+    let mut end = 0;
+    while end < path.len() && path[end] != b':' {
+        end += 1;
     }
-    rest
+    let (name, below) = path.split_at(end);
+    let mut roots = ROOTS.as_slice();
+    while let [(other, root), rest @ ..] = roots {
+        if name.eq_ignore_ascii_case(other.as_bytes()) {
+            return (root.as_bytes(), below);
+        }
+        roots = rest;
+    }
+    (b"mmapd", below)
 }
 
 /// The length of the target of a module.
 #[must_use]
 pub const fn length(path: &str) -> usize {
-    ROOT.len() + below_crate(path).len()
+    let (root, below) = parts(path);
+    root.len() + below.len()
 }
 
 /// The target of a module. `N` is its [`length`].
 #[must_use]
 pub const fn rooted<const N: usize>(path: &str) -> [u8; N] {
+    let (root, below) = parts(path);
     let mut target = [0; N];
-    let (root, rest) = target.split_at_mut(ROOT.len());
-    root.copy_from_slice(ROOT);
-    rest.copy_from_slice(below_crate(path));
+    let (start, end) = target.split_at_mut(root.len());
+    start.copy_from_slice(root);
+    end.copy_from_slice(below);
     target
 }
 
@@ -55,5 +71,25 @@ pub const fn text(target: &[u8]) -> &str {
     match str::from_utf8(target) {
         Ok(target) => target,
         Err(_) => panic!("a path is cut at a colon"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parts;
+
+    #[test]
+    fn a_target_does_not_depend_on_the_crate() {
+        for (path, target) in [
+            ("mmapd::cli::serve", "mmapd::cli::serve"),
+            ("mmapd_replica::peers::lane", "mmapd::peers::lane"),
+            ("mmapd_engine::core::health", "mmapd::node::core::health"),
+            ("mmapd_service", "mmapd::service"),
+            ("mmapd_etcd_api::watch", "mmapd::http::etcd::watch"),
+            ("mmapd_etcd::codec", "mmapd::codec"),
+        ] {
+            let (root, below) = parts(path);
+            assert_eq!([root, below].concat(), target.as_bytes());
+        }
     }
 }
