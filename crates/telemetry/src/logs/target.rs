@@ -1,14 +1,17 @@
 //! The target of a log line: the path of its module below `mmapd`, whichever crate has it.
 //! Operators filter by these paths, so a module that moves to another crate must keep its own.
 
-/// Crates whose modules are not directly below `mmapd`, and the target of their root module.
+/// Crates whose modules are not directly below `mmapd`, and the target of their root module. The
+/// names are without [`CRATE_PREFIX`].
 const ROOTS: [(&str, &str); 5] = [
-    ("mmapd_engine", "mmapd::node"),
-    ("mmapd_service", "mmapd::service"),
-    ("mmapd_http", "mmapd::http"),
-    ("mmapd_rest", "mmapd::http::routes"),
-    ("mmapd_etcd_api", "mmapd::http::etcd"),
+    ("engine", "mmapd::node"),
+    ("service", "mmapd::service"),
+    ("http", "mmapd::http"),
+    ("rest", "mmapd::http::routes"),
+    ("etcd_api", "mmapd::http::etcd"),
 ];
+
+const CRATE_PREFIX: &str = "mmapd_";
 
 /// The target for the Raft protocol. The crate `raft` is pure, so the node logs on its behalf.
 pub const RAFT: &str = "mmapd::raft";
@@ -37,6 +40,9 @@ const fn parts(path: &str) -> (&[u8], &[u8]) {
         end += 1;
     }
     let (name, below) = path.split_at(end);
+    let Some((_, name)) = name.split_at_checked(CRATE_PREFIX.len()) else {
+        return (b"mmapd", below);
+    };
     let mut roots = ROOTS.as_slice();
     while let [(other, root), rest @ ..] = roots {
         if name.eq_ignore_ascii_case(other.as_bytes()) {
