@@ -23,8 +23,9 @@ mod service;
 
 #[doc(inline)]
 pub use ::client;
+#[doc(inline)]
+pub use ::linear;
 pub use credentials::{Credentials, auth, tls};
-pub use ctl::linear;
 pub use replica::{node, peers};
 use replica::{repoll, tasks};
 pub use resources::Resources;

@@ -50,7 +50,7 @@ use wire::{Address, WireError};
 
 pub(crate) use model::SMALL;
 
-use ctl::linear::{Action, Expect, History, OpId, Outcome};
+use linear::{Action, Expect, History, OpId, Outcome};
 
 /// One tick in microseconds.
 const TICK_US: u64 = 25_000;

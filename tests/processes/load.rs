@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::etcd::Http2;
 use crate::support::process::{Client, Cluster, Reply, Silence, pause};
-use ctl::linear::{Action, Expect, History, OpId, Outcome, Recorder, Verdict, tally};
+use linear::{Action, Expect, History, OpId, Outcome, Recorder, Verdict, tally};
 
 /// Few keys, so that clients meet on them.
 const KEYS: u64 = 6;

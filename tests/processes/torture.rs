@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use crate::load::Load;
 use crate::net::Net;
 use crate::skip::require;
-use ctl::linear::{Action, History, Operation, Outcome};
+use linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
 use rustix::process::Signal;
 use support::process::{Client, Cluster, Node, wait, whole_machine};

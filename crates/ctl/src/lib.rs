@@ -17,7 +17,6 @@ mod exit;
 mod hold;
 mod keys;
 mod leases;
-pub mod linear;
 mod lists;
 mod load;
 mod past;

@@ -1,5 +1,5 @@
 //! `mmapctl torture`: tests whether a running cluster is linearizable. Clients read and write a few
-//! shared keys through all endpoints, and record requests and responses. [`crate::linear`] checks
+//! shared keys through all endpoints, and record requests and responses. [`linear`] checks
 //! the recorded history.
 //!
 //! A signal ends only the current phase. The phases are the clients, the last reads, deleting the
@@ -20,12 +20,12 @@ use super::endpoints::{delete_keys, node_clients, parse_time, random, random_bel
 use super::show;
 use super::signals::{Signals, apart};
 use super::{Common, Failure, Output};
-use crate::linear::{
+use api::text::read_text;
+use client::{Client, Deleted, Error, Outcome as Fate, Written};
+use linear::{
     Action, Expect, History, Operation, Outcome, Recorder, STEPS, Verdict, read_lines, tally,
     write_line,
 };
-use api::text::read_text;
-use client::{Client, Deleted, Error, Outcome as Fate, Written};
 
 /// The timeout of a request. A longer one would only lead to more unknown outcomes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,11 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
-use ctl::linear::{Action, Expect, Outcome};
 use etcd::messages::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     ResponseHeader, TxnRequest, TxnResponse,
 };
+use linear::{Action, Expect, Outcome};
 use serde_json::json;
 
 use super::Worker;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::history::{Action, Bytes, Expect, Operation, Outcome};
+use crate::history::{Action, Bytes, Expect, Operation, Outcome};
 
 #[derive(Debug, Default)]
 #[must_use = "a verdict that nobody reads proves nothing"]
@@ -122,7 +122,7 @@ fn at(revision: Option<u64>) -> String {
 }
 
 /// Converts bytes to text, and shortens long values.
-pub(super) fn format_bytes(bytes: &[u8]) -> String {
+pub(crate) fn format_bytes(bytes: &[u8]) -> String {
     let text = bytes.escape_ascii().to_string();
     if text.len() <= 60 { format!("\"{text}\"") } else { format!("\"{}...\"", &text[..60]) }
 }

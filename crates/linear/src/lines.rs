@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::history::{Action, Bytes, Expect, History, Operation, Outcome};
+use crate::history::{Action, Bytes, Expect, History, Operation, Outcome};
 
 #[derive(Deserialize, Serialize)]
 #[serde(untagged)]

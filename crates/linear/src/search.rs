@@ -3,12 +3,12 @@
 
 use std::collections::HashMap;
 
-use super::history::Operation;
-use super::model::{ABSENT, Class, Effect, Event, Model, Value, model};
+use crate::history::Operation;
+use crate::model::{ABSENT, Class, Effect, Event, Model, Value, model};
 
 /// The result for one key.
 #[derive(Debug)]
-pub(super) enum Judgement {
+pub(crate) enum Judgement {
     Ok,
     Undecided(String),
     Violation { at: u64, why: String },
@@ -85,7 +85,7 @@ struct Search {
 }
 
 /// Checks whether one register can explain these operations.
-pub(super) fn judge(ops: &[Operation], steps: u64) -> Judgement {
+pub(crate) fn judge(ops: &[Operation], steps: u64) -> Judgement {
     let model = match model(ops) {
         Ok(model) => model,
         Err(judgement) => return judgement,

@@ -30,7 +30,7 @@
 //! Operations on several keys at once are not supported.
 //!
 //! The simulator, the tests with real nodes and `mmapctl torture` use this checker. Its own tests
-//! are in `crates/ctl/tests/history.rs`.
+//! are in `crates/linear/tests/history.rs`.
 
 #![forbid(unsafe_code)]
 

@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use super::history::{Action, Bytes, Expect, Operation, Outcome};
-use super::search::{Judgement, judge};
+use crate::history::{Action, Bytes, Expect, Operation, Outcome};
+use crate::search::{Judgement, judge};
 
 /// Removes operations that the contradiction does not need.
 ///
@@ -13,7 +13,7 @@ use super::search::{Judgement, judge};
 /// whether the key existed. Ignoring a part of a response is always safe. So the function first
 /// tries to ignore conditions and existence, which makes more writes removable. The report shows
 /// the original operations.
-pub(super) fn minimize(ops: &[Operation], at: u64, steps: u64) -> Vec<Operation> {
+pub(crate) fn minimize(ops: &[Operation], at: u64, steps: u64) -> Vec<Operation> {
     let mut kept: Vec<Operation> = ops.iter().filter(|op| op.called <= at).cloned().collect();
     for op in &mut kept {
         if op.returned > at {

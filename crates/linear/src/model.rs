@@ -3,19 +3,19 @@
 
 use std::collections::HashMap;
 
-use super::history::{Action, Expect, Operation, Outcome};
-use super::search::Judgement;
-use super::verdict::format_bytes;
+use crate::history::{Action, Expect, Operation, Outcome};
+use crate::search::Judgement;
+use crate::verdict::format_bytes;
 
 /// The number of a value. The first two numbers are [`ABSENT`] and [`UNSEEN`].
-pub(super) type Value = u32;
+pub(crate) type Value = u32;
 /// The key does not exist.
-pub(super) const ABSENT: Value = 0;
+pub(crate) const ABSENT: Value = 0;
 /// Any value that no client read or named in a condition.
 const UNSEEN: Value = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Guard {
+pub(crate) enum Guard {
     None,
     Absent,
     Present,
@@ -23,7 +23,7 @@ pub(super) enum Guard {
 }
 
 impl Guard {
-    pub(super) fn holds(self, state: Value) -> bool {
+    pub(crate) fn holds(self, state: Value) -> bool {
         match self {
             Self::None => true,
             Self::Absent => state == ABSENT,
@@ -35,7 +35,7 @@ impl Guard {
 
 /// The effect of an operation on the state.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Effect {
+pub(crate) enum Effect {
     /// Changes nothing. The state must be this value.
     Sees(Value),
     /// Changes nothing. The guard must not hold.
@@ -45,28 +45,28 @@ pub(super) enum Effect {
 }
 
 impl Effect {
-    pub(super) fn is_write(self) -> bool {
+    pub(crate) fn is_write(self) -> bool {
         matches!(self, Self::Writes { .. })
     }
 }
 
 /// A write with an unknown outcome. Writes of the same class have the same effect, so they are only
 /// counted.
-pub(super) type Class = (Value, Guard);
+pub(crate) type Class = (Value, Guard);
 
 /// The operations of a key, prepared for the search.
 #[derive(Debug, Default)]
-pub(super) struct Model {
+pub(crate) struct Model {
     /// The effect of each operation that certainly took effect.
-    pub(super) effects: Vec<Option<Effect>>,
+    pub(crate) effects: Vec<Option<Effect>>,
     /// The classes of the operations that may have taken effect, with their numbers.
-    pub(super) classes: HashMap<Class, usize>,
+    pub(crate) classes: HashMap<Class, usize>,
     /// The time and the event. At equal times, calls come before returns.
-    pub(super) events: Vec<(u64, Event)>,
+    pub(crate) events: Vec<(u64, Event)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Event {
+pub(crate) enum Event {
     /// From now on, one more write of this class may take effect.
     Offer(usize),
     /// The operation was called.
@@ -132,7 +132,7 @@ fn see(trace: &mut Trace, at: u64) {
 }
 
 /// Second pass: determines the effects and the events.
-pub(super) fn model(ops: &[Operation]) -> Result<Model, Judgement> {
+pub(crate) fn model(ops: &[Operation]) -> Result<Model, Judgement> {
     let traces = trace(ops)?;
     let mut numbers: HashMap<&[u8], Value> = HashMap::new();
     let mut number = |value: &'_ [u8]| -> Value {

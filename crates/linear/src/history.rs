@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
 
-use super::minimize::minimize;
-use super::search::{Judgement, judge};
-use super::verdict::{Verdict, Violation};
+use crate::minimize::minimize;
+use crate::search::{Judgement, judge};
+use crate::verdict::{Verdict, Violation};
 
 /// The bytes of a key or a value.
 pub type Bytes = Vec<u8>;
@@ -152,7 +152,7 @@ impl History {
     }
 
     /// Adds an operation that was recorded elsewhere.
-    pub(super) fn take(&mut self, key: &[u8], op: Operation) {
+    pub(crate) fn take(&mut self, key: &[u8], op: Operation) {
         let id = self.begin(op.client, key, op.action.clone(), op.called);
         self.keys[id.key].1[id.op] = op;
     }

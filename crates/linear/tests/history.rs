@@ -1,6 +1,6 @@
 //! The judge is judged: histories whose verdict is known, by hand and by brute force.
 
-use mmapd_ctl::linear::{Action, Expect, History, Outcome, Recorder};
+use mmapd_linear::{Action, Expect, History, Outcome, Recorder};
 
 fn put(value: &str) -> Action {
     Action::put(value)
