@@ -9,4 +9,3 @@ pub mod node;
 pub mod peers;
 pub mod repoll;
 pub mod tasks;
-mod write;

@@ -8,7 +8,7 @@
 //! 2. Add a constant for the feature, and compare `state.rules` with it where the rule is applied.
 //!    Leave the old branch as it is.
 //!
-//! The cluster switches to the new version once all members know it (`node/core/rules.rs`).
+//! The cluster switches to the new version once all members know it (`engine/src/core/rules.rs`).
 //!
 //! | rules | first known by | new |
 //! |---|---|---|

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
-use super::messages::Now;
+use engine::Now;
 
 /// Wall time, and monotonic time since the node started.
 #[derive(Clone, Copy, Debug)]

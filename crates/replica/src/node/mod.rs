@@ -4,26 +4,17 @@
 //! |---|---|
 //! | `handle` | async requests from clients and peers |
 //! | `runtime` | threads, ticks and metrics around the core |
-//! | `core` | all decisions, deterministic and without threads; start reading here |
 //! | `watch` | delivers applied changes to watches |
 //! | `bootstrap` | creates or joins a cluster before the first start |
 //! | `offline` | tools for the files of a stopped node |
 //!
-//! [`open()`] makes the files consistent before the core starts.
+//! The decisions are in the crate `mmapd-engine`: start reading at [`Core`].
 
-mod accounts;
-mod alarm;
-mod archive_log;
-mod backlog;
 pub mod backup;
 pub mod bootstrap;
 mod clock;
-mod core;
 mod handle;
-mod membership;
-mod messages;
 pub mod offline;
-mod open;
 mod options;
 mod random;
 mod runtime;
@@ -36,23 +27,19 @@ use std::time::Duration;
 
 use tokio::sync::{self, mpsc};
 
-pub use self::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
-pub use self::core::{Core, CoreOptions};
-pub use crate::write::{Unavailable, WriteError};
-use accounts::AccountsMirror;
-pub use alarm::Alarm;
-pub use archive_log::ArchiveLog;
 pub use clock::wall_ms;
+use engine::AccountsMirror;
+pub use engine::{
+    Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
+    DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,
+    OpenOptions, Outgoing, Parts, Replaced, SnapshotTransfer, Unavailable, WriteError, node_ids,
+    open,
+};
 pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
     BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,
     HandoverError, PeerError, ReadError,
 };
-pub use membership::{MemberChange, MembershipError};
-pub use messages::{
-    Actions, Answer, Arrived, Event, Garbage, Measured, Now, Outgoing, Replaced, SnapshotTransfer,
-};
-pub use open::{OpenOptions, Parts, node_ids, open};
 pub use raft::WaitsFor;
 pub use raft::types::NodeId;
 pub use random::random_u64;
@@ -166,6 +153,8 @@ impl Node {
         let changes =
             Changes::new(&core, Arc::clone(&accounts), applied.clone(), &metrics.watch, recent);
         tasks::spawn_on(&runtime, Arc::clone(&changes).run());
+        let backup = &config.backup;
+        let archive_log = core.retain_for_archive(!backup.url.is_empty(), backup.log_retain);
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,
@@ -175,7 +164,7 @@ impl Node {
                 is_initialized: Arc::new(core.has_state_of_member().into()),
                 unavailable,
                 published: core.published(),
-                archive_log: core.retain_for_archive(&config.backup),
+                archive_log,
                 applied,
                 leader_revision: AtomicU64::new(0),
                 peers: peers.clone(),

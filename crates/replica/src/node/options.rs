@@ -9,9 +9,8 @@ use store::disk::{beside, parent};
 use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
 use super::bootstrap::markers;
-use super::core::CoreOptions;
-use super::open::{OpenOptions, node_ids};
 use super::random::{draw_cluster, random_u64};
+use engine::{CoreOptions, OpenOptions, node_ids};
 use settings::Config;
 
 /// How long the log retains entries for an unresponsive snapshot receiver.

@@ -11,7 +11,7 @@ use reqwest::RequestBuilder;
 use serde::Deserialize;
 
 use super::Dialer;
-use crate::write::{WriteError, WriteResult};
+use engine::{LeaderPosition, WriteError, WriteResult};
 use raft::types::NodeId;
 use state::Applied;
 use telemetry::logs::Trace;
@@ -20,14 +20,6 @@ use wire::Address;
 /// The size of the header: cluster id, receiver, and the time that the sender will wait in
 /// milliseconds.
 const HEADER: usize = 16 + 8 + 8;
-
-/// The leader's state after it applied a command. The state of the follower may be older.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaderPosition {
-    pub revision: u64,
-    /// The replicated clock in milliseconds.
-    pub time_ms: u64,
-}
 
 /// Why there is no response from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

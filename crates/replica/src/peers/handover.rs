@@ -3,26 +3,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use engine::TransferError;
 use raft::types::NodeId;
-
-/// Why leadership is not transferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransferError {
-    /// The node does not lead. The id is that of the leader, if it is known.
-    NotLeader(Option<NodeId>),
-    /// No member has this id.
-    NotAMember(NodeId),
-    /// A learner cannot lead.
-    Learner(NodeId),
-    /// The leader has not heard from this member for an election timeout.
-    Silent(NodeId),
-    /// The member lacks this many entries, which is too many to send in time.
-    Behind(NodeId, u64),
-    /// There is no other voter.
-    Alone,
-    /// The leader has heard from no other voter for an election timeout.
-    AllSilent,
-}
 
 /// Decodes the member that should lead. `Some(None)`: the most caught-up voter. `None`: malformed.
 #[must_use]

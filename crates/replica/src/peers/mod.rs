@@ -36,17 +36,18 @@ use reqwest::Method;
 use tokio::sync::mpsc;
 
 pub use bootstrap::{Asked, BootstrapClient};
-pub use forward::{LeaderPosition, RelayError, Relayed, decode_forwarded, encode_reply};
-pub use handover::{TransferError, decode_wish, encode_handover};
+pub use engine::{Channel, LeaderPosition, TransferError};
+pub use forward::{RelayError, Relayed, decode_forwarded, encode_reply};
+pub use handover::{decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, find_member_id, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};
 pub use snapshot::{Incoming, IncomingError, SnapshotHead, SnapshotOutcome, split_head};
 
 use crate::repoll::SharedTask;
 use crate::tasks;
-use crate::write::WriteResult;
 use credentials::Credentials;
 use dialer::Dialer;
+use engine::WriteResult;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use settings::Config;
@@ -108,17 +109,6 @@ struct Peer {
     control: lane::Queue,
     bulk: lane::Queue,
     vote: mpsc::Sender<PacketParts>,
-}
-
-/// The lane of a packet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Channel {
-    /// Heartbeats and responses.
-    Control,
-    /// Log entries.
-    Bulk,
-    /// Messages of elections.
-    Vote,
 }
 
 impl std::fmt::Debug for Peers {

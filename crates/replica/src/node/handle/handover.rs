@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Handle, PeerError};
-use crate::node::messages::Event;
 use crate::node::runtime::task::{Task, Waiter};
 use crate::peers::{self, TransferError};
+use engine::Event;
 use raft::types::NodeId;
 
 /// Why leadership did not move.

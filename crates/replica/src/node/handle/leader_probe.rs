@@ -9,9 +9,9 @@
 use std::time::Duration;
 
 use super::Handle;
-use crate::node::messages::Event;
 use crate::node::runtime::task::Task;
 use crate::tasks;
+use engine::Event;
 use raft::types::NodeId;
 
 /// Pauses before each attempt to connect. A dying process may close its listener after its

@@ -7,12 +7,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
-use crate::node::archive_log::ArchiveLog;
 use crate::node::backup::Backup;
-use crate::node::core::defrag_job::{DefragError, Defragmented};
-use crate::node::messages::Event;
 use crate::node::runtime::scrub::{ScrubError, ScrubRequest, Scrubbed};
 use crate::node::runtime::task::{Task, Waiter};
+use engine::{ArchiveLog, DefragError, Defragmented, Event};
 
 /// How long a backup waits for a durable checkpoint, and how often it asks for one.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Consistency, Handle, ReadError, wait_for_leader};
-use crate::node::membership::{MemberChange, MembershipError};
-use crate::node::messages::Event;
 use crate::node::runtime::task::{Task, Waiter};
 use crate::peers::{RelayError, Relayed};
+use engine::{Event, MemberChange, MembershipError};
 use raft::types::{Index, NodeId};
 
 impl Handle {

@@ -30,7 +30,6 @@ pub use maintenance::{BackupUnavailable, DefragRequestError};
 pub use reads::{Consistency, ReadError};
 pub use writes::FORWARDED_MAX;
 
-use super::accounts::AccountsMirror;
 use super::bootstrap::InitialMember;
 use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
@@ -40,7 +39,7 @@ use super::runtime::task::Task;
 use super::runtime::throttle::DiskThrottle;
 use super::watch::{Changes, WatchAdmission, WatchPermit};
 use crate::peers::Peers;
-use crate::write::Unavailable;
+use engine::{AccountsMirror, Unavailable};
 use raft::types::NodeId;
 use renewals::Renewals;
 use snapshot_receiver::SnapshotReceiver;
@@ -69,7 +68,7 @@ pub(super) struct Shared {
     pub(super) is_initialized: Arc<AtomicBool>,
     pub(super) unavailable: watch::Receiver<Option<Unavailable>>,
     pub(super) published: Published,
-    pub(super) archive_log: super::archive_log::ArchiveLog,
+    pub(super) archive_log: engine::ArchiveLog,
     /// The last applied index that is visible to readers.
     pub(super) applied: watch::Receiver<u64>,
     /// The highest revision in a leader's response. This replica may be behind it.

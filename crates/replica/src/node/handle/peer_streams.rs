@@ -7,9 +7,9 @@ use futures_util::TryStreamExt as _;
 
 use super::leader_probe::LeaderProbe;
 use super::{ByteStream, Handle, PeerError};
-use crate::node::messages::Event;
 use crate::node::runtime::task::Task;
 use crate::peers::{IncomingError, Sender};
+use engine::Event;
 use raft::message::Message;
 use raft::types::NodeId;
 use store::is_no_space;

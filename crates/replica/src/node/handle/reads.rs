@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Handle, wait_for_leader};
 use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::task::{Readable, Task, Waiter};
-use crate::write::{Unavailable, WriteError};
+use engine::{Unavailable, WriteError};
 use raft::types::Rules;
 use state::View;
 use store::Frozen;

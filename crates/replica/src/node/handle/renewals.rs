@@ -19,7 +19,7 @@ use super::{Consistency, Handle};
 use crate::node::runtime::status::RoleName;
 use crate::peers::LeaderPosition;
 use crate::tasks;
-use crate::write::{WriteError, WriteResult};
+use engine::{WriteError, WriteResult};
 use raft::types::NodeId;
 use state::{Applied, Command, Request, Table, View};
 

@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Handle, PeerError};
-use crate::node::alarm::Alarm;
 use crate::node::runtime::status::Status;
 use crate::node::runtime::throttle::ReceiveThrottle;
 use crate::peers::{RemoteKeys, Wanted, decode_forwarded, encode_found};
 use crate::tasks;
+use engine::Alarm;
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use store::db::defrag::defrag_path;

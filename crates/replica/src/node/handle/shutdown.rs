@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Handle, ReadError};
-use crate::node::messages::Event;
 use crate::node::runtime::status::{RoleName, Status};
 use crate::node::runtime::task::Task;
+use engine::Event;
 
 /// How long a former leader keeps serving after it learns of its successor. Other nodes may learn
 /// of it later, or still have commands in flight to this node.

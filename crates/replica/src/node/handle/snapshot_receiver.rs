@@ -15,11 +15,11 @@ use tokio::sync::{OwnedMutexGuard, mpsc, watch};
 use tokio::time::timeout;
 
 use super::{ByteStream, Handle, PeerError};
-use crate::node::messages::{Arrived, Event};
 use crate::node::runtime::task::Waiter;
 use crate::node::runtime::throttle::{DiskThrottle, ReceiveThrottle};
 use crate::peers::{Incoming, IncomingError, SnapshotHead, split_head};
 use crate::tasks;
+use engine::{Arrived, Event};
 use raft::message::SnapshotMeta;
 use raft::types::{NodeId, Term};
 use store::db::discard;

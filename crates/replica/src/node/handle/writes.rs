@@ -16,7 +16,7 @@ use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::status::RoleName;
 use crate::node::runtime::task::{Task, Waiter};
 use crate::peers::{self, LeaderPosition};
-use crate::write::{Unavailable, WriteError, WriteResult};
+use engine::{Unavailable, WriteError, WriteResult};
 use raft::types::NodeId;
 use state::{Applied, Request};
 

@@ -12,9 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::node::clock::Clock;
-use crate::node::core::Core;
-use crate::node::messages::{Actions, Answer, Event};
 use crate::node::options::{Locks, core_options, lock, open_options};
+use engine::{Actions, Answer, Core, Event};
 use settings::Config;
 use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, TTL_MAX_MS};
 use store::db::discard;

@@ -26,8 +26,7 @@ use bytes::Bytes;
 
 use super::bootstrap::join::Joined;
 use super::bootstrap::markers;
-use super::core::defrag_job::APPLY_BATCH;
-use super::open::{membership_of, refuse_newer};
+use engine::{APPLY_BATCH, membership_of, refuse_newer};
 use import::is_data;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
 use state::{Item, Record, View};

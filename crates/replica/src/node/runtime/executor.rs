@@ -309,9 +309,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::node::messages::{Answer, Event};
     use crate::node::runtime::task::Waiter;
-    use crate::write::WriteError;
+    use engine::{Answer, Event, WriteError};
 
     /// No deadline wakes the node in this test, so an overlooked task would wait for ever.
     const NEVER: Duration = Duration::from_secs(3600);

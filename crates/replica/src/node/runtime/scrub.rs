@@ -17,7 +17,7 @@ use super::task::Task;
 use super::throttle::DiskThrottle;
 use crate::node::bootstrap::join::Joined;
 use crate::node::bootstrap::markers;
-use crate::node::messages::Event;
+use engine::Event;
 use store::{Finding, Scrub};
 use telemetry::metrics::Metrics;
 

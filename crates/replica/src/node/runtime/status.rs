@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 
 use super::foreign_clusters::ForeignClusters;
 use super::task::Task;
-use crate::node::alarm::Alarm;
 use crate::node::clock::wall_ms;
-use crate::node::core::Core;
-use crate::node::core::defrag_job::DefragError;
-use crate::node::messages::{APPLY_LAG_MAX, Answer, Event, Measured, Replaced};
 use crate::peers::{Lost, Peers};
-use crate::write::WriteError;
+use engine::{
+    APPLY_LAG_MAX, Alarm, Answer, Core, DefragError, Event, Measured, Replaced, WriteError,
+};
 use raft::types::NodeId;
 use raft::{Raft, RoleKind, WaitsFor};
 use settings::Config;
@@ -551,7 +549,7 @@ mod tests {
     /// Reads the source, so that a new alarm cannot be missing from `/metrics`.
     #[test]
     fn each_alarm_of_a_node_is_a_metric() {
-        let mut named: Vec<_> = include_str!("../alarm.rs").split('"').skip(1).step_by(2).collect();
+        let mut named: Vec<_> = include_str!("../../../../engine/src/alarm.rs").split('"').skip(1).step_by(2).collect();
         named.sort_unstable();
         let mut declared = metrics::ALARMS.to_vec();
         declared.sort_unstable();

@@ -3,11 +3,8 @@
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
-use crate::node::core::defrag_job::{DefragError, Defragmented};
-use crate::node::membership::MembershipError;
-use crate::node::messages::{Answer, Event};
 use crate::peers::TransferError;
-use crate::write::{WriteError, WriteResult};
+use engine::{Answer, DefragError, Defragmented, Event, MembershipError, WriteError, WriteResult};
 use raft::types::{Index, LogId, NodeId};
 use store::{Frozen, PinnedCheckpoint};
 

@@ -31,15 +31,13 @@ use super::status::{MetricsRecorder, Status, role_name};
 use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
-use crate::node::accounts::AccountsMirror;
-use crate::node::alarm::Alarm;
 use crate::node::clock::Clock;
-use crate::node::core::Core;
-use crate::node::core::defrag_job::DefragJob;
-use crate::node::messages::{Actions, Event, Garbage, Measured, SnapshotTransfer};
 use crate::peers::{Peers, SnapshotOutcome};
 use crate::tasks;
-use crate::write::Unavailable;
+use engine::{
+    AccountsMirror, Actions, Alarm, Core, DefragJob, Event, Garbage, Measured, SnapshotTransfer,
+    Unavailable,
+};
 use raft::types::NodeId;
 use store::{CheckpointJob, SpareJob, StoreError, SyncJob};
 

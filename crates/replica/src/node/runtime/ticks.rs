@@ -1,7 +1,7 @@
 //! Decides how many ticks, the units of logical time, each step passes to the core.
 //!
 //! While a node is busy, its own thread wakes for every tick. While it is idle, most ticks are
-//! no-ops ([`crate::node::core::Core::quiet_ticks`]). Waking a thread for each of them would cost
+//! no-ops ([`engine::Core::quiet_ticks`]). Waking a thread for each of them would cost
 //! more than everything else that an idle node does. So these ticks are passed together with the
 //! next one that matters, or with the tasks of a caller.
 //!
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::executor::Runner;
 use super::task::Task;
-use crate::node::messages::Event;
+use engine::Event;
 use raft::message::Message;
 use wire::{Content, Packet};
 

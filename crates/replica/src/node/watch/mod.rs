@@ -24,10 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
-use super::accounts::AccountsMirror;
-use super::backlog::Backlog;
-use super::core::Core;
 use crate::tasks;
+use engine::{AccountsMirror, Backlog, Core};
 use hub::{Audience, Hub};
 use state::{Change, ChangeBudget, ChangePosition, Gone, KeyRange, View};
 use store::{Published, StoreError};

@@ -9,7 +9,7 @@
 
 use super::Core;
 use super::health::bad_database;
-use crate::node::messages::Actions;
+use crate::messages::Actions;
 use raft::types::Index;
 use store::{Finding, Scrub, StoreError};
 

@@ -5,7 +5,7 @@
 //! * If the log cannot grow, staged entries wait. None of them has been acknowledged.
 
 use super::Core;
-use crate::node::messages::Actions;
+use crate::messages::Actions;
 use raft::message::Input;
 use store::StoreError;
 

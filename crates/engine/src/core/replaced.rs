@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::Core;
-use crate::node::messages::{Actions, Event, Replaced};
+use crate::messages::{Actions, Event, Replaced};
 use raft::types::{Index, Membership, NodeId, Rules};
 use store::disk::marker::{read_marker, write_marker};
 use store::{Db, Disk, StoreError};

@@ -12,7 +12,7 @@ use store::{Published, StoreError};
 
 /// Copies [`Table::Accounts`] to the store that authenticates requests.
 #[derive(Debug)]
-pub(crate) struct AccountsMirror {
+pub struct AccountsMirror {
     published: Published,
     access: SharedAuthStore,
     /// The table's version in `access`.
@@ -22,7 +22,7 @@ pub(crate) struct AccountsMirror {
 }
 
 impl AccountsMirror {
-    pub(super) fn new(published: Published, access: SharedAuthStore) -> Self {
+    pub fn new(published: Published, access: SharedAuthStore) -> Self {
         let version = Mutex::new(access.current().accounts_version());
         let mirror = Self { published, access, version, checked: AtomicU64::new(0) };
         drop(mirror.refresh());
@@ -31,14 +31,14 @@ impl AccountsMirror {
 
     /// For the node's own thread. Requests get the error from [`Self::reach`], and the node repairs
     /// the database like after any other read.
-    pub(super) fn follow(&self, applied: u64) {
+    pub fn follow(&self, applied: u64) {
         drop(self.reach(applied));
     }
 
     /// The newest state, for a client. The accounts are then at least as new as the state, so
     /// permissions that are checked afterwards include every revocation in it. `None`: the database
     /// is being rebuilt.
-    pub(super) fn guarded_view(&self) -> Result<Option<View>, StoreError> {
+    pub fn guarded_view(&self) -> Result<Option<View>, StoreError> {
         let was_withheld = self.published.is_withheld();
         let view = View::new(self.published.snapshot());
         self.reach(view.applied().0)?;
@@ -48,7 +48,7 @@ impl AccountsMirror {
 
     /// Makes the accounts at least as new as the entry `applied`, which readers can already see.
     /// Does nothing during a rebuild.
-    pub(super) fn reach(&self, applied: u64) -> Result<(), StoreError> {
+    pub fn reach(&self, applied: u64) -> Result<(), StoreError> {
         if self.checked.load(Ordering::Acquire) >= applied { Ok(()) } else { self.refresh() }
     }
 

@@ -21,9 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
-use crate::node::alarm::Alarm;
-use crate::node::messages::{APPLY_LAG_MAX, Actions, Outgoing};
-use crate::peers::Channel;
+use crate::alarm::Alarm;
+use crate::messages::Channel;
+use crate::messages::{APPLY_LAG_MAX, Actions, Outgoing};
 use raft::message::{Input, NodeHealth};
 use raft::types::{EntryKind, Index, NodeId};
 use store::StoreError;

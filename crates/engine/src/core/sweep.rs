@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::Core;
-use crate::node::messages::Actions;
+use crate::messages::Actions;
 use raft::types::{EntryKind, Index};
 use state::{Command, Request, Sweep, rules};
 use store::StoreError;

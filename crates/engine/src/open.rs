@@ -149,7 +149,7 @@ fn base_members(
 
 /// Rejects files that need newer rules than this binary knows. It would compute another state from
 /// the same entries.
-pub(super) fn refuse_newer(
+pub fn refuse_newer(
     asked: Rules,
     known: Rules,
     what: impl std::fmt::Display,
@@ -270,7 +270,7 @@ fn corrupt(file: &std::path::Path, why: &str) -> StoreError {
 /// Decodes the configuration stored with a state. Returns `or` if there is none, as in a database
 /// that has not applied a configuration entry.
 #[must_use]
-pub(super) fn membership_of(stored: &[u8], or: &Membership) -> Membership {
+pub fn membership_of(stored: &[u8], or: &Membership) -> Membership {
     wire::decode_membership(stored).unwrap_or_else(|_| or.clone())
 }
 

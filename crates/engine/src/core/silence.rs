@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
-use crate::node::messages::Actions;
+use crate::messages::Actions;
 use raft::types::NodeId;
 
 /// Ticks without a packet after which a member is unreachable. Longer than an election or a quick

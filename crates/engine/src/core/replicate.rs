@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::Core;
-use crate::node::messages::{Actions, Outgoing};
-use crate::peers::Channel;
+use crate::messages::Channel;
+use crate::messages::{Actions, Outgoing};
 use raft::message::{Effects, Envelope, Message, Replicate};
 use raft::progress::ReplicationState;
 use raft::types::{LogId, Rules};

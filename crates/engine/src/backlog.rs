@@ -14,7 +14,7 @@ const STATES_MAX: usize = 32;
 
 /// Shared by the core and the reader of changes.
 #[derive(Debug, Default)]
-pub(super) struct Backlog(Mutex<Option<Unread>>);
+pub struct Backlog(Mutex<Option<Unread>>);
 
 /// Exists while there are watches.
 #[derive(Debug, Default)]
@@ -30,12 +30,12 @@ impl Backlog {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn has_reader(&self) -> bool {
+    pub(crate) fn has_reader(&self) -> bool {
         self.unread().is_some()
     }
 
     /// Keeps this state if it has unread changes.
-    pub(super) fn offer(&self, state: View) {
+    pub(crate) fn offer(&self, state: View) {
         let mut unread = self.unread();
         let Some(Unread { position, states }) = &mut *unread else { return };
         if state.revision() > states.back().map_or(*position, View::revision) {
@@ -45,7 +45,7 @@ impl Backlog {
     }
 
     /// Records the revision up to which changes were read. `None` means that there are no watches.
-    pub(super) fn set_position(&self, position: Option<u64>) {
+    pub fn set_position(&self, position: Option<u64>) {
         let mut unread = self.unread();
         let Some(position) = position else { return *unread = None };
         let unread = unread.get_or_insert_default();
@@ -54,7 +54,7 @@ impl Backlog {
     }
 
     /// A state that has the next changes after `position`.
-    pub(super) fn state_after(&self, position: u64) -> Option<View> {
+    pub fn state_after(&self, position: u64) -> Option<View> {
         let has_them = |state: &&View| state.revision() > position && state.kept(position).is_ok();
         self.unread().as_ref()?.states.iter().rfind(has_them).cloned()
     }

@@ -17,7 +17,7 @@ use store::{Db, Disk, Entry, LogReader, StoreError, is_no_space};
 /// its log.
 pub(crate) const APPLY_MAX: u64 = 2048;
 /// Entries that are applied as one change of the tree.
-pub(crate) const APPLY_BATCH: u64 = 512;
+pub const APPLY_BATCH: u64 = 512;
 /// Entries that may be left for the step that replaces the database.
 const LEFT_TO_SWAP: u64 = 64;
 /// Maximum number of catch-up batches to get within [`LEFT_TO_SWAP`]. If entries arrive as fast as

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
-use crate::node::messages::Actions;
+use crate::messages::Actions;
 use raft::message::Input;
 use raft::types::{Index, LogId, NodeId};
 use store::StoreError;

@@ -3,7 +3,15 @@
 use raft::types::NodeId;
 use state::Applied;
 
-pub(crate) type WriteResult<T = Applied> = Result<T, WriteError>;
+pub type WriteResult<T = Applied> = Result<T, WriteError>;
+
+/// The leader's state after it applied a command. The state of the follower may be older.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaderPosition {
+    pub revision: u64,
+    /// The replicated clock in milliseconds.
+    pub time_ms: u64,
+}
 
 /// Why a write was not confirmed. Only after [`WriteError::Unknown`] may it have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -18,7 +18,7 @@ use super::Core;
 use super::defrag_job::{
     APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented, apply_batch,
 };
-use crate::node::messages::{Actions, Answer, Garbage};
+use crate::messages::{Actions, Answer, Garbage};
 use raft::types::Index;
 use store::db::discard;
 use store::{Db, StoreError};

@@ -10,7 +10,7 @@
 
 use super::Core;
 use super::defrag_job::APPLY_MAX;
-use crate::node::messages::{Actions, Answer};
+use crate::messages::{Actions, Answer};
 use crate::write::{Unavailable, WriteError};
 use raft::types::Index;
 use state::Applied;

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Core;
-use crate::node::membership::{MemberChange, MembershipError};
-use crate::node::messages::{Actions, Answer};
+use crate::membership::{MemberChange, MembershipError};
+use crate::messages::{Actions, Answer};
 use raft::message::{Input, Message};
 use raft::types::{LogId, Membership, NodeId, Rules};
 use store::StoreError;
@@ -297,7 +297,7 @@ impl<W> Core<W> {
     /// Whether the database is at least as new as this node's admission to the cluster, and as
     /// everything that the node knows to be committed. A node that restarts while it joins or
     /// replays its log has an older state.
-    pub(crate) fn has_state_of_member(&self) -> bool {
+    pub fn has_state_of_member(&self) -> bool {
         let is_admitted = |applied: Membership| {
             applied.incarnations.get(&self.us.node) == Some(&self.us.incarnation)
         };

@@ -2,8 +2,8 @@
 
 use super::Core;
 use super::checkpoints::Usage;
-use crate::node::archive_log::ArchiveLog;
-use crate::node::messages::{Actions, Answer, Arrived, SnapshotTransfer};
+use crate::archive_log::ArchiveLog;
+use crate::messages::{Actions, Answer, Arrived, SnapshotTransfer};
 use crate::write::WriteError;
 use raft::message::{Input, SnapshotMeta};
 use raft::progress::Progress;
@@ -51,10 +51,11 @@ impl<W> Core<W> {
         (!self.is_rebuilding()).then(|| self.db.freeze())
     }
 
-    /// Retains the log until it is uploaded, if continuous backups are enabled.
-    pub(crate) fn retain_for_archive(&mut self, backup: &settings::Backup) -> ArchiveLog {
-        let log = ArchiveLog::new(self.reader.clone(), backup.log_retain);
-        self.archive_log = (!backup.url.is_empty()).then(|| log.clone());
+    /// Gives the archiver access to the log. If `is_enabled`, entries are retained until they are
+    /// uploaded, up to `retain_bytes`.
+    pub fn retain_for_archive(&mut self, is_enabled: bool, retain_bytes: u64) -> ArchiveLog {
+        let log = ArchiveLog::new(self.reader.clone(), retain_bytes);
+        self.archive_log = is_enabled.then(|| log.clone());
         log
     }
 

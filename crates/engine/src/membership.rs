@@ -88,7 +88,7 @@ impl From<ChangeRefusal> for MembershipError {
 
 impl MemberChange {
     /// The members whose address this may change, and the addresses.
-    pub(super) fn addresses(&self) -> Vec<(NodeId, &str)> {
+    pub fn addresses(&self) -> Vec<(NodeId, &str)> {
         match self {
             Self::Set { id, url: Some(url), .. } => vec![(*id, url)],
             Self::Replace { members } => {
@@ -213,4 +213,23 @@ fn unique_addresses(target: &Membership) -> Result<(), MembershipError> {
         }
         None => Ok(()),
     }
+}
+
+/// Why leadership is not transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferError {
+    /// The node does not lead. The id is that of the leader, if it is known.
+    NotLeader(Option<NodeId>),
+    /// No member has this id.
+    NotAMember(NodeId),
+    /// A learner cannot lead.
+    Learner(NodeId),
+    /// The leader has not heard from this member for an election timeout.
+    Silent(NodeId),
+    /// The member lacks this many entries, which is too many to send in time.
+    Behind(NodeId, u64),
+    /// There is no other voter.
+    Alone,
+    /// The leader has heard from no other voter for an election timeout.
+    AllSilent,
 }

@@ -3,7 +3,7 @@
 //! has applied a read index, and stays ready while reads succeed.
 
 use super::Core;
-use crate::node::messages::{APPLY_LAG_MAX, Actions};
+use crate::messages::{APPLY_LAG_MAX, Actions};
 use raft::message::Input;
 use raft::types::Index;
 use store::StoreError;

@@ -308,7 +308,7 @@ impl<W> Core<W> {
     }
 
     /// Retains the snapshots that watches still need.
-    pub(super) fn backlog(&self) -> Arc<Backlog> {
+    pub fn backlog(&self) -> Arc<Backlog> {
         Arc::clone(&self.backlog)
     }
 

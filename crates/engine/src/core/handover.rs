@@ -1,8 +1,8 @@
 //! Validates a requested leadership transfer and chooses its target.
 
 use super::Core;
-use crate::node::messages::{Actions, Answer};
-use crate::peers::TransferError;
+use crate::membership::TransferError;
+use crate::messages::{Actions, Answer};
 use raft::message::Input;
 use raft::progress::ReplicationState;
 use raft::types::NodeId;

@@ -3,7 +3,7 @@
 use super::Core;
 use super::checkpoints::{AHEAD, LATE};
 use super::defrag_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
-use crate::node::messages::{Actions, Answer};
+use crate::messages::{Actions, Answer};
 use crate::write::WriteError;
 use raft::message::Input;
 use raft::types::{Index, LogId};

@@ -19,8 +19,8 @@
 use std::collections::BTreeMap;
 
 use super::Core;
-use crate::node::messages::Actions;
-use crate::node::open::refuse_newer;
+use crate::messages::Actions;
+use crate::open::refuse_newer;
 use raft::message::Replicate;
 use raft::types::{EntryKind, Index, NodeId, Rules};
 use store::StoreError;

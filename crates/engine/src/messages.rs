@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::core::defrag_job::{DefragDone, DefragError, DefragJob, Defragmented};
-use super::membership::{MemberChange, MembershipError};
-use crate::peers::{Channel, TransferError};
+use super::membership::{MemberChange, MembershipError, TransferError};
 use crate::write::WriteResult;
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId, Term};
@@ -18,7 +17,7 @@ use store::{
 use wire::Packet;
 
 /// How long a committed entry may wait to be applied before the node raises an alarm.
-pub(super) const APPLY_LAG_MAX: Duration = Duration::from_secs(10);
+pub const APPLY_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// Everything that can happen to a node. `W` identifies a waiting client: a channel in the service,
 /// a number in the simulator.
@@ -113,6 +112,17 @@ pub enum Answer {
     Defragmented(Result<Defragmented, DefragError>),
     /// The voter that leadership is being moved to, or why it is not moved.
     HandingOver(Result<NodeId, TransferError>),
+}
+
+/// The lane of a packet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Channel {
+    /// Heartbeats and responses.
+    Control,
+    /// Log entries.
+    Bulk,
+    /// Messages of elections.
+    Vote,
 }
 
 /// A packet to send. The frames are slices of the mapped log, so they are sent without a copy.

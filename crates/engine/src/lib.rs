@@ -1,0 +1,33 @@
+//! The decisions of a node, without threads, clocks or sockets. The crate `mmapd-replica` runs them
+//! on threads and real connections, and the simulator runs the same code from a seed.
+//!
+//! The same inputs always give the same outputs: time arrives as an argument, and files are reached
+//! only through [`store::Disk`].
+//!
+//! Start reading at [`Core`]. [`open()`] makes the files consistent before it starts.
+
+#![forbid(unsafe_code)]
+
+mod accounts;
+mod alarm;
+mod archive_log;
+mod backlog;
+mod core;
+mod membership;
+mod messages;
+mod open;
+mod write;
+
+pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
+pub use self::core::{Core, CoreOptions};
+pub use accounts::AccountsMirror;
+pub use alarm::Alarm;
+pub use archive_log::ArchiveLog;
+pub use backlog::Backlog;
+pub use membership::{MemberChange, MembershipError, TransferError};
+pub use messages::{
+    APPLY_LAG_MAX, Actions, Answer, Arrived, Channel, Event, Garbage, Measured, Now, Outgoing,
+    Replaced, SnapshotTransfer,
+};
+pub use open::{OpenOptions, Parts, membership_of, node_ids, open, refuse_newer};
+pub use write::{LeaderPosition, Unavailable, WriteError, WriteResult};
