@@ -16,6 +16,7 @@ mod core;
 mod membership;
 mod messages;
 mod open;
+mod renewals;
 mod write;
 
 pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
@@ -30,4 +31,5 @@ pub use messages::{
     Replaced, SnapshotTransfer,
 };
 pub use open::{OpenOptions, Parts, membership_of, node_ids, open, refuse_newer};
+pub use renewals::{RENEWALS_MAX, RenewalBatch};
 pub use write::{LeaderPosition, Unavailable, WriteError, WriteResult};

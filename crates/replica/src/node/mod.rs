@@ -32,10 +32,9 @@ use engine::AccountsMirror;
 pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,
-    OpenOptions, Outgoing, Parts, Replaced, SnapshotTransfer, Unavailable, WriteError, node_ids,
-    open,
+    OpenOptions, Outgoing, Parts, RENEWALS_MAX, RenewalBatch, Replaced, SnapshotTransfer,
+    Unavailable, WriteError, node_ids, open,
 };
-pub use handle::renewals::{RENEWALS_MAX, RenewalBatch};
 pub use handle::{
     BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,
     HandoverError, PeerError, ReadError,

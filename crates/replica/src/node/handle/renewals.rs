@@ -7,7 +7,7 @@
 //! A batch that the stored expiries already cover needs only a linearizable read. It is as safe as
 //! a logged one, because every later leader has those expiries too.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -19,47 +19,9 @@ use super::{Consistency, Handle};
 use crate::node::runtime::status::RoleName;
 use crate::peers::LeaderPosition;
 use crate::tasks;
-use engine::{WriteError, WriteResult};
+use engine::{RenewalBatch, WriteError, WriteResult};
 use raft::types::NodeId;
 use state::{Applied, Command, Request, Table, View};
-
-/// Maximum number of leases in one entry.
-pub const RENEWALS_MAX: usize = 4096;
-
-/// The leases that one entry renews for several requests.
-#[derive(Debug, Default)]
-pub struct RenewalBatch(BTreeSet<u64>);
-
-impl RenewalBatch {
-    /// Adds the leases of a request. Returns `false` if the batch is too full for them.
-    pub fn add(&mut self, ids: &[u64]) -> bool {
-        if self.0.len() + ids.len() <= RENEWALS_MAX {
-            self.0.extend(ids);
-            return true;
-        }
-        let new: BTreeSet<u64> = ids.iter().copied().filter(|id| !self.0.contains(id)).collect();
-        let fits = self.0.is_empty() || self.0.len() + new.len() <= RENEWALS_MAX;
-        if fits {
-            self.0.extend(new);
-        }
-        fits
-    }
-
-    #[must_use]
-    pub fn command(&self) -> Command {
-        Command::KeepAlive { ids: self.0.iter().copied().collect() }
-    }
-
-    /// Turns the outcome of the entry into a function from the leases of a request to its outcome.
-    pub fn split(self, applied: Applied) -> impl Fn(&[u64]) -> Applied {
-        let ids = Vec::from_iter(self.0);
-        move |own| {
-            let Applied::KeptAlive { ttls_ms } = &applied else { return applied.clone() };
-            let ttl_ms = |id| *ttls_ms.get(ids.binary_search(id).ok()?)?;
-            Applied::KeptAlive { ttls_ms: own.iter().map(ttl_ms).collect() }
-        }
-    }
-}
 
 /// Renewals that wait for the next entry.
 #[derive(Debug, Default)]
@@ -178,7 +140,7 @@ impl Handle {
     }
 
     async fn renew_without_log(&self, batch: &RenewalBatch, deadline: Instant) -> Option<Applied> {
-        let (ids, stale) = (Vec::from_iter(batch.0.iter().copied()), self.stale_view());
+        let (ids, stale) = (batch.ids(), self.stale_view());
         // Most batches are not covered, and should not wait for a read first.
         stale.covered_renewal(&ids, stale.time_ms()).filter(|_| !ids.is_empty())?;
         drop(stale);
