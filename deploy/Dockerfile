@@ -16,8 +16,9 @@ FROM rust:1.95-slim-bookworm AS build
 COPY --from=node /usr/local /usr/local
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
-# Cargo needs the benchmarks, because Cargo.toml lists them.
+# Cargo needs the benchmarks and the simulator, because Cargo.toml lists them.
 COPY benches benches
+COPY tests/sim tests/sim
 COPY crates crates
 COPY src src
 ARG MMAPD_COMMIT=unknown

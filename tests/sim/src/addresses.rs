@@ -1,0 +1,94 @@
+//! Members that move. Each announces its address, and the leader stores it.
+
+use engine::{Answer, Event, MemberChange, MembershipError};
+use raft::types::NodeId;
+
+use super::lab::{Files, Lab, url};
+
+fn announce(lab: &mut Lab, to: u64, id: u64, address: &str) {
+    let life = lab.lives[&id];
+    lab.event(to, Event::Located(NodeId(id), life, address.into()));
+}
+
+fn stored(lab: &Lab, at: u64, id: u64) -> &str {
+    &lab.raft(at).membership().addresses[&NodeId(id)]
+}
+
+/// Its answers would go to the earlier address, and the leader could not commit anything.
+#[test]
+fn a_follower_that_lacks_entries_answers_where_the_leader_is_now() {
+    let (all, second, third) = ([1, 2, 3], url(11), url(12));
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.no_entries.insert((1, 3));
+    announce(&mut lab, 1, 1, &second);
+    lab.go_on(&all, 10);
+    assert_eq!((stored(&lab, 2, 1), stored(&lab, 3, 1)), (&*second, &*url(1)));
+
+    announce(&mut lab, 3, 1, &third);
+    lab.no_entries.clear();
+    lab.go_on(&all, 100);
+    assert_eq!(stored(&lab, 3, 1), second, "the entry arrived after the announcement");
+    assert_eq!(lab.nodes[&3].core.address(NodeId(1)), Some(&*third));
+
+    announce(&mut lab, 1, 1, &third);
+    lab.go_on(&all, 10);
+    for at in all {
+        assert_eq!(stored(&lab, at, 1), third);
+    }
+}
+
+/// Another folder runs under the name of the member, as after a copy of its machine.
+#[test]
+fn only_the_member_itself_says_where_it_is() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.event(1, Event::Located(NodeId(3), lab.lives[&3] + 1, url(13)));
+    lab.event(1, Event::Located(NodeId(9), 90, url(19)));
+    lab.go_on(&[1, 2, 3], 10);
+    assert_eq!(stored(&lab, 1, 3), url(3));
+    assert!(!lab.raft(1).membership().addresses.contains_key(&NodeId(9)));
+}
+
+#[test]
+fn an_address_from_an_operator_counts_until_the_member_says_another() {
+    let all = [1, 2, 3];
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    announce(&mut lab, 1, 3, &url(13));
+    lab.go_on(&all, 10);
+    let set = MemberChange::Set { id: NodeId(3), voter: None, url: Some(url(23)) };
+    lab.change(1, set);
+    lab.go_on(&all, 50);
+    assert_eq!(stored(&lab, 1, 3), url(23));
+    announce(&mut lab, 1, 3, &url(33));
+    lab.go_on(&all, 10);
+    assert_eq!(stored(&lab, 1, 3), url(33));
+}
+
+#[test]
+fn members_are_recorded_once_and_only_if_there_are_others() {
+    let alone = Lab::alone(Files::Lazy);
+    assert!(alone.raft(1).membership().incarnations.is_empty());
+    Lab::settled(2, |_| Files::Lazy, 1);
+
+    // The third founder was never heard, so its folder stays unknown.
+    let mut lab = Lab::new(3, |_| Files::Lazy);
+    lab.cut(3, &[1, 2]);
+    lab.elect(1, &[2]);
+    lab.go_on(&[1, 2], 400);
+    assert_eq!(lab.raft(2).membership().incarnations.len(), 2);
+    let last = lab.raft(1).last();
+    lab.go_on(&[1, 2], 1000);
+    assert_eq!(lab.raft(1).last(), last, "there is nothing to add");
+}
+
+#[test]
+fn addresses_that_no_entry_can_hold_are_refused() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    for (len, fits) in [(700, true), (1400, false)] {
+        let url = Some(format!("http://{}", "a".repeat(len)));
+        let waiter = lab.change(1, MemberChange::Set { id: NodeId(3), voter: None, url });
+        lab.go_on(&[1, 2, 3], 4);
+        let Some(Answer::Changed(outcome)) = lab.answers.get(&waiter) else { panic!("{len}") };
+        assert_eq!(outcome.is_ok(), fits, "{outcome:?}");
+        assert!(fits || *outcome == Err(MembershipError::TooMany));
+    }
+}

@@ -1,0 +1,130 @@
+//! A node whose disk is full goes on, and lets others lead.
+#![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
+
+use engine::Channel;
+
+use super::lab::{Files, Flight, Lab};
+
+const ALL: [u64; 3] = [1, 2, 3];
+
+fn set_full(lab: &mut Lab, id: u64, is_full: bool) {
+    lab.nodes.get_mut(&id).unwrap().core.set_full(is_full);
+}
+
+fn must_lead(lab: &Lab, id: u64) -> bool {
+    lab.nodes[&id].core.must_lead_although_full()
+}
+
+#[test]
+fn a_full_leader_hands_over() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.go_on(&ALL, 10);
+    assert!(lab.leads(1));
+    set_full(&mut lab, 1, true);
+    lab.go_on(&ALL, 4);
+    assert!(!lab.leads(1) && !must_lead(&lab, 1));
+    // A follower with a full disk asks for nothing.
+    let leader = if lab.leads(2) { 2 } else { 3 };
+    lab.go_on(&ALL, 60);
+    assert!(lab.leads(leader) && !must_lead(&lab, 1));
+}
+
+/// Node 1 goes on to lead, because the others never hear that they may. Returns how often it asked
+/// them. The caller of a node says at each step whether the disk is full.
+fn lead_on(lab: &mut Lab, is_full: bool, ticks: u64) -> usize {
+    let is_vote = |flight: &Flight| matches!(flight, Flight::Packet { way: Channel::Vote, .. });
+    let mut offers = 0;
+    for _ in 0..ticks {
+        set_full(lab, 1, is_full);
+        lab.tick(1, 1);
+        offers += lab.net.iter().filter(|flight| is_vote(flight)).count();
+        lab.net.retain(|flight| !is_vote(flight));
+        lab.deliver(&ALL);
+    }
+    assert!(lab.leads(1));
+    offers
+}
+
+#[test]
+fn a_full_leader_goes_on_if_nobody_takes_over() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lead_on(&mut lab, false, 10);
+    assert!(!must_lead(&lab, 1), "there is room");
+    for _ in 0..2 {
+        assert!(lead_on(&mut lab, true, 5) > 0, "it asks another node");
+        assert!(!must_lead(&lab, 1), "they have some time");
+        lead_on(&mut lab, true, 20);
+        assert!(must_lead(&lab, 1));
+        assert_eq!(lead_on(&mut lab, true, 60), 0, "it asks once");
+        lead_on(&mut lab, false, 1);
+        assert!(!must_lead(&lab, 1));
+    }
+    let mut alone = Lab::alone(Files::Lazy);
+    set_full(&mut alone, 1, true);
+    assert!(must_lead(&alone, 1), "there is nobody else");
+}
+
+/// The log has no room for its next segment. What is staged waits, and is written when there is
+/// room again.
+#[test]
+fn writes_wait_for_room_in_the_log() {
+    let mut lab = Lab::alone(Files::Lazy);
+    let disk = lab.nodes[&1].disk.clone();
+    disk.limit(Some(0));
+    let value = "x".repeat(3000);
+    let mut puts = vec![lab.put(1, "k", &value)];
+    while lab.is_written(*puts.last().unwrap()) {
+        assert!(!lab.nodes[&1].core.log_waits_for_space());
+        puts.push(lab.put(1, "k", &value));
+        assert!(puts.len() < 50, "a segment has room for four");
+    }
+    assert!(puts.len() > 2 && lab.nodes[&1].core.log_waits_for_space());
+    assert_eq!(lab.nodes[&1].count.spares, 1, "it does not ask for a spare segment at each write");
+    let waiting = *puts.last().unwrap();
+    lab.tick(1, 60);
+    assert!(!lab.is_written(waiting) && lab.nodes[&1].core.log_waits_for_space());
+    disk.limit(None);
+    lab.tick(1, 1);
+    assert!(!lab.is_written(waiting), "it does not try all the time");
+    lab.tick(1, 45);
+    assert!(lab.is_written(waiting) && !lab.nodes[&1].core.log_waits_for_space());
+    lab.tick(1, 200);
+    lab.put(1, "k", "v");
+    assert_eq!(lab.nodes[&1].count.spares, 1, "too soon after it found no room");
+    lab.tick(1, 200);
+    lab.put(1, "k", "v");
+    assert_eq!(lab.nodes[&1].count.spares, 2);
+}
+
+/// While a member gets a snapshot, the log keeps what the member needs next. It cannot if the disk is
+/// full.
+#[test]
+fn a_full_disk_keeps_no_entries_for_others() {
+    let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
+    lab.cut(3, &[1, 2]);
+    lab.write_much(1, &[1, 2]);
+    lab.cut.clear();
+    lab.holds_snapshots = true;
+    lab.go_on(&ALL, 30);
+    assert!(!lab.late.is_empty(), "the snapshot is under way");
+    lab.write_much(1, &ALL);
+    let first = |lab: &Lab| lab.nodes[&1].core.log().first();
+    let kept = first(&lab);
+    lead_on(&mut lab, false, 45);
+    assert_eq!(first(&lab), kept);
+    // These entries may take half of what is free.
+    let disk = lab.nodes[&1].disk.clone();
+    let size = lab.nodes[&1].core.log().size_bytes();
+    for (free, keeps) in [(3 * size, true), (3 * size / 2, false)] {
+        disk.limit(Some(free));
+        lab.put(1, "color", "blue");
+        lab.want_checkpoint(1);
+        lab.go_on(&ALL, 2);
+        assert_eq!(first(&lab) == kept, keeps, "{free} bytes are free, and {size} in the log");
+    }
+    disk.limit(None);
+    let kept = first(&lab);
+    lab.write_much(1, &ALL);
+    lead_on(&mut lab, true, 45);
+    assert!(first(&lab) > kept);
+}

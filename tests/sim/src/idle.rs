@@ -1,0 +1,56 @@
+//! An idle node may leave out ticks. One with work to do, or with damage, may not.
+
+use engine::{Alarm, Event};
+
+use super::lab::{Files, Lab};
+
+const ALL: [u64; 3] = [1, 2, 3];
+
+/// May this node leave out a tick now and then?
+fn sleeps(lab: &mut Lab, id: u64) -> bool {
+    let mut quiet = |_| {
+        lab.go_on(&ALL, 1);
+        lab.nodes[&id].core.quiet_ticks() > 0
+    };
+    (0..40).map(&mut quiet).filter(|quiet| *quiet).count() > 10
+}
+
+#[test]
+fn a_node_with_work_leaves_out_no_tick() {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.go_on(&ALL, 100);
+    assert!(sleeps(&mut lab, 1) && sleeps(&mut lab, 2));
+
+    lab.nodes.get_mut(&2).unwrap().slow = true;
+    lab.put(1, "color", "blue");
+    assert!(!sleeps(&mut lab, 2), "it waits for its disk");
+    lab.finish_sync(2);
+    assert!(sleeps(&mut lab, 2));
+
+    lab.holds_checkpoints = true;
+    lab.want_checkpoint(2);
+    assert!(!sleeps(&mut lab, 2), "it writes a checkpoint");
+    lab.finish_checkpoint(2);
+    assert!(sleeps(&mut lab, 2));
+
+    lab.event(2, Event::Scrubbed { clean: false });
+    assert!(!sleeps(&mut lab, 2), "its disk is damaged");
+    lab.event(2, Event::Scrubbed { clean: true });
+    assert!(sleeps(&mut lab, 2));
+}
+
+/// The node can do nothing about its clock, so it need not stay awake for that.
+#[test]
+fn a_follower_with_another_time_of_day_says_so_and_sleeps() {
+    for (ahead_ms, differs) in [(4_990, false), (5_010, true), (-4_990, false), (-5_010, true)] {
+        let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+        lab.ahead_ms.insert(3, ahead_ms);
+        lab.go_on(&ALL, 100);
+        let says = |lab: &Lab| ALL.map(|id| lab.has_alarm(id, Alarm::ClockDiffers));
+        assert_eq!(says(&lab), [false, false, differs], "{ahead_ms}");
+        assert!(sleeps(&mut lab, 3));
+        lab.elect(3, &[1, 2]);
+        lab.go_on(&ALL, 10);
+        assert_eq!(says(&lab), [differs, differs, false], "the others differ from a leader");
+    }
+}

@@ -1,0 +1,91 @@
+//! Renewals that the leader acknowledges without a log entry.
+
+use std::sync::atomic::Ordering;
+
+use engine::{Answer, Event};
+use state::{Command, View};
+use testing::Rng;
+
+use super::lab::{Files, Lab};
+
+const ALL: [u64; 3] = [1, 2, 3];
+const LEASE: u64 = 7;
+const TTL_MS: u64 = 1000;
+const TICK_MS: u64 = 25;
+
+fn now_ms(lab: &Lab) -> u64 {
+    lab.now_us / 1000
+}
+
+/// Advances to the next millisecond.
+fn advance(lab: &mut Lab, among: &[u64]) {
+    lab.now_us = (now_ms(lab) + 1) * 1000;
+    if now_ms(lab).is_multiple_of(TICK_MS) {
+        lab.go_on(among, 1);
+    }
+}
+
+fn view(lab: &Lab, id: u64) -> View {
+    View::new(lab.nodes[&id].core.published().snapshot())
+}
+
+fn write(lab: &mut Lab, command: Command) {
+    lab.event(1, Event::Propose(vec![(0, command.encode())]));
+    lab.deliver(&ALL);
+}
+
+/// Renews the lease without the log, as `Handle::renew` does.
+fn is_covered(lab: &mut Lab, id: u64, among: &[u64]) -> bool {
+    lab.answers.clear();
+    lab.event(id, Event::Read(vec![0]));
+    lab.deliver(among);
+    let time_ms = lab.nodes[&id].core.read_time_ms().load(Ordering::Relaxed);
+    matches!(lab.answers.get(&0), Some(Answer::Readable))
+        && view(lab, id).covered_renewal(&[LEASE], time_ms).is_some()
+}
+
+/// A cluster whose clock runs, and whose lease was just renewed through the log.
+fn renewed(after_ms: u64) -> Lab {
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    (0..3000 + after_ms).for_each(|_| advance(&mut lab, &ALL));
+    write(&mut lab, Command::Grant { id: LEASE, ttl_ms: TTL_MS });
+    write(&mut lab, Command::KeepAlive { ids: vec![LEASE] });
+    lab
+}
+
+#[test]
+fn a_covered_renewal_lasts_its_whole_ttl_also_after_a_failover() {
+    for seed in 0..20 {
+        let mut lab = renewed(Rng::new(seed).below(100));
+        let (logged_ms, mut acknowledged_ms) = (now_ms(&lab), 0);
+        for _ in 0..100 {
+            if is_covered(&mut lab, 1, &ALL) {
+                acknowledged_ms = now_ms(&lab);
+            }
+            advance(&mut lab, &ALL);
+        }
+        assert_eq!(acknowledged_ms, logged_ms + 49, "seed {seed}: the credit");
+        let (among, late_ms) =
+            if seed % 2 == 0 { (&ALL[..], 4 * TICK_MS) } else { (&ALL[1..], 5000) };
+        if among != ALL {
+            lab.crash(1);
+            lab.elect(2, &[3]);
+        }
+        while view(&lab, among[0]).lease(LEASE).unwrap().is_some() {
+            assert!(now_ms(&lab) <= acknowledged_ms + TTL_MS + late_ms, "seed {seed}: late");
+            advance(&mut lab, among);
+        }
+        assert!(now_ms(&lab) >= acknowledged_ms + TTL_MS, "seed {seed}: early");
+    }
+}
+
+#[test]
+fn only_a_confirmed_leader_covers_a_renewal_of_an_existing_lease() {
+    let mut lab = renewed(0);
+    assert!(is_covered(&mut lab, 1, &ALL));
+    assert!(!is_covered(&mut lab, 2, &ALL), "a follower's clock lags");
+    assert!(!is_covered(&mut lab, 1, &[1]), "no quorum");
+    let mut lab = renewed(0);
+    write(&mut lab, Command::Revoke { id: LEASE });
+    assert!(!is_covered(&mut lab, 1, &ALL));
+}

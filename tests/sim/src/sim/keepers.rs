@@ -1,0 +1,119 @@
+//! Clients that keep a lease alive, whatever happens. They ask one node after the other without
+//! waiting for answers, so one of them is the leader soon. Their leases must never end, and the lock
+//! that the first of them holds must stay with it.
+
+use engine::RenewalBatch;
+
+use super::*;
+
+/// The times to live of their leases.
+const TTLS_MS: [u64; 2] = [3_000, 6_000];
+/// The time between two requests.
+const PAUSE_US: u64 = 100_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Keeper {
+    /// 0: it has none yet.
+    lease: u64,
+    /// When the newest successful request was sent.
+    renewed_us: u64,
+    next_node: usize,
+    /// The token of its lock.
+    token: Option<u64>,
+}
+
+/// A renewal shares its entry with those of other clients, whose leases do not exist.
+fn batch(lease: u64) -> RenewalBatch {
+    let mut batch = RenewalBatch::default();
+    assert!([&[u64::MAX, lease][..], &[lease, 0], &[lease]].iter().all(|ids| batch.add(ids)));
+    batch
+}
+
+impl Sim {
+    pub(super) fn start_keepers(&mut self) {
+        self.keepers = TTLS_MS.map(|_| Keeper::default()).to_vec();
+        for keeper in 0..self.keepers.len() {
+            self.later(1_000_000, Happening::Keep { keeper });
+        }
+    }
+
+    /// Sends the next request of a keeper: for a lease, for its renewal, or for the lock.
+    pub(super) fn keep(&mut self, keeper: usize) -> Result<(), Violation> {
+        if self.quiet {
+            return Ok(());
+        }
+        let ttl_ms = TTLS_MS[keeper];
+        let nodes = self.nodes.len();
+        let it = &mut self.keepers[keeper];
+        it.next_node = (it.next_node + 1) % nodes;
+        let (node, kept) = (it.next_node, *it);
+        let is_due = self.now >= kept.renewed_us + ttl_ms * 1000 / 3;
+        self.later(if is_due { PAUSE_US } else { PAUSE_US * 3 }, Happening::Keep { keeper });
+        let command = match kept {
+            // Nobody else asks for this id. A repetition is told that the lease exists.
+            Keeper { lease: 0, .. } => Command::Grant { id: 1_000_001 + keeper as u64, ttl_ms },
+            Keeper { token: None, lease, .. } if keeper == 0 => {
+                let (name, owner) = (Bytes::from_static(b"kept"), String::new());
+                Command::Lock { name, lease, ttl_ms: 0, owner, queue: false }
+            }
+            _ if is_due => batch(kept.lease).command(),
+            _ => return Ok(()),
+        };
+        if self.nodes[node].core.is_none() || self.nodes[node].paused {
+            return Ok(());
+        }
+        let wait = Wait::Keeper { keeper, sent_us: self.now };
+        let payload = Request::from(command).encode();
+        self.event(node, Event::Propose(vec![(wait, payload)]))
+    }
+
+    pub(super) fn kept(&mut self, keeper: usize, sent_us: u64, answer: &Answer) {
+        let Answer::Write(Ok(applied)) = answer else { return };
+        let ttl_ms = TTLS_MS[keeper];
+        let it = &mut self.keepers[keeper];
+        match &batch(it.lease).split(applied.clone())(&[it.lease]) {
+            Applied::Granted(granted) => {
+                (it.lease, it.renewed_us) = (granted.id, it.renewed_us.max(sent_us));
+            }
+            Applied::LeaseExists { id } => it.lease = *id,
+            Applied::KeptAlive { ttls_ms } if ttls_ms == &[Some(ttl_ms)] => {
+                it.renewed_us = it.renewed_us.max(sent_us);
+                self.report.renewals += 1;
+            }
+            Applied::Locked { token: Some(token), .. }
+                if it.token.is_none_or(|it| it == *token) =>
+            {
+                it.token = Some(*token);
+            }
+            other => {
+                let since = self.now.saturating_sub(it.renewed_us) / 1000;
+                let why = format!("a lease of {ttl_ms} ms, renewed {since} ms ago: {other:?}");
+                self.wrong = Some(why);
+            }
+        }
+    }
+
+    /// The lock must still belong to the keeper that got it.
+    pub(super) fn check_lock(&self) -> Result<(), Violation> {
+        let leader = self.leader().and_then(|leader| self.nodes[leader].core.as_ref());
+        let (Keeper { lease, token: Some(token), .. }, Some(core)) = (self.keepers[0], leader)
+        else {
+            return Ok(());
+        };
+        let view = state::View::new(core.published().snapshot());
+        let lease_of_lock = view.lease(lease).ok().flatten().map(|it| it.lease);
+        let now_ms = view.time_ms();
+        if let Some(it) = lease_of_lock.filter(|it| {
+            it.left_ms(now_ms) > it.ttl_ms || it.expiry_ms > now_ms + it.ttl_ms + it.credit_ms()
+        }) {
+            return Err(Violation(format!("{it:?} has more than its time to live left")));
+        }
+        let holder = view.lock(b"kept", 0).ok().flatten().map(|lock| lock.holder);
+        match holder {
+            Some(holder) if (holder.lease, holder.token) == (lease, token) => Ok(()),
+            other => {
+                Err(Violation(format!("lease {lease} held a lock with {token}, now {other:?}")))
+            }
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Whole clusters from a seed (see `sim.rs`), and the proof that the simulator notices
+//! broken promises: it must find disks that lie, and `tests/mutants/bugs` brings bugs into the protocol that
+//! it must find, too.
+//!
+//! `SIM_SEED=7 cargo test --release --test sim` runs one seed; `SIM_SECONDS=180` runs
+//! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, 100 seeds run.
+
+use crate::sim;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use sim::{Lie, Plan, Report, Sim};
+
+/// The fewest seeds of a run. With fewer, some faults may not occur.
+const SEEDS: u64 = 100;
+/// Seeds in which a lie must show.
+const ENOUGH: u64 = 300;
+
+fn number(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+}
+
+/// Says which seed it was when the cluster's own code panics.
+struct Under(u64);
+
+impl Drop for Under {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("SIM_SEED={} cargo test --release --test sim no_seed", self.0);
+        }
+    }
+}
+
+fn run(seed: u64) -> Report {
+    let _under = Under(seed);
+    match Sim::new(Plan::of(seed)).run() {
+        Ok(report) => report,
+        Err(violation) => {
+            panic!("SIM_SEED={seed} cargo test --release --test sim no_seed: {}", violation.0)
+        }
+    }
+}
+
+/// Takes seeds on two threads until there have been enough.
+fn run_many(first: u64, enough: impl Fn(u64) -> bool + Sync) -> (u64, Report) {
+    let next = AtomicU64::new(first);
+    let worker = || {
+        let (mut seeds, mut total) = (0, Report::default());
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seeds > 0 && enough(seed - first) {
+                return (seeds, total);
+            }
+            total.add(&run(seed));
+            seeds += 1;
+        }
+    };
+    let both = thread::scope(|scope| {
+        let other = scope.spawn(worker);
+        [worker(), other.join().unwrap_or_else(|panic| resume_unwind(panic))]
+    });
+    let (mut seeds, mut total) = (0, Report::default());
+    for (some, report) in both {
+        seeds += some;
+        total.add(&report);
+    }
+    (seeds, total)
+}
+
+#[test]
+fn no_seed_loses_an_acknowledged_write() {
+    if let Some(seed) = number("SIM_SEED") {
+        println!("simulation: seed {seed}, 0 violations, {:?}", run(seed));
+        return;
+    }
+    let start = Instant::now();
+    let seconds = Duration::from_secs(number("SIM_SECONDS").unwrap_or(0));
+    let first = number("SIM_FIRST").unwrap_or(1);
+    let (seeds, total) = run_many(first, |done| done >= SEEDS && start.elapsed() >= seconds);
+    let rate = u128::from(seeds) * 1000 / start.elapsed().as_millis().max(1);
+    println!("simulation: {seeds} seeds from {first}, 0 violations, {rate} a second, {total:?}");
+    let Report { operations, committed, crashes, restarts, installed, .. } = total;
+    assert!(total.compactions > seeds, "databases were compacted");
+    let Report { checkpoints, cut_tails, failed_syncs, terms, .. } = total;
+    let Report { rotten, repaired, rebuilt, amnesias, .. } = total;
+    assert!(operations > 1000 * seeds / 4 && committed > 100 * seeds, "clients got work done");
+    assert!(crashes > seeds && restarts > seeds && terms > seeds, "nodes stopped and started");
+    assert!(installed * 4 >= seeds, "snapshots were installed");
+    assert!(checkpoints > seeds, "checkpoints were taken");
+    assert!(cut_tails > 0 && failed_syncs > 0, "disks misbehaved");
+    let Report { changes, changes_refused, configs, joint, wipes, transfers, .. } = total;
+    assert!(changes > seeds && configs > changes, "members changed");
+    assert!(joint > seeds / 20 && changes_refused > seeds, "in two steps, and not always");
+    assert!(wipes > seeds / 10 && total.retired > 0, "members lost their disks, and left");
+    assert!(transfers > seeds, "leaders handed over");
+    assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
+    assert!(total.leases > seeds / 4, "leases were granted");
+    assert!(total.renewals > 5 * seeds, "and kept alive");
+    assert!(total.upgrades > seeds && total.switched > seeds / 5, "clusters were upgraded");
+    assert!(total.outdated > 0, "and old programs were refused");
+    assert!(rotten > seeds / 8, "disks were damaged");
+    let Report { batches, nested_txns, history_compactions, alarms, .. } = total;
+    assert!(batches > seeds && nested_txns > seeds, "batches and nested transactions were checked");
+    assert!(history_compactions > seeds && alarms > seeds, "and compactions and alarms");
+    assert!(total.over_quota > seeds, "quotas reject writes");
+    assert!(total.reads_in_deletions > 10 * seeds, "deletions were deferred");
+    assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
+    assert!(total.moved > seeds, "nodes came back elsewhere");
+    assert!(total.set_backs > seeds / 8 && total.noticed > 0, "or set back, which was noticed");
+    // A fourth of them in the long run; a few dozen seeds can have less.
+    assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    for seed in [3, 4] {
+        assert_eq!(run(seed), run(seed), "seed {seed}");
+    }
+}
+
+/// Somebody changed the state of one node: the others outvote it, and it makes its state anew.
+#[test]
+fn a_diverged_state_is_found_and_made_anew() {
+    let mut rebuilt = 0;
+    for seed in 1..=6 {
+        let mut plan = Plan::of(seed);
+        (plan.diverge, plan.rot, plan.set_backs) = (true, false, false);
+        (plan.members, plan.wipes) = (false, false);
+        // It must not lead and send its state to others before anybody compares.
+        (plan.retain_bytes, plan.segment_bytes, plan.long_downs) = (1 << 20, 256 << 10, false);
+        let report = outcome(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        rebuilt += report.rebuilt;
+    }
+    // One or the other is replaced by a snapshot before it can compare itself.
+    assert!(rebuilt >= 4, "nearly every one of them was noticed: {rebuilt}");
+}
+
+/// A plan full of moments just after a promise.
+fn hostile(seed: u64) -> Plan {
+    let mut plan = Plan::of(seed);
+    plan.faults.biased = 200;
+    plan.faults.every_us = 200_000;
+    plan.long_downs = false;
+    (plan.rot, plan.set_backs) = (false, false);
+    (plan.members, plan.wipes, plan.transfers) = (false, false, false);
+    plan.chaos_us = 10_000_000;
+    plan
+}
+
+/// Runs a plan. A broken invariant of our own stops the node: that is caught as well.
+fn outcome(plan: Plan) -> Result<Report, String> {
+    match catch_unwind(AssertUnwindSafe(|| Sim::new(plan).run())) {
+        Ok(Ok(report)) => Ok(report),
+        Ok(Err(violation)) => Err(violation.0),
+        Err(panic) => Err(match panic.downcast_ref::<String>() {
+            Some(text) => format!("an assertion: {text}"),
+            None => "an assertion".into(),
+        }),
+    }
+}
+
+/// Some seed shows the lie, and no seed up to it shows anything without the lie.
+fn must_be_caught(name: &str, lie: impl Fn(&mut Plan)) {
+    for seed in 1..=ENOUGH {
+        let mut plan = hostile(seed);
+        lie(&mut plan);
+        let control = Plan { lies: None, ..plan.clone() };
+        if let Err(why) = outcome(control) {
+            panic!("seed {seed} fails without {name}: {why}");
+        }
+        if let Err(why) = outcome(plan) {
+            println!("{name}: seed {seed}: {}", why.lines().take(2).collect::<Vec<_>>().join(" "));
+            return;
+        }
+    }
+    panic!("{name} survived {ENOUGH} seeds");
+}
+
+#[test]
+fn a_lying_sync_of_the_log_is_caught() {
+    must_be_caught("a lie about the log", |plan| plan.lies = Some(Lie::Log));
+}
+
+#[test]
+fn a_meta_page_before_its_data_is_caught() {
+    must_be_caught("a lie about the database", |plan| plan.lies = Some(Lie::Database));
+}
+
+/// A member that lost its disk and is still believed to be who it was.
+#[test]
+fn an_empty_disk_with_an_old_name_is_caught() {
+    must_be_caught("an old name", |plan| {
+        (plan.members, plan.wipes) = (true, true);
+        (plan.change_every_us, plan.nodes) = (200_000, 3);
+        plan.lies = Some(Lie::Lifetime);
+    });
+}
+
+/// Bugs of `crates/raft/bugs` and `crates/state/bugs` that this simulator notices.
+const BUGS: [&str; 11] = [
+    "ack_before_sync",
+    "ack_damaged",
+    "deletion_hides_newer_keys",
+    "deletion_lost_at_restart",
+    "forget_vote",
+    "index_only_up_to_date",
+    "nested_txn_takes_outer_branch",
+    "quorum_half",
+    "read_without_round",
+    "set_back_unnoticed",
+    "vote_in_amnesia",
+];
+
+/// A plan in which this bug can show.
+fn plan_for(bug: &str, seed: u64) -> Plan {
+    let mut plan = hostile(seed);
+    match bug {
+        "ack_before_sync" | "forget_vote" => {}
+        "ack_damaged" | "vote_in_amnesia" => plan.rot = true,
+        // Leaders that are cut off and go on, with clients on both sides, and few other faults.
+        "index_only_up_to_date" | "read_without_round" => {
+            (plan.faults.biased, plan.faults.every_us) = (0, 400_000);
+            (plan.clients, plan.chaos_us) = (8, 20_000_000);
+        }
+        // Half of an odd number, rounded up, is a majority.
+        "quorum_half" => plan.nodes = 4,
+        // Few other faults, so that there is a leader which counts on the node.
+        "set_back_unnoticed" => {
+            (plan.set_backs, plan.upgrades) = (true, false);
+            (plan.faults.biased, plan.faults.every_us) = (0, 400_000);
+            plan.chaos_us = 20_000_000;
+        }
+        "deletion_hides_newer_keys"
+        | "deletion_lost_at_restart"
+        | "nested_txn_takes_outer_branch" => {
+            (plan.commands, plan.limits, plan.upgrades) = (true, sim::SMALL, false);
+        }
+        _ => panic!("no plan for {bug}"),
+    }
+    plan
+}
+
+/// `tests/mutants/bugs` runs this with `BUG=ack_damaged SIM_SEEDS=300` on a copy of the sources that has the
+/// bug, where it must fail, and then on the same seeds without the bug.
+#[test]
+fn no_plan_for_a_bug_breaks_a_promise() {
+    let bug = std::env::var("BUG").ok();
+    for name in BUGS.into_iter().filter(|name| bug.as_deref().is_none_or(|bug| bug == *name)) {
+        for seed in 1..=number("SIM_SEEDS").unwrap_or(3) {
+            if let Err(why) = outcome(plan_for(name, seed)) {
+                panic!("BUG={name} SIM_SEEDS={seed}: {why}");
+            }
+        }
+    }
+}
