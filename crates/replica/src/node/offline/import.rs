@@ -163,7 +163,7 @@ impl Importer {
         let mut options = open_options(config)?;
         options.db.path.clone_from(&files.draft_db);
         options.log.dir.clone_from(&files.draft_log);
-        let (parts, _) = crate::node::open(disk.clone(), options)?;
+        let (parts, _) = engine::open(disk.clone(), options)?;
         let mut importer = Self {
             core: Core::new(parts, core_options(config)),
             actions: Actions::default(),
