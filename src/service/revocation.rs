@@ -24,8 +24,7 @@ use state::{Applied, Request};
 impl RequestContext {
     /// For [`Request::accounts_version`]. Read it before checking the permissions.
     pub(super) fn accounts_version(&self) -> Option<u64> {
-        let access = self.access.current();
-        access.depends_on_accounts(&self.origin.caller).then(|| access.accounts_version())
+        self.access.current().accounts_version_for(&self.origin.caller)
     }
 
     /// Sets the owners that the current accounts give the caller.

@@ -13,10 +13,12 @@ mod alarm;
 mod archive_log;
 mod backlog;
 mod core;
+mod forwarding;
 mod membership;
 mod messages;
 mod open;
 mod renewals;
+mod retries;
 mod write;
 
 pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
@@ -25,11 +27,13 @@ pub use accounts::AccountsMirror;
 pub use alarm::Alarm;
 pub use archive_log::ArchiveLog;
 pub use backlog::Backlog;
+pub use forwarding::{decode_reply, encode_reply};
 pub use membership::{MemberChange, MembershipError, TransferError};
 pub use messages::{
     APPLY_LAG_MAX, Actions, Answer, Arrived, Channel, Event, Garbage, Measured, Now, Outgoing,
     Replaced, SnapshotTransfer,
 };
 pub use open::{OpenOptions, Parts, membership_of, node_ids, open, refuse_newer};
-pub use renewals::{RENEWALS_MAX, RenewalBatch};
+pub use renewals::{PlainRenewal, RENEWALS_MAX, RenewalBatch, RenewalQueue, RenewalStep};
+pub use retries::{Attempt, PendingWrite, Reauthorize, WriteStep, proven_rules};
 pub use write::{LeaderPosition, Unavailable, WriteError, WriteResult};

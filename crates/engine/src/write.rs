@@ -1,7 +1,7 @@
 //! The result of a write, shared by the core, forwarding and the handle.
 
 use raft::types::NodeId;
-use state::Applied;
+use state::{Applied, View};
 
 pub type WriteResult<T = Applied> = Result<T, WriteError>;
 
@@ -11,6 +11,14 @@ pub struct LeaderPosition {
     pub revision: u64,
     /// The replicated clock in milliseconds.
     pub time_ms: u64,
+}
+
+impl LeaderPosition {
+    #[inline]
+    #[must_use]
+    pub fn of(view: &View) -> Self {
+        Self { revision: view.revision(), time_ms: view.time_ms() }
+    }
 }
 
 /// Why a write was not confirmed. Only after [`WriteError::Unknown`] may it have taken effect.

@@ -146,6 +146,13 @@ impl AuthStore {
             || matches!(caller, Caller::Anonymous) && !self.is_required()
     }
 
+    /// The version of the accounts that a write of `caller` must name, if they can revoke its
+    /// permissions. Read it before checking the permissions.
+    #[must_use]
+    pub fn accounts_version_for(&self, caller: &Caller) -> Option<u64> {
+        self.depends_on_accounts(caller).then(|| self.accounts_version())
+    }
+
     /// Accepts `token` for the user with this password id, until it was not used for `ttl_ms`.
     pub fn add_login(&self, token: Hash, user: Hash, ttl_ms: u64, now_ms: u64) {
         let mut all = self.logins.lock();

@@ -37,7 +37,7 @@ use tokio::sync::mpsc;
 
 pub use bootstrap::{Asked, BootstrapClient};
 pub use engine::{Channel, LeaderPosition, TransferError};
-pub use forward::{RelayError, Relayed, decode_forwarded, encode_reply};
+pub use forward::{RelayError, Relayed, decode_forwarded};
 pub use handover::{decode_wish, encode_handover};
 pub use join::{JoinError, JoinRequest, find_member_id, join};
 pub use lost_keys::{RemoteKeys, Wanted, encode_found};

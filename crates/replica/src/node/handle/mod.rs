@@ -2,7 +2,6 @@
 //! and its result returns through a channel. A follower forwards writes to the leader, and its
 //! reads wait for a read index.
 
-mod accounts;
 mod handover;
 mod leader_probe;
 mod maintenance;

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Handle, wait_for_leader};
 use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::task::{Readable, Task, Waiter};
-use engine::{Unavailable, WriteError};
+use engine::{Unavailable, WriteError, proven_rules};
 use raft::types::Rules;
 use state::View;
 use store::Frozen;
@@ -124,11 +124,10 @@ impl Handle {
     }
 
     /// The feature version for a request that needs `wanted`. It is lower only if the cluster's was
-    /// lower at some moment of this call: the local state alone cannot show that, because it may be
-    /// empty or outdated.
+    /// lower at some moment of this call: see [`proven_rules`].
     pub async fn rules_for(&self, wanted: Rules, timeout: Duration) -> Result<Rules, ReadError> {
-        if self.stale_view().rules() >= wanted {
-            return Ok(wanted);
+        if let Some(rules) = proven_rules(&self.stale_view(), wanted) {
+            return Ok(rules);
         }
         // Boxed, so that other requests do not pay for its size.
         Ok(Box::pin(self.view(Consistency::Linearizable, timeout)).await?.rules().min(wanted))

@@ -1,5 +1,5 @@
-//! Proposes commands: checks quota and disk space, forwards to the leader, and retries while that
-//! is safe.
+//! Proposes commands: checks quota and disk space, and carries out the forwarding and the retries
+//! that [`PendingWrite`] decides on.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -8,15 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::accounts::Reauthorize;
-use super::renewals::PlainRenewal;
 use super::{Handle, LEADER_POLL, PeerError, wait_for_leader};
 use crate::node::clock::wall_ms;
 use crate::node::runtime::executor::SubmitError;
 use crate::node::runtime::status::RoleName;
 use crate::node::runtime::task::{Task, Waiter};
-use crate::peers::{self, LeaderPosition};
-use engine::{Unavailable, WriteError, WriteResult};
+use crate::peers;
+use engine::{
+    Attempt, LeaderPosition, PendingWrite, Reauthorize, Unavailable, WriteError, WriteResult,
+    WriteStep, encode_reply,
+};
 use raft::types::NodeId;
 use state::{Applied, Request};
 
@@ -59,104 +60,103 @@ impl Handle {
     /// As [`Handle::propose`].
     pub async fn propose_authorized(
         &self,
-        request: Box<Request>,
-        timeout: Duration,
-        reauthorize: Reauthorize<'_>,
-    ) -> Result<(Applied, LeaderPosition), WriteError> {
-        let mut is_uncertain = false;
-        let outcome = self.propose_until(request, timeout, reauthorize, &mut is_uncertain).await;
-        let unknown = WriteError::Unknown("an earlier attempt may have succeeded");
-        outcome.map_err(|error| if is_uncertain { unknown } else { error })
-    }
-
-    /// Sets `is_uncertain` when it retries a renewal whose outcome is unknown.
-    async fn propose_until(
-        &self,
         mut request: Box<Request>,
         timeout: Duration,
         reauthorize: Reauthorize<'_>,
-        is_uncertain: &mut bool,
-    ) -> Result<(Applied, LeaderPosition), WriteError> {
+    ) -> Attempt {
         if request.command.grows() {
             self.within_quota()?;
         }
         let deadline = Instant::now() + timeout;
-        let grows = request.command.grows();
         request.wall_ms = wall_ms();
-        let (mut payload, mut renewed) = self.encode(request, timeout).await?;
+        let rules = self.rules_for(request.metadata_rules(), timeout).await?;
+        let mut write = PendingWrite::new(request, rules);
+        let outcome = self.propose_until(&mut write, reauthorize, deadline).await;
+        outcome.map_err(|error| write.failure(error))
+    }
+
+    async fn propose_until(
+        &self,
+        write: &mut PendingWrite,
+        reauthorize: Reauthorize<'_>,
+        deadline: Instant,
+    ) -> Attempt {
         let mut status = self.shared.status.clone();
         loop {
             status.mark_unchanged();
-            self.wait_for_space(grows, renewed.is_some(), deadline).await?;
-            let proposed = self.propose_or_renew(payload.clone(), renewed.as_ref(), deadline);
-            let result = match proposed.await {
-                Ok(applied) => Ok((applied, self.seen())),
-                Err(WriteError::NotLeader(Some(leader))) if leader != self.shared.us.node => {
-                    // Boxed, so that writes on the leader do not pay for its size.
-                    Box::pin(self.forward(leader, &payload, renewed.is_some(), deadline)).await
-                }
-                Err(error) => Err(error),
-            };
-            match result {
-                Ok((Applied::Postponed, seen)) => {
-                    if self.wait_for_deletions(seen, deadline).await {
-                        continue;
+            self.wait_for_space(write, deadline).await?;
+            let proposed = self.propose_or_renew(write, deadline).await;
+            let attempt = proposed.map(|applied| (applied, self.seen()));
+            // The rare steps are boxed, so that writes on the leader do not pay for their size.
+            let mut step = write.after_proposal(self.shared.us.node, attempt);
+            if let WriteStep::Forward(leader) = step {
+                let attempt = Box::pin(self.forward(leader, write, deadline)).await;
+                step = write.after_forward(attempt);
+            }
+            match step {
+                WriteStep::Respond(attempt) => return attempt,
+                WriteStep::AwaitDeletions(position) => {
+                    if !self.wait_for_deletions(position, deadline).await {
+                        return Ok((Applied::Postponed, position));
                     }
-                    return Ok((Applied::Postponed, seen));
                 }
-                Ok((Applied::AccountsChanged { version }, seen)) => {
-                    let next =
-                        Box::pin(self.reauthorized(&payload, version, reauthorize, deadline));
-                    let Some(request) = next.await else {
-                        return Ok((Applied::AccountsChanged { version }, seen));
-                    };
-                    let left = deadline.saturating_duration_since(Instant::now());
-                    (payload, renewed) = self.encode(request, left).await?;
-                    continue;
+                WriteStep::AwaitAccounts { version, position } => {
+                    if !Box::pin(self.reauthorize(write, version, reauthorize, deadline)).await? {
+                        return Ok((Applied::AccountsChanged { version }, position));
+                    }
                 }
-                // The command was certainly not applied, so the next leader may get it.
-                Err(WriteError::NotLeader(_)) => {}
-                // Renewals are safe to retry.
-                Err(WriteError::LEADER_CHANGED) if renewed.is_some() => *is_uncertain = true,
-                result => return result,
-            }
-            if let Some(why @ Unavailable::Removed) = self.unavailable() {
-                return Err(WriteError::Unavailable(why));
-            }
-            if !wait_for_leader(&mut status, deadline).await {
-                return Err(WriteError::NoLeader);
+                WriteStep::AwaitLeader | WriteStep::Forward(_) => {
+                    if let Some(why @ Unavailable::Removed) = self.unavailable() {
+                        return Err(WriteError::Unavailable(why));
+                    }
+                    if !wait_for_leader(&mut status, deadline).await {
+                        return Err(WriteError::NoLeader);
+                    }
+                }
             }
         }
     }
 
-    /// Encodes a request with all fields that the cluster's members can decode. Consumes it, so that
-    /// a large value is in memory only once during replication.
-    async fn encode(
+    /// Updates a write that outdated accounts had authorized. Returns `false` if this node does not
+    /// get the accounts of `version` in time, or if they deny it.
+    async fn reauthorize(
         &self,
-        mut request: Box<Request>,
-        timeout: Duration,
-    ) -> WriteResult<(Bytes, Option<PlainRenewal>)> {
-        let rules = self.rules_for(request.metadata_rules(), timeout).await?;
-        request.restrict_to(rules);
-        Ok((request.encode(), PlainRenewal::of(&request)))
+        write: &mut PendingWrite,
+        version: u64,
+        reauthorize: Reauthorize<'_>,
+        deadline: Instant,
+    ) -> WriteResult<bool> {
+        let Some(left) = deadline.checked_duration_since(Instant::now()) else { return Ok(false) };
+        if !self.reached(version, left).await || self.shared.accounts.reach(version).is_err() {
+            return Ok(false);
+        }
+        let Some(request) = write.reauthorized(version, reauthorize) else { return Ok(false) };
+        let left = deadline.saturating_duration_since(Instant::now());
+        let rules = self.rules_for(request.metadata_rules(), left).await?;
+        write.replace(request, rules);
+        Ok(true)
     }
 
-    async fn forward(
-        &self,
-        leader: NodeId,
-        payload: &Bytes,
-        is_renewal: bool,
-        deadline: Instant,
-    ) -> WriteResult<(Applied, LeaderPosition)> {
+    async fn forward(&self, leader: NodeId, write: &PendingWrite, deadline: Instant) -> Attempt {
         let left = deadline.saturating_duration_since(Instant::now());
         let trace = self.trace.as_deref();
-        let forward = pin!(self.shared.peers.forward(leader, payload.clone(), left, trace));
-        let result =
-            if is_renewal { self.unless_lost(forward, leader).await } else { forward.await };
-        if let Ok((_, seen)) = &result {
+        let reply = pin!(self.shared.peers.forward(leader, write.payload().clone(), left, trace));
+        let attempt = if write.renewal().is_some() {
+            let mut status = self.shared.status.clone();
+            let abandoned =
+                status.wait_for(|status| write.abandons_forward(leader, status.leader.map(NodeId)));
+            tokio::select! {
+                biased;
+                attempt = reply => attempt,
+                _ = abandoned => Err(WriteError::LEADER_CHANGED),
+            }
+        } else {
+            reply.await
+        };
+        if let Ok((_, seen)) = &attempt {
             self.shared.leader_revision.fetch_max(seen.revision, Ordering::Relaxed);
         }
-        result
+        attempt
     }
 
     /// Handles `POST /v1/raft/propose`, a command that a follower forwarded, and returns the
@@ -168,19 +168,17 @@ impl Handle {
                     "not a command forwarded to this node of this cluster".into(),
                 )
             })?;
-        let request = Request::decode(&payload)
+        let write = PendingWrite::forwarded(payload)
             .ok_or_else(|| PeerError::Malformed("not a command of this version".into()))?;
         let result = async {
-            let grows = request.command.grows();
-            if grows {
+            if write.grows() {
                 self.within_quota()?;
             }
             let deadline = Instant::now() + timeout;
-            let renewed = PlainRenewal::of(&request);
-            self.wait_for_space(grows, renewed.is_some(), deadline).await?;
-            Ok((self.propose_or_renew(payload, renewed.as_ref(), deadline).await?, self.seen()))
+            self.wait_for_space(&write, deadline).await?;
+            Ok((self.propose_or_renew(&write, deadline).await?, self.seen()))
         };
-        Ok(peers::encode_reply(&result.await))
+        Ok(encode_reply(&result.await))
     }
 
     /// Waits until the deletions that postponed a command are finished. Returns `false` if that
@@ -192,8 +190,7 @@ impl Handle {
 
     /// Revision and time of the state on this node.
     fn seen(&self) -> LeaderPosition {
-        let view = self.stale_view();
-        LeaderPosition { revision: view.revision(), time_ms: view.time_ms() }
+        LeaderPosition::of(&self.stale_view())
     }
 
     /// Rejects writes that grow the database, if it has reached its quota. While an operator's
@@ -210,13 +207,8 @@ impl Handle {
 
     /// Rejects a write if the leader's disk is full. During a leadership transfer the write waits
     /// instead, so that it does not use up the remaining space.
-    async fn wait_for_space(
-        &self,
-        grows: bool,
-        only_renews: bool,
-        deadline: Instant,
-    ) -> Result<(), WriteError> {
-        while !self.has_space(grows, only_renews) {
+    async fn wait_for_space(&self, write: &PendingWrite, deadline: Instant) -> WriteResult<()> {
+        while !self.has_space(write) {
             if self.shared.throttle.must_lead() || Instant::now() >= deadline {
                 return Err(WriteError::NoSpace);
             }
@@ -227,13 +219,13 @@ impl Handle {
 
     /// Whether there is disk space for a command. Always true on a follower, which forwards the
     /// command to a leader that may have space.
-    fn has_space(&self, grows: bool, only_renews: bool) -> bool {
+    fn has_space(&self, write: &PendingWrite) -> bool {
         let throttle = &self.shared.throttle;
-        if only_renews || !throttle.no_space() {
+        if write.renewal().is_some() || !throttle.no_space() {
             return true;
         }
         let status = self.shared.status.borrow();
-        let refuses = if grows {
+        let refuses = if write.grows() {
             throttle.refuses_growth(status.db_size_bytes, status.db_live_bytes)
         } else {
             throttle.is_exhausted()
@@ -242,18 +234,13 @@ impl Handle {
     }
 
     /// Proposes a command locally. On the leader, lease renewals are batched into a shared entry.
-    async fn propose_or_renew(
-        &self,
-        payload: Bytes,
-        renewal: Option<&PlainRenewal>,
-        deadline: Instant,
-    ) -> WriteResult {
-        if let Some(renewal) = renewal
+    async fn propose_or_renew(&self, write: &PendingWrite, deadline: Instant) -> WriteResult {
+        if let Some(renewal) = write.renewal()
             && let Some(result) = Box::pin(self.renew_in_batch(renewal, deadline)).await
         {
             return result;
         }
-        self.propose_here(payload, deadline).await
+        self.propose_here(write.payload().clone(), deadline).await
     }
 
     /// Proposes a command to this node, without forwarding it.
