@@ -8,12 +8,14 @@
 //! Checked after every event: one leader a term; terms and commit never fall; the chain of
 //! applied entries is the same on all nodes (state machine safety, log matching), and so is
 //! the digest of the state; a new leader holds everything that was committed; results,
-//! keys and history equal those of a model (`sim/model.rs`). Checked at the end: what clients saw
-//! is linearizable, the healed cluster settles, and its indexes agree with its keys.
+//! keys and history equal those of a model (`sim/model.rs`); an idempotent write is applied at most
+//! once; a revoked token is rejected (`sim/accounts.rs`). Checked at the end: what clients saw is
+//! linearizable, the healed cluster settles, and its indexes agree with its keys.
 #![allow(unused_imports, clippy::wildcard_imports, reason = "its parts share one set of names")]
 #![allow(dead_code, reason = "each test binary uses its own part")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "it picks out the few messages it watches")]
 
+mod accounts;
 mod checks;
 mod clients;
 mod commands;
@@ -22,9 +24,10 @@ mod keepers;
 mod members;
 mod model;
 mod nodes;
+mod requests;
 mod set_back;
 
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -124,6 +127,8 @@ pub(crate) struct Plan {
     pub(crate) moves: bool,
     /// A client sends batches, transactions, large deletions, compactions and alarms.
     pub(crate) commands: bool,
+    /// An administrator revokes tokens that clients use.
+    pub(crate) revocations: bool,
     /// How much one entry deletes.
     pub(crate) limits: Limits,
 }
@@ -181,6 +186,7 @@ impl Plan {
             set_backs: false,
             moves: false,
             commands: false,
+            revocations: false,
             limits: Limits::PRODUCTION,
         };
         plan.set_backs = !plan.upgrades && rng.below(4) > 0;
@@ -189,6 +195,7 @@ impl Plan {
         if rng.below(8) > 0 {
             plan.limits = SMALL;
         }
+        plan.revocations = rng.below(2) == 0;
         plan
     }
 }
@@ -246,6 +253,15 @@ pub(crate) struct Report {
     /// Writes that were asked for again, and those of them that had happened already.
     pub(crate) retries: u64,
     pub(crate) replays: u64,
+    /// Writes that were sent on to the leader, and those that newer accounts allowed again.
+    pub(crate) forwarded: u64,
+    pub(crate) reauthorized: u64,
+    /// Acknowledged revocations; requests that valid tokens completed; rejections of revoked ones.
+    pub(crate) revocations: u64,
+    pub(crate) token_uses: u64,
+    pub(crate) revoked_rejections: u64,
+    /// Batches of renewals that needed no log entry.
+    pub(crate) covered_renewals: u64,
     /// Leases that were granted, and how often those that are kept alive were renewed.
     pub(crate) leases: u64,
     pub(crate) renewals: u64,
@@ -303,6 +319,12 @@ impl Report {
         self.transfers += other.transfers;
         self.retries += other.retries;
         self.replays += other.replays;
+        self.forwarded += other.forwarded;
+        self.reauthorized += other.reauthorized;
+        self.revocations += other.revocations;
+        self.token_uses += other.token_uses;
+        self.revoked_rejections += other.revoked_rejections;
+        self.covered_renewals += other.covered_renewals;
         self.leases += other.leases;
         self.renewals += other.renewals;
         self.upgrades += other.upgrades;
@@ -322,16 +344,14 @@ impl Report {
 /// Who waits for an answer of a core.
 #[derive(Clone, Copy, Debug)]
 enum Wait {
-    /// A client's attempt.
-    Client { client: usize, attempt: u64 },
+    /// A request of a client or of a follower.
+    Call(requests::Ticket),
     /// A write beside the history.
     Maintenance,
     /// The client of `commands.rs`, and the number of its command.
     Command(usize),
     /// The write after everything was healed.
     Fresh,
-    /// A client that keeps a lease alive.
-    Keeper { keeper: usize, sent_us: u64 },
     /// A sender of a snapshot.
     Sender { node: usize, lifetime: u64, to: NodeId },
     /// An operator who asked for a compaction.
@@ -349,6 +369,9 @@ enum Happening {
     Spare { node: usize, lifetime: u64, job: SpareJob },
     Snapshot { node: usize, from: usize, from_life: u64, transfer: SnapshotTransfer },
     SnapshotSent { node: usize, lifetime: u64, to: NodeId, installed: Option<LogId> },
+    Call { node: usize, event: requests::CallEvent },
+    ReplaceToken,
+    UseToken { token: u64 },
     Client { client: usize },
     Command,
     Keep { keeper: usize },
@@ -400,6 +423,8 @@ struct SimNode {
     /// Counts restarts: what belongs to an earlier life is ignored.
     lifetime: u64,
     core: Option<Core<Wait>>,
+    /// Exists together with `core`.
+    frontend: Option<requests::Frontend>,
     paused: bool,
     /// Happenings that wait for the end of a pause.
     held: Vec<Happening>,
@@ -451,7 +476,8 @@ struct Pending {
     id: OpId,
     action: Action,
     key: Vec<u8>,
-    request: Request,
+    operation: requests::Operation,
+    token: &'static str,
     /// It was asked for so often.
     tries: u64,
     /// One of these may yet be carried out.
@@ -468,6 +494,9 @@ pub(crate) struct Sim {
     nodes: Vec<SimNode>,
     clients: Vec<Client>,
     keepers: Vec<keepers::Keeper>,
+    revocations: accounts::Revocations,
+    /// The idempotency keys of the writes that a node has reported as executed.
+    executed: BTreeSet<Bytes>,
     /// `cut[a][b]`: nothing gets from a to b.
     cut: Vec<Vec<bool>>,
     cuts: u64,
@@ -524,6 +553,7 @@ impl Sim {
                     disk: SimDisk::new(plan.seed ^ (place as u64 + 1) << 40),
                     lifetime: 0,
                     core: None,
+                    frontend: None,
                     paused: false,
                     held: Vec::new(),
                     receiving: Vec::new(),
@@ -554,6 +584,8 @@ impl Sim {
                 .map(|_| Client { attempt: 0, op: None, node: 0, seen: BTreeMap::new(), serial: 0 })
                 .collect(),
             keepers: Vec::new(),
+            revocations: accounts::Revocations::default(),
+            executed: BTreeSet::new(),
             cut: vec![vec![false; nodes]; nodes],
             cuts: 0,
             lease: 0,
@@ -585,6 +617,9 @@ impl Sim {
         sim.start_keepers();
         if sim.plan.commands {
             sim.later(200_000, Happening::Command);
+        }
+        if sim.plan.revocations {
+            sim.later(500_000, Happening::ReplaceToken);
         }
         sim.later(2_000_000, Happening::Fault);
         let founding = sim.founding();
@@ -681,6 +716,7 @@ impl Sim {
         let node = match &what {
             Happening::Tick { node, .. }
             | Happening::Deliver { node, .. }
+            | Happening::Call { node, .. }
             | Happening::Sync { node, .. }
             | Happening::Checkpoint { node, .. }
             | Happening::Compaction { node, .. }
@@ -702,6 +738,7 @@ impl Sim {
                     let tick_us = self.nodes[node].tick_us;
                     self.later(tick_us, Happening::Tick { node, lifetime });
                     self.event(node, Event::Tick)?;
+                    self.poll_calls(node)?;
                 }
                 // About every two seconds; a disk that lies may not be asked to be the copy.
                 let lives = self.lives(node, lifetime) && self.plan.lies.is_none();
@@ -772,6 +809,9 @@ impl Sim {
                 }
                 Ok(())
             }
+            Happening::Call { node, event } => self.continue_call(node, event),
+            Happening::ReplaceToken => self.replace_token(),
+            Happening::UseToken { token } => self.use_token(token),
             Happening::Client { client } => self.client(client),
             Happening::Command => self.send_command(),
             Happening::Keep { keeper } => self.keep(keeper),

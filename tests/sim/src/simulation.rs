@@ -97,6 +97,11 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(wipes > seeds / 10 && total.retired > 0, "members lost their disks, and left");
     assert!(transfers > seeds, "leaders handed over");
     assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
+    assert!(total.forwarded > 10 * seeds, "followers forwarded writes");
+    assert!(total.revocations > seeds && total.token_uses > seeds, "tokens were used and revoked");
+    assert!(total.revoked_rejections > seeds, "revoked tokens were rejected");
+    assert!(total.reauthorized > seeds / 4, "writes met newer accounts");
+    assert!(total.covered_renewals > 0, "renewals succeeded without a log entry");
     assert!(total.leases > seeds / 4, "leases were granted");
     assert!(total.renewals > 5 * seeds, "and kept alive");
     assert!(total.upgrades > seeds && total.switched > seeds / 5, "clusters were upgraded");
@@ -199,8 +204,8 @@ fn an_empty_disk_with_an_old_name_is_caught() {
     });
 }
 
-/// Bugs of `crates/raft/bugs` and `crates/state/bugs` that this simulator notices.
-const BUGS: [&str; 11] = [
+/// The bugs in `crates/*/bugs` that this simulator notices.
+const BUGS: &[&str] = &[
     "ack_before_sync",
     "ack_damaged",
     "deletion_hides_newer_keys",
@@ -210,7 +215,13 @@ const BUGS: [&str; 11] = [
     "nested_txn_takes_outer_branch",
     "quorum_half",
     "read_without_round",
+    "retry_without_owner",
+    "revoked_renewal_batched",
+    "revoked_write_retried",
+    "rules_from_local_state",
     "set_back_unnoticed",
+    "unknown_write_retried",
+    "view_with_old_accounts",
     "vote_in_amnesia",
 ];
 
@@ -238,6 +249,17 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
         | "nested_txn_takes_outer_branch" => {
             (plan.commands, plan.limits, plan.upgrades) = (true, sim::SMALL, false);
         }
+        "revoked_renewal_batched" | "revoked_write_retried" | "view_with_old_accounts" => {
+            (plan.revocations, plan.upgrades) = (true, false);
+        }
+        // Lost replies, and followers that are behind with their accounts.
+        "retry_without_owner" => {
+            (plan.revocations, plan.named, plan.upgrades) = (true, true, false);
+            (plan.faults.biased, plan.faults.every_us) = (0, 3_000_000);
+            (plan.faults.loss, plan.faults.delay_us, plan.clients) = (100, 60_000, 8);
+        }
+        "unknown_write_retried" => (plan.named, plan.faults.loss) = (false, 100),
+        "rules_from_local_state" => (plan.members, plan.wipes) = (true, true),
         _ => panic!("no plan for {bug}"),
     }
     plan
@@ -248,7 +270,7 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
 #[test]
 fn no_plan_for_a_bug_breaks_a_promise() {
     let bug = std::env::var("BUG").ok();
-    for name in BUGS.into_iter().filter(|name| bug.as_deref().is_none_or(|bug| bug == *name)) {
+    for name in BUGS.iter().copied().filter(|name| bug.as_deref().is_none_or(|bug| bug == *name)) {
         for seed in 1..=number("SIM_SEEDS").unwrap_or(3) {
             if let Err(why) = outcome(plan_for(name, seed)) {
                 panic!("BUG={name} SIM_SEEDS={seed}: {why}");

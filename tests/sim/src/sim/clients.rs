@@ -1,5 +1,9 @@
-//! Clients with one operation each.
+//! Clients with one operation each. They retry idempotent writes through any node.
 
+use state::rules::TIME_AND_OWNER;
+
+use super::accounts::{ACCOUNT_TOKEN, FILE_TOKEN, OPERATOR_TOKEN};
+use super::requests::{Consistency, Operation, Origin, Response};
 use super::*;
 
 impl Sim {
@@ -31,10 +35,14 @@ impl Sim {
             key: format!("{client}/{}", self.clients[client].serial).into(),
             fingerprint: 1,
         });
-        let wall_ms = if self.plan.upgrades { 0 } else { self.now };
-        let request = Request { wall_ms, idempotency, ..command.into() };
+        let operation = match action {
+            Action::Get if self.plan.lease => Operation::Read(Consistency::Lease),
+            Action::Get => Operation::Read(Consistency::Linearizable),
+            _ => Operation::Write(Box::new(Request { idempotency, ..command.into() })),
+        };
+        let token = self.token();
         let id = self.history.begin(client as u64, &key, action.clone(), self.now);
-        let op = Pending { id, action, key, request, tries: 0, open: false };
+        let op = Pending { id, action, key, operation, token, tries: 0, open: false };
         self.clients[client].op = Some(op);
         if self.plan.named && self.rng.below(4) == 0 {
             self.aside()?;
@@ -42,16 +50,28 @@ impl Sim {
         self.again(client)
     }
 
+    fn token(&mut self) -> &'static str {
+        match self.rng.below(3) {
+            0 if self.revocations.has_accounts() => ACCOUNT_TOKEN,
+            // Idempotency keys have no owner in older feature versions. A retry with an owner
+            // would not find the outcome of an attempt that preceded the upgrade.
+            0 | 1 if self.model.rules >= TIME_AND_OWNER => FILE_TOKEN,
+            _ => OPERATOR_TOKEN,
+        }
+    }
+
     /// Asks, for the first time or again, wherever it may be.
     pub(super) fn again(&mut self, client: usize) -> Result<(), Violation> {
         let Some(op) = &mut self.clients[client].op else { return Ok(()) };
         self.report.retries += u64::from(op.tries > 0);
         op.tries += 1;
+        let (token, operation) = (op.token, op.operation.clone());
         self.clients[client].attempt += 1;
         let attempt = self.clients[client].attempt;
         self.later(TIMEOUT_US, Happening::Timeout { client, attempt });
         let node = self.someone();
-        self.attempt(client, node)
+        self.clients[client].node = node;
+        self.request(node, Origin::Client { client, attempt }, token, operation)
     }
 
     /// One of the nodes that shall run. The only member of a cluster may be off: then any node,
@@ -149,23 +169,6 @@ impl Sim {
         }
     }
 
-    pub(super) fn attempt(&mut self, client: usize, node: usize) -> Result<(), Violation> {
-        self.clients[client].node = node;
-        let wait = Wait::Client { client, attempt: self.clients[client].attempt };
-        let Some(op) = &mut self.clients[client].op else { return Ok(()) };
-        if self.nodes[node].core.is_none() || self.nodes[node].paused {
-            return Ok(()); // patience will end it
-        }
-        let event = match op.action {
-            Action::Get if self.plan.lease => Event::LeaseRead(vec![wait]),
-            Action::Get => Event::Read(vec![wait]),
-            Action::Put { .. } | Action::Delete { .. } => {
-                Event::Propose(vec![(wait, op.request.encode())])
-            }
-        };
-        self.event(node, event)
-    }
-
     pub(super) fn answered(&mut self, node: usize, wait: Wait, answer: Answer) {
         match wait {
             Wait::Sender { node: sender, lifetime, to } => {
@@ -193,33 +196,47 @@ impl Sim {
                     self.lease = granted.id;
                 }
             }
-            Wait::Keeper { keeper, sent_us } => self.kept(keeper, sent_us, &answer),
             Wait::Command(nth) => self.check_result(nth, answer),
             Wait::Fresh => self.fresh = matches!(answer, Answer::Write(Ok(_))),
-            Wait::Client { client, attempt } => {
-                if self.clients[client].attempt == attempt && self.clients[client].op.is_some() {
-                    self.client_answered(client, node, answer);
-                }
-            }
+            Wait::Call(ticket) => self.answer_call(node, ticket, answer),
         }
     }
 
-    pub(super) fn client_answered(&mut self, client: usize, node: usize, answer: Answer) {
-        let Some(Pending { key, .. }) = &self.clients[client].op else { return };
-        let key = key.clone();
-        let answer = match answer {
-            Answer::Write(Ok(Applied::Replayed(first))) => {
-                self.report.replays += 1;
-                Answer::Write(Ok(*first))
+    /// Checks a result on the node that proposed the write, so also if the client never gets it.
+    pub(super) fn check_applied_once(
+        &mut self,
+        payload: &Bytes,
+        applied: &Applied,
+    ) -> Result<(), Violation> {
+        let (Applied::Put(_) | Applied::Deleted { .. }) = applied else { return Ok(()) };
+        let request = Request::decode(payload).expect("we encoded it");
+        match request.idempotency {
+            Some(Idempotency { key, .. }) if !self.executed.insert(key.clone()) => {
+                Err(Violation(format!("the write with idempotency key {key:?} is applied twice")))
             }
-            Answer::Write(Ok(Applied::OtherRequest)) => {
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn client_answered(&mut self, client: usize, attempt: u64, response: Response) {
+        let Some(Pending { key, .. }) = &self.clients[client].op else { return };
+        if self.clients[client].attempt != attempt {
+            return;
+        }
+        let key = key.clone();
+        let answer = match response {
+            Response::Write(Ok(Applied::Replayed(first))) => {
+                self.report.replays += 1;
+                Response::Write(Ok(*first))
+            }
+            Response::Write(Ok(Applied::OtherRequest)) => {
                 self.wrong = Some("a name was given to two requests".into());
                 return;
             }
             other => other,
         };
         let outcome = match answer {
-            Answer::Write(Ok(Applied::Put(Written { revision, version, .. }))) => {
+            Response::Write(Ok(Applied::Put(Written { revision, version, .. }))) => {
                 let Some(Pending { action: Action::Put { value, .. }, .. }) =
                     &self.clients[client].op
                 else {
@@ -229,20 +246,16 @@ impl Sim {
                 self.clients[client].seen.insert(key, (revision, value));
                 Outcome::Done { revision: Some(revision), existed: Some(version > 1) }
             }
-            Answer::Write(Ok(Applied::Deleted { deleted, .. })) => {
+            Response::Write(Ok(Applied::Deleted { deleted, .. })) => {
                 Outcome::Done { revision: None, existed: Some(deleted == 1) }
             }
-            Answer::Write(Ok(Applied::ConditionFailed { .. })) => Outcome::Mismatch,
-            Answer::Write(Ok(_))
-            | Answer::Write(Err(WriteError::Unknown(_)))
-            | Answer::Installed(_)
-            | Answer::Changed(_)
-            | Answer::Defragmented(_)
-            | Answer::HandingOver(_) => Outcome::Unknown,
-            Answer::Write(Err(_)) | Answer::NotReadable(_) => Outcome::Failed,
-            Answer::Readable => {
-                let core = self.nodes[node].core.as_ref().expect("it answered");
-                let view = state::View::new(core.published().snapshot());
+            Response::Write(Ok(Applied::ConditionFailed { .. })) => Outcome::Mismatch,
+            Response::Write(Ok(Applied::AccountsChanged { .. } | Applied::Postponed)) => {
+                Outcome::Failed
+            }
+            Response::Write(Ok(_) | Err(WriteError::Unknown(_))) => Outcome::Unknown,
+            Response::Write(Err(_)) | Response::Rejected => Outcome::Failed,
+            Response::Read(view, _) => {
                 let Ok(found) = view.get(&key) else {
                     return self.end(client, Some(Outcome::Failed)); // a damaged page
                 };
@@ -279,7 +292,7 @@ impl Sim {
             return self.later(pause, Happening::Again { client, attempt });
         }
         self.history.end(op.id, outcome, self.now);
-        let pause = 500 + self.rng.below(40_000);
+        let pause = 500 + self.rng.below(120_000);
         self.later(pause, Happening::Client { client });
     }
 

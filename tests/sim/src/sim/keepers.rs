@@ -1,9 +1,9 @@
 //! Clients that keep a lease alive, whatever happens. They ask one node after the other without
-//! waiting for answers, so one of them is the leader soon. Their leases must never end, and the lock
+//! waiting for answers, so one of them reaches the leader soon. Their leases must never end, and the lock
 //! that the first of them holds must stay with it.
 
-use engine::RenewalBatch;
-
+use super::accounts::OPERATOR_TOKEN;
+use super::requests::{Operation, Origin, Response};
 use super::*;
 
 /// The times to live of their leases.
@@ -20,13 +20,6 @@ pub(super) struct Keeper {
     next_node: usize,
     /// The token of its lock.
     token: Option<u64>,
-}
-
-/// A renewal shares its entry with those of other clients, whose leases do not exist.
-fn batch(lease: u64) -> RenewalBatch {
-    let mut batch = RenewalBatch::default();
-    assert!([&[u64::MAX, lease][..], &[lease, 0], &[lease]].iter().all(|ids| batch.add(ids)));
-    batch
 }
 
 impl Sim {
@@ -56,27 +49,28 @@ impl Sim {
                 let (name, owner) = (Bytes::from_static(b"kept"), String::new());
                 Command::Lock { name, lease, ttl_ms: 0, owner, queue: false }
             }
-            _ if is_due => batch(kept.lease).command(),
+            // The other leases do not exist. With them, a renewal always needs a log entry.
+            Keeper { lease, .. } if is_due && keeper == 0 => {
+                Command::KeepAlive { ids: vec![u64::MAX, lease, 0] }
+            }
+            Keeper { lease, .. } if is_due => Command::KeepAlive { ids: vec![lease] },
             _ => return Ok(()),
         };
-        if self.nodes[node].core.is_none() || self.nodes[node].paused {
-            return Ok(());
-        }
-        let wait = Wait::Keeper { keeper, sent_us: self.now };
-        let payload = Request::from(command).encode();
-        self.event(node, Event::Propose(vec![(wait, payload)]))
+        let write = Operation::Write(Box::new(command.into()));
+        self.request(node, Origin::Keeper { keeper, sent_us: self.now }, OPERATOR_TOKEN, write)
     }
 
-    pub(super) fn kept(&mut self, keeper: usize, sent_us: u64, answer: &Answer) {
-        let Answer::Write(Ok(applied)) = answer else { return };
+    pub(super) fn kept(&mut self, keeper: usize, sent_us: u64, response: Response) {
+        let Response::Write(Ok(applied)) = response else { return };
         let ttl_ms = TTLS_MS[keeper];
+        let renewed = if keeper == 0 { &[None, Some(ttl_ms), None][..] } else { &[Some(ttl_ms)] };
         let it = &mut self.keepers[keeper];
-        match &batch(it.lease).split(applied.clone())(&[it.lease]) {
+        match &applied {
             Applied::Granted(granted) => {
                 (it.lease, it.renewed_us) = (granted.id, it.renewed_us.max(sent_us));
             }
             Applied::LeaseExists { id } => it.lease = *id,
-            Applied::KeptAlive { ttls_ms } if ttls_ms == &[Some(ttl_ms)] => {
+            Applied::KeptAlive { ttls_ms } if ttls_ms == renewed => {
                 it.renewed_us = it.renewed_us.max(sent_us);
                 self.report.renewals += 1;
             }

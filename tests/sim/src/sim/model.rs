@@ -39,7 +39,7 @@ pub(super) struct Version {
 pub(super) struct Model {
     /// The last entry that the model has seen.
     pub(super) applied: u64,
-    rules: Rules,
+    pub(super) rules: Rules,
     /// The state after each modelled entry, by index.
     versions: BTreeMap<u64, Version>,
     /// The index and result of each entry, by its payload. Only these payloads are modelled.

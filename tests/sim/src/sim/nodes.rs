@@ -115,6 +115,7 @@ impl Sim {
         if self.plan.moves {
             core.locate(it.id, it.incarnation, members::url(it.id, it.place));
         }
+        it.frontend = Some(requests::Frontend::new(&core));
         it.core = Some(core);
         it.paused = false;
         let lifetime = it.lifetime;
@@ -154,6 +155,7 @@ impl Sim {
         it.disk.stop_after(u64::MAX);
         it.disk.fail_at(u64::MAX);
         it.core = None;
+        it.frontend = None;
         let (peer, held) = (it.id, std::mem::take(&mut it.held));
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             self.later(500, Happening::Gone { node: other, peer });
@@ -360,7 +362,7 @@ impl Sim {
 
     /// Who listens where this node believes `to` to be. Where nobody does, it tries the address in
     /// its settings now and then, which an operator has corrected.
-    fn reached(&mut self, node: usize, to: NodeId) -> Option<usize> {
+    pub(super) fn reached(&mut self, node: usize, to: NodeId) -> Option<usize> {
         let url = self.nodes[node].urls.get(&to)?;
         let place = members::place_of(url);
         let is_there = !self.plan.moves || *url == self.address(to);
