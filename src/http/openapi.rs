@@ -69,8 +69,7 @@ pub fn openapi() -> OpenApi {
     describe(|_| true)
 }
 
-/// The OpenAPI document without old routes and those between nodes, equal to the committed
-/// `openapi/v1.json`.
+/// The OpenAPI document without old routes and those between nodes.
 #[must_use]
 pub fn client_openapi() -> OpenApi {
     let mut document = describe(|tag| !NOT_FOR_CLIENTS.contains(&tag));

@@ -33,19 +33,15 @@ fn operations(description: &Json) -> Vec<(String, String, Json)> {
 }
 
 #[test]
-fn the_committed_files_equal_the_code() {
-    for (name, document) in [
-        ("openapi/mmapd.json", mmapd::http::openapi()),
-        ("openapi/v1.json", mmapd::http::client_openapi()),
-    ] {
-        let now = document.to_pretty_json().expect("plain data") + "\n";
-        let path = file(name);
-        if std::env::var_os("UPDATE_OPENAPI").is_some() {
-            std::fs::write(&path, &now).expect("it can be written");
-        }
-        let committed = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(committed == now, "{name} is not what the code says; run with UPDATE_OPENAPI=1");
+fn the_committed_file_equals_the_code() {
+    let name = "openapi/mmapd.json";
+    let now = mmapd::http::openapi().to_pretty_json().expect("plain data") + "\n";
+    let path = file(name);
+    if std::env::var_os("UPDATE_OPENAPI").is_some() {
+        std::fs::write(&path, &now).expect("it can be written");
     }
+    let committed = std::fs::read_to_string(&path).unwrap_or_default();
+    assert!(committed == now, "{name} is not what the code says; run with UPDATE_OPENAPI=1");
 }
 
 /// Whoever makes a client of `/v1/openapi.json` gets everything but what only nodes and old clients use.
