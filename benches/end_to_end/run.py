@@ -8,8 +8,8 @@
 
 Needs Debian's redis-server, redis-tools and wrk. Services take turns within each
 repetition, so what else the machine does hits all of them: read the ratios. Prints Markdown, and
-puts it into the section of its part in --out/end_to_end.md (benches/results), with a plot of
-`throughput` beside it. Parts can be run at different times; each section says how it was made.
+puts it into the section of its part in --out/end_to_end.md (benches/results).
+Parts can be run at different times; each section says how it was made.
 """
 
 import argparse

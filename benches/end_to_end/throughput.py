@@ -2,7 +2,6 @@
 
 import sys
 
-import plot
 from figures import middle, three
 from load import OPERATIONS, fill, measured, redis_benchmark, wrk
 from systems import Bare, Etcd, EtcdJson, Mmapd, Redis
@@ -35,7 +34,6 @@ def throughput(setup):
                         print(f"  {nodes} {what} {connections} {service.name}: {sample.rate:.0f}/s", file=sys.stderr)
         for service in services:
             service.stop()
-    (setup.out / "end_to_end.svg").write_text(plot.ratios(samples, setup.connections))
     lines = ["", f"`{Bare.name}` is no peer: it answers the same bytes from nothing, so it shows what HTTP costs here."]
     for nodes in (1, 3):
         for what, title in OPERATIONS.items():
