@@ -33,3 +33,14 @@ jobs:
         env:
           # Docker lets every user of a container bind every port.
           ALLOW_SKIP: privileged-ports
+
+  # Not a stage of .ci/run, because it downloads the RustSec advisory database.
+  advisories:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: |
+          cargo install --locked cargo-deny@0.19.2
+          cargo deny --locked check --config .ci/deny.toml advisories
