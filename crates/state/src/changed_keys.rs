@@ -7,7 +7,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::history::History;
-use super::view::Range;
+use super::range::Range;
 use raft::types::Index;
 use store::StoreError;
 

@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 
-use super::catalog::Table;
 use super::query::{Found, Query};
-use super::quota_check::OverQuota;
 use super::record::OwnedRecord;
 use super::rules;
-use super::usage::Usage;
+use super::table::Table;
+use super::usage::{OverQuota, Usage};
 pub use keyrange::{KEY_MAX, KeyRange};
 use raft::types::Rules;
 

@@ -9,13 +9,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::KeyRange;
-use super::decode;
 use super::deletions::{Deletions, PIECE, Part, Place, UNCOUNTED};
-use super::history::Reason;
 use super::leases::{attached_key, attached_prefix};
-use super::record::Record;
-use super::state::{as_slices, prefix_bounds};
-use store::{DbState, Snapshot, Steps, StoreError, Tree, Txn};
+use super::reason::Reason;
+use super::record::{Record, decode};
+use super::trees::{Source, as_slices, prefix_bounds};
+use store::{StoreError, Tree};
 
 /// Range comparisons that cost as much as one step.
 const PARTS_PER_STEP: u64 = 8;
@@ -23,95 +22,6 @@ const PARTS_PER_STEP: u64 = 8;
 const INSERT_STEPS: u64 = 4;
 /// A sentinel revision for a segment in which every key is deleted.
 const ALL_DELETED: u64 = u64::MAX;
-
-type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
-/// Where to read pairs: a snapshot, or a batch of entries.
-pub(super) trait Source {
-    fn db_state(&self) -> &DbState;
-
-    /// Charges for work other than reads.
-    fn charge(&mut self, steps: u64) -> Result<(), StoreError>;
-
-    fn count_pairs(&mut self, tree: Tree, bounds: Bounds<'_>) -> Result<u64, StoreError>;
-
-    fn visit_pairs(
-        &mut self,
-        tree: Tree,
-        bounds: Bounds<'_>,
-        reverse: bool,
-        visit: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError>;
-}
-
-/// A snapshot that charges for reads as a store transaction does.
-pub(super) struct Budgeted<'a> {
-    pub(super) snapshot: &'a Snapshot,
-    pub(super) steps: Steps,
-}
-
-impl<'a> Budgeted<'a> {
-    pub(super) fn unlimited(snapshot: &'a Snapshot) -> Self {
-        Self { snapshot, steps: Steps::UNLIMITED }
-    }
-}
-
-impl Source for Budgeted<'_> {
-    fn db_state(&self) -> &DbState {
-        self.snapshot.state()
-    }
-
-    fn charge(&mut self, steps: u64) -> Result<(), StoreError> {
-        self.steps.charge(steps)
-    }
-
-    fn count_pairs(&mut self, tree: Tree, bounds: Bounds<'_>) -> Result<u64, StoreError> {
-        self.steps.charge(Steps::COUNT)?;
-        self.snapshot.count(tree, bounds.0, bounds.1)
-    }
-
-    fn visit_pairs(
-        &mut self,
-        tree: Tree,
-        bounds: Bounds<'_>,
-        reverse: bool,
-        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        self.steps.charge(Steps::SEEK)?;
-        let mut scan = self.snapshot.scan(tree, bounds.0, bounds.1, reverse);
-        while let Some((key, value)) = scan.next()? {
-            self.steps.charge_pair(value)?;
-            if !visit(key, value) {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Source for Txn<'_> {
-    fn db_state(&self) -> &DbState {
-        self.state()
-    }
-
-    fn charge(&mut self, steps: u64) -> Result<(), StoreError> {
-        self.steps().charge(steps)
-    }
-
-    fn count_pairs(&mut self, tree: Tree, bounds: Bounds<'_>) -> Result<u64, StoreError> {
-        self.count(tree, bounds, u64::MAX)
-    }
-
-    fn visit_pairs(
-        &mut self,
-        tree: Tree,
-        bounds: Bounds<'_>,
-        reverse: bool,
-        visit: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        self.visit(tree, bounds, reverse, visit)
-    }
-}
 
 /// The bounds of the pairs in the tree `Meta` that attach keys of a range to a lease.
 fn attached_bounds(id: u64, range: &KeyRange) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {

@@ -4,13 +4,14 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::claims::lease_locks_prefix;
 use super::command::KeyRange;
 use super::deletions::{Deletion, LATE, PIECE, Part, Place, UNCOUNTED, deletion_key};
-use super::history::Reason;
-use super::leases::{ENDING, attached_prefix, corrupt};
-use super::locks::lease_locks_prefix;
+use super::leases::{ENDING, attached_prefix};
+use super::reason::Reason;
 use super::record::OwnedRecord;
-use super::state::{Current, State, as_slices, prefix_bounds};
+use super::state::{Current, State};
+use super::trees::{as_slices, corrupt, prefix_bounds};
 use super::txn::Answers;
 use store::{StoreError, Tree};
 

@@ -23,14 +23,12 @@
 
 use bytes::{Buf as _, Bytes};
 
+use super::claims::Claim;
 use super::command::KeyRange;
-use super::deletion_reads::{Budgeted, Source};
-use super::history::Reason;
-use super::leases::corrupt;
 use super::limits::Limits;
-use super::locks::Claim;
+use super::reason::Reason;
 use super::record::Record;
-use super::state::{as_slices, prefix_bounds, tree_key};
+use super::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds, tree_key};
 use store::{Snapshot, StoreError, Tree, Txn};
 
 /// The number of the first event that a later entry writes for a revision.

@@ -47,12 +47,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::KeyRange;
-use super::deletion_reads::{Budgeted, Unfinished};
+use super::deletion_reads::Unfinished;
 use super::deletions::Deletions;
-use super::leases::corrupt;
-use super::record::{OwnedRecord, Record};
+use super::reason::Reason;
+use super::record::{self, OwnedRecord, Record};
 use super::rules;
-use super::state::tree_key;
+use super::trees::{Budgeted, corrupt, tree_key};
 use raft::types::Index;
 use store::{DbState, Snapshot, StoreError, Tree};
 
@@ -73,17 +73,6 @@ const RECENT_MIN: u64 = 64;
 pub enum Kind {
     Put,
     Delete,
-}
-
-/// The cause of a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
-    /// A client requested it.
-    Request,
-    /// The key's TTL expired.
-    Ttl,
-    /// The key's lease expired or was revoked.
-    Lease,
 }
 
 /// One change of one key.
@@ -527,7 +516,7 @@ impl<'a> History<'a> {
     /// The newest event of a key, which the history may have dropped, and the key's current record.
     fn newest(&self, key: &[u8]) -> Result<(EventId, Option<Record<'a>>), StoreError> {
         if let Some(stored) = self.snapshot.get(Tree::Kv, key)? {
-            let record = super::decode(key, stored)?;
+            let record = record::decode(key, stored)?;
             return Ok((record.written_at(), Some(record)));
         }
         let deleted = self.snapshot.get(Tree::Deleted, key)?;

@@ -14,9 +14,9 @@
 use bytes::Bytes;
 
 use super::command::{Applied, Idempotency, OpResult};
-use super::leases::corrupt;
 use super::query::Found;
-use super::state::{State, tree_key};
+use super::state::State;
+use super::trees::{corrupt, tree_key};
 use store::db::VALUE_MAX;
 use store::{StoreError, Tree};
 

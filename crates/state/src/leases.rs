@@ -8,11 +8,7 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::command::{Applied, Granted, Request};
-use super::history::Reason;
-use super::rules;
-use super::state::{State, tree_key};
-use store::{StoreError, Tree};
+use super::trees::tree_key;
 
 /// The expiry of a lease that has ended before rules 6 but still has keys to delete.
 pub(super) const ENDING: u64 = 0;
@@ -39,7 +35,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         tree_key(&[&self.ttl_ms.to_le_bytes(), &self.expiry_ms.to_le_bytes(), &self.owner])
     }
 
@@ -90,140 +86,4 @@ pub(super) fn attached_key(id: u64, key: &[u8]) -> Vec<u8> {
 
 pub(super) fn lease_expiry_key(expiry_ms: u64, id: u64) -> Vec<u8> {
     tree_key(&[&expiry_ms.to_be_bytes(), &[1], &id.to_be_bytes()])
-}
-
-pub(super) fn corrupt(what: &'static str) -> StoreError {
-    StoreError::Corrupt {
-        file: "the database".into(),
-        what,
-        offset: 0,
-        why: "invalid encoding".into(),
-    }
-}
-
-impl State<'_, '_> {
-    /// Returns a lease of the caller that has not ended. An ended lease has lost some of its keys
-    /// already, so it can no longer be renewed or used.
-    pub(super) fn lease(&mut self, id: u64) -> Result<Option<Lease>, StoreError> {
-        let lease = self.any_lease(id)?.filter(|lease| lease.expiry_ms != ENDING);
-        Ok(lease.filter(|lease| lease.belongs_to(self.request.lease_scope())))
-    }
-
-    /// The ids that the entry at `revision` could give a new lease. The first rules know only one.
-    pub(super) fn lease_ids(&self, revision: u64) -> impl Iterator<Item = u64> + use<> {
-        let count = if self.defers() { usize::MAX } else { 1 };
-        drawn_ids(revision).into_iter().take(count)
-    }
-
-    /// Picks the id for a new lease. Returns `None` if all candidates are taken.
-    pub(super) fn draw_lease_id(&mut self) -> Result<Option<u64>, StoreError> {
-        for id in self.lease_ids(self.revision) {
-            if self.any_lease(id)?.is_none() {
-                return Ok(Some(id));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns a lease, even one that has ended but still has keys.
-    pub(super) fn any_lease(&mut self, id: u64) -> Result<Option<Lease>, StoreError> {
-        let Some(bytes) = self.txn.get(Tree::Meta, &lease_key(id))? else { return Ok(None) };
-        Lease::decode(&bytes).map(Some).ok_or_else(|| corrupt("lease"))
-    }
-
-    /// Creates a lease. The caller has checked that the id is free.
-    pub(super) fn grant(&mut self, id: u64, ttl_ms: u64) -> Result<Granted, StoreError> {
-        let Request { owner, lease_owner, .. } = self.request;
-        let owner = lease_owner.as_ref().or(owner.as_ref()).cloned().unwrap_or_default();
-        let lease = Lease { ttl_ms, expiry_ms: self.now_ms.saturating_add(ttl_ms), owner };
-        self.new_lease = id;
-        self.set(Tree::Meta, &lease_key(id), &lease.encode(), None)?;
-        self.set(Tree::Ttl, &lease_expiry_key(lease.expiry_ms, id), &[], None)?;
-        Ok(Granted { id, ttl_ms })
-    }
-
-    /// Applies [`Command::Grant`](super::Command::Grant).
-    pub(super) fn grant_as(&mut self, id: u64, ttl_ms: u64) -> Result<Applied, StoreError> {
-        let free = match id {
-            0 => self.draw_lease_id()?,
-            _ => self.any_lease(id)?.is_none().then_some(id),
-        };
-        let Some(id) = free else {
-            return Ok(Applied::LeaseExists { id: if id == 0 { self.revision } else { id } });
-        };
-        self.grant(id, ttl_ms).map(Applied::Granted)
-    }
-
-    /// Applies [`Command::KeepAlive`](super::Command::KeepAlive).
-    pub(super) fn keep_alive(&mut self, ids: &[u64]) -> Result<Applied, StoreError> {
-        let mut ttls_ms = Vec::with_capacity(ids.len());
-        for id in ids {
-            let Some(old) = self.lease(*id)? else {
-                ttls_ms.push(None);
-                continue;
-            };
-            let credit_ms =
-                if self.txn.state().rules >= rules::RENEWAL_CREDIT { old.credit_ms() } else { 0 };
-            self.end_at(
-                *id,
-                &old,
-                self.now_ms.saturating_add(old.ttl_ms).saturating_add(credit_ms),
-            )?;
-            ttls_ms.push(Some(old.ttl_ms));
-        }
-        Ok(Applied::KeptAlive { ttls_ms })
-    }
-
-    pub(super) fn end_at(
-        &mut self,
-        id: u64,
-        old: &Lease,
-        expiry_ms: u64,
-    ) -> Result<(), StoreError> {
-        self.unset(Tree::Ttl, &lease_expiry_key(old.expiry_ms, id), &[])?;
-        self.set(Tree::Ttl, &lease_expiry_key(expiry_ms, id), &[], None)?;
-        let lease = Lease { expiry_ms, ..old.clone() };
-        self.set(Tree::Meta, &lease_key(id), &lease.encode(), Some(&old.encode()))
-    }
-
-    /// Applies [`Command::Revoke`](super::Command::Revoke). For all readers it deletes all keys of
-    /// the lease at once.
-    pub(super) fn revoke(&mut self, id: u64) -> Result<Applied, StoreError> {
-        let lease = self.any_lease(id)?;
-        let is_own = lease.is_some_and(|lease| lease.belongs_to(self.request.lease_scope()));
-        let Some(deleted) = (if is_own { self.end(id)? } else { None }) else {
-            return Ok(Applied::NoLease { id });
-        };
-        Ok(Applied::Revoked { deleted, revision: self.store_revision() })
-    }
-
-    /// Deletes up to `most` keys of a lease, then the lease and its locks. Returns how many keys it
-    /// deleted. `None` means that keys may be left, and that the lease is marked as [`ENDING`].
-    pub(super) fn end_lease(&mut self, id: u64, most: usize) -> Result<Option<u64>, StoreError> {
-        let Some(lease) = self.any_lease(id)? else { return Ok(Some(0)) };
-        let prefix = attached_prefix(id);
-        let keys = self.collect_prefix(Tree::Meta, &prefix, most)?;
-        let (found, mut deleted) = (keys.len(), 0);
-        for (stored_key, _) in keys {
-            let key = stored_key.get(prefix.len()..).unwrap_or_default();
-            // `current` removes a key whose deletion was deferred. Such a key does not count for
-            // the lease.
-            let Some(current) = self.current(key)? else { continue };
-            self.erase(key, &current, Reason::Lease)?;
-            deleted += 1;
-        }
-        if found >= most {
-            self.end_at(id, &lease, ENDING)?;
-            return Ok(None);
-        }
-        self.remove_lease_itself(id, &lease)?;
-        self.release_claims(id, usize::MAX)?;
-        Ok(Some(deleted))
-    }
-
-    /// Removes a lease that has no more keys.
-    pub(super) fn remove_lease_itself(&mut self, id: u64, lease: &Lease) -> Result<(), StoreError> {
-        self.unset(Tree::Ttl, &lease_expiry_key(lease.expiry_ms, id), &[])?;
-        self.unset(Tree::Meta, &lease_key(id), &lease.encode())
-    }
 }

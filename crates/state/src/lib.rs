@@ -19,14 +19,18 @@
 mod alarms;
 mod catalog;
 mod changed_keys;
+mod claims;
 mod codec;
 mod command;
 mod deletion_reads;
 mod deletion_writes;
 mod deletions;
+mod digest;
 mod history;
 mod idempotency;
 mod index_check;
+mod key_reads;
+mod lease_writes;
 mod leases;
 mod limits;
 mod locks;
@@ -36,13 +40,18 @@ mod past;
 mod prefetch;
 mod query;
 mod quota_check;
+mod quota_counters;
 mod quotas;
+mod range;
 mod range_set;
+mod reason;
 mod record;
 pub mod rules;
 mod seed;
 mod state;
 mod sweep;
+mod table;
+mod trees;
 mod txn;
 mod txn_check;
 mod usage;
@@ -51,8 +60,9 @@ mod view;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Catalog, ROW_NAME_MAX, Table};
+pub use catalog::Catalog;
 pub use changed_keys::ChangedKeys;
+pub use claims::Claim;
 pub use command::{
     Applied, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, DELETE_MAX, Fence, Granted,
     IDEMPOTENCY_KEY_MAX, Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime,
@@ -60,27 +70,28 @@ pub use command::{
     Write, Written,
 };
 pub use deletions::Deletions;
-pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind, Reason};
+pub use digest::digest;
+pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind};
 pub use index_check::Indexes;
 pub use leases::Lease;
 pub use limits::Limits;
-pub use locks::Claim;
 pub use meter::{Cost, Meter, Stopped};
 pub use past::{RevisionSummary, is_stamped_after};
 pub use query::{Found, Order, Query};
-pub use quota_check::OverQuota;
-pub use quotas::{QUOTA_PREFIX_MAX, QUOTAS_MAX, Quota};
+pub use quotas::{QUOTAS_MAX, Quota};
+pub use range::Range;
+pub use reason::Reason;
 pub use record::{OwnedRecord, Record};
 pub use rules::{PREVIOUS_RULES, RULES, fingerprint};
 pub use seed::Seed;
 pub use sweep::is_due;
+pub use table::{ROW_NAME_MAX, Table};
 pub use txn::{ANSWER_MAX, WHOLE_MAX, read};
 pub use txn_check::BadTxn;
-pub use usage::Usage;
-pub use view::{Item, LeaseView, LockView, Range, View, keys};
+pub use usage::{OverQuota, QUOTA_PREFIX_MAX, Usage};
+pub use view::{Item, LeaseView, LockView, View, keys};
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use marks::Mark;
 use prefetch::prefetch;
@@ -372,36 +383,4 @@ fn refused(
     let current = current.map(|current| current.record(key)).transpose()?;
     let current = current.map(|record| record.mod_revision);
     Ok((!conditions.hold(current)).then_some(Applied::ConditionFailed { current }))
-}
-
-/// The contribution of one pair to the digest of the whole database. The digest is a sum, so the
-/// cost of updating it does not depend on the size of the database. A record that moved to
-/// [`Tree::Replaced`] keeps its contribution, so the move need not read it.
-#[must_use]
-pub fn digest(tree: Tree, key: &[u8], stored: &[u8]) -> u128 {
-    let (tree, key) = if tree == Tree::Replaced {
-        (Tree::Kv, history::replaced(key).map_or(key, |(_, key)| key))
-    } else {
-        (tree, key)
-    };
-    let parts = [&[tree as u8][..], &(key.len() as u64).to_le_bytes(), key, stored];
-    // Both paths give the same hash. For a short pair, copying is cheaper than a streaming hasher.
-    if stored.len() <= store::VALUE_INLINE {
-        return xxh3_128(&parts.concat());
-    }
-    let mut hash = Xxh3::new();
-    parts.into_iter().for_each(|part| hash.update(part));
-    hash.digest128()
-}
-
-fn decode<'a>(key: &[u8], bytes: &'a [u8]) -> Result<Record<'a>, StoreError> {
-    Record::decode(bytes).ok_or_else(|| StoreError::Corrupt {
-        file: "the database".into(),
-        what: "record",
-        offset: 0,
-        why: format!(
-            "the value of a key of {} bytes is not a record; `mmapd check` names the key",
-            key.len()
-        ),
-    })
 }

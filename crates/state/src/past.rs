@@ -7,9 +7,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::command::KeyRange;
-use super::deletion_reads::Budgeted;
-use super::history::{self, Before, History, Kind, Reason, end_of, event_key};
+use super::history::{self, Before, History, Kind, end_of, event_key};
+use super::reason::Reason;
 use super::record::Record;
+use super::trees::Budgeted;
 use super::view::View;
 use store::{StoreError, Tree};
 

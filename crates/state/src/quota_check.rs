@@ -5,30 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use super::command::{Applied, Content, KeyRange, Op};
 use super::deletions::Part;
 use super::quotas::Quota;
 use super::range_set::RangeSet;
 use super::record::header_len;
 use super::state::{Current, State};
-use super::usage::Usage;
+use super::usage::{OverQuota, Usage};
 use store::StoreError;
-
-/// The quota that rejected a write.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OverQuota {
-    pub prefix: Bytes,
-    /// Whether the numbers count keys instead of bytes.
-    pub is_keys: bool,
-    pub limit: u64,
-    pub used: u64,
-    /// What the write would add.
-    pub growth: u64,
-    /// `used` may include deleted keys that sweeps are about to remove.
-    pub is_reclaiming: bool,
-}
 
 /// The effect of a command on one quota.
 struct Effect {

@@ -18,6 +18,8 @@
 
 use std::num::NonZeroU64;
 
+use store::StoreError;
+
 /// Bytes before the time.
 const HEADER: usize = 48;
 /// The format without the time, and the one with it.
@@ -162,6 +164,19 @@ impl OwnedRecord {
             value: &self.value,
         }
     }
+}
+
+/// Decodes the record of `key`, or reports it as corrupt.
+pub(super) fn decode<'a>(key: &[u8], bytes: &'a [u8]) -> Result<Record<'a>, StoreError> {
+    Record::decode(bytes).ok_or_else(|| StoreError::Corrupt {
+        file: "the database".into(),
+        what: "record",
+        offset: 0,
+        why: format!(
+            "the value of a key of {} bytes is not a record; `mmapd check` names the key",
+            key.len()
+        ),
+    })
 }
 
 #[cfg(test)]

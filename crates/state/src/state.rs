@@ -17,25 +17,25 @@
 //! | `Session` | 2, owner | how many bytes its outcomes take |
 //! | `Meta` | `L`, lease | its time to live and its expiry |
 //! | `Meta` | `K`, lease, key attached to it | nothing |
-//! | `Meta` | `l`, `q`, `o` ... | locks: see `locks.rs` |
+//! | `Meta` | `l`, `q`, `o` ... | locks: see `claims.rs` |
 //! | `Meta` | `D`, revision | an unfinished deletion: see `deletions.rs` |
 //! | `Meta` | `A` | the alarms of operators: see `alarms.rs` |
 //! | `Meta` | `P`, `Q` ... | storage quotas: see `quotas.rs` |
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 
-use std::ops::Bound;
-
 use super::command::{Content, Keep, Lifetime, Request, Written};
 use super::deletions::{DeleteBudget, Deletions};
-use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
-use super::leases::{self, corrupt};
+use super::digest::digest;
+use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE};
+use super::leases;
 use super::limits::Limits;
 use super::quotas::QuotaCache;
-use super::record::{OwnedRecord, Record};
+use super::reason::Reason;
+use super::record::{OwnedRecord, Record, decode};
 use super::rules;
+use super::trees::{as_slices, corrupt, prefix_bounds, tree_key};
 use super::usage::Usage;
-use super::{decode, digest};
 use store::{Pairs, StoreError, Tree, Txn, VALUE_INLINE};
 
 /// The state while one entry is applied.
@@ -87,20 +87,6 @@ impl Current {
     fn is_long(&self) -> bool {
         self.bytes.len() < self.len
     }
-}
-
-/// Joins the parts of a key of a tree.
-pub(super) fn tree_key(parts: &[&[u8]]) -> Vec<u8> {
-    parts.concat()
-}
-
-/// The range of all keys that begin with `prefix`.
-pub(super) fn prefix_bounds(prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-    (Bound::Included(prefix.to_vec()), store::db::scan::prefix_end(prefix))
-}
-
-pub(super) fn as_slices(bounds: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> (Bound<&[u8]>, Bound<&[u8]>) {
-    (bounds.0.as_ref().map(Vec::as_slice), bounds.1.as_ref().map(Vec::as_slice))
 }
 
 impl<'t, 'd> State<'t, 'd> {

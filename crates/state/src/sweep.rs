@@ -8,11 +8,13 @@ use std::ops::Bound;
 
 use super::command::{Applied, Sweep};
 use super::deletions::{DeleteBudget, Deletions};
-use super::history::{self, Before, EventId, Kind, Reason};
-use super::leases::corrupt;
+use super::digest::digest;
+use super::history::{self, Before, EventId, Kind};
+use super::reason::Reason;
 use super::state::State;
+use super::trees::corrupt;
 use super::view::View;
-use super::{digest, quotas, rules};
+use super::{quotas, rules};
 use store::{DbState, Snapshot, StoreError, Tree};
 
 impl State<'_, '_> {

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::*;
 use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};

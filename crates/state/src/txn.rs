@@ -8,14 +8,15 @@ use bytes::Bytes;
 use super::command::{
     Applied, Compare, DELETE_MAX, Keep, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
 };
-use super::deletion_reads::{Budgeted, Source};
 use super::deletions::Deletions;
+use super::key_reads::{Picker, weight};
 use super::meter::{Cost, Meter, Stopped};
 use super::prefetch::prefetch;
-use super::query::{Picker, Query, weight};
+use super::query::Query;
 use super::range_set::RangeSet;
 use super::record::Record;
 use super::state::{Current, State};
+use super::trees::{Budgeted, Source};
 use super::view::View;
 use store::{StoreError, Tree};
 

@@ -2,9 +2,10 @@
 
 use std::ops::{Add, Sub};
 
-use super::command::KeyRange;
-use super::view::{Range, View};
-use store::{StoreError, Tree};
+use bytes::Bytes;
+
+/// The longest prefix of a quota, in bytes.
+pub const QUOTA_PREFIX_MAX: usize = 256;
 
 /// A number of keys and their size: that of the keys and their stored records, without history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,22 +42,16 @@ impl Sub for Usage {
     }
 }
 
-impl View {
-    /// Calls `visit` with each key of `range` and its usage, in order, until it returns `false`.
-    pub fn scan_usage(
-        &self,
-        range: &KeyRange,
-        mut visit: impl FnMut(&[u8], Usage) -> bool,
-    ) -> Result<(), StoreError> {
-        // Only a key's record tells whether a deferred deletion covers it.
-        if self.snapshot.state().deletions > 0 {
-            return self.scan(&Range::of(range), |item| {
-                visit(item.key, Usage::of(item.key, item.record.encoded_len()))
-            });
-        }
-        let (start, end) = range.bounds();
-        let mut scan = self.snapshot.scan(Tree::Kv, start, end, false);
-        while scan.next_size()?.is_some_and(|(key, len)| visit(key, Usage::of(key, len))) {}
-        Ok(())
-    }
+/// The quota that rejected a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OverQuota {
+    pub prefix: Bytes,
+    /// Whether the numbers count keys instead of bytes.
+    pub is_keys: bool,
+    pub limit: u64,
+    pub used: u64,
+    /// What the write would add.
+    pub growth: u64,
+    /// `used` may include deleted keys that sweeps are about to remove.
+    pub is_reclaiming: bool,
 }

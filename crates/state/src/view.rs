@@ -6,16 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::changed_keys::ChangedKeys;
+use super::claims::{self, Claim};
 use super::command::{Applied, KeyRange};
-use super::deletion_reads::Budgeted;
 use super::deletions::Deletions;
 use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::leases::{self, Lease};
-use super::locks::{self, Claim};
-use super::record::Record;
-use super::state::{as_slices, prefix_bounds};
+use super::range::Range;
+use super::record::{Record, decode};
+use super::trees::{Budgeted, as_slices, corrupt, prefix_bounds};
 use raft::types::{Index, Rules};
-use store::db::scan::prefix_end;
 use store::{Snapshot, Steps, StoreError, Tree};
 
 /// The state at one revision. It is cheap to clone. It keeps the pages of its snapshot in use, so
@@ -26,67 +25,11 @@ pub struct View {
     time_ms: u64,
 }
 
-/// A range of keys with a direction.
-#[derive(Clone, Debug)]
-pub struct Range {
-    pub start: Bound<Vec<u8>>,
-    pub end: Bound<Vec<u8>>,
-    /// Read from the upper bound down.
-    pub reverse: bool,
-}
-
 /// A key with its record.
 #[derive(Clone, Debug)]
 pub struct Item<'a> {
     pub key: &'a [u8],
     pub record: Record<'a>,
-}
-
-impl Range {
-    /// All keys that begin with `prefix`. An empty prefix means all keys.
-    #[must_use]
-    pub fn prefix(prefix: &[u8]) -> Self {
-        Self { start: Bound::Included(prefix.to_vec()), end: prefix_end(prefix), reverse: false }
-    }
-
-    /// The same range, read upwards.
-    #[must_use]
-    pub fn of(range: &KeyRange) -> Self {
-        let (start, end) = range.bounds();
-        let owned = |bound: Bound<&[u8]>| bound.map(<[u8]>::to_vec);
-        Self { start: owned(start), end: owned(end), reverse: false }
-    }
-
-    /// The same keys, without a direction.
-    #[must_use]
-    pub fn keys(&self) -> KeyRange {
-        let after = |key: &[u8]| Bytes::from([key, &[0]].concat());
-        let start = match &self.start {
-            Bound::Included(start) => start.clone().into(),
-            Bound::Excluded(start) => after(start),
-            Bound::Unbounded => Bytes::new(),
-        };
-        let end = match &self.end {
-            Bound::Included(end) => Some(after(end)),
-            Bound::Excluded(end) => Some(end.clone().into()),
-            Bound::Unbounded => None,
-        };
-        KeyRange { start, end }
-    }
-
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
-        let after = match &self.start {
-            Bound::Included(start) => key >= &start[..],
-            Bound::Excluded(start) => key > &start[..],
-            Bound::Unbounded => true,
-        };
-        let before = match &self.end {
-            Bound::Included(end) => key <= &end[..],
-            Bound::Excluded(end) => key < &end[..],
-            Bound::Unbounded => true,
-        };
-        after && before
-    }
 }
 
 /// A lease with the number of its keys.
@@ -171,7 +114,7 @@ impl View {
     /// Returns the record of a key, borrowed from the memory map.
     pub fn get(&self, key: &[u8]) -> Result<Option<Record<'_>>, StoreError> {
         let Some(bytes) = self.snapshot.get(Tree::Kv, key)? else { return Ok(None) };
-        let record = super::decode(key, bytes)?;
+        let record = decode(key, bytes)?;
         let is_deleted = Deletions::of(&self.snapshot)?.find(key, &record).is_some();
         Ok((!is_deleted).then_some(record))
     }
@@ -181,7 +124,7 @@ impl View {
     pub fn held(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let Some(held) = Snapshot::hold(&self.snapshot, Tree::Kv, key)? else { return Ok(None) };
         let stored = Bytes::from_owner(held);
-        let len = super::decode(key, &stored)?.value.len();
+        let len = decode(key, &stored)?.value.len();
         Ok(Some(stored.slice(stored.len() - len..)))
     }
 
@@ -405,7 +348,7 @@ impl View {
 
     fn stored_lease(&self, id: u64) -> Result<Option<Lease>, StoreError> {
         let stored = self.snapshot.get(Tree::Meta, &leases::lease_key(id))?;
-        stored.map(|bytes| Lease::decode(bytes).ok_or_else(|| leases::corrupt("lease"))).transpose()
+        stored.map(|bytes| Lease::decode(bytes).ok_or_else(|| corrupt("lease"))).transpose()
     }
 
     /// Returns up to `most` leases of the caller with ids above `after`, in the order of their ids.
@@ -423,7 +366,7 @@ impl View {
         while found.len() < most
             && let Some((stored_key, bytes)) = scan.next()?
         {
-            let id = stored_key.last_chunk::<8>().ok_or_else(|| leases::corrupt("lease"))?;
+            let id = stored_key.last_chunk::<8>().ok_or_else(|| corrupt("lease"))?;
             let id = u64::from_be_bytes(*id);
             let is_own = Lease::decode(bytes).is_some_and(|lease| lease.belongs_to(owner));
             if is_own && !deletions.has_lease(id) {
@@ -439,7 +382,7 @@ impl View {
         id: u64,
         bytes: &[u8],
     ) -> Result<LeaseView, StoreError> {
-        let lease = Lease::decode(bytes).ok_or_else(|| leases::corrupt("lease"))?;
+        let lease = Lease::decode(bytes).ok_or_else(|| corrupt("lease"))?;
         let keys = deletions.count_lease(&mut Budgeted::unlimited(&self.snapshot), id)?;
         Ok(LeaseView { id, lease, keys })
     }
@@ -464,8 +407,8 @@ impl View {
         from: &[u8],
         mut visit: impl FnMut(&[u8]) -> bool,
     ) -> Result<(), StoreError> {
-        let prefix = locks::lease_locks_prefix(id);
-        let bounds = (Bound::Included(locks::lease_lock_key(id, from)), prefix_bounds(&prefix).1);
+        let prefix = claims::lease_locks_prefix(id);
+        let bounds = (Bound::Included(claims::lease_lock_key(id, from)), prefix_bounds(&prefix).1);
         let (low, high) = as_slices(&bounds);
         let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
         while let Some((stored_key, _)) = scan.next()?
@@ -476,12 +419,12 @@ impl View {
 
     /// Returns a lock that is held, with up to `most` clients of its queue.
     pub fn lock(&self, name: &[u8], most: usize) -> Result<Option<LockView>, StoreError> {
-        let claim = |bytes: &[u8]| Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"));
-        let held = self.snapshot.get(Tree::Meta, &locks::lock_key(name))?;
+        let claim = |bytes: &[u8]| Claim::decode(bytes).ok_or_else(|| corrupt("lock"));
+        let held = self.snapshot.get(Tree::Meta, &claims::lock_key(name))?;
         let deletions = Deletions::of(&self.snapshot)?;
         let holder = held.map(claim).transpose()?.filter(|it| !deletions.has_claim(it));
         let Some(holder) = holder else { return Ok(None) };
-        let bounds = prefix_bounds(&locks::queue_prefix(name));
+        let bounds = prefix_bounds(&claims::queue_prefix(name));
         let (low, high) = as_slices(&bounds);
         let mut scan = self.snapshot.scan(Tree::Meta, low, high, false);
         let mut waiting = Vec::new();
@@ -496,9 +439,9 @@ impl View {
     /// Finds the claim with this ticket: the holder of the lock, or a client in its queue, whose
     /// token is 0.
     pub fn claim(&self, name: &[u8], ticket: u64) -> Result<Option<Claim>, StoreError> {
-        for stored_key in [locks::lock_key(name), locks::waiting_key(name, ticket)] {
+        for stored_key in [claims::lock_key(name), claims::waiting_key(name, ticket)] {
             let Some(bytes) = self.snapshot.get(Tree::Meta, &stored_key)? else { continue };
-            let claim = Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"))?;
+            let claim = Claim::decode(bytes).ok_or_else(|| corrupt("lock"))?;
             if claim.ticket == ticket {
                 let has_ended = Deletions::of(&self.snapshot)?.has_claim(&claim);
                 return Ok((!has_ended).then_some(claim));
@@ -509,7 +452,7 @@ impl View {
 
     /// Returns the first `most` held locks whose names are in a range.
     pub fn locks(&self, names: &KeyRange, most: usize) -> Result<Vec<(Bytes, Claim)>, StoreError> {
-        let low = locks::lock_key(&names.start);
+        let low = claims::lock_key(&names.start);
         let end = prefix_bounds(b"l").1;
         let bounds = (Bound::Included(&low[..]), end.as_ref().map(Vec::as_slice));
         let mut scan = self.snapshot.scan(Tree::Meta, bounds.0, bounds.1, false);
@@ -521,7 +464,7 @@ impl View {
             if !names.contains(&name) {
                 break;
             }
-            let claim = Claim::decode(bytes).ok_or_else(|| leases::corrupt("lock"))?;
+            let claim = Claim::decode(bytes).ok_or_else(|| corrupt("lock"))?;
             if !deletions.has_claim(&claim) {
                 found.push((name, claim));
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{Code, Input, whole};
 use crate::command::{Applied, Granted, OpResult, Written};
 use crate::query::Found;
-use crate::quota_check::OverQuota;
+use crate::usage::OverQuota;
 
 impl Code for Written {
     fn put(&self, out: &mut Vec<u8>) {

@@ -1,8 +1,8 @@
 //! Deletions that take several entries. In tests an entry deletes three keys at once.
 
 use super::*;
-use crate::deletion_reads::Budgeted;
 use crate::deletions::Deletions;
+use crate::trees::Budgeted;
 use store::Steps;
 
 const ALL: fn() -> KeyRange = || KeyRange::prefix(b"");

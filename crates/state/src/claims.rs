@@ -1,0 +1,86 @@
+//! The stored form of locks: the claims of holders and of waiting clients.
+//!
+//! In the tree `Meta`:
+//!
+//! | key | value |
+//! |---|---|
+//! | `l`, name | the [`Claim`] of the holder |
+//! | `q`, length of the name (u16), name, ticket | the [`Claim`] of a client in the queue |
+//! | `o`, lease, name | the ticket of the lease's claim |
+//!
+//! A claim is its ticket, its token and its lease (u64, little-endian), and then its owner. Since
+//! rules 4 the byte [`TIMED`] and a time (u64) come before the owner.
+
+use super::trees::tree_key;
+
+/// Marks a claim with a timestamp. The byte is invalid in UTF-8, so no owner starts with it.
+const TIMED: u8 = 0xff;
+
+/// The holder of a lock, or a client in its queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// The revision of the request. It orders the queue.
+    pub ticket: u64,
+    /// The revision at which the lock was acquired; 0: still in the queue.
+    pub token: u64,
+    /// The claim ends with this lease.
+    pub lease: u64,
+    /// A description of the client, for people.
+    pub owner: String,
+    /// The replicated time at which the client acquired the lock or joined the queue. `None` for
+    /// claims from before rules 4.
+    pub since_ms: Option<u64>,
+}
+
+impl Claim {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let numbers = [self.ticket, self.token, self.lease].map(u64::to_le_bytes);
+        let time = self.since_ms.map(|ms| [&[TIMED][..], &ms.to_le_bytes()].concat());
+        [numbers.as_flattened(), &time.unwrap_or_default(), self.owner.as_bytes()].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (ticket, rest) = bytes.split_first_chunk::<8>()?;
+        let (token, rest) = rest.split_first_chunk::<8>()?;
+        let (lease, rest) = rest.split_first_chunk::<8>()?;
+        let (since_ms, owner) = match rest.strip_prefix(&[TIMED]) {
+            Some(rest) => {
+                let (time, owner) = rest.split_first_chunk::<8>()?;
+                (Some(u64::from_le_bytes(*time)), owner)
+            }
+            None => (None, rest),
+        };
+        Some(Self {
+            ticket: u64::from_le_bytes(*ticket),
+            token: u64::from_le_bytes(*token),
+            lease: u64::from_le_bytes(*lease),
+            owner: String::from_utf8(owner.to_vec()).ok()?,
+            since_ms,
+        })
+    }
+}
+
+/// The pair that contains the holder of a lock.
+pub(super) fn lock_key(name: &[u8]) -> Vec<u8> {
+    tree_key(&[b"l", name])
+}
+
+/// The common prefix of [`waiting_key`] for the queue of a lock.
+pub(super) fn queue_prefix(name: &[u8]) -> Vec<u8> {
+    let len = u16::try_from(name.len()).expect("names are short");
+    tree_key(&[b"q", &len.to_be_bytes(), name])
+}
+
+/// The pair that contains a client in the queue.
+pub(super) fn waiting_key(name: &[u8], ticket: u64) -> Vec<u8> {
+    tree_key(&[&queue_prefix(name), &ticket.to_be_bytes()])
+}
+
+/// The common prefix of [`lease_lock_key`] for all locks of a lease.
+pub(super) fn lease_locks_prefix(lease: u64) -> Vec<u8> {
+    tree_key(&[b"o", &lease.to_be_bytes()])
+}
+
+pub(super) fn lease_lock_key(lease: u64, name: &[u8]) -> Vec<u8> {
+    tree_key(&[b"o", &lease.to_be_bytes(), name])
+}

@@ -1,0 +1,26 @@
+//! The digest by which nodes compare their databases.
+
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+use super::history;
+use store::Tree;
+
+/// The contribution of one pair to the digest of the whole database. The digest is a sum, so the
+/// cost of updating it does not depend on the size of the database. A record that moved to
+/// [`Tree::Replaced`] keeps its contribution, so the move need not read it.
+#[must_use]
+pub fn digest(tree: Tree, key: &[u8], stored: &[u8]) -> u128 {
+    let (tree, key) = if tree == Tree::Replaced {
+        (Tree::Kv, history::replaced(key).map_or(key, |(_, key)| key))
+    } else {
+        (tree, key)
+    };
+    let parts = [&[tree as u8][..], &(key.len() as u64).to_le_bytes(), key, stored];
+    // Both paths give the same hash. For a short pair, copying is cheaper than a streaming hasher.
+    if stored.len() <= store::VALUE_INLINE {
+        return xxh3_128(&parts.concat());
+    }
+    let mut hash = Xxh3::new();
+    parts.into_iter().for_each(|part| hash.update(part));
+    hash.digest128()
+}
