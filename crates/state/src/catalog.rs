@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::command::Applied;
+use super::command::table::Table;
 use super::marks::number;
 use super::state::State;
-use super::table::Table;
 use super::trees::{as_slices, prefix_bounds, tree_key};
 use super::view::View;
 use store::{StoreError, Tree};

@@ -13,8 +13,8 @@
 
 use bytes::Bytes;
 
+use super::command::query::Found;
 use super::command::{Applied, Idempotency, OpResult};
-use super::query::Found;
 use super::state::State;
 use super::trees::{corrupt, tree_key};
 use store::db::VALUE_MAX;

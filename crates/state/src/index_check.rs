@@ -12,11 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::claims::{Claim, lease_lock_key};
 use super::deletions::{Deletions, is_deletion};
 use super::digest::digest;
 use super::history::{self, Before, Event, EventId, History};
 use super::idempotency;
+use super::leases::claims::{Claim, lease_lock_key};
 use super::leases::{Lease, attached_key, lease_expiry_key};
 use super::quotas::{self, Quota};
 use super::record::Record;

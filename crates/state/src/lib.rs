@@ -18,51 +18,32 @@
 
 mod alarms;
 mod catalog;
-mod changed_keys;
-mod claims;
-mod codec;
 mod command;
-mod deletion_reads;
-mod deletion_writes;
 mod deletions;
 mod digest;
 mod history;
 mod idempotency;
 mod index_check;
-mod key_reads;
-mod lease_writes;
+mod keys;
 mod leases;
 mod limits;
-mod locks;
 mod marks;
-mod meter;
-mod past;
-mod prefetch;
-mod query;
-mod quota_check;
-mod quota_counters;
 mod quotas;
-mod range;
-mod range_set;
-mod reason;
 mod record;
 pub mod rules;
 mod seed;
 mod state;
 mod sweep;
-mod table;
 mod trees;
-mod txn;
-mod txn_check;
-mod usage;
 mod view;
 
 #[cfg(test)]
 mod tests;
 
 pub use catalog::Catalog;
-pub use changed_keys::ChangedKeys;
-pub use claims::Claim;
+pub use command::query::{Found, Order, Query};
+pub use command::table::{ROW_NAME_MAX, Table};
+pub use command::usage::{OverQuota, QUOTA_PREFIX_MAX, Usage};
 pub use command::{
     Applied, CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, DELETE_MAX, Fence, Granted,
     IDEMPOTENCY_KEY_MAX, Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime,
@@ -71,30 +52,30 @@ pub use command::{
 };
 pub use deletions::Deletions;
 pub use digest::digest;
+pub use history::changed_keys::ChangedKeys;
+pub use history::past::{RevisionSummary, is_stamped_after};
+pub use history::reason::Reason;
 pub use history::{Change, ChangeBudget, ChangePosition, Gone, Kind};
 pub use index_check::Indexes;
+pub use keys::meter::{Cost, Meter, Stopped};
+pub use keys::range::Range;
+pub use keys::txn::{ANSWER_MAX, WHOLE_MAX, read};
+pub use keys::txn_check::BadTxn;
 pub use leases::Lease;
+pub use leases::claims::Claim;
 pub use limits::Limits;
-pub use meter::{Cost, Meter, Stopped};
-pub use past::{RevisionSummary, is_stamped_after};
-pub use query::{Found, Order, Query};
 pub use quotas::{QUOTAS_MAX, Quota};
-pub use range::Range;
-pub use reason::Reason;
 pub use record::{OwnedRecord, Record};
 pub use rules::{PREVIOUS_RULES, RULES, fingerprint};
 pub use seed::Seed;
 pub use sweep::is_due;
-pub use table::{ROW_NAME_MAX, Table};
-pub use txn::{ANSWER_MAX, WHOLE_MAX, read};
-pub use txn_check::BadTxn;
-pub use usage::{OverQuota, QUOTA_PREFIX_MAX, Usage};
 pub use view::{Item, LeaseView, LockView, View, keys};
 
 use bytes::Bytes;
 
+use command::codec;
+use keys::prefetch::prefetch;
 use marks::Mark;
-use prefetch::prefetch;
 use raft::types::{EntryKind, Rules};
 use state::{Current, State};
 use store::{Entry, PREFETCH_KEYS, StoreError, Tree};

@@ -4,7 +4,7 @@
 /// are a value only so that tests and the simulator reach them with a few keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Keys that one entry deletes. A larger deletion is deferred: see `deletions.rs`.
+    /// Keys that one entry deletes. A larger deletion is deferred: see `deletions/`.
     pub delete_keys: usize,
     /// Bytes of records that one entry deletes. The first record always fits.
     pub delete_bytes: usize,

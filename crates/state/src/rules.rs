@@ -14,7 +14,7 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.2.0 | nodes also compare the state outside of the trees |
-//! | 3 | 0.2.0 | large deletions take several entries (`deletions.rs`), long values move to the history, and records have the wall-clock time |
+//! | 3 | 0.2.0 | large deletions take several entries (`deletions/`), long values move to the history, and records have the wall-clock time |
 //! | 4 | 0.2.0 | the holder of a lock and the clients in its queue have a timestamp |
 //! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
 //! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once; the numbers of `marks.rs`; renewals have a credit; the catalog; quotas; events of rarely written keys have no jumps |
@@ -47,11 +47,11 @@ pub const HISTORY_AGE: Rules = Rules(5);
 pub const BOUNDED_WORK: Rules = Rules(6);
 /// The tables of `catalog.rs`.
 pub const CATALOG: Rules = Rules(6);
-/// The storage quotas of `quotas.rs`.
+/// The storage quotas of `quotas/`.
 pub const QUOTAS: Rules = Rules(6);
 /// The state records the oldest readable revision and the highest removed member id.
 pub const HIGH_WATER_MARKS: Rules = Rules(6);
-/// An event has a jump only if its predecessor is recent: see `history.rs`.
+/// An event has a jump only if its predecessor is recent: see `history/`.
 pub const SPARSE_JUMPS: Rules = Rules(6);
 /// A renewal stores an expiry slightly beyond the TTL: see [`crate::Lease::credit_ms`].
 pub const RENEWAL_CREDIT: Rules = Rules(6);

@@ -6,7 +6,7 @@
 //! | tree | key | value |
 //! |---|---|---|
 //! | `Kv` | the key | a [`Record`] |
-//! | `History` | revision, number of the event in it | an event: see `history.rs` |
+//! | `History` | revision, number of the event in it | an event: see `history/` |
 //! | `Deleted` | a deleted key whose delete event is still in the history | the id of that event |
 //! | `Replaced` | revision, number of the event that replaced it, key | a long [`Record`] |
 //! | `Ttl` | expiry time, 0, key | nothing |
@@ -17,25 +17,25 @@
 //! | `Session` | 2, owner | how many bytes its outcomes take |
 //! | `Meta` | `L`, lease | its time to live and its expiry |
 //! | `Meta` | `K`, lease, key attached to it | nothing |
-//! | `Meta` | `l`, `q`, `o` ... | locks: see `claims.rs` |
-//! | `Meta` | `D`, revision | an unfinished deletion: see `deletions.rs` |
+//! | `Meta` | `l`, `q`, `o` ... | locks: see `leases/claims.rs` |
+//! | `Meta` | `D`, revision | an unfinished deletion: see `deletions/` |
 //! | `Meta` | `A` | the alarms of operators: see `alarms.rs` |
-//! | `Meta` | `P`, `Q` ... | storage quotas: see `quotas.rs` |
+//! | `Meta` | `P`, `Q` ... | storage quotas: see `quotas/` |
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 
+use super::command::usage::Usage;
 use super::command::{Content, Keep, Lifetime, Request, Written};
 use super::deletions::{DeleteBudget, Deletions};
 use super::digest::digest;
+use super::history::reason::Reason;
 use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE};
 use super::leases;
 use super::limits::Limits;
 use super::quotas::QuotaCache;
-use super::reason::Reason;
 use super::record::{OwnedRecord, Record, decode};
 use super::rules;
 use super::trees::{as_slices, corrupt, prefix_bounds, tree_key};
-use super::usage::Usage;
 use store::{Pairs, StoreError, Tree, Txn, VALUE_INLINE};
 
 /// The state while one entry is applied.

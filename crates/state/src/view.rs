@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::changed_keys::ChangedKeys;
-use super::claims::{self, Claim};
 use super::command::{Applied, KeyRange};
 use super::deletions::Deletions;
+use super::history::changed_keys::ChangedKeys;
 use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
+use super::keys::range::Range;
+use super::leases::claims::{self, Claim};
 use super::leases::{self, Lease};
-use super::range::Range;
 use super::record::{Record, decode};
 use super::trees::{Budgeted, as_slices, corrupt, prefix_bounds};
 use raft::types::{Index, Rules};

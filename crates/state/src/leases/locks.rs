@@ -5,10 +5,10 @@
 use super::claims::{
     Claim, lease_lock_key, lease_locks_prefix, lock_key, queue_prefix, waiting_key,
 };
-use super::command::{Applied, Fence};
-use super::rules;
-use super::state::State;
-use super::trees::corrupt;
+use crate::command::{Applied, Fence};
+use crate::rules;
+use crate::state::State;
+use crate::trees::corrupt;
 use store::{StoreError, Tree};
 
 impl State<'_, '_> {
@@ -42,7 +42,7 @@ impl State<'_, '_> {
     }
 
     /// Releases the claim that an ended lease with this id has on a lock, if there is one.
-    pub(super) fn release_if_ended(&mut self, lease: u64, name: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn release_if_ended(&mut self, lease: u64, name: &[u8]) -> Result<(), StoreError> {
         match self.claim_of(lease, name)? {
             Some(claim) if self.deletions.has_claim(&claim) => self.release(name, &claim),
             Some(_) | None => Ok(()),
@@ -55,14 +55,14 @@ impl State<'_, '_> {
     }
 
     /// Is the lock held with the token of this fence? The error is the current token.
-    pub(super) fn fenced(&mut self, fence: &Fence) -> Result<Result<(), Option<u64>>, StoreError> {
+    pub(crate) fn fenced(&mut self, fence: &Fence) -> Result<Result<(), Option<u64>>, StoreError> {
         let token = self.holder(&fence.name)?.map(|claim| claim.token);
         Ok(if token == Some(fence.token) { Ok(()) } else { Err(token) })
     }
 
-    /// Applies [`Command::Lock`](super::Command::Lock). A repeated request with the same lease
+    /// Applies [`Command::Lock`](crate::Command::Lock). A repeated request with the same lease
     /// returns the existing claim.
-    pub(super) fn lock(
+    pub(crate) fn lock(
         &mut self,
         name: &[u8],
         lease: u64,
@@ -110,8 +110,8 @@ impl State<'_, '_> {
         Ok(Applied::Locked { ticket, token: (token != 0).then_some(token), lease })
     }
 
-    /// Applies [`Command::Unlock`](super::Command::Unlock).
-    pub(super) fn unlock(&mut self, name: &[u8], ticket: u64) -> Result<Applied, StoreError> {
+    /// Applies [`Command::Unlock`](crate::Command::Unlock).
+    pub(crate) fn unlock(&mut self, name: &[u8], ticket: u64) -> Result<Applied, StoreError> {
         let held = self.holder(name)?.filter(|held| held.ticket == ticket || held.token == ticket);
         let claim = match held {
             Some(held) => Some(held),
@@ -147,7 +147,7 @@ impl State<'_, '_> {
     }
 
     /// Removes up to `most` claims of a lease that has ended.
-    pub(super) fn release_claims(&mut self, lease: u64, most: usize) -> Result<(), StoreError> {
+    pub(crate) fn release_claims(&mut self, lease: u64, most: usize) -> Result<(), StoreError> {
         let prefix = lease_locks_prefix(lease);
         for (stored_key, _) in self.collect_prefix(Tree::Meta, &prefix, most)? {
             let name = stored_key.get(prefix.len()..).unwrap_or_default();

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::{Code, Input, put_bytes};
+use crate::command::query::{Order, Query};
+use crate::command::table::{ROW_NAME_MAX, Table};
+use crate::command::usage::{QUOTA_PREFIX_MAX, Usage};
 use crate::command::{
     CONTENT_TYPE_MAX, Command, Compare, Conditions, Content, Fence, IDEMPOTENCY_KEY_MAX,
     Idempotency, KEY_MAX, Keep, KeyRange, LOCK_NAME_MAX, Lifetime, OWNER_MAX, Op, Relation,
     Request, Subject, Sweep, Tags, Txn, Write,
 };
-use crate::query::{Order, Query};
-use crate::table::{ROW_NAME_MAX, Table};
-use crate::usage::{QUOTA_PREFIX_MAX, Usage};
 
 impl Code for Tags {
     fn put(&self, out: &mut Vec<u8>) {

@@ -1,13 +1,13 @@
 //! The union of some ranges of keys.
 
-use super::command::KeyRange;
+use crate::command::KeyRange;
 
 /// Sorted ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
-pub(super) struct RangeSet(Vec<KeyRange>);
+pub(crate) struct RangeSet(Vec<KeyRange>);
 
 impl RangeSet {
-    pub(super) fn add(&mut self, range: &KeyRange) {
+    pub(crate) fn add(&mut self, range: &KeyRange) {
         if range.is_empty() {
             return;
         }
@@ -23,7 +23,7 @@ impl RangeSet {
         self.0.insert(first, joined);
     }
 
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         let next = self.0.partition_point(|range| &range.start[..] <= key);
         self.0[..next].last().is_some_and(|range| range.contains(key))
     }

@@ -9,10 +9,10 @@ mod result;
 
 use bytes::Bytes;
 
-pub(super) use command::trims_history;
+pub(crate) use command::trims_history;
 
-use super::command::{KEY_MAX, NESTING_MAX};
-use super::record::{OwnedRecord, Record};
+use super::{KEY_MAX, NESTING_MAX};
+use crate::record::{OwnedRecord, Record};
 
 /// A value with a binary encoding.
 trait Code: Sized {

@@ -2,9 +2,9 @@
 //!
 //! One entry may delete millions of keys, and no other client may wait for that. So an entry
 //! deletes only a few keys at once ([`DeleteBudget`]). Beyond that it records which range or which
-//! lease it deletes. For every reader the keys are gone from then on (`deletion_reads.rs`). The
+//! lease it deletes. For every reader the keys are gone from then on (`reads.rs`). The
 //! next sweeps remove them in pieces, and an entry that needs such a key earlier removes it first
-//! (`deletion_writes.rs`).
+//! (`writes.rs`).
 //!
 //! A record belongs to the first deletion that covers it and is newer than it. Its event gets the
 //! revision of that deletion, whenever it is written, and a number from [`LATE`] on. So all keys
@@ -21,39 +21,42 @@
 //! | 9.. | a range: length (u16) and bytes of its start, the same of its end | |
 //! | 9.. | a lease: its id; for kind 3 then length (u16) and bytes of the next pair to visit | |
 
+pub(crate) mod reads;
+mod writes;
+
 use bytes::{Buf as _, Bytes};
 
-use super::claims::Claim;
-use super::command::KeyRange;
-use super::limits::Limits;
-use super::reason::Reason;
-use super::record::Record;
-use super::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds, tree_key};
+use crate::command::KeyRange;
+use crate::history::reason::Reason;
+use crate::leases::claims::Claim;
+use crate::limits::Limits;
+use crate::record::Record;
+use crate::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds, tree_key};
 use store::{Snapshot, StoreError, Tree, Txn};
 
 /// The number of the first event that a later entry writes for a revision.
-pub(super) const LATE: u32 = 1 << 31;
+pub(crate) const LATE: u32 = 1 << 31;
 /// Keys to read per scan.
-pub(super) const PIECE: usize = 64;
+pub(crate) const PIECE: usize = 64;
 /// The number of keys of a lease, if counting them would have exceeded the budget of its entry.
-pub(super) const UNCOUNTED: u64 = u64::MAX;
+pub(crate) const UNCOUNTED: u64 = u64::MAX;
 
 /// How many keys, and bytes of records, one entry may still delete at once.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DeleteBudget {
-    pub(super) keys: usize,
-    pub(super) bytes: usize,
-    pub(super) is_unused: bool,
+pub(crate) struct DeleteBudget {
+    pub(crate) keys: usize,
+    pub(crate) bytes: usize,
+    pub(crate) is_unused: bool,
 }
 
 impl DeleteBudget {
-    pub(super) fn new(limits: &Limits) -> Self {
+    pub(crate) fn new(limits: &Limits) -> Self {
         Self { keys: limits.delete_keys, bytes: limits.delete_bytes, is_unused: true }
     }
 
     /// Charges for a record of `len` bytes, or returns `false` if it exceeds the budget. The first
     /// record always fits.
-    pub(super) fn take(&mut self, len: usize) -> bool {
+    pub(crate) fn take(&mut self, len: usize) -> bool {
         let fits = self.keys > 0 && (len <= self.bytes || self.is_unused);
         if fits {
             self.is_unused = false;
@@ -63,14 +66,14 @@ impl DeleteBudget {
         fits
     }
 
-    pub(super) fn is_used_up(&self) -> bool {
+    pub(crate) fn is_used_up(&self) -> bool {
         self.keys == 0 || self.bytes == 0
     }
 }
 
 /// What a deletion covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(crate) enum Part {
     /// The part of a range that sweeps have not visited yet.
     Range(KeyRange),
     /// The keys and locks of a lease.
@@ -84,14 +87,14 @@ pub(super) enum Part {
 }
 
 impl Part {
-    pub(super) fn covers(&self, key: &[u8], record: &Record<'_>) -> bool {
+    pub(crate) fn covers(&self, key: &[u8], record: &Record<'_>) -> bool {
         match self {
             Self::Range(range) => range.contains(key),
             Self::Lease { id, .. } => record.lease == *id,
         }
     }
 
-    pub(super) fn reason(&self) -> Reason {
+    pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Range(_) => Reason::Request,
             Self::Lease { .. } => Reason::Lease,
@@ -101,18 +104,18 @@ impl Part {
 
 /// The unfinished deletions of one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Deletion {
-    pub(super) revision: u64,
-    pub(super) wall_ms: u64,
-    pub(super) removed: u32,
+pub(crate) struct Deletion {
+    pub(crate) revision: u64,
+    pub(crate) wall_ms: u64,
+    pub(crate) removed: u32,
     /// What is deleted, and how many keys of it are left.
-    pub(super) parts: Vec<(Part, u64)>,
+    pub(crate) parts: Vec<(Part, u64)>,
     /// The stored encoding. `None` while the entry that created the deletion is being applied.
-    pub(super) stored: Option<Bytes>,
+    pub(crate) stored: Option<Bytes>,
 }
 
 impl Deletion {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.removed.to_le_bytes().to_vec();
         bytes.extend(self.wall_ms.to_le_bytes());
         let key = |bytes: &mut Vec<u8>, key: &[u8]| {
@@ -174,25 +177,25 @@ fn short_key(bytes: &mut Bytes) -> Option<Bytes> {
     (len <= bytes.len()).then(|| bytes.split_to(len))
 }
 
-pub(super) fn deletion_key(revision: u64) -> Vec<u8> {
+pub(crate) fn deletion_key(revision: u64) -> Vec<u8> {
     tree_key(&[b"D", &revision.to_be_bytes()])
 }
 
 /// Can these bytes be a deletion in the tree `Meta`?
-pub(super) fn is_deletion(stored_key: &[u8], stored: &[u8]) -> bool {
+pub(crate) fn is_deletion(stored_key: &[u8], stored: &[u8]) -> bool {
     Deletion::decode(stored_key, stored).is_some()
 }
 
 /// The index of a deletion in [`Deletions`], and of a part within it.
-pub(super) type Place = (usize, usize);
+pub(crate) type Place = (usize, usize);
 
 /// All unfinished deletions, in the order of their revisions. [`Tree::Kv`] still has keys that
 /// they deleted.
 #[derive(Clone, Debug, Default)]
-pub struct Deletions(pub(super) Vec<Deletion>);
+pub struct Deletions(pub(crate) Vec<Deletion>);
 
 impl Deletions {
-    pub(super) fn read(txn: &mut Txn<'_>) -> Result<Self, StoreError> {
+    pub(crate) fn read(txn: &mut Txn<'_>) -> Result<Self, StoreError> {
         if txn.state().deletions == 0 { Ok(Self::default()) } else { Self::all(txn) }
     }
 
@@ -213,12 +216,12 @@ impl Deletions {
         found.map(Self).ok_or_else(|| corrupt("deletion"))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The deferred deletion that covers this record.
-    pub(super) fn find(&self, key: &[u8], record: &Record<'_>) -> Option<Place> {
+    pub(crate) fn find(&self, key: &[u8], record: &Record<'_>) -> Option<Place> {
         let first = self.0.partition_point(|deletion| deletion.revision <= record.mod_revision);
         let newer = self.0.iter().enumerate().skip(first);
         newer.into_iter().find_map(|(nth, deletion)| {
@@ -233,52 +236,52 @@ impl Deletions {
         self.find(key, record).map(|place| self.revision(place))
     }
 
-    pub(super) fn revision(&self, (nth, _): Place) -> u64 {
+    pub(crate) fn revision(&self, (nth, _): Place) -> u64 {
         self.0[nth].revision
     }
 
     /// The wall-clock time of the deletion at this revision; 0: unknown.
-    pub(super) fn wall_ms(&self, revision: u64) -> u64 {
+    pub(crate) fn wall_ms(&self, revision: u64) -> u64 {
         let found = self.0.iter().find(|deletion| deletion.revision == revision);
         found.map_or(0, |deletion| deletion.wall_ms)
     }
 
-    pub(super) fn reason(&self, (nth, part): Place) -> Reason {
+    pub(crate) fn reason(&self, (nth, part): Place) -> Reason {
         self.0[nth].parts[part].0.reason()
     }
 
     /// Each range and lease, with the revision of its deletion and the number of its keys.
-    pub(super) fn parts(&self) -> impl Iterator<Item = (u64, &Part, u64)> {
+    pub(crate) fn parts(&self) -> impl Iterator<Item = (u64, &Part, u64)> {
         self.0.iter().flat_map(|it| it.parts.iter().map(|(part, left)| (it.revision, part, *left)))
     }
 
     /// The number of ranges and leases.
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.0.iter().map(|deletion| deletion.parts.len() as u64).sum()
     }
 
     /// Is a deletion at or before this revision unfinished?
-    pub(super) fn has_up_to(&self, revision: u64) -> bool {
+    pub(crate) fn has_up_to(&self, revision: u64) -> bool {
         self.0.first().is_some_and(|first| first.revision <= revision)
     }
 
     /// Whether the entry at `revision` deferred a deletion.
-    pub(super) fn has_at(&self, revision: u64) -> bool {
+    pub(crate) fn has_at(&self, revision: u64) -> bool {
         self.0.last().is_some_and(|last| last.revision == revision)
     }
 
     /// Whether keys of a lease with this id await removal.
-    pub(super) fn has_keys_of(&self, lease: u64) -> bool {
+    pub(crate) fn has_keys_of(&self, lease: u64) -> bool {
         self.parts().any(|(_, part, _)| matches!(part, Part::Lease { id, .. } if *id == lease))
     }
 
     /// Has this lease ended before rules 6, so that its id is still taken?
-    pub(super) fn has_lease(&self, id: u64) -> bool {
+    pub(crate) fn has_lease(&self, id: u64) -> bool {
         self.parts().any(|(_, part, _)| *part == Part::Lease { id, next: None })
     }
 
     /// Has the lease of this claim ended? A lease with very many locks leaves some to the sweeps.
-    pub(super) fn has_claim(&self, claim: &Claim) -> bool {
+    pub(crate) fn has_claim(&self, claim: &Claim) -> bool {
         self.parts().any(|(revision, part, _)| {
             matches!(part, Part::Lease { id, next: Some(_) } if *id == claim.lease)
                 && claim.ticket < revision

@@ -8,12 +8,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::command::KeyRange;
-use super::deletions::{Deletions, PIECE, Part, Place, UNCOUNTED};
-use super::leases::{attached_key, attached_prefix};
-use super::reason::Reason;
-use super::record::{Record, decode};
-use super::trees::{Source, as_slices, prefix_bounds};
+use super::{Deletions, PIECE, Part, Place, UNCOUNTED};
+use crate::command::KeyRange;
+use crate::history::reason::Reason;
+use crate::leases::{attached_key, attached_prefix};
+use crate::record::{Record, decode};
+use crate::trees::{Source, as_slices, prefix_bounds};
 use store::{StoreError, Tree};
 
 /// Range comparisons that cost as much as one step.
@@ -91,7 +91,7 @@ impl Part {
 
     /// Whether every key that this part covers is still its to remove. False if some keys are newer
     /// or belong to an earlier deletion.
-    pub(super) fn owns_all(&self, left: u64, source: &mut impl Source) -> Result<bool, StoreError> {
+    pub(crate) fn owns_all(&self, left: u64, source: &mut impl Source) -> Result<bool, StoreError> {
         Ok(self.count(source, &KeyRange::prefix(b""))? == left)
     }
 
@@ -116,8 +116,8 @@ impl Part {
 }
 
 /// A subrange in which records older than `deleted_at` are deleted. 0 means that none are.
-pub(super) struct Segment {
-    pub(super) range: KeyRange,
+pub(crate) struct Segment {
+    pub(crate) range: KeyRange,
     deleted_at: u64,
 }
 
@@ -136,7 +136,7 @@ fn paint(starts: &mut BTreeMap<Bytes, u64>, range: &KeyRange, revision: u64) {
 impl Deletions {
     /// Splits a range by the newest deletion up to `revision` that covers each key. Leaves out the
     /// segments in which every key is deleted.
-    pub(super) fn segments(
+    pub(crate) fn segments(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -184,7 +184,7 @@ impl Deletions {
 
     /// Calls `visit` with each key of a range in order, without deleted ones, until it returns
     /// `false`.
-    pub(super) fn visit<E: From<StoreError>>(
+    pub(crate) fn visit<E: From<StoreError>>(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -194,7 +194,7 @@ impl Deletions {
     }
 
     /// Like [`Deletions::visit`], without the keys deleted up to `revision`, and in any direction.
-    pub(super) fn visit_at<E: From<StoreError>>(
+    pub(crate) fn visit_at<E: From<StoreError>>(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -226,7 +226,7 @@ impl Deletions {
     }
 
     /// Counts the keys of a range, without deleted ones.
-    pub(super) fn count(
+    pub(crate) fn count(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -235,7 +235,7 @@ impl Deletions {
     }
 
     /// Counts the keys of a range that are in the tree, without those deleted up to `revision`.
-    pub(super) fn count_at(
+    pub(crate) fn count_at(
         &self,
         source: &mut impl Source,
         range: &KeyRange,
@@ -278,7 +278,7 @@ impl Deletions {
 
     /// An upper bound on a lease's keys, which may include keys in deleted ranges. Keys of earlier
     /// leases with the same id are subtracted if they were counted.
-    pub(super) fn lease_keys_at_most(
+    pub(crate) fn lease_keys_at_most(
         &self,
         source: &mut impl Source,
         lease: u64,
@@ -296,7 +296,7 @@ impl Deletions {
     }
 
     /// Counts the keys of a lease, without deleted ones.
-    pub(super) fn count_lease(
+    pub(crate) fn count_lease(
         &self,
         source: &mut impl Source,
         lease: u64,
@@ -329,7 +329,7 @@ impl Deletions {
 
     /// Calls `visit` with each key of a lease in `range`, in order and without deleted ones, until it
     /// returns `false`.
-    pub(super) fn visit_lease(
+    pub(crate) fn visit_lease(
         &self,
         source: &mut impl Source,
         lease: u64,
@@ -358,7 +358,7 @@ impl Deletions {
     }
 
     /// The unfinished deletions after `revision`, with their remaining parts.
-    pub(super) fn after(&self, revision: u64) -> impl Iterator<Item = (u64, Vec<Unfinished>)> {
+    pub(crate) fn after(&self, revision: u64) -> impl Iterator<Item = (u64, Vec<Unfinished>)> {
         let first = self.0.partition_point(|deletion| deletion.revision <= revision);
         self.0.iter().enumerate().skip(first).map(|(nth, deletion)| {
             let parts = deletion.parts.iter().enumerate().map(|(place, (part, left))| Unfinished {
@@ -381,19 +381,19 @@ impl Segment {
 
 /// A range or lease whose keys are not all removed.
 #[derive(Clone, Debug)]
-pub(super) struct Unfinished {
+pub(crate) struct Unfinished {
     place: Place,
     part: Part,
     left: u64,
 }
 
 impl Unfinished {
-    pub(super) fn reason(&self) -> Reason {
+    pub(crate) fn reason(&self) -> Reason {
         self.part.reason()
     }
 
     /// Counts the keys of a range that are still to be removed.
-    pub(super) fn left_in(
+    pub(crate) fn left_in(
         &self,
         deletions: &Deletions,
         source: &mut impl Source,
@@ -412,7 +412,7 @@ impl Unfinished {
 
     /// Visits, in order, each record in `range` that awaits removal. Returns `false` if `visit`
     /// stopped the scan.
-    pub(super) fn visit(
+    pub(crate) fn visit(
         &self,
         deletions: &Deletions,
         source: &mut impl Source,

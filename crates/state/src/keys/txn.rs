@@ -5,19 +5,19 @@
 
 use bytes::Bytes;
 
-use super::command::{
-    Applied, Compare, DELETE_MAX, Keep, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
-};
-use super::deletions::Deletions;
-use super::key_reads::{Picker, weight};
 use super::meter::{Cost, Meter, Stopped};
 use super::prefetch::prefetch;
-use super::query::Query;
 use super::range_set::RangeSet;
-use super::record::Record;
-use super::state::{Current, State};
-use super::trees::{Budgeted, Source};
-use super::view::View;
+use super::reads::{Picker, weight};
+use crate::command::query::Query;
+use crate::command::{
+    Applied, Compare, DELETE_MAX, Keep, KeyRange, Lifetime, Op, OpResult, Relation, Subject, Txn,
+};
+use crate::deletions::Deletions;
+use crate::record::Record;
+use crate::state::{Current, State};
+use crate::trees::{Budgeted, Source};
+use crate::view::View;
 use store::{StoreError, Tree};
 
 /// Roughly the most bytes of keys and values that a transaction returns.
@@ -47,7 +47,7 @@ fn holds(compare: &Compare, record: Option<&Record<'_>>) -> bool {
 }
 
 /// Limits the size of the answer to [`ANSWER_MAX`] bytes.
-pub(super) struct Answers {
+pub(crate) struct Answers {
     bytes_left: usize,
 }
 
@@ -57,7 +57,7 @@ impl Answers {
     }
 
     /// Charges for a record and returns whether it fits.
-    pub(super) fn fits(&mut self, key: &[u8], record_len: usize) -> bool {
+    pub(crate) fn fits(&mut self, key: &[u8], record_len: usize) -> bool {
         let weight = key.len() + record_len + 16;
         // The first record always fits.
         let fits = self.bytes_left == ANSWER_MAX || weight <= self.bytes_left;
@@ -161,8 +161,8 @@ fn nest(
 }
 
 impl<'d> State<'_, 'd> {
-    /// Applies [`Command::Txn`](super::Command::Txn).
-    pub(super) fn transact(&mut self, txn: &Txn) -> Result<Applied, StoreError> {
+    /// Applies [`Command::Txn`](crate::Command::Txn).
+    pub(crate) fn transact(&mut self, txn: &Txn) -> Result<Applied, StoreError> {
         match self.try_transact(txn) {
             Ok(applied) => Ok(applied),
             Err(Stopped::TooCostly) => Ok(Applied::TooLarge),

@@ -5,17 +5,21 @@
 //! they can neither renew nor revoke it, nor attach keys and locks to it. Operators may use every
 //! lease, and a lease without an owner belongs to everyone.
 
+pub(crate) mod claims;
+mod locks;
+mod writes;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::trees::tree_key;
+use crate::trees::tree_key;
 
 /// The expiry of a lease that has ended before rules 6 but still has keys to delete.
-pub(super) const ENDING: u64 = 0;
+pub(crate) const ENDING: u64 = 0;
 
 /// Candidate ids for a server-generated lease, which takes the first free one. The fallbacks are
 /// needed only if a client has chosen this revision as its lease id.
-pub(super) fn drawn_ids(revision: u64) -> [u64; 8] {
+pub(crate) fn drawn_ids(revision: u64) -> [u64; 8] {
     let other = |nth: u64| {
         let bytes = [revision.to_le_bytes(), nth.to_le_bytes()];
         1 << 52 | xxh3_64(bytes.as_flattened()) >> 12
@@ -35,11 +39,11 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         tree_key(&[&self.ttl_ms.to_le_bytes(), &self.expiry_ms.to_le_bytes(), &self.owner])
     }
 
-    /// Whether the lease is visible to this caller. See [`super::Request::lease_scope`].
+    /// Whether the lease is visible to this caller. See [`crate::Request::lease_scope`].
     #[must_use]
     pub fn belongs_to(&self, owner: Option<&Bytes>) -> bool {
         self.owner.is_empty() || owner.is_none_or(|owner| *owner == self.owner)
@@ -59,7 +63,7 @@ impl Lease {
         self.expiry_ms.saturating_sub(now_ms).min(self.ttl_ms)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (ttl, rest) = bytes.split_first_chunk::<8>()?;
         let (expiry, owner) = rest.split_first_chunk::<8>()?;
         Some(Self {
@@ -70,20 +74,20 @@ impl Lease {
     }
 }
 
-pub(super) fn lease_key(id: u64) -> Vec<u8> {
+pub(crate) fn lease_key(id: u64) -> Vec<u8> {
     tree_key(&[b"L", &id.to_be_bytes()])
 }
 
 /// The common prefix of [`attached_key`] for all keys of a lease.
-pub(super) fn attached_prefix(id: u64) -> Vec<u8> {
+pub(crate) fn attached_prefix(id: u64) -> Vec<u8> {
     tree_key(&[b"K", &id.to_be_bytes()])
 }
 
 /// The pair that records that a key is attached to a lease.
-pub(super) fn attached_key(id: u64, key: &[u8]) -> Vec<u8> {
+pub(crate) fn attached_key(id: u64, key: &[u8]) -> Vec<u8> {
     tree_key(&[b"K", &id.to_be_bytes(), key])
 }
 
-pub(super) fn lease_expiry_key(expiry_ms: u64, id: u64) -> Vec<u8> {
+pub(crate) fn lease_expiry_key(expiry_ms: u64, id: u64) -> Vec<u8> {
     tree_key(&[&expiry_ms.to_be_bytes(), &[1], &id.to_be_bytes()])
 }

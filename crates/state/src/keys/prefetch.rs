@@ -3,9 +3,9 @@
 
 use std::convert::Infallible;
 
-use super::command::{Command, Op};
-use super::history::{Event, NOWHERE, event_key, link_horizon};
-use super::record::Record;
+use crate::command::{Command, Op};
+use crate::history::{Event, NOWHERE, event_key, link_horizon};
+use crate::record::Record;
 use store::{Tree, Txn};
 
 /// Below this many keys, their pages and newest events fit in the CPU cache.
@@ -14,7 +14,7 @@ const CACHED_KEYS: u64 = if cfg!(test) { 1 } else { 2000 };
 impl Command {
     /// The first key that the command is likely to write. Batches and transactions prefetch
     /// their other keys themselves.
-    pub(super) fn likely_key(&self) -> Option<&[u8]> {
+    pub(crate) fn likely_key(&self) -> Option<&[u8]> {
         if let Self::Put { key, .. } | Self::Delete { key, .. } = self {
             Some(key)
         } else if let Self::Txn(txn) = self {
@@ -26,13 +26,13 @@ impl Command {
 }
 
 impl Op {
-    pub(super) fn written_key(&self) -> Option<&[u8]> {
+    pub(crate) fn written_key(&self) -> Option<&[u8]> {
         if let Self::Put { key, .. } = self { Some(key) } else { None }
     }
 }
 
 /// Reads the records of these keys, and the events that their next events will be linked to.
-pub(super) fn prefetch<'k>(txn: &mut Txn<'_>, keys: impl Iterator<Item = &'k [u8]>) {
+pub(crate) fn prefetch<'k>(txn: &mut Txn<'_>, keys: impl Iterator<Item = &'k [u8]>) {
     if txn.entries(Tree::Kv) < CACHED_KEYS {
         return;
     }

@@ -1,29 +1,29 @@
 //! Grants, renews and ends leases.
 
-use super::command::{Applied, Granted, Request};
-use super::leases::{ENDING, Lease, attached_prefix, drawn_ids, lease_expiry_key, lease_key};
-use super::reason::Reason;
-use super::rules;
-use super::state::State;
-use super::trees::corrupt;
+use super::{ENDING, Lease, attached_prefix, drawn_ids, lease_expiry_key, lease_key};
+use crate::command::{Applied, Granted, Request};
+use crate::history::reason::Reason;
+use crate::rules;
+use crate::state::State;
+use crate::trees::corrupt;
 use store::{StoreError, Tree};
 
 impl State<'_, '_> {
     /// Returns a lease of the caller that has not ended. An ended lease has lost some of its keys
     /// already, so it can no longer be renewed or used.
-    pub(super) fn lease(&mut self, id: u64) -> Result<Option<Lease>, StoreError> {
+    pub(crate) fn lease(&mut self, id: u64) -> Result<Option<Lease>, StoreError> {
         let lease = self.any_lease(id)?.filter(|lease| lease.expiry_ms != ENDING);
         Ok(lease.filter(|lease| lease.belongs_to(self.request.lease_scope())))
     }
 
     /// The ids that the entry at `revision` could give a new lease. The first rules know only one.
-    pub(super) fn lease_ids(&self, revision: u64) -> impl Iterator<Item = u64> + use<> {
+    pub(crate) fn lease_ids(&self, revision: u64) -> impl Iterator<Item = u64> + use<> {
         let count = if self.defers() { usize::MAX } else { 1 };
         drawn_ids(revision).into_iter().take(count)
     }
 
     /// Picks the id for a new lease. Returns `None` if all candidates are taken.
-    pub(super) fn draw_lease_id(&mut self) -> Result<Option<u64>, StoreError> {
+    pub(crate) fn draw_lease_id(&mut self) -> Result<Option<u64>, StoreError> {
         for id in self.lease_ids(self.revision) {
             if self.any_lease(id)?.is_none() {
                 return Ok(Some(id));
@@ -33,13 +33,13 @@ impl State<'_, '_> {
     }
 
     /// Returns a lease, even one that has ended but still has keys.
-    pub(super) fn any_lease(&mut self, id: u64) -> Result<Option<Lease>, StoreError> {
+    pub(crate) fn any_lease(&mut self, id: u64) -> Result<Option<Lease>, StoreError> {
         let Some(bytes) = self.txn.get(Tree::Meta, &lease_key(id))? else { return Ok(None) };
         Lease::decode(&bytes).map(Some).ok_or_else(|| corrupt("lease"))
     }
 
     /// Creates a lease. The caller has checked that the id is free.
-    pub(super) fn grant(&mut self, id: u64, ttl_ms: u64) -> Result<Granted, StoreError> {
+    pub(crate) fn grant(&mut self, id: u64, ttl_ms: u64) -> Result<Granted, StoreError> {
         let Request { owner, lease_owner, .. } = self.request;
         let owner = lease_owner.as_ref().or(owner.as_ref()).cloned().unwrap_or_default();
         let lease = Lease { ttl_ms, expiry_ms: self.now_ms.saturating_add(ttl_ms), owner };
@@ -49,8 +49,8 @@ impl State<'_, '_> {
         Ok(Granted { id, ttl_ms })
     }
 
-    /// Applies [`Command::Grant`](super::Command::Grant).
-    pub(super) fn grant_as(&mut self, id: u64, ttl_ms: u64) -> Result<Applied, StoreError> {
+    /// Applies [`Command::Grant`](crate::Command::Grant).
+    pub(crate) fn grant_as(&mut self, id: u64, ttl_ms: u64) -> Result<Applied, StoreError> {
         let free = match id {
             0 => self.draw_lease_id()?,
             _ => self.any_lease(id)?.is_none().then_some(id),
@@ -61,8 +61,8 @@ impl State<'_, '_> {
         self.grant(id, ttl_ms).map(Applied::Granted)
     }
 
-    /// Applies [`Command::KeepAlive`](super::Command::KeepAlive).
-    pub(super) fn keep_alive(&mut self, ids: &[u64]) -> Result<Applied, StoreError> {
+    /// Applies [`Command::KeepAlive`](crate::Command::KeepAlive).
+    pub(crate) fn keep_alive(&mut self, ids: &[u64]) -> Result<Applied, StoreError> {
         let mut ttls_ms = Vec::with_capacity(ids.len());
         for id in ids {
             let Some(old) = self.lease(*id)? else {
@@ -81,7 +81,7 @@ impl State<'_, '_> {
         Ok(Applied::KeptAlive { ttls_ms })
     }
 
-    pub(super) fn end_at(
+    pub(crate) fn end_at(
         &mut self,
         id: u64,
         old: &Lease,
@@ -93,9 +93,9 @@ impl State<'_, '_> {
         self.set(Tree::Meta, &lease_key(id), &lease.encode(), Some(&old.encode()))
     }
 
-    /// Applies [`Command::Revoke`](super::Command::Revoke). For all readers it deletes all keys of
+    /// Applies [`Command::Revoke`](crate::Command::Revoke). For all readers it deletes all keys of
     /// the lease at once.
-    pub(super) fn revoke(&mut self, id: u64) -> Result<Applied, StoreError> {
+    pub(crate) fn revoke(&mut self, id: u64) -> Result<Applied, StoreError> {
         let lease = self.any_lease(id)?;
         let is_own = lease.is_some_and(|lease| lease.belongs_to(self.request.lease_scope()));
         let Some(deleted) = (if is_own { self.end(id)? } else { None }) else {
@@ -106,7 +106,7 @@ impl State<'_, '_> {
 
     /// Deletes up to `most` keys of a lease, then the lease and its locks. Returns how many keys it
     /// deleted. `None` means that keys may be left, and that the lease is marked as [`ENDING`].
-    pub(super) fn end_lease(&mut self, id: u64, most: usize) -> Result<Option<u64>, StoreError> {
+    pub(crate) fn end_lease(&mut self, id: u64, most: usize) -> Result<Option<u64>, StoreError> {
         let Some(lease) = self.any_lease(id)? else { return Ok(Some(0)) };
         let prefix = attached_prefix(id);
         let keys = self.collect_prefix(Tree::Meta, &prefix, most)?;
@@ -129,7 +129,7 @@ impl State<'_, '_> {
     }
 
     /// Removes a lease that has no more keys.
-    pub(super) fn remove_lease_itself(&mut self, id: u64, lease: &Lease) -> Result<(), StoreError> {
+    pub(crate) fn remove_lease_itself(&mut self, id: u64, lease: &Lease) -> Result<(), StoreError> {
         self.unset(Tree::Ttl, &lease_expiry_key(lease.expiry_ms, id), &[])?;
         self.unset(Tree::Meta, &lease_key(id), &lease.encode())
     }

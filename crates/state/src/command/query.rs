@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::command::KeyRange;
-use super::record::OwnedRecord;
+use super::KeyRange;
+use crate::record::OwnedRecord;
 
 /// Which keys to read, and in which order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum Order {
 
 impl Order {
     /// Indexed by the encoded value.
-    pub(super) const ALL: [Self; 5] =
+    pub(crate) const ALL: [Self; 5] =
         [Self::Key, Self::Version, Self::CreateRevision, Self::ModRevision, Self::Value];
 }
 

@@ -4,13 +4,13 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::command::{Applied, KeyRange};
-use super::quotas::{QUOTAS, QUOTAS_MAX, Quota, SUMMARY, all, quota_key};
-use super::range::Range;
-use super::state::State;
-use super::trees::{Budgeted, corrupt};
-use super::usage::{QUOTA_PREFIX_MAX, Usage};
-use super::view::View;
+use super::{QUOTAS, QUOTAS_MAX, Quota, SUMMARY, all, quota_key};
+use crate::command::usage::{QUOTA_PREFIX_MAX, Usage};
+use crate::command::{Applied, KeyRange};
+use crate::keys::range::Range;
+use crate::state::State;
+use crate::trees::{Budgeted, corrupt};
+use crate::view::View;
 use store::{Steps, StoreError, Tree};
 
 impl State<'_, '_> {
@@ -22,7 +22,7 @@ impl State<'_, '_> {
         result
     }
 
-    pub(super) fn has_quotas(&mut self) -> Result<bool, StoreError> {
+    pub(crate) fn has_quotas(&mut self) -> Result<bool, StoreError> {
         if let Some(exist) = self.quotas.exist {
             return Ok(exist);
         }
@@ -32,7 +32,7 @@ impl State<'_, '_> {
     }
 
     /// The quotas that cover `key`, innermost first.
-    pub(super) fn quotas_of(&mut self, key: &[u8]) -> Result<Vec<Quota>, StoreError> {
+    pub(crate) fn quotas_of(&mut self, key: &[u8]) -> Result<Vec<Quota>, StoreError> {
         let (mut found, mut longest) = (Vec::new(), Some(key.len().min(QUOTA_PREFIX_MAX)));
         while let Some(len) = longest
             && let Some(quota) = self.unmetered(|state| state.last_quota_up_to(&key[..len]))?
@@ -59,7 +59,7 @@ impl State<'_, '_> {
     }
 
     /// Updates the counters for a record that is written or removed.
-    pub(super) fn account(&mut self, key: &[u8], old: Usage, new: Usage) -> Result<(), StoreError> {
+    pub(crate) fn account(&mut self, key: &[u8], old: Usage, new: Usage) -> Result<(), StoreError> {
         if old == new || !self.has_quotas()? {
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl State<'_, '_> {
         Ok(())
     }
 
-    pub(super) fn store_quota_counters(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn store_quota_counters(&mut self) -> Result<(), StoreError> {
         while let Some((_, quota)) = self.quotas.changed.pop_first() {
             self.store_quota(&quota)?;
         }
@@ -88,8 +88,8 @@ impl State<'_, '_> {
         self.set(Tree::Meta, key, value, old.as_deref())
     }
 
-    /// Applies [`Command::Quota`](super::Command::Quota).
-    pub(super) fn set_quota(
+    /// Applies [`Command::Quota`](crate::Command::Quota).
+    pub(crate) fn set_quota(
         &mut self,
         prefix: &Bytes,
         limit: Option<Usage>,
@@ -110,7 +110,7 @@ impl State<'_, '_> {
     }
 
     /// Continues to count new quotas. Returns whether work remains.
-    pub(super) fn continue_counting(&mut self) -> Result<bool, StoreError> {
+    pub(crate) fn continue_counting(&mut self) -> Result<bool, StoreError> {
         let is_counting = self.has_quotas()?
             && self.txn.with_value(Tree::Meta, SUMMARY, |summary| summary == [1])? == Some(true);
         Ok(is_counting && self.count_slice()?)

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::command::{Applied, Content, KeyRange, Op};
-use super::deletions::Part;
-use super::quotas::Quota;
-use super::range_set::RangeSet;
-use super::record::header_len;
-use super::state::{Current, State};
-use super::usage::{OverQuota, Usage};
+use super::Quota;
+use crate::command::usage::{OverQuota, Usage};
+use crate::command::{Applied, Content, KeyRange, Op};
+use crate::deletions::Part;
+use crate::keys::range_set::RangeSet;
+use crate::record::header_len;
+use crate::state::{Current, State};
 use store::StoreError;
 
 /// The effect of a command on one quota.
@@ -30,7 +30,7 @@ impl Effect {
 
 impl State<'_, '_> {
     /// Returns a rejection if a single put would exceed a quota.
-    pub(super) fn check_put_quotas(
+    pub(crate) fn check_put_quotas(
         &mut self,
         key: &[u8],
         content: &Content,
@@ -47,7 +47,7 @@ impl State<'_, '_> {
 
     /// Returns a rejection if the steps of a transaction would exceed a quota. They write each key
     /// at most once, and delete none that they write.
-    pub(super) fn check_txn_quotas(&mut self, ops: &[&Op]) -> Result<Option<Applied>, StoreError> {
+    pub(crate) fn check_txn_quotas(&mut self, ops: &[&Op]) -> Result<Option<Applied>, StoreError> {
         if !self.has_quotas()? {
             return Ok(None);
         }

@@ -1,14 +1,19 @@
 //! The commands of the state machine and their results. `codec/` encodes them.
 
+pub(crate) mod codec;
+pub(crate) mod query;
+pub(crate) mod table;
+pub(crate) mod usage;
+
 use bytes::Bytes;
 
-use super::query::{Found, Query};
-use super::record::OwnedRecord;
-use super::rules;
-use super::table::Table;
-use super::usage::{OverQuota, Usage};
+use crate::record::OwnedRecord;
+use crate::rules;
 pub use keyrange::{KEY_MAX, KeyRange};
+use query::{Found, Query};
 use raft::types::Rules;
+use table::Table;
+use usage::{OverQuota, Usage};
 
 /// Largest content type in bytes.
 pub const CONTENT_TYPE_MAX: usize = 255;
@@ -218,7 +223,7 @@ pub enum Command {
         /// `true` raises the alarm, `false` clears it.
         raised: bool,
     },
-    /// Set the storage quota of a prefix, or remove it with `None`: see `quotas.rs`.
+    /// Set the storage quota of a prefix, or remove it with `None`: see `quotas/`.
     Quota { prefix: Bytes, limit: Option<Usage> },
     /// Change rows of a table, if the table still has this version: see `catalog.rs`.
     Catalog {
@@ -409,7 +414,7 @@ impl Txn {
     }
 
     /// Whether the transaction uses only features of the first rules.
-    pub(super) fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain(&self) -> bool {
         let is_plain =
             |it: &Compare| it.range.only_key().is_some() && !matches!(it.what, Subject::Lease(..));
         let is_newer = |op: &Op| match op {
@@ -442,7 +447,7 @@ pub struct Sweep {
 }
 
 impl Command {
-    pub(super) fn steps(&self) -> u64 {
+    pub(crate) fn steps(&self) -> u64 {
         let steps = match self {
             Self::Txn(txn) => txn.steps(),
             Self::Batch(writes) => writes.len(),
@@ -468,7 +473,7 @@ impl Command {
     /// The number of comparisons and operations, if the command's cost depends on the number of
     /// keys. `None` if it needs no budget: it touches single keys and defers no deletion, or must
     /// not be rejected.
-    pub(super) fn budgeted_parts(&self) -> Option<u64> {
+    pub(crate) fn budgeted_parts(&self) -> Option<u64> {
         if let Self::DeleteRange { range } = self {
             return range.only_key().is_none().then_some(1);
         }
@@ -719,7 +724,7 @@ pub enum Applied {
     /// The write would exceed a storage quota. Nothing changed.
     OverQuota(Box<OverQuota>),
     /// The transaction would read more than [`DELETE_MAX`] keys or exceed its budget of steps, or
-    /// its result would have more than [`WHOLE_MAX`](super::WHOLE_MAX) bytes. Nothing changed.
+    /// its result would have more than [`WHOLE_MAX`](crate::WHOLE_MAX) bytes. Nothing changed.
     TooLarge,
     /// The command would do too much work while earlier deletions are unfinished. Nothing changed,
     /// and it may be proposed again when they are finished.

@@ -40,20 +40,24 @@
 //!
 //! There is no index of events by key, because it would cost two random page accesses for each put.
 
+pub(crate) mod changed_keys;
+pub(crate) mod past;
+pub(crate) mod reason;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::command::KeyRange;
-use super::deletion_reads::Unfinished;
-use super::deletions::Deletions;
-use super::reason::Reason;
-use super::record::{self, OwnedRecord, Record};
-use super::rules;
-use super::trees::{Budgeted, corrupt, tree_key};
+use crate::command::KeyRange;
+use crate::deletions::Deletions;
+use crate::deletions::reads::Unfinished;
+use crate::record::{self, OwnedRecord, Record};
+use crate::rules;
+use crate::trees::{Budgeted, corrupt, tree_key};
 use raft::types::Index;
+use reason::Reason;
 use store::{DbState, Snapshot, StoreError, Tree};
 
 const HEAD: usize = 20;
@@ -156,7 +160,7 @@ impl ChangePosition {
     }
 
     /// Can the changes after this position be read from a snapshot whose last entry is `applied`?
-    pub(super) fn is_valid_at(&self, applied: Index) -> bool {
+    pub(crate) fn is_valid_at(&self, applied: Index) -> bool {
         self.unfinished.as_ref().is_none_or(|last| last.applied == applied)
     }
 
@@ -203,18 +207,18 @@ impl Found {
 }
 
 /// A revision and the number of an event in it.
-pub(super) type EventId = (u64, u32);
+pub(crate) type EventId = (u64, u32);
 
 /// The id that means "no event".
-pub(super) const NOWHERE: EventId = (0, 0);
+pub(crate) const NOWHERE: EventId = (0, 0);
 
 /// A bound after all events of a revision.
-pub(super) fn end_of(revision: u64) -> EventId {
+pub(crate) fn end_of(revision: u64) -> EventId {
     (revision, u32::MAX)
 }
 
 /// The key of an event in the tree `History`.
-pub(super) fn event_key(at: EventId) -> [u8; 12] {
+pub(crate) fn event_key(at: EventId) -> [u8; 12] {
     let mut stored_key = [0; 12];
     stored_key[..8].copy_from_slice(&at.0.to_be_bytes());
     stored_key[8..].copy_from_slice(&at.1.to_be_bytes());
@@ -222,24 +226,24 @@ pub(super) fn event_key(at: EventId) -> [u8; 12] {
 }
 
 /// The reverse of [`event_key`].
-pub(super) fn parse_event_key(stored_key: &[u8]) -> Option<EventId> {
+pub(crate) fn parse_event_key(stored_key: &[u8]) -> Option<EventId> {
     let (revision, nth) = stored_key.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*revision), u32::from_be_bytes(nth.try_into().ok()?)))
 }
 
 /// The key in the tree `Replaced` of a record that the event `at` replaced.
-pub(super) fn replaced_key(at: EventId, key: &[u8]) -> Vec<u8> {
+pub(crate) fn replaced_key(at: EventId, key: &[u8]) -> Vec<u8> {
     tree_key(&[&event_key(at), key])
 }
 
 /// The reverse of [`replaced_key`].
-pub(super) fn replaced(stored_key: &[u8]) -> Option<(EventId, &[u8])> {
+pub(crate) fn replaced(stored_key: &[u8]) -> Option<(EventId, &[u8])> {
     let (at, key) = stored_key.split_at_checked(12)?;
     Some((parse_event_key(at)?, key))
 }
 
 /// An event id as part of a value.
-pub(super) fn encode_event_id(at: EventId) -> [u8; 12] {
+pub(crate) fn encode_event_id(at: EventId) -> [u8; 12] {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&at.0.to_le_bytes());
     bytes[8..].copy_from_slice(&at.1.to_le_bytes());
@@ -247,25 +251,25 @@ pub(super) fn encode_event_id(at: EventId) -> [u8; 12] {
 }
 
 /// The reverse of [`encode_event_id`].
-pub(super) fn decode_event_id(bytes: &[u8]) -> Option<EventId> {
+pub(crate) fn decode_event_id(bytes: &[u8]) -> Option<EventId> {
     let (revision, nth) = bytes.split_first_chunk::<8>()?;
     Some((u64::from_le_bytes(*revision), u32::from_le_bytes(nth.try_into().ok()?)))
 }
 
 /// How an event is linked to earlier ones of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Link {
-    pub(super) depth: u32,
-    pub(super) jump: EventId,
+pub(crate) struct Link {
+    pub(crate) depth: u32,
+    pub(crate) jump: EventId,
 }
 
 impl Link {
     /// The link of an event without a predecessor.
-    pub(super) const FIRST: Self = Self { depth: 1, jump: NOWHERE };
+    pub(crate) const FIRST: Self = Self { depth: 1, jump: NOWHERE };
 
     /// The link of an event whose predecessor has the id `back` and this link. `jump_of` returns
     /// the jump of the event that this link jumps to.
-    pub(super) fn next<E>(
+    pub(crate) fn next<E>(
         self,
         back: EventId,
         jump_of: impl FnOnce(EventId) -> Result<EventId, E>,
@@ -277,7 +281,7 @@ impl Link {
 }
 
 /// A new event gets [`Link::FIRST`] unless its predecessor is newer than this revision.
-pub(super) fn link_horizon(state: &DbState) -> u64 {
+pub(crate) fn link_horizon(state: &DbState) -> u64 {
     if state.rules < rules::SPARSE_JUMPS {
         return state.compact_revision;
     }
@@ -300,7 +304,7 @@ fn is_doubled(depth: u32) -> bool {
 
 /// The state of a key before an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Before<'a> {
+pub(crate) enum Before<'a> {
     /// The key did not exist, and the history has no earlier event of it.
     Nothing,
     /// This event had deleted the key.
@@ -317,7 +321,7 @@ pub(super) enum Before<'a> {
 
 impl Before<'_> {
     /// The previous event of the key. The history may have dropped it.
-    pub(super) fn written_by(&self) -> Result<EventId, StoreError> {
+    pub(crate) fn written_by(&self) -> Result<EventId, StoreError> {
         match self {
             Self::Nothing => Ok(NOWHERE),
             Self::Deleted(at) | Self::Moved { written_at: at, .. } => Ok(*at),
@@ -331,18 +335,18 @@ impl Before<'_> {
 
 /// An event in its stored form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Event<'a> {
-    pub(super) kind: Kind,
-    pub(super) reason: Reason,
+pub(crate) struct Event<'a> {
+    pub(crate) kind: Kind,
+    pub(crate) reason: Reason,
     /// When a delete happened, by the wall-clock time; 0: unknown, or not a delete.
-    pub(super) wall_ms: u64,
-    pub(super) key: &'a [u8],
-    pub(super) link: Link,
-    pub(super) before: Before<'a>,
+    pub(crate) wall_ms: u64,
+    pub(crate) key: &'a [u8],
+    pub(crate) link: Link,
+    pub(crate) before: Before<'a>,
 }
 
 impl<'a> Event<'a> {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let kind = match self.kind {
             Kind::Put => 1,
             Kind::Delete => 2,
@@ -375,7 +379,7 @@ impl<'a> Event<'a> {
         tree_key(&[&[kind, reason], &len, &depth, &jump, time, self.key, before])
     }
 
-    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (head, rest) = bytes.split_first_chunk::<HEAD>()?;
         let &[kind, reason, low, high, ..] = head;
         let is_moved = kind & MOVED != 0;
@@ -414,7 +418,7 @@ impl<'a> Event<'a> {
 
     /// The size of the event with its key, for `history_bytes`. A delete counts the key twice,
     /// because the tree `Deleted` contains it too.
-    pub(super) fn weight(&self) -> u64 {
+    pub(crate) fn weight(&self) -> u64 {
         let before = match self.before {
             Before::Nothing => 0,
             Before::Deleted(_) => 12,
@@ -429,13 +433,13 @@ impl<'a> Event<'a> {
     }
 
     /// The previous event of the key. The history may have dropped it.
-    pub(super) fn back(&self) -> Result<EventId, StoreError> {
+    pub(crate) fn back(&self) -> Result<EventId, StoreError> {
         self.before.written_by()
     }
 }
 
 /// Decodes a pair of the tree `History`.
-pub(super) fn decode<'a>(
+pub(crate) fn decode<'a>(
     stored_key: &[u8],
     event: &'a [u8],
 ) -> Result<(EventId, Event<'a>), StoreError> {
@@ -443,7 +447,7 @@ pub(super) fn decode<'a>(
 }
 
 /// Finds the first event of a key after the event id `after`, searching back from the newest.
-pub(super) fn first_after<'a>(
+pub(crate) fn first_after<'a>(
     key: &[u8],
     newest: EventId,
     after: EventId,
@@ -482,21 +486,21 @@ fn deleted(
 
 /// Reads the history in a snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct History<'a> {
+pub(crate) struct History<'a> {
     snapshot: &'a Snapshot,
     deletions: Deletions,
 }
 
 impl<'a> History<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot) -> Result<Self, StoreError> {
+    pub(crate) fn new(snapshot: &'a Snapshot) -> Result<Self, StoreError> {
         Ok(Self { snapshot, deletions: Deletions::of(snapshot)? })
     }
 
-    pub(super) fn deletions(&self) -> &Deletions {
+    pub(crate) fn deletions(&self) -> &Deletions {
         &self.deletions
     }
 
-    pub(super) fn event(&self, at: EventId) -> Result<Event<'a>, StoreError> {
+    pub(crate) fn event(&self, at: EventId) -> Result<Event<'a>, StoreError> {
         let bytes = self.snapshot.get(Tree::History, &event_key(at))?;
         bytes.and_then(Event::decode).ok_or_else(|| corrupt("event"))
     }
@@ -545,7 +549,7 @@ impl<'a> History<'a> {
     }
 
     /// The record of a key after `revision`, which must still be in the history.
-    pub(super) fn at(&self, key: &[u8], revision: u64) -> Result<Option<Record<'a>>, StoreError> {
+    pub(crate) fn at(&self, key: &[u8], revision: u64) -> Result<Option<Record<'a>>, StoreError> {
         Ok(self.state_at(key, end_of(revision))?.0)
     }
 
@@ -572,7 +576,7 @@ impl<'a> History<'a> {
 
     /// Reads the changes after `from` whose keys are `wanted`, in order, until the budget is used
     /// up.
-    pub(super) fn read(
+    pub(crate) fn read(
         &self,
         from: &ChangePosition,
         wanted: impl Fn(&[u8]) -> bool,
@@ -685,7 +689,7 @@ impl<'a> History<'a> {
     }
 
     /// Calls `visit` with each event after `revision`, oldest first.
-    pub(super) fn each_after(
+    pub(crate) fn each_after(
         &self,
         revision: u64,
         mut visit: impl FnMut(EventId, Event<'a>) -> Result<(), StoreError>,
@@ -698,14 +702,14 @@ impl<'a> History<'a> {
         Ok(())
     }
 
-    pub(super) fn scan_from(&self, first: EventId) -> store::Scan<'a> {
+    pub(crate) fn scan_from(&self, first: EventId) -> store::Scan<'a> {
         let start = event_key(first);
         self.snapshot.scan(Tree::History, Bound::Included(&start), Bound::Unbounded, false)
     }
 
     /// Returns the changes of a key before the revision `before`, newest first, and whether there
     /// are more. It stops after `most` changes, or once they take `bytes`.
-    pub(super) fn of(
+    pub(crate) fn of(
         &self,
         key: &[u8],
         before: u64,

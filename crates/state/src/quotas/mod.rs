@@ -1,4 +1,4 @@
-//! Storage quotas and their counters, from rules 6 on. `quota_check.rs` enforces them.
+//! Storage quotas and their counters, from rules 6 on. `check.rs` enforces them.
 //!
 //! A counter changes when a record is written or physically removed, so it includes the keys of a
 //! deferred deletion until sweeps reach them. Sweeps also count the keys that existed before the
@@ -9,20 +9,23 @@
 //! | `P` | one byte: 1 while a quota is being counted, else 0. Absent if there is no quota |
 //! | `Q`, prefix | limit and usage, each as bytes and keys (u64, little-endian); while counting, 1 and the next key to count |
 
+mod check;
+mod counters;
+
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
 
-use super::command::KeyRange;
-use super::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds, tree_key};
-use super::usage::Usage;
+use crate::command::KeyRange;
+use crate::command::usage::Usage;
+use crate::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds, tree_key};
 use store::{Snapshot, StoreError, Tree};
 
 /// The maximum number of quotas.
 pub const QUOTAS_MAX: usize = 1024;
 
-pub(super) const SUMMARY: &[u8] = b"P";
-pub(super) const QUOTAS: &[u8] = b"Q";
+pub(crate) const SUMMARY: &[u8] = b"P";
+pub(crate) const QUOTAS: &[u8] = b"Q";
 
 /// A limit on the keys with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +39,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let numbers = [self.limit.bytes, self.limit.keys, self.used.bytes, self.used.keys];
         let mut stored = numbers.map(u64::to_le_bytes).concat();
         if let Some(key) = &self.uncounted {
@@ -46,7 +49,7 @@ impl Quota {
         stored
     }
 
-    pub(super) fn decode(stored_key: &[u8], mut stored: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(stored_key: &[u8], mut stored: &[u8]) -> Option<Self> {
         let mut usage = || {
             Some(Usage {
                 bytes: stored.try_get_u64_le().ok()?,
@@ -76,11 +79,11 @@ impl Quota {
     }
 }
 
-pub(super) fn quota_key(prefix: &[u8]) -> Vec<u8> {
+pub(crate) fn quota_key(prefix: &[u8]) -> Vec<u8> {
     tree_key(&[QUOTAS, prefix])
 }
 
-pub(super) fn all(source: &mut impl Source) -> Result<Vec<Quota>, StoreError> {
+pub(crate) fn all(source: &mut impl Source) -> Result<Vec<Quota>, StoreError> {
     let mut found = Vec::new();
     source.visit_pairs(Tree::Meta, as_slices(&prefix_bounds(QUOTAS)), false, |key, stored| {
         found.push(Quota::decode(key, stored));
@@ -90,7 +93,7 @@ pub(super) fn all(source: &mut impl Source) -> Result<Vec<Quota>, StoreError> {
 }
 
 /// The prefix of the first quota whose counter disagrees with the keys.
-pub(super) fn first_inaccurate(snapshot: &Snapshot) -> Result<Option<Bytes>, StoreError> {
+pub(crate) fn first_inaccurate(snapshot: &Snapshot) -> Result<Option<Bytes>, StoreError> {
     for quota in all(&mut Budgeted::unlimited(snapshot))? {
         if !quota.is_accurate(snapshot)? {
             return Ok(Some(quota.prefix));
@@ -100,15 +103,15 @@ pub(super) fn first_inaccurate(snapshot: &Snapshot) -> Result<Option<Bytes>, Sto
 }
 
 /// Whether a sweep has keys to count.
-pub(super) fn is_counting(snapshot: &Snapshot) -> Result<bool, StoreError> {
+pub(crate) fn is_counting(snapshot: &Snapshot) -> Result<bool, StoreError> {
     Ok(snapshot.get(Tree::Meta, SUMMARY)? == Some(&[1]))
 }
 
 /// What one entry knows about the quotas.
 #[derive(Debug, Default)]
-pub(super) struct QuotaCache {
+pub(crate) struct QuotaCache {
     /// Whether there is any quota. `None`: not looked up yet.
-    pub(super) exist: Option<bool>,
+    pub(crate) exist: Option<bool>,
     /// The quotas whose counters have changed, by prefix. Each is stored once per entry.
-    pub(super) changed: BTreeMap<Bytes, Quota>,
+    pub(crate) changed: BTreeMap<Bytes, Quota>,
 }

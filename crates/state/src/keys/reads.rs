@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 
-use super::changed_keys::ChangedKeys;
 use super::meter::{Meter, Stopped};
-use super::query::{Found, Order, Query};
 use super::range::Range;
-use super::record::Record;
-use super::view::View;
+use crate::command::query::{Found, Order, Query};
+use crate::history::changed_keys::ChangedKeys;
+use crate::record::Record;
+use crate::view::View;
 
-/// What an item counts in [`Cost::bytes`](super::Cost::bytes).
-pub(super) fn weight(key: &[u8], value_len: usize) -> usize {
+/// What an item counts in [`Cost::bytes`](crate::Cost::bytes).
+pub(crate) fn weight(key: &[u8], value_len: usize) -> usize {
     128 + key.len() + value_len
 }
 
 /// Collects a query's result from a scan, holding at most twice the limit in memory.
-pub(super) struct Picker<'a> {
+pub(crate) struct Picker<'a> {
     query: &'a Query,
     limit: usize,
     /// The scan order is already the result order.
@@ -25,14 +25,14 @@ pub(super) struct Picker<'a> {
 
 impl<'a> Picker<'a> {
     /// `reverse`: the keys will come from the last to the first.
-    pub(super) fn new(query: &'a Query, reverse: bool) -> Self {
+    pub(crate) fn new(query: &'a Query, reverse: bool) -> Self {
         let is_sorted = query.order == Order::Key && query.descending == reverse;
         let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
         Self { query, limit, is_sorted, found: Found::default() }
     }
 
     /// Returns whether further keys can change the result.
-    pub(super) fn offer(
+    pub(crate) fn offer(
         &mut self,
         key: &[u8],
         mut record: Record<'_>,
@@ -78,7 +78,7 @@ impl<'a> Picker<'a> {
         }
     }
 
-    pub(super) fn finish(mut self, count: u64, meter: &mut Meter<'_>) -> Found {
+    pub(crate) fn finish(mut self, count: u64, meter: &mut Meter<'_>) -> Found {
         if !self.is_sorted {
             self.keep_first(meter);
         }

@@ -4,21 +4,21 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::claims::lease_locks_prefix;
-use super::command::KeyRange;
-use super::deletions::{Deletion, LATE, PIECE, Part, Place, UNCOUNTED, deletion_key};
-use super::leases::{ENDING, attached_prefix};
-use super::reason::Reason;
-use super::record::OwnedRecord;
-use super::state::{Current, State};
-use super::trees::{as_slices, corrupt, prefix_bounds};
-use super::txn::Answers;
+use super::{Deletion, LATE, PIECE, Part, Place, UNCOUNTED, deletion_key};
+use crate::command::KeyRange;
+use crate::history::reason::Reason;
+use crate::keys::txn::Answers;
+use crate::leases::claims::lease_locks_prefix;
+use crate::leases::{ENDING, attached_prefix};
+use crate::record::OwnedRecord;
+use crate::state::{Current, State};
+use crate::trees::{as_slices, corrupt, prefix_bounds};
 use store::{StoreError, Tree};
 
 impl State<'_, '_> {
     /// Deletes a range. Returns the number of keys and, if requested, the previous records that fit
     /// in the response.
-    pub(super) fn delete_keys(
+    pub(crate) fn delete_keys(
         &mut self,
         range: &KeyRange,
         answers: Option<&mut Answers>,
@@ -147,7 +147,7 @@ impl State<'_, '_> {
 
     /// Cuts a key that is about to be created out of the deleted ranges, so that reads can still
     /// seek past the rest. The caller has removed its old record.
-    pub(super) fn exclude(&mut self, key: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn exclude(&mut self, key: &[u8]) -> Result<(), StoreError> {
         if self.deletions.is_empty()
             || !self.is_bounded()
             || self.deletions.len() >= self.limits.split_unfinished
@@ -174,7 +174,7 @@ impl State<'_, '_> {
 
     /// Revokes a lease: deletes its keys and releases its locks. Returns the number of keys, or
     /// `None` if the lease does not exist or is already revoked.
-    pub(super) fn end(&mut self, id: u64) -> Result<Option<u64>, StoreError> {
+    pub(crate) fn end(&mut self, id: u64) -> Result<Option<u64>, StoreError> {
         let lease = self.any_lease(id)?.filter(|_| !self.deletions.has_lease(id));
         let Some(lease) = lease else { return Ok(None) };
         if !self.defers() || self.has_budget_for_lease(id)? {
@@ -218,7 +218,7 @@ impl State<'_, '_> {
     }
 
     /// Physically removes a key whose deletion was deferred.
-    pub(super) fn remove_deleted(
+    pub(crate) fn remove_deleted(
         &mut self,
         (nth, part): Place,
         key: &[u8],
@@ -239,7 +239,7 @@ impl State<'_, '_> {
 
     /// Continues the deferred deletions, oldest first, within the budget. Returns whether work
     /// remains.
-    pub(super) fn continue_deletions(&mut self) -> Result<bool, StoreError> {
+    pub(crate) fn continue_deletions(&mut self) -> Result<bool, StoreError> {
         while let Some(nth) = self.deletions.0.iter().position(|it| !it.parts.is_empty()) {
             let finished = match self.deletions.0[nth].parts[0].0.clone() {
                 Part::Range(range) => self.remove_range(nth, &range)?,
@@ -349,7 +349,7 @@ impl State<'_, '_> {
     }
 
     /// Stores what this entry has changed in the quotas and the unfinished deletions.
-    pub(super) fn close(mut self) -> Result<(), StoreError> {
+    pub(crate) fn close(mut self) -> Result<(), StoreError> {
         self.store_quota_counters()?;
         for deletion in std::mem::take(&mut self.deletions.0) {
             let stored_key = deletion_key(deletion.revision);

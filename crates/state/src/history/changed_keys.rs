@@ -6,8 +6,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::history::History;
-use super::range::Range;
+use super::History;
+use crate::keys::range::Range;
 use raft::types::Index;
 use store::StoreError;
 
@@ -41,7 +41,7 @@ impl ChangedKeys {
     }
 
     /// The known keys of a range, in its direction.
-    pub(super) fn within(&self, range: &Range) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn within(&self, range: &Range) -> impl Iterator<Item = &[u8]> {
         // Use only one bound, because `BTreeSet::range` panics if start > end.
         let bounds = if range.reverse {
             (Bound::Unbounded, range.end.as_ref().map(Vec::as_slice))
@@ -54,7 +54,7 @@ impl ChangedKeys {
     }
 
     /// Splits `range` where the cached keys end. Refills the cache if it covers none of the range.
-    pub(super) fn split(
+    pub(crate) fn split(
         &mut self,
         history: &History<'_>,
         of: (Index, u64),

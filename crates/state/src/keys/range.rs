@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::command::KeyRange;
+use crate::command::KeyRange;
 use store::db::scan::prefix_end;
 
 /// A range of keys with a direction.
@@ -48,7 +48,7 @@ impl Range {
         KeyRange { start, end }
     }
 
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         let after = match &self.start {
             Bound::Included(start) => key >= &start[..],
             Bound::Excluded(start) => key > &start[..],

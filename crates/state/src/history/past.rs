@@ -6,19 +6,19 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::command::KeyRange;
-use super::history::{self, Before, History, Kind, end_of, event_key};
 use super::reason::Reason;
-use super::record::Record;
-use super::trees::Budgeted;
-use super::view::View;
+use crate::command::KeyRange;
+use crate::history::{self, Before, History, Kind, end_of, event_key};
+use crate::record::Record;
+use crate::trees::Budgeted;
+use crate::view::View;
 use store::{StoreError, Tree};
 
 /// What one revision did to a range of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevisionSummary {
     pub revision: u64,
-    /// See [`Change::wall_ms`](super::Change::wall_ms).
+    /// See [`Change::wall_ms`](crate::Change::wall_ms).
     pub wall_ms: u64,
     /// How many keys it wrote.
     pub puts: u64,

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 
 use super::{Code, Input, whole};
+use crate::command::query::Found;
+use crate::command::usage::OverQuota;
 use crate::command::{Applied, Granted, OpResult, Written};
-use crate::query::Found;
-use crate::usage::OverQuota;
 
 impl Code for Written {
     fn put(&self, out: &mut Vec<u8>) {

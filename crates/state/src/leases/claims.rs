@@ -11,7 +11,7 @@
 //! A claim is its ticket, its token and its lease (u64, little-endian), and then its owner. Since
 //! rules 4 the byte [`TIMED`] and a time (u64) come before the owner.
 
-use super::trees::tree_key;
+use crate::trees::tree_key;
 
 /// Marks a claim with a timestamp. The byte is invalid in UTF-8, so no owner starts with it.
 const TIMED: u8 = 0xff;
@@ -33,13 +33,13 @@ pub struct Claim {
 }
 
 impl Claim {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let numbers = [self.ticket, self.token, self.lease].map(u64::to_le_bytes);
         let time = self.since_ms.map(|ms| [&[TIMED][..], &ms.to_le_bytes()].concat());
         [numbers.as_flattened(), &time.unwrap_or_default(), self.owner.as_bytes()].concat()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (ticket, rest) = bytes.split_first_chunk::<8>()?;
         let (token, rest) = rest.split_first_chunk::<8>()?;
         let (lease, rest) = rest.split_first_chunk::<8>()?;
@@ -61,26 +61,26 @@ impl Claim {
 }
 
 /// The pair that contains the holder of a lock.
-pub(super) fn lock_key(name: &[u8]) -> Vec<u8> {
+pub(crate) fn lock_key(name: &[u8]) -> Vec<u8> {
     tree_key(&[b"l", name])
 }
 
 /// The common prefix of [`waiting_key`] for the queue of a lock.
-pub(super) fn queue_prefix(name: &[u8]) -> Vec<u8> {
+pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
     let len = u16::try_from(name.len()).expect("names are short");
     tree_key(&[b"q", &len.to_be_bytes(), name])
 }
 
 /// The pair that contains a client in the queue.
-pub(super) fn waiting_key(name: &[u8], ticket: u64) -> Vec<u8> {
+pub(crate) fn waiting_key(name: &[u8], ticket: u64) -> Vec<u8> {
     tree_key(&[&queue_prefix(name), &ticket.to_be_bytes()])
 }
 
 /// The common prefix of [`lease_lock_key`] for all locks of a lease.
-pub(super) fn lease_locks_prefix(lease: u64) -> Vec<u8> {
+pub(crate) fn lease_locks_prefix(lease: u64) -> Vec<u8> {
     tree_key(&[b"o", &lease.to_be_bytes()])
 }
 
-pub(super) fn lease_lock_key(lease: u64, name: &[u8]) -> Vec<u8> {
+pub(crate) fn lease_lock_key(lease: u64, name: &[u8]) -> Vec<u8> {
     tree_key(&[b"o", &lease.to_be_bytes(), name])
 }

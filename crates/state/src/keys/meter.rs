@@ -1,6 +1,6 @@
 //! Limits the cost of a read. A read over the limit is rejected, never truncated.
 
-use super::record::Record;
+use crate::record::Record;
 use store::StoreError;
 
 /// Value bytes that cost as much as one more key.
@@ -56,7 +56,7 @@ impl<'a> Meter<'a> {
         if (self.allows)(self.cost) { Ok(()) } else { Err(Stopped::TooCostly) }
     }
 
-    pub(super) fn release(&mut self, bytes: usize) {
+    pub(crate) fn release(&mut self, bytes: usize) {
         self.cost.bytes -= bytes;
     }
 }

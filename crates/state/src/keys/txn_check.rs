@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::command::{KeyRange, Lifetime, NESTING_MAX, Op, Txn};
 use super::range_set::RangeSet;
+use crate::command::{KeyRange, Lifetime, NESTING_MAX, Op, Txn};
 
 /// Why a transaction is invalid, whatever the state is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
