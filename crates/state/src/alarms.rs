@@ -4,11 +4,12 @@
 //! The tree `Meta` has one pair for all of them: `A`, and the ids in order (u64, little-endian).
 
 use super::command::Applied;
+use super::meta_prefix::MetaPrefix;
 use super::state::State;
 use super::view::View;
 use store::{StoreError, Tree};
 
-const KEY: &[u8] = b"A";
+const KEY: &[u8] = &MetaPrefix::Alarms.bytes();
 /// Far more than a cluster has members.
 const ALARMS_MAX: usize = 256;
 

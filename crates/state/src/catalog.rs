@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::command::Applied;
 use super::command::table::Table;
 use super::marks::number;
+use super::meta_prefix::MetaPrefix;
 use super::state::State;
 use super::trees::{as_slices, prefix_bounds, tree_key};
 use super::view::View;
@@ -18,7 +19,7 @@ use store::{StoreError, Tree};
 
 impl Table {
     fn key(self) -> [u8; 2] {
-        [b'C', self as u8]
+        [MetaPrefix::Catalog as u8, self as u8]
     }
 }
 

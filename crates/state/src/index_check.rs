@@ -18,6 +18,7 @@ use super::history::{self, Before, Event, EventId, History};
 use super::idempotency;
 use super::leases::claims::{Claim, lease_lock_key};
 use super::leases::{Lease, attached_key, lease_expiry_key};
+use super::meta_prefix::MetaPrefix;
 use super::quotas::{self, Quota};
 use super::record::Record;
 use super::state::key_expiry_key;
@@ -92,7 +93,7 @@ impl<'a> Indexes<'a> {
             Tree::History => self.event(key, value),
             Tree::Ttl => self.end(key),
             Tree::Session => self.outcome(key, value),
-            Tree::Meta => self.other(key, value),
+            Tree::Meta => self.meta(key, value),
             Tree::Deleted => self.deleted(key, value),
             Tree::Replaced => self.replaced(key, value),
         };
@@ -249,14 +250,14 @@ impl<'a> Indexes<'a> {
         Some(())
     }
 
-    fn other(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
-        let (first, rest) = key.split_first()?;
-        match first {
-            b'K' => {
+    fn meta(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
+        let (prefix, rest) = MetaPrefix::split(key)?;
+        match prefix {
+            MetaPrefix::AttachedKey => {
                 self.add_actual(Kind::LeaseKeys, Tree::Meta, key, value);
                 self.leases.insert(u64::from_be_bytes(*rest.first_chunk()?));
             }
-            b'L' => {
+            MetaPrefix::Lease => {
                 let (id, lease) =
                     (u64::from_be_bytes(rest.try_into().ok()?), Lease::decode(value)?);
                 self.add_expected(
@@ -267,19 +268,22 @@ impl<'a> Indexes<'a> {
                 );
                 self.leases.remove(&id);
             }
-            b'l' => self.claim(rest, value)?,
-            b'q' => {
+            MetaPrefix::LockHolder => self.claim(rest, value)?,
+            MetaPrefix::LockWaiter => {
                 let (len, rest) = rest.split_first_chunk::<2>()?;
                 self.claim(rest.get(..usize::from(u16::from_be_bytes(*len)))?, value)?;
             }
-            b'o' => self.add_actual(Kind::Locks, Tree::Meta, key, value),
-            b'A' if rest.is_empty() && value.len().is_multiple_of(size_of::<u64>()) => {}
-            b'M' | b'R' if rest.is_empty() && value.len() == size_of::<u64>() => {}
-            b'C' if !rest.is_empty() => {}
-            b'D' if is_deletion(key, value) => {}
-            b'P' if rest.is_empty() && matches!(value, [0 | 1]) => {}
-            b'Q' if Quota::decode(key, value).is_some() => {}
-            _ => return None,
+            MetaPrefix::LeaseLock => self.add_actual(Kind::Locks, Tree::Meta, key, value),
+            MetaPrefix::Alarms => {
+                require(rest.is_empty() && value.len().is_multiple_of(size_of::<u64>()))?
+            }
+            MetaPrefix::RemovedMember | MetaPrefix::OldestRevision => {
+                require(rest.is_empty() && value.len() == size_of::<u64>())?
+            }
+            MetaPrefix::Catalog => require(!rest.is_empty())?,
+            MetaPrefix::Deletion => require(is_deletion(key, value))?,
+            MetaPrefix::QuotaSummary => require(rest.is_empty() && matches!(value, [0 | 1]))?,
+            MetaPrefix::Quota => drop(Quota::decode(key, value)?),
         }
         Some(())
     }
@@ -290,6 +294,10 @@ impl<'a> Indexes<'a> {
         self.add_expected(Kind::Locks, Tree::Meta, &owned, &claim.ticket.to_le_bytes());
         Some(())
     }
+}
+
+fn require(is_valid: bool) -> Option<()> {
+    is_valid.then_some(())
 }
 
 /// The hashed value of an event.

@@ -28,6 +28,7 @@ mod keys;
 mod leases;
 mod limits;
 mod marks;
+mod meta_prefix;
 mod quotas;
 mod record;
 pub mod rules;

@@ -1,6 +1,7 @@
 //! High-water marks, from rules 6 on. Each is a pair in the tree `Meta`, with a key of one byte and
 //! a u64, little-endian. A missing pair means 0.
 
+use super::meta_prefix::MetaPrefix;
 use super::state::State;
 use super::view::View;
 use store::{StoreError, Tree};
@@ -9,9 +10,9 @@ use store::{StoreError, Tree};
 #[repr(u8)]
 pub(super) enum Mark {
     /// States before this revision cannot be read, although the history has its changes.
-    OldestRevision = b'R',
+    OldestRevision = MetaPrefix::OldestRevision as u8,
     /// The highest id of a member that was removed while no member had a higher one.
-    RemovedMember = b'M',
+    RemovedMember = MetaPrefix::RemovedMember as u8,
 }
 
 pub(super) fn number(stored: Option<&[u8]>) -> u64 {

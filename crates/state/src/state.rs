@@ -15,12 +15,7 @@
 //! | `Session` | 1, revision | the idempotency key |
 //! | `Session` | 3, owner, 0, revision | the same, if it has an owner |
 //! | `Session` | 2, owner | how many bytes its outcomes take |
-//! | `Meta` | `L`, lease | its time to live and its expiry |
-//! | `Meta` | `K`, lease, key attached to it | nothing |
-//! | `Meta` | `l`, `q`, `o` ... | locks: see `leases/claims.rs` |
-//! | `Meta` | `D`, revision | an unfinished deletion: see `deletions/` |
-//! | `Meta` | `A` | the alarms of operators: see `alarms.rs` |
-//! | `Meta` | `P`, `Q` ... | storage quotas: see `quotas/` |
+//! | `Meta` | a prefix of `meta_prefix.rs`, ... | leases, locks, deletions, quotas, alarms, marks and the catalog |
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 

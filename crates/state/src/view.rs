@@ -12,6 +12,7 @@ use super::history::{Change, ChangeBudget, ChangePosition, Gone, History};
 use super::keys::range::Range;
 use super::leases::claims::{self, Claim};
 use super::leases::{self, Lease};
+use super::meta_prefix::MetaPrefix;
 use super::record::{Record, decode};
 use super::trees::{Budgeted, as_slices, corrupt, prefix_bounds};
 use raft::types::{Index, Rules};
@@ -359,7 +360,7 @@ impl View {
         owner: Option<&Bytes>,
     ) -> Result<Vec<LeaseView>, StoreError> {
         let low = leases::lease_key(after);
-        let end = prefix_bounds(b"L").1;
+        let end = prefix_bounds(&MetaPrefix::Lease.bytes()).1;
         let bounds = (Bound::Excluded(&low[..]), end.as_ref().map(Vec::as_slice));
         let mut scan = self.snapshot.scan(Tree::Meta, bounds.0, bounds.1, false);
         let (mut found, deletions) = (Vec::new(), Deletions::of(&self.snapshot)?);
@@ -453,7 +454,7 @@ impl View {
     /// Returns the first `most` held locks whose names are in a range.
     pub fn locks(&self, names: &KeyRange, most: usize) -> Result<Vec<(Bytes, Claim)>, StoreError> {
         let low = claims::lock_key(&names.start);
-        let end = prefix_bounds(b"l").1;
+        let end = prefix_bounds(&MetaPrefix::LockHolder.bytes()).1;
         let bounds = (Bound::Included(&low[..]), end.as_ref().map(Vec::as_slice));
         let mut scan = self.snapshot.scan(Tree::Meta, bounds.0, bounds.1, false);
         let (mut found, deletions) = (Vec::new(), Deletions::of(&self.snapshot)?);

@@ -30,6 +30,7 @@ use crate::command::KeyRange;
 use crate::history::reason::Reason;
 use crate::leases::claims::Claim;
 use crate::limits::Limits;
+use crate::meta_prefix::MetaPrefix;
 use crate::record::Record;
 use crate::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds, tree_key};
 use store::{Snapshot, StoreError, Tree, Txn};
@@ -178,7 +179,7 @@ fn short_key(bytes: &mut Bytes) -> Option<Bytes> {
 }
 
 pub(crate) fn deletion_key(revision: u64) -> Vec<u8> {
-    tree_key(&[b"D", &revision.to_be_bytes()])
+    tree_key(&[&MetaPrefix::Deletion.bytes(), &revision.to_be_bytes()])
 }
 
 /// Can these bytes be a deletion in the tree `Meta`?
@@ -208,7 +209,8 @@ impl Deletions {
 
     fn all(source: &mut impl Source) -> Result<Self, StoreError> {
         let mut found = Vec::new();
-        source.visit_pairs(Tree::Meta, as_slices(&prefix_bounds(b"D")), false, |key, stored| {
+        let bounds = prefix_bounds(&MetaPrefix::Deletion.bytes());
+        source.visit_pairs(Tree::Meta, as_slices(&bounds), false, |key, stored| {
             found.push(Deletion::decode(key, stored));
             true
         })?;

@@ -11,6 +11,7 @@
 //! A claim is its ticket, its token and its lease (u64, little-endian), and then its owner. Since
 //! rules 4 the byte [`TIMED`] and a time (u64) come before the owner.
 
+use crate::meta_prefix::MetaPrefix;
 use crate::trees::tree_key;
 
 /// Marks a claim with a timestamp. The byte is invalid in UTF-8, so no owner starts with it.
@@ -62,13 +63,13 @@ impl Claim {
 
 /// The pair that contains the holder of a lock.
 pub(crate) fn lock_key(name: &[u8]) -> Vec<u8> {
-    tree_key(&[b"l", name])
+    tree_key(&[&MetaPrefix::LockHolder.bytes(), name])
 }
 
 /// The common prefix of [`waiting_key`] for the queue of a lock.
 pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
     let len = u16::try_from(name.len()).expect("names are short");
-    tree_key(&[b"q", &len.to_be_bytes(), name])
+    tree_key(&[&MetaPrefix::LockWaiter.bytes(), &len.to_be_bytes(), name])
 }
 
 /// The pair that contains a client in the queue.
@@ -78,9 +79,9 @@ pub(crate) fn waiting_key(name: &[u8], ticket: u64) -> Vec<u8> {
 
 /// The common prefix of [`lease_lock_key`] for all locks of a lease.
 pub(crate) fn lease_locks_prefix(lease: u64) -> Vec<u8> {
-    tree_key(&[b"o", &lease.to_be_bytes()])
+    tree_key(&[&MetaPrefix::LeaseLock.bytes(), &lease.to_be_bytes()])
 }
 
 pub(crate) fn lease_lock_key(lease: u64, name: &[u8]) -> Vec<u8> {
-    tree_key(&[b"o", &lease.to_be_bytes(), name])
+    tree_key(&[&MetaPrefix::LeaseLock.bytes(), &lease.to_be_bytes(), name])
 }

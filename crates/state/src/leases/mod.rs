@@ -12,6 +12,7 @@ mod writes;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::meta_prefix::MetaPrefix;
 use crate::trees::tree_key;
 
 /// The expiry of a lease that has ended before rules 6 but still has keys to delete.
@@ -75,17 +76,17 @@ impl Lease {
 }
 
 pub(crate) fn lease_key(id: u64) -> Vec<u8> {
-    tree_key(&[b"L", &id.to_be_bytes()])
+    tree_key(&[&MetaPrefix::Lease.bytes(), &id.to_be_bytes()])
 }
 
 /// The common prefix of [`attached_key`] for all keys of a lease.
 pub(crate) fn attached_prefix(id: u64) -> Vec<u8> {
-    tree_key(&[b"K", &id.to_be_bytes()])
+    tree_key(&[&MetaPrefix::AttachedKey.bytes(), &id.to_be_bytes()])
 }
 
 /// The pair that records that a key is attached to a lease.
 pub(crate) fn attached_key(id: u64, key: &[u8]) -> Vec<u8> {
-    tree_key(&[b"K", &id.to_be_bytes(), key])
+    tree_key(&[&MetaPrefix::AttachedKey.bytes(), &id.to_be_bytes(), key])
 }
 
 pub(crate) fn lease_expiry_key(expiry_ms: u64, id: u64) -> Vec<u8> {

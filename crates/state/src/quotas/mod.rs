@@ -18,14 +18,15 @@ use bytes::{Buf as _, Bytes};
 
 use crate::command::KeyRange;
 use crate::command::usage::Usage;
+use crate::meta_prefix::MetaPrefix;
 use crate::trees::{Budgeted, Source, as_slices, corrupt, prefix_bounds, tree_key};
 use store::{Snapshot, StoreError, Tree};
 
 /// The maximum number of quotas.
 pub const QUOTAS_MAX: usize = 1024;
 
-pub(crate) const SUMMARY: &[u8] = b"P";
-pub(crate) const QUOTAS: &[u8] = b"Q";
+pub(crate) const SUMMARY: &[u8] = &MetaPrefix::QuotaSummary.bytes();
+pub(crate) const QUOTAS: &[u8] = &MetaPrefix::Quota.bytes();
 
 /// A limit on the keys with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]

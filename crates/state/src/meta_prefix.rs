@@ -1,0 +1,63 @@
+//! The first byte of every key in the tree `Meta`.
+//!
+//! Several features share that tree. Their prefixes are variants of one enum, so the compiler
+//! rejects a byte that is used twice, and a prefix that `index_check.rs` does not handle. The bytes
+//! are part of the stored format.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum MetaPrefix {
+    /// The alarms of operators: see `alarms.rs`.
+    Alarms = b'A',
+    /// A table's version or one of its rows: see `catalog.rs`.
+    Catalog = b'C',
+    /// An unfinished deletion, by revision: see `deletions/`.
+    Deletion = b'D',
+    /// A key that is attached to a lease, by lease and key. The value is empty.
+    AttachedKey = b'K',
+    /// A lease's TTL, expiry and owner, by id.
+    Lease = b'L',
+    /// The high-water mark of removed members: see `marks.rs`.
+    RemovedMember = b'M',
+    /// Whether any quota exists or is being counted: see `quotas/`.
+    QuotaSummary = b'P',
+    /// A storage quota, by key prefix.
+    Quota = b'Q',
+    /// The high-water mark of compactions: see `marks.rs`.
+    OldestRevision = b'R',
+    /// The holder of a lock, by name: see `leases/claims.rs`.
+    LockHolder = b'l',
+    /// A lease's claim on a lock, by lease and name.
+    LeaseLock = b'o',
+    /// A client in a lock's queue, by name and ticket.
+    LockWaiter = b'q',
+}
+
+impl MetaPrefix {
+    /// A prefix that is missing here makes the index check report its keys as unknown.
+    const ALL: [Self; 12] = [
+        Self::Alarms,
+        Self::Catalog,
+        Self::Deletion,
+        Self::AttachedKey,
+        Self::Lease,
+        Self::RemovedMember,
+        Self::QuotaSummary,
+        Self::Quota,
+        Self::OldestRevision,
+        Self::LockHolder,
+        Self::LeaseLock,
+        Self::LockWaiter,
+    ];
+
+    pub(super) const fn bytes(self) -> [u8; 1] {
+        [self as u8]
+    }
+
+    /// Splits a key into its prefix and the rest. Returns `None` if the prefix is unknown.
+    pub(super) fn split(key: &[u8]) -> Option<(Self, &[u8])> {
+        let (first, rest) = key.split_first()?;
+        let prefix = Self::ALL.into_iter().find(|prefix| *prefix as u8 == *first)?;
+        Some((prefix, rest))
+    }
+}
