@@ -1,8 +1,8 @@
 //! The reader of archives: names, manifests, log segments and points in time. A full backup's
 //! chunks are covered by `snapshot`, and the commands in a segment by `command`.
 
+use api::moment;
 use archive::layout::{Manifest, Segment};
-use archive::moment;
 use bytes::Bytes;
 use raft::types::{EntryKind, Index, LogId, Term};
 use store::log::frame;

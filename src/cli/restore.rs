@@ -14,7 +14,8 @@ use crate::node::offline::import::ImportError;
 use crate::node::offline::restore::{
     Draft, RestoreError, Restored, leftovers, restore as restore_node,
 };
-use archive::{Archive, Destination, Error, Target, moment};
+use api::moment;
+use archive::{Archive, Destination, Error, Target};
 use ctl::show;
 use store::StoreError;
 

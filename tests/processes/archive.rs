@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
 use crate::support::process::{Cluster, Node, free_port, stays, wait};
-use archive::moment;
+use api::moment;
 use mmapd::node::wall_ms;
 
 /// The published test key of the `age` crate.

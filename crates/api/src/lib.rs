@@ -7,6 +7,8 @@ pub mod answers;
 pub mod encoding;
 pub mod enrollment;
 pub mod exported;
+#[cfg(feature = "moment")]
+pub mod moment;
 pub mod quotas;
 pub mod requests;
 pub mod text;

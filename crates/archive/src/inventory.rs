@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::bucket::{Bucket, Listed};
 use crate::error::Error;
 use crate::layout::{Manifest, Segment, index_in};
-use crate::moment;
 use api::answers::{BackupRange, BackupsBody, FullBackup};
+use api::moment;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Full {

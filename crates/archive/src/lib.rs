@@ -7,7 +7,6 @@
 //! | `inventory` | what an archive can restore, and what retention may delete |
 //! | `archiver` | uploads, verifies and prunes on a running node |
 //! | `restore`, `replay` | rebuild a database from an archive |
-//! | `moment` | parses and formats points in time |
 //!
 //! Functions that access an archive block, so call them outside the async runtime.
 
@@ -20,7 +19,6 @@ mod encryption;
 mod error;
 mod inventory;
 pub mod layout;
-pub mod moment;
 mod replay;
 mod restore;
 mod s3;

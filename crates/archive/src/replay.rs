@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::moment;
+use api::moment;
 use state::{Limits, Request, View, is_stamped_after};
 use store::{Db, Entry, StoreError};
 

@@ -9,7 +9,8 @@ use clap::Args;
 
 use super::past::When;
 use super::{Common, Failure, Output, show};
-use archive::{Archive, Destination, Target, moment};
+use api::moment;
+use archive::{Archive, Destination, Target};
 use client::{BackupsBody, Entry};
 use state::{Item, KeyRange, Range};
 

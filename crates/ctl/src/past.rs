@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 
 use super::{Common, Failure, Output, show};
-use archive::moment;
+use api::moment;
 use client::{Client, Difference, Entry, List};
 
 /// How many rows are collected before the widths of the columns are set.

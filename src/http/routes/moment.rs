@@ -13,7 +13,7 @@ pub(crate) struct Moment(u64);
 impl FromQuery for Option<Moment> {
     fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
         let Some(text) = Option::<String>::of(query, name)? else { return Ok(None) };
-        let ms = archive::moment::parse_zoned(&text)
+        let ms = api::moment::parse_zoned(&text)
             .map_err(|why| ApiError::BadRequest(format!("query parameter {name:?}: {why}")))?;
         Ok(Some(Moment(ms)))
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::{Job, Shared, State};
 use crate::error::Error;
-use crate::moment;
 use api::answers::{BackupVerification, BackupsBody};
+use api::moment;
 use replica::node::NodeId;
 
 /// The alarm is raised when the lag exceeds `backup.interval` by this much.

@@ -1,8 +1,14 @@
 //! Points in time as people write them. They are represented as Unix milliseconds.
 
+use std::time::SystemTime;
+
 use chrono::{DateTime, Local, NaiveDateTime, SecondsFormat, Utc};
 
-use replica::node::wall_ms;
+#[expect(clippy::disallowed_methods, reason = "clients resolve ages too, and have no node clock")]
+fn wall_ms() -> u64 {
+    let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)
+}
 
 /// Parses a date and time, or an age such as `10m`. A time without a zone is local.
 pub fn parse_local(text: &str) -> Result<u64, String> {
@@ -23,7 +29,7 @@ fn parse(text: &str, local: fn(NaiveDateTime) -> Result<i64, &'static str>) -> R
     let text = text.trim();
     // A bare number is more likely a revision or a Unix time than an age in seconds.
     if text.ends_with(char::is_alphabetic)
-        && let Some(age) = api::parse_duration(text)
+        && let Some(age) = crate::parse_duration(text)
     {
         return Ok(wall_ms().saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
     }
