@@ -13,6 +13,7 @@ use ctl::signals::{Signals, apart};
 use ctl::{Common, Failure, show};
 use serde_json::json;
 
+use super::archive_reader::DirectReader;
 use super::{Fatal, RestoreArgs, Verified, restore, verify, verify_transfer};
 use crate::auth::is_secret;
 use crate::node::backup::{BackupReader, Description};
@@ -188,7 +189,7 @@ fn misplaced_secret(command: &clap::Command, matches: &ArgMatches) -> Option<Str
 async fn perform(cli: Cli) -> Result<(), Failure> {
     let common = &cli.common;
     match cli.command {
-        Command::Client(it) => it.run(&common.clone().settle()?).await,
+        Command::Client(it) => it.run(&common.clone().settle()?, &DirectReader).await,
         Command::Backup(it) => it.run(&common.clone().settle()?).await,
         Command::Restore(it) => restore(&it).map(drop).map_err(failure),
         Command::Verify(it) => it.run(common),

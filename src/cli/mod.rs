@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod archive_reader;
 mod as_etcd;
 mod audit;
 mod backup;

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
+use super::archive_reader::show_progress;
 use super::exit::{Exit, Fatal};
 use super::node_files::{Counted, NodeFiles, bar};
 use super::restore_etcd::{Import, is_snapshot};
@@ -165,7 +166,7 @@ fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String
     }
     let archive = Archive::open(destination, args.identity.as_deref())?;
     let (progress, target) = (bar(0, "restoring"), Target::new(args.revision, args.at));
-    let report = |event| show::archive_progress(&progress, event);
+    let report = |event| show_progress(&progress, event);
     let fill = |draft: &mut Draft| archive.restore(draft, target, &report);
     let outcome = restore_node(config, args.bump, fill);
     progress.finish_and_clear();

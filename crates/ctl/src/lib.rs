@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod accounts;
+mod archives;
 mod backups;
 mod bench;
 mod bootstrap;
@@ -40,6 +41,7 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use api::text::read_text;
 use api::{COMMIT, VERSION, node_url};
+pub use archives::{ArchiveQuery, ArchiveReader, ArchivedKeys};
 use client::{Builder, Client};
 pub use endpoints::check_same_cluster;
 pub use exit::{Failure, HELP, USAGE, program, set_program};
@@ -47,7 +49,7 @@ pub use load::ShapeArgs;
 
 /// A command's boxed future. An `async fn` is compiled in the crate that polls it, with everything
 /// it awaits. Boxing keeps that work in this crate, which builds in parallel with the server.
-pub type Running<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), Failure>> + 'a>>;
+pub type Running<'a, T = ()> = std::pin::Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
 
 /// The longest time for one attempt, if there are other nodes to try.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -352,11 +354,11 @@ impl Command {
     }
 
     /// Runs the command.
-    pub fn run(self, common: &Common) -> Running<'_> {
-        Box::pin(self.perform(common))
+    pub fn run<'a>(self, common: &'a Common, reader: &'a dyn ArchiveReader) -> Running<'a> {
+        Box::pin(self.perform(common, reader))
     }
 
-    async fn perform(self, common: &Common) -> Result<(), Failure> {
+    async fn perform(self, common: &Common, reader: &dyn ArchiveReader) -> Result<(), Failure> {
         let any =
             if self.needs_one_cluster() { &check_same_cluster(common).await? } else { common };
         // Node-specific commands use the first endpoint. The others can use any.
@@ -372,11 +374,11 @@ impl Command {
             Self::Txn(it) => it.run(any).await,
             Self::Touch(it) => it.run(any).await,
             Self::History(it) => it.run(any).await,
-            Self::Revert(it) => it.run(any).await,
+            Self::Revert(it) => it.run(any, reader).await,
             Self::Diff(it) => it.run(any).await,
             Self::Cp(it) => it.copy(any).await,
             Self::Mv(it) => it.rename(any).await,
-            Self::Backups(it) => it.run(any).await,
+            Self::Backups(it) => it.run(any, reader).await,
             Self::Whoami => whoami::whoami(any).await,
             Self::Role(it) => it.run(any).await,
             Self::Token(it) => it.run(any).await,

@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::backups::read_keys;
 use super::keys::no_key;
 use super::past::{When, only};
 use super::plan::{Apply, Change, Plan, same_content};
-use super::{Common, Failure, show};
+use super::{ArchiveQuery, ArchiveReader, ArchivedKeys, Common, Failure, show};
 use client::{Client, Difference, Entry};
-use state::KeyRange;
+use keyrange::KeyRange;
 
 /// A past value whose time to live has run out is reported with at most this much left.
 const EXPIRED: Duration = Duration::from_millis(1);
@@ -45,28 +44,38 @@ fn unread(error: client::Error) -> Failure {
 }
 
 impl Revert {
-    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
+    pub(super) async fn run(
+        &self,
+        common: &Common,
+        reader: &dyn ArchiveReader,
+    ) -> Result<(), Failure> {
         if self.when.revision == Some(0) {
             return Err(Failure::usage("--revision must be at least 1"));
         }
         let (client, key) = (self.apply.fence.client(common)?, self.key.as_bytes());
         if !self.prefix {
-            return self.one_key(common, &client, key).await;
+            return self.one_key(common, &client, reader, key).await;
         }
         if key.is_empty() {
             return Err(Failure::usage(
                 "the prefix is empty; `restore` rolls back a whole cluster",
             ));
         }
-        let (revision, differences) = self.differences(&client, key).await?;
+        let (revision, differences) = self.differences(&client, reader, key).await?;
         let retry = format!("run the command again with --revision {revision}");
         plan(&client, differences).await?.run(common, &self.apply, &retry).await
+    }
+
+    fn archive_query(&self, range: KeyRange) -> ArchiveQuery {
+        let When { revision, at } = self.when;
+        ArchiveQuery { identity: self.identity.clone(), revision, at, range }
     }
 
     /// The selected revision, and the keys that differ between then and now.
     async fn differences(
         &self,
         client: &Client,
+        reader: &dyn ArchiveReader,
         prefix: &[u8],
     ) -> Result<(u64, Vec<Difference>), Failure> {
         let (list, mut found) = (client.list().prefix(prefix), Vec::new());
@@ -85,8 +94,8 @@ impl Revert {
         };
         // Read these first, so that writes during the download count as concurrent.
         let current = list.all().await.map_err(unread)?;
-        let (revision, mut old) =
-            read_keys(url, self.identity.clone(), self.when, KeyRange::prefix(prefix)).await?;
+        let query = self.archive_query(KeyRange::prefix(prefix));
+        let ArchivedKeys { revision, keys: mut old } = reader.read_keys(url, query).await?;
         for entry in current {
             let from = old.remove(&entry.key);
             if !from.as_ref().is_some_and(|old| same_content(old, &entry)) {
@@ -98,12 +107,18 @@ impl Revert {
     }
 
     /// Writes the old value as a new revision, unless another client changes the key meanwhile.
-    async fn one_key(&self, common: &Common, client: &Client, key: &[u8]) -> Result<(), Failure> {
+    async fn one_key(
+        &self,
+        common: &Common,
+        client: &Client,
+        reader: &dyn ArchiveReader,
+        key: &[u8],
+    ) -> Result<(), Failure> {
         let current = client.get(key).await.map_err(unread)?;
         let (revision, old) = if let Some(url) = &self.from {
-            let (revision, mut old) =
-                read_keys(url, self.identity.clone(), self.when, KeyRange::key(key)).await?;
-            (revision, old.remove(key))
+            let query = self.archive_query(KeyRange::key(key));
+            let mut old = reader.read_keys(url, query).await?;
+            (old.revision, old.keys.remove(key))
         } else {
             let revision = self.when.require(only(client, key)).await?;
             (revision, client.get(key).at_revision(revision).await.map_err(unread)?)

@@ -196,18 +196,6 @@ impl Table {
     }
 }
 
-/// Shows the progress of reading an archive.
-pub fn archive_progress(bar: &ProgressBar, progress: archive::Progress) {
-    match progress {
-        archive::Progress::Started(bytes) => {
-            bar.reset();
-            bar.set_length(bytes);
-        }
-        archive::Progress::Read(bytes) => bar.inc(bytes),
-        archive::Progress::Warning(text) => bar.suspend(|| aside(&format!("warning: {text}"))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
