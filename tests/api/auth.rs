@@ -246,19 +246,7 @@ fn where_nothing_is_for_strangers_nothing_is_told_to_them() {
 
 /// What a file of tokens says of a time in milliseconds since 1970.
 pub(crate) fn date(ms: u64) -> String {
-    let (seconds, days) = (ms / 1000 % 86_400, ms / 86_400_000);
-    // Days since 1st March of the year 0 (Howard Hinnant).
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+    api::moment::utc(ms)
 }
 
 fn watch(server: &Server, token: &str) -> Connection {

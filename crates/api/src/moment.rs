@@ -4,6 +4,9 @@ use std::time::SystemTime;
 
 use chrono::{DateTime, Local, NaiveDateTime, SecondsFormat, Utc};
 
+/// The end of the year 9999, the latest time that RFC 3339 can express.
+pub const LATEST_MS: u64 = 253_402_300_799_999;
+
 #[expect(clippy::disallowed_methods, reason = "clients resolve ages too, and have no node clock")]
 fn wall_ms() -> u64 {
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -47,8 +50,7 @@ fn parse(text: &str, local: fn(NaiveDateTime) -> Result<i64, &'static str>) -> R
 }
 
 fn date(ms: u64) -> DateTime<Utc> {
-    const END_OF_9999: u64 = 253_402_300_799_999;
-    DateTime::from_timestamp_millis(ms.min(END_OF_9999).cast_signed()).unwrap_or_default()
+    DateTime::from_timestamp_millis(ms.min(LATEST_MS).cast_signed()).unwrap_or_default()
 }
 
 /// Formats a time as in the API: RFC 3339, in UTC.
@@ -66,6 +68,13 @@ pub fn local(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn utc_has_a_fixed_width_over_the_whole_range() {
+        assert_eq!(utc(1), "1970-01-01T00:00:00.001Z");
+        assert_eq!(utc(LATEST_MS), "9999-12-31T23:59:59.999Z");
+        assert_eq!(utc(u64::MAX), utc(LATEST_MS));
+    }
 
     #[test]
     fn usual_spellings_and_own_output_are_accepted() {

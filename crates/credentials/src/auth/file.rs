@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use chrono::{DateTime, NaiveDate};
 use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use toml::value::{Datetime, Offset};
@@ -275,22 +276,15 @@ pub fn read_secrets(text: &str) -> Result<Vec<String>, AuthError> {
     Ok(secrets)
 }
 
-/// Converts a date with time and offset to milliseconds since 1970 (Howard Hinnant's
-/// `days_from_civil`).
+/// Converts a date with time and offset to milliseconds since 1970.
 fn millis(when: &Datetime) -> Option<u64> {
     let (date, time) = (when.date?, when.time?);
     let offset_minutes = match when.offset? {
         Offset::Z => 0,
         Offset::Custom { minutes } => i64::from(minutes),
     };
-    let (month, day) = (i64::from(date.month), i64::from(date.day));
-    // Years begin in March here, so that a leap day is the last day of its year.
-    let year = i64::from(date.year) - i64::from(month <= 2);
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    let days = era * 146_097 + day_of_era - 719_468;
+    let date = NaiveDate::from_ymd_opt(date.year.into(), date.month.into(), date.day.into())?;
+    let days = date.signed_duration_since(DateTime::UNIX_EPOCH.date_naive()).num_days();
     let minutes =
         days * 24 * 60 + i64::from(time.hour) * 60 + i64::from(time.minute) - offset_minutes;
     let seconds = minutes * 60 + i64::from(time.second.unwrap_or(0));

@@ -3,13 +3,11 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use time::OffsetDateTime;
-use time::macros::format_description;
 use utoipa::ToSchema;
 
 use api::answers::{Envelope, Written};
 use api::encoding::{Encoding, encode, encode_key, id_text};
-use api::show_duration;
+use api::{moment, show_duration};
 use state::Record;
 
 /// The content type of a value that was written without one.
@@ -80,11 +78,7 @@ pub(crate) fn write_json(key: &[u8], written: &state::Written, now_ms: u64) -> W
 
 /// A wall-clock time in milliseconds since 1970, in the form of RFC 3339; 0 means unknown.
 pub(crate) fn format_time(wall_ms: u64) -> Option<String> {
-    let form =
-        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-    let nanos = i128::from(wall_ms) * 1_000_000;
-    let time = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok().filter(|_| wall_ms != 0)?;
-    time.format(form).ok()
+    (1..=moment::LATEST_MS).contains(&wall_ms).then(|| moment::utc(wall_ms))
 }
 
 /// The id of a lease; 0 means none.
