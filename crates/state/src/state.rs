@@ -6,7 +6,7 @@
 //! | tree | key | value |
 //! |---|---|---|
 //! | `Kv` | the key | a [`Record`] |
-//! | `History` | revision, number of the event in it | an event: see `history.rs` |
+//! | `History` | revision, number of the event in it | an event: see `history/` |
 //! | `Deleted` | a deleted key whose delete event is still in the history | the id of that event |
 //! | `Replaced` | revision, number of the event that replaced it, key | a long [`Record`] |
 //! | `Ttl` | expiry time, 0, key | nothing |
@@ -15,27 +15,22 @@
 //! | `Session` | 1, revision | the idempotency key |
 //! | `Session` | 3, owner, 0, revision | the same, if it has an owner |
 //! | `Session` | 2, owner | how many bytes its outcomes take |
-//! | `Meta` | `L`, lease | its time to live and its expiry |
-//! | `Meta` | `K`, lease, key attached to it | nothing |
-//! | `Meta` | `l`, `q`, `o` ... | locks: see `locks.rs` |
-//! | `Meta` | `D`, revision | an unfinished deletion: see `deletions.rs` |
-//! | `Meta` | `A` | the alarms of operators: see `alarms.rs` |
-//! | `Meta` | `P`, `Q` ... | storage quotas: see `quotas.rs` |
+//! | `Meta` | a prefix of `meta_prefix.rs`, ... | leases, locks, deletions, quotas, alarms, marks and the catalog |
 //!
 //! Numbers in keys are big-endian, so that the tree sorts them by value.
 
-use std::ops::Bound;
-
+use super::command::usage::Usage;
 use super::command::{Content, Keep, Lifetime, Request, Written};
 use super::deletions::{DeleteBudget, Deletions};
-use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE, Reason};
-use super::leases::{self, corrupt};
+use super::digest::digest;
+use super::history::reason::Reason;
+use super::history::{self, Before, Event, EventId, Kind, Link, NOWHERE};
+use super::leases;
 use super::limits::Limits;
 use super::quotas::QuotaCache;
-use super::record::{OwnedRecord, Record};
+use super::record::{OwnedRecord, Record, decode};
 use super::rules;
-use super::usage::Usage;
-use super::{decode, digest};
+use super::trees::{as_slices, corrupt, prefix_bounds, tree_key};
 use store::{Pairs, StoreError, Tree, Txn, VALUE_INLINE};
 
 /// The state while one entry is applied.
@@ -87,20 +82,6 @@ impl Current {
     fn is_long(&self) -> bool {
         self.bytes.len() < self.len
     }
-}
-
-/// Joins the parts of a key of a tree.
-pub(super) fn tree_key(parts: &[&[u8]]) -> Vec<u8> {
-    parts.concat()
-}
-
-/// The range of all keys that begin with `prefix`.
-pub(super) fn prefix_bounds(prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-    (Bound::Included(prefix.to_vec()), store::db::scan::prefix_end(prefix))
-}
-
-pub(super) fn as_slices(bounds: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> (Bound<&[u8]>, Bound<&[u8]>) {
-    (bounds.0.as_ref().map(Vec::as_slice), bounds.1.as_ref().map(Vec::as_slice))
 }
 
 impl<'t, 'd> State<'t, 'd> {

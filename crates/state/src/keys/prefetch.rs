@@ -1,0 +1,57 @@
+//! Prefetches the pages that upcoming writes will read. A random write mostly waits for cache
+//! misses, and prefetching overlaps those waits. Nothing here changes the state.
+
+use std::convert::Infallible;
+
+use crate::command::{Command, Op};
+use crate::history::{Event, NOWHERE, event_key, link_horizon};
+use crate::record::Record;
+use store::{Tree, Txn};
+
+/// Below this many keys, their pages and newest events fit in the CPU cache.
+const CACHED_KEYS: u64 = if cfg!(test) { 1 } else { 2000 };
+
+impl Command {
+    /// The first key that the command is likely to write. Batches and transactions prefetch
+    /// their other keys themselves.
+    pub(crate) fn likely_key(&self) -> Option<&[u8]> {
+        if let Self::Put { key, .. } | Self::Delete { key, .. } = self {
+            Some(key)
+        } else if let Self::Txn(txn) = self {
+            txn.then.first()?.written_key()
+        } else {
+            None
+        }
+    }
+}
+
+impl Op {
+    pub(crate) fn written_key(&self) -> Option<&[u8]> {
+        if let Self::Put { key, .. } = self { Some(key) } else { None }
+    }
+}
+
+/// Reads the records of these keys, and the events that their next events will be linked to.
+pub(crate) fn prefetch<'k>(txn: &mut Txn<'_>, keys: impl Iterator<Item = &'k [u8]>) {
+    if txn.entries(Tree::Kv) < CACHED_KEYS {
+        return;
+    }
+    let keys: Vec<&[u8]> = keys.collect();
+    if keys.len() < 2 {
+        return;
+    }
+    let horizon = link_horizon(txn.state());
+    let kept = |at: (u64, u32)| (at.0 > horizon).then(|| event_key(at));
+    let (mut newest, mut jumps) = (Vec::with_capacity(keys.len()), Vec::with_capacity(keys.len()));
+    txn.prefetch(Tree::Kv, &keys, |stored| {
+        newest.extend(Record::decode(stored).and_then(|record| kept(record.written_at())));
+    });
+    txn.prefetch(Tree::History, &newest, |stored| {
+        let Some(event) = Event::decode(stored) else { return };
+        let Ok(_) = event.link.next::<Infallible>(NOWHERE, |jump| {
+            jumps.extend(kept(jump));
+            Ok(NOWHERE)
+        });
+    });
+    txn.prefetch(Tree::History, &jumps, |_| {});
+}

@@ -1,0 +1,159 @@
+//! Locks with a queue and with fencing tokens. A client may be paused while its lock passes to
+//! another client. So its writes carry the token of the lock, and the state machine rejects them if
+//! the token is no longer current.
+
+use super::claims::{
+    Claim, lease_lock_key, lease_locks_prefix, lock_key, queue_prefix, waiting_key,
+};
+use crate::command::{Applied, Fence};
+use crate::rules;
+use crate::state::State;
+use crate::trees::corrupt;
+use store::{StoreError, Tree};
+
+impl State<'_, '_> {
+    fn claim(&mut self, stored_key: &[u8]) -> Result<Option<Claim>, StoreError> {
+        let Some(bytes) = self.txn.get(Tree::Meta, stored_key)? else { return Ok(None) };
+        Claim::decode(&bytes).map(Some).ok_or_else(|| corrupt("lock"))
+    }
+
+    /// The holder of a lock, after releasing any claims of revoked leases.
+    fn holder(&mut self, name: &[u8]) -> Result<Option<Claim>, StoreError> {
+        loop {
+            match self.claim(&lock_key(name))? {
+                Some(held) if self.deletions.has_claim(&held) => self.release(name, &held)?,
+                held => return Ok(held),
+            }
+        }
+    }
+
+    /// The claim that a lease has on a lock.
+    fn claim_of(&mut self, lease: u64, name: &[u8]) -> Result<Option<Claim>, StoreError> {
+        let Some(ticket) = self.txn.get(Tree::Meta, &lease_lock_key(lease, name))? else {
+            return Ok(None);
+        };
+        let ticket = u64::from_le_bytes(ticket.try_into().map_err(|_| corrupt("lock"))?);
+        match self.claim(&lock_key(name))?.filter(|held| held.ticket == ticket) {
+            Some(held) => Ok(Some(held)),
+            None => {
+                self.claim(&waiting_key(name, ticket))?.map(Some).ok_or_else(|| corrupt("lock"))
+            }
+        }
+    }
+
+    /// Releases the claim that an ended lease with this id has on a lock, if there is one.
+    pub(crate) fn release_if_ended(&mut self, lease: u64, name: &[u8]) -> Result<(), StoreError> {
+        match self.claim_of(lease, name)? {
+            Some(claim) if self.deletions.has_claim(&claim) => self.release(name, &claim),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The time of a claim that begins with this entry.
+    fn claim_time(&self) -> Option<u64> {
+        (self.txn.state().rules >= rules::LOCK_TIMESTAMPS).then_some(self.now_ms)
+    }
+
+    /// Is the lock held with the token of this fence? The error is the current token.
+    pub(crate) fn fenced(&mut self, fence: &Fence) -> Result<Result<(), Option<u64>>, StoreError> {
+        let token = self.holder(&fence.name)?.map(|claim| claim.token);
+        Ok(if token == Some(fence.token) { Ok(()) } else { Err(token) })
+    }
+
+    /// Applies [`Command::Lock`](crate::Command::Lock). A repeated request with the same lease
+    /// returns the existing claim.
+    pub(crate) fn lock(
+        &mut self,
+        name: &[u8],
+        lease: u64,
+        ttl_ms: u64,
+        owner: &str,
+        queue: bool,
+    ) -> Result<Applied, StoreError> {
+        if lease != 0 && self.lease(lease)?.is_none() {
+            return Ok(Applied::NoLease { id: lease });
+        }
+        let held = self.holder(name)?;
+        if lease != 0
+            && let Some(ours) = self.claim_of(lease, name)?
+            && !self.deletions.has_claim(&ours)
+        {
+            let token = (ours.token != 0).then_some(ours.token);
+            return Ok(Applied::Locked { ticket: ours.ticket, token, lease });
+        }
+        if let Some(held) = held.as_ref().filter(|_| !queue) {
+            return Ok(Applied::Held { token: held.token });
+        }
+        let ticket = self.revision;
+        // `unlock` revokes a lease whose id was generated from the ticket, so a client-chosen id
+        // must not collide with those.
+        if self.lease_ids(ticket).any(|id| id == lease) {
+            return Ok(Applied::LeaseExists { id: ticket });
+        }
+        let lease = if lease != 0 {
+            lease
+        } else if let Some(id) = self.draw_lease_id()? {
+            self.grant(id, ttl_ms)?.id
+        } else {
+            return Ok(Applied::LeaseExists { id: ticket });
+        };
+        if self.deletions.has_keys_of(lease) {
+            // An earlier lease with this id may still be in the queue.
+            self.release_if_ended(lease, name)?;
+        }
+        let token = if held.is_some() { 0 } else { ticket };
+        let claim =
+            Claim { ticket, token, lease, owner: owner.to_owned(), since_ms: self.claim_time() };
+        let at = if token == 0 { waiting_key(name, ticket) } else { lock_key(name) };
+        self.set(Tree::Meta, &at, &claim.encode(), None)?;
+        self.set(Tree::Meta, &lease_lock_key(lease, name), &ticket.to_le_bytes(), None)?;
+        Ok(Applied::Locked { ticket, token: (token != 0).then_some(token), lease })
+    }
+
+    /// Applies [`Command::Unlock`](crate::Command::Unlock).
+    pub(crate) fn unlock(&mut self, name: &[u8], ticket: u64) -> Result<Applied, StoreError> {
+        let held = self.holder(name)?.filter(|held| held.ticket == ticket || held.token == ticket);
+        let claim = match held {
+            Some(held) => Some(held),
+            None => self.claim(&waiting_key(name, ticket))?,
+        };
+        let Some(claim) = claim.filter(|claim| !self.deletions.has_claim(claim)) else {
+            return Ok(Applied::NoLock);
+        };
+        self.release(name, &claim)?;
+        if self.lease_ids(claim.ticket).any(|id| id == claim.lease) {
+            // The lease was created for this lock.
+            self.end(claim.lease)?;
+        }
+        Ok(Applied::Unlocked { revision: self.revision })
+    }
+
+    /// Removes a claim. If it held the lock, the first client in the queue acquires it.
+    fn release(&mut self, name: &[u8], claim: &Claim) -> Result<(), StoreError> {
+        let owned = lease_lock_key(claim.lease, name);
+        self.unset(Tree::Meta, &owned, &claim.ticket.to_le_bytes())?;
+        if claim.token == 0 {
+            return self.unset(Tree::Meta, &waiting_key(name, claim.ticket), &claim.encode());
+        }
+        let lock = lock_key(name);
+        let Some((at, waiting)) = self.collect_prefix(Tree::Meta, &queue_prefix(name), 1)?.pop()
+        else {
+            return self.unset(Tree::Meta, &lock, &claim.encode());
+        };
+        let next = Claim::decode(&waiting).ok_or_else(|| corrupt("lock"))?;
+        let next = Claim { token: self.revision, since_ms: self.claim_time(), ..next };
+        self.unset(Tree::Meta, &at, &waiting)?;
+        self.set(Tree::Meta, &lock, &next.encode(), Some(&claim.encode()))
+    }
+
+    /// Removes up to `most` claims of a lease that has ended.
+    pub(crate) fn release_claims(&mut self, lease: u64, most: usize) -> Result<(), StoreError> {
+        let prefix = lease_locks_prefix(lease);
+        for (stored_key, _) in self.collect_prefix(Tree::Meta, &prefix, most)? {
+            let name = stored_key.get(prefix.len()..).unwrap_or_default();
+            let claim = self.claim_of(lease, name)?.ok_or_else(|| corrupt("lock"))?;
+            self.release(name, &claim)?;
+        }
+        Ok(())
+    }
+}
