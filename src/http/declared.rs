@@ -2,14 +2,13 @@
 //! the handlers, so the router and the description cannot differ.
 
 use axum::Router;
-use axum::handler::Handler as _;
 use axum::http::Method;
-use axum::routing::MethodRouter;
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::UtoipaMethodRouter;
 
 use super::shared_answers;
-use crate::http::request::layer::{RouteLayer, no_method};
+use crate::http::request::RouterState;
+use crate::http::request::layer::layered;
 use crate::http::request::policy::{Audience, PeerPort, Policy};
 use crate::service::RequestContext;
 
@@ -18,23 +17,23 @@ const NAMES: [&str; 2] = ["{key}", "{name}"];
 
 /// One path with its methods.
 pub(crate) struct Declared {
-    routes: UtoipaMethodRouter<RequestContext>,
+    routes: UtoipaMethodRouter<RouterState>,
     policy: Policy,
 }
 
 impl Declared {
     /// A path of the data API. Each of its requests needs an in-flight permit.
-    pub(crate) fn data(routes: UtoipaMethodRouter<RequestContext>) -> Self {
+    pub(crate) fn data(routes: UtoipaMethodRouter<RouterState>) -> Self {
         Self { routes, policy: Policy { is_data: true, ..Policy::default() } }
     }
 
     /// Any other path.
-    pub(crate) fn other(routes: UtoipaMethodRouter<RequestContext>) -> Self {
+    pub(crate) fn other(routes: UtoipaMethodRouter<RouterState>) -> Self {
         Self { routes, policy: Policy::default() }
     }
 
     /// A path below `/v1/cluster`. Members relay such requests to each other.
-    pub(crate) fn cluster(routes: UtoipaMethodRouter<RequestContext>) -> Self {
+    pub(crate) fn cluster(routes: UtoipaMethodRouter<RouterState>) -> Self {
         Self::other(routes).on_peer_port(PeerPort::All)
     }
 
@@ -84,9 +83,9 @@ impl Declared {
     /// Adds the path to a router. The metrics count its requests under its pattern, never under a key.
     pub(super) fn route(
         self,
-        router: Router<RequestContext>,
+        router: Router<RouterState>,
         context: &RequestContext,
-    ) -> Router<RequestContext> {
+    ) -> Router<RouterState> {
         let path = &self.path().to_owned();
         let methods = layered(self.routes.2, context, path, self.policy);
         let Some(parent) = NAMES.iter().find_map(|name| path.strip_suffix(name)) else {
@@ -97,17 +96,4 @@ impl Declared {
         // On the parent path, the name is a query parameter. Legacy routes do not support that.
         if parent.starts_with("/v1/") { router.route(parent, methods) } else { router }
     }
-}
-
-/// Applies a policy to the methods of a path, and to the rejection of other methods.
-pub(super) fn layered(
-    methods: MethodRouter<RequestContext>,
-    context: &RequestContext,
-    name: &str,
-    policy: Policy,
-) -> MethodRouter<RequestContext> {
-    let rejected = Policy { is_data: false, liveness: None, ..policy };
-    methods
-        .layer(RouteLayer::of(context, name, policy))
-        .fallback(no_method.layer(RouteLayer::unmeasured(context, rejected)))
 }

@@ -14,8 +14,10 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 
 use crate::auth::{Permission, Verb};
+use crate::http::request::RouterState;
 use crate::http::request::extract::percent_decode;
-use crate::service::{ApiError, RequestContext};
+use crate::http::request::problem::HttpError;
+use crate::service::RequestContext;
 use utoipa_swagger_ui::{Config, Url};
 
 const FOLDER: &str = "/docs/";
@@ -31,13 +33,13 @@ static CONFIG: LazyLock<Arc<Config<'static>>> = LazyLock::new(|| {
     Arc::new(Config::new(descriptions).validator_url("none"))
 });
 
-pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
+pub(super) fn router(context: &RequestContext) -> Router<RouterState> {
     let paths = ["/docs", FOLDER, "/docs/{*rest}"];
     let router = paths.iter().fold(Router::new(), |router, path| router.route(path, get(file)));
-    router.layer(from_fn_with_state(context.clone(), public))
+    router.layer(from_fn_with_state(RouterState(context.clone()), public))
 }
 
-async fn file(uri: Uri) -> Result<Response, ApiError> {
+async fn file(uri: Uri) -> Result<Response, HttpError> {
     let Some(name) = uri.path().strip_prefix(FOLDER) else {
         return Ok(Redirect::to(FOLDER).into_response());
     };
@@ -54,7 +56,7 @@ async fn file(uri: Uri) -> Result<Response, ApiError> {
 async fn public(context: RequestContext, request: Request, next: Next) -> Response {
     let mut response = match context.allow(&[Permission::all(Verb::Probe)]) {
         Ok(()) => next.run(request).await,
-        Err(error) => error.into_response(),
+        Err(error) => HttpError(error).into_response(),
     };
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));

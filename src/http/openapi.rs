@@ -13,7 +13,7 @@ use utoipa::OpenApi as _;
 
 use super::routes::{self, keys};
 use super::shared_answers;
-use crate::http::request::NUMBER_MAX;
+use crate::http::request::parameters::NUMBER_MAX;
 use api::answers;
 use api::units::DURATION_PATTERN;
 

@@ -17,7 +17,7 @@ use tower::ServiceExt;
 
 use super::connection::{Admission, Listeners, accept};
 use super::request::layer::{REQUEST_ID, request_id};
-use super::request::problem::write_problem;
+use super::request::problem::{HttpError, ToProblem, write_problem};
 use super::router::{monitoring_paths, router};
 use super::routes::waiting;
 use crate::auth::{Port, SharedAuthStore};
@@ -48,7 +48,8 @@ impl Probes {
         let mut config = config.clone();
         config.limits.connections = CONNECTIONS;
         config.limits.connections_per_address = 0;
-        let starting = async || ApiError::Draining("not ready: the node is starting".into());
+        let starting =
+            async || HttpError(ApiError::Draining("not ready: the node is starting".into()));
         let starting = Router::new().route("/livez", get(async || "ok\n")).fallback(starting);
         let current = Arc::new(RwLock::new(starting));
         let shown = Arc::clone(&current);
@@ -101,11 +102,11 @@ impl Probes {
     }
 }
 
-async fn no_route(uri: Uri) -> ApiError {
-    ApiError::NotFound(format!(
+async fn no_route(uri: Uri) -> HttpError {
+    HttpError(ApiError::NotFound(format!(
         "there is no route {} here, but only /livez, /readyz, /health and /metrics",
         uri.path()
-    ))
+    )))
 }
 
 /// Writes the body of a rejection that has passed no route's layer.

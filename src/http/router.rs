@@ -11,6 +11,7 @@ use super::request::layer::{RouteLayer, no_method, unmatched};
 use super::request::policy::{Audience, Policy};
 use super::routes::{ops, raft};
 use super::{docs, etcd, routes, ui};
+use crate::http::request::RouterState;
 use crate::service::{ApiError, RequestContext};
 
 pub(super) fn router(context: RequestContext) -> Routes {
@@ -24,7 +25,7 @@ pub(super) fn router(context: RequestContext) -> Routes {
         .merge(docs::router(&context).layer(layer(Audience::Everyone)))
         .fallback(no_route.layer(layer(Audience::Observers)))
         .method_not_allowed_fallback(no_method.layer(layer(Audience::Observers)))
-        .with_state(context);
+        .with_state(RouterState(context));
     Routes::new(router, shortcuts, batched)
 }
 
@@ -42,7 +43,7 @@ pub(super) fn overload_router(context: RequestContext) -> Router {
             response.headers_mut().insert(header::CONNECTION, close);
             response
         }))
-        .with_state(context)
+        .with_state(RouterState(context))
 }
 
 async fn no_route(method: Method, uri: Uri) -> Response {
@@ -173,8 +174,7 @@ mod tests {
             let handle = node.handle();
             let timeout = Duration::from_secs(30);
             handle.view(Consistency::Linearizable, timeout).await.expect("it leads");
-            let mut context = RequestContext::new(handle, config, resources);
-            context.denies = true;
+            let context = RequestContext::denying_all(handle, config, resources);
             let router = router(context).router;
             let description = serde_json::to_value(openapi()).expect("plain data");
             for (path, methods) in description["paths"].as_object().expect("paths") {

@@ -11,11 +11,14 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use utoipa_axum::routes;
 
-use super::declared::{Declared, layered};
+use super::declared::Declared;
 use crate::auth::{Permission, Verb};
+use crate::http::request::RouterState;
 use crate::http::request::accept;
+use crate::http::request::layer::layered;
 use crate::http::request::parameters::query;
 use crate::http::request::policy::{Audience, Policy};
+use crate::http::request::problem::HttpError;
 use crate::service::{ApiError, RequestContext};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -68,7 +71,7 @@ fn is_in(tag: &str, given: &HeaderValue) -> bool {
 }
 
 /// Redirects `/ui/` to `/ui`.
-pub(crate) fn slash(context: &RequestContext) -> Router<RequestContext> {
+pub(crate) fn slash(context: &RequestContext) -> Router<RouterState> {
     let policy = Policy::of(Audience::Everyone);
     Router::new().route("/ui/", layered(get(page_without_slash), context, "/ui", policy))
 }
@@ -77,7 +80,7 @@ pub(crate) fn routes() -> Vec<Declared> {
     [routes!(page), routes!(file)].map(|it| Declared::other(it).serving(Audience::Everyone)).into()
 }
 
-async fn page_without_slash(State(context): State<RequestContext>) -> Result<Redirect, ApiError> {
+async fn page_without_slash(State(context): State<RequestContext>) -> Result<Redirect, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     Ok(Redirect::to("/ui"))
 }
@@ -98,10 +101,10 @@ async fn page_without_slash(State(context): State<RequestContext>) -> Result<Red
 pub(crate) async fn page(
     State(context): State<RequestContext>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
-    answer("index.html", request.headers())
+    answer("index.html", request.headers()).map_err(HttpError)
 }
 
 /// A file of the dashboard
@@ -120,11 +123,11 @@ pub(crate) async fn page(
 pub(crate) async fn file(
     State(context): State<RequestContext>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let name = request.uri().path().strip_prefix("/ui/").unwrap_or_default();
-    answer(name, request.headers())
+    answer(name, request.headers()).map_err(HttpError)
 }
 
 #[cfg(test)]

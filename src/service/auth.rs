@@ -90,16 +90,14 @@ pub(crate) fn required_by_txn(txn: &Txn) -> Vec<Permission> {
     permissions
 }
 
-/// The message of a state that denies everything.
-#[cfg(test)]
+/// The error message of [`RequestContext::denying_all`].
 pub(crate) const DENIED: &str = "this is denied";
 
 impl RequestContext {
     /// Authorizes the request and records it in the audit log: a rejection now, and an allowed
     /// action later with its outcome. A read is charged to its owner's rate quota here.
     pub(crate) fn allow(&self, permissions: &[Permission]) -> Result<(), ApiError> {
-        #[cfg(test)]
-        if self.denies {
+        if self.denies_all {
             return Err(ApiError::Conflict(DENIED.into()));
         }
         self.precheck(permissions)?;

@@ -32,9 +32,6 @@ pub(crate) struct RequestContext {
     pub(super) handle: Handle,
     /// Who sent the request.
     pub(crate) origin: Arc<Origin>,
-    /// Rejects everything, so that a test can find routes that do not check permissions.
-    #[cfg(test)]
-    pub(crate) denies: bool,
 }
 
 /// The part that is the same for all requests.
@@ -53,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) load: Load,
     pub(crate) activity: Activity,
     pub(super) rates: RateLimiter,
+    /// See [`RequestContext::denying_all`].
+    pub(super) denies_all: bool,
 }
 
 impl Deref for RequestContext {
@@ -84,14 +83,17 @@ impl RequestContext {
             load: Load::new(Instant::now()),
             activity: Activity::new(Instant::now()),
             rates: RateLimiter::default(),
+            denies_all: false,
         };
-        Self {
-            shared: Arc::new(shared),
-            handle,
-            origin: Arc::default(),
-            #[cfg(test)]
-            denies: false,
-        }
+        Self { shared: Arc::new(shared), handle, origin: Arc::default() }
+    }
+
+    /// A context that rejects everything, so that a test can find routes that do not check
+    /// permissions.
+    pub(crate) fn denying_all(handle: Handle, config: Config, resources: Resources) -> Self {
+        let mut context = Self::new(handle, config, resources);
+        Arc::get_mut(&mut context.shared).expect("a new context has no clones").denies_all = true;
+        context
     }
 
     /// The context of one request, derived from the server's.
@@ -101,8 +103,6 @@ impl RequestContext {
             shared: Arc::clone(&self.shared),
             handle: handle.unwrap_or_else(|| self.handle.clone()),
             origin,
-            #[cfg(test)]
-            denies: self.denies,
         }
     }
 

@@ -24,5 +24,5 @@ impl From<PkiError> for Fatal {
 }
 
 fn failure(error: ApiError) -> Fatal {
-    Fatal::failure(error.problem("").detail)
+    Fatal::failure(error.detail())
 }

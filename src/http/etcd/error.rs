@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::http::grpc::{GRPC, GRPC_STATUS};
 use crate::http::request::layer::NoCredentials;
+use crate::http::request::problem::ToProblem;
 use crate::service::ApiError;
 use api::answers::Problem;
 use etcd::Malformed;

@@ -27,6 +27,7 @@ use axum::Router;
 
 use crate::auth::{Permission, Verb};
 use crate::http::connection::{BatchRoute, Endpoint};
+use crate::http::request::RouterState;
 use crate::http::request::policy::Audience;
 use crate::service::RequestContext;
 pub(crate) use accounts::right_of;
@@ -138,9 +139,7 @@ fn calls() -> Vec<Rpc> {
 }
 
 /// All routes, and the gRPC endpoints by path. Both are empty without `etcd.enabled`.
-pub(super) fn routes(
-    context: &RequestContext,
-) -> (Router<RequestContext>, Vec<(String, Endpoint)>) {
+pub(super) fn routes(context: &RequestContext) -> (Router<RouterState>, Vec<(String, Endpoint)>) {
     if !context.config.etcd.enabled {
         return Default::default();
     }

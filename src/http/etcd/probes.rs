@@ -11,13 +11,15 @@ use super::call::{Call, Reply};
 use super::maintenance::has_alarm;
 use super::{CLUSTER_VERSION, VERSION, error};
 use crate::auth::{Permission, Verb};
-use crate::http::declared::layered;
+use crate::http::request::RouterState;
+use crate::http::request::layer::layered;
 use crate::http::request::policy::{Audience, Policy};
+use crate::http::request::problem::HttpError;
 use crate::node::RoleName;
 use crate::service::{ApiError, RequestContext, cluster};
 use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<RequestContext>); 4] {
+pub(super) fn routes() -> [(&'static str, MethodRouter<RouterState>); 4] {
     [
         ("/version", get(version)),
         ("/health", get(health)),
@@ -26,19 +28,19 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<RequestContext>); 4] {
     ]
 }
 
-pub(super) fn router(context: &RequestContext) -> Router<RequestContext> {
+pub(super) fn router(context: &RequestContext) -> Router<RouterState> {
     routes().into_iter().fold(Router::new(), |router, (path, route)| {
         router.route(path, layered(route, context, path, Policy::of(Audience::Probes)))
     })
 }
 
-async fn version(context: RequestContext) -> Result<impl IntoResponse, ApiError> {
+async fn version(context: RequestContext) -> Result<impl IntoResponse, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     Ok(Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
 }
 
 /// Probes for liveness ask with `serializable=true`, and get a response that needs no other node.
-async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, ApiError> {
+async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     let has = |pair: &str| uri.query().is_some_and(|it| it.split('&').any(|it| it == pair));
     let alarms = [(AlarmType::NoSpace, "exclude=NOSPACE"), (AlarmType::Corrupt, "exclude=CORRUPT")];
@@ -50,7 +52,7 @@ async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, 
 }
 
 /// One of etcd's checks, such as `/readyz/linearizable_read`.
-async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, ApiError> {
+async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     let passes = match uri.path() {
         "/livez/serializable_read" => true,
@@ -58,9 +60,13 @@ async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, ApiEr
         "/readyz/linearizable_read" => cluster::readiness(&context, false).map(|_| true)?,
         "/readyz/data_corruption" => !has_alarm(&context, AlarmType::Corrupt),
         "/readyz/non_learner" => context.node().status().role != RoleName::Learner,
-        _ => return Err(ApiError::NotFound("there is no such check".into())),
+        _ => return Err(ApiError::NotFound("there is no such check".into()).into()),
     };
-    if passes { Ok("ok\n") } else { Err(ApiError::Draining("not ready: this check fails".into())) }
+    if passes {
+        Ok("ok\n")
+    } else {
+        Err(ApiError::Draining("not ready: this check fails".into()).into())
+    }
 }
 
 pub(super) async fn check(

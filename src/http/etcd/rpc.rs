@@ -20,6 +20,7 @@ use super::streams::{Replies, Requests, SHORT_REQUEST};
 use crate::auth::Verb;
 use crate::config::Limits;
 use crate::http::connection::Endpoint;
+use crate::http::request::RouterState;
 use crate::http::request::counted_body::{WhenFull, read_body_into};
 use crate::http::request::json_body;
 use crate::http::request::layer::{Protocol, RouteLayer, Waited};
@@ -170,9 +171,9 @@ impl Rpc {
     /// Adds the gateway's paths, which share one name in the metrics.
     pub(super) fn route_gateway(
         &self,
-        mut router: Router<RequestContext>,
+        mut router: Router<RouterState>,
         context: &RequestContext,
-    ) -> Router<RequestContext> {
+    ) -> Router<RouterState> {
         let Some(first) = self.gateway.first() else { return router };
         let route = post_to(self.over(Codec::Json, &format!("/v3/{first}"), context));
         for path in self.gateway {
@@ -208,7 +209,7 @@ impl Rpc {
     }
 }
 
-pub(super) fn post_to(endpoint: Endpoint) -> MethodRouter<RequestContext> {
+pub(super) fn post_to(endpoint: Endpoint) -> MethodRouter<RouterState> {
     post(move |request: Request| endpoint(request))
 }
 
@@ -238,9 +239,9 @@ pub(super) fn layer(
 
 /// Answers the calls of etcd that this service does not have.
 pub(super) fn refuse_others(
-    mut router: Router<RequestContext>,
+    mut router: Router<RouterState>,
     context: &RequestContext,
-) -> Router<RequestContext> {
+) -> Router<RouterState> {
     let refuse = |codec| {
         let why = "this call is not supported; docs/etcd.md lists those that are";
         let handler = move || async move { Error::from(Status::own(Code::Unimplemented, why)) };

@@ -206,6 +206,7 @@ mod tests {
     use axum::body::Body;
 
     use super::super::policy::Audience;
+    use super::super::problem::ToProblem;
     use super::*;
 
     fn validated(method: &str, version: Version, headers: &[(&str, &str)]) -> Result<(), ApiError> {

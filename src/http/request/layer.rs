@@ -17,15 +17,18 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use axum::extract::Request;
+use axum::handler::Handler as _;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::routing::MethodRouter;
 use futures_util::FutureExt as _;
 use tower::{Layer, Service, service_fn};
 use tracing::Instrument;
 
 use super::access_log::RequestLog;
+use super::context::RouterState;
 use super::policy::Policy;
-use super::problem::{name_unreachable, write_problem};
+use super::problem::{HttpError, ToProblem, name_unreachable, write_problem};
 use super::{activity, authenticate, short_value};
 use crate::auth::{AuthStore, Caller, Permission, Verb};
 use crate::http::connection::{Arrival, CutHead, Endpoint, ResponseFuture};
@@ -265,7 +268,7 @@ impl Exchange {
         if let Some((origin, arrival)) = self.origin.as_ref().zip(arrival) {
             self.route
                 .take_permit(request, origin, arrival)
-                .map_err(|error| Box::new(error.into_response()))?;
+                .map_err(|error| Box::new(HttpError(error).into_response()))?;
         }
         if let Some(origin) = &self.origin {
             request.extensions_mut().insert(Arc::clone(origin));
@@ -468,10 +471,23 @@ impl Route {
 /// create new ones.
 pub(crate) fn unmatched(method: &Method, error: ApiError) -> Response {
     static SERIES: RouteSeries = RouteSeries([const { OnceLock::new() }; 7]);
-    let response = error.into_response();
+    let response = HttpError(error).into_response();
     // The duration is too short to matter.
     SERIES.of("unmatched", method).record(response.status().as_u16(), 0.0);
     response
+}
+
+/// Applies a policy to the methods of a path, and to the rejection of other methods.
+pub(crate) fn layered(
+    methods: MethodRouter<RouterState>,
+    context: &RequestContext,
+    name: &str,
+    policy: Policy,
+) -> MethodRouter<RouterState> {
+    let rejected = Policy { is_data: false, liveness: None, ..policy };
+    methods
+        .layer(RouteLayer::of(context, name, policy))
+        .fallback(no_method.layer(RouteLayer::unmeasured(context, rejected)))
 }
 
 /// Responds to a method that a path does not have.

@@ -20,7 +20,7 @@ use std::io::Write as _;
 
 use axum::http::HeaderValue;
 
-pub(crate) use parameters::NUMBER_MAX;
+pub(crate) use context::RouterState;
 
 /// Formats an ASCII header value of at most 32 bytes with one allocation. A `String` would take
 /// three.

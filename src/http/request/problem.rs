@@ -9,9 +9,27 @@ use axum::response::{IntoResponse, Response};
 use crate::service::ApiError;
 use api::answers::Problem;
 
-impl ApiError {
+/// An [`ApiError`] as the result of a handler. The service's own type cannot implement axum's traits.
+#[derive(Debug)]
+pub(crate) struct HttpError(pub(crate) ApiError);
+
+impl<E: Into<ApiError>> From<E> for HttpError {
+    fn from(error: E) -> Self {
+        Self(error.into())
+    }
+}
+
+/// The HTTP form of an [`ApiError`].
+pub(crate) trait ToProblem {
     /// The HTTP status and the problem's title.
-    pub(crate) fn status(&self) -> (StatusCode, &'static str) {
+    fn status(&self) -> (StatusCode, &'static str);
+
+    /// The problem document. It can also be written into a response that has begun.
+    fn problem(&self, request_id: &str) -> Problem;
+}
+
+impl ToProblem for ApiError {
+    fn status(&self) -> (StatusCode, &'static str) {
         match self {
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "Bad request"),
             Self::Unauthenticated => (StatusCode::UNAUTHORIZED, "Not authenticated"),
@@ -63,86 +81,9 @@ impl ApiError {
         }
     }
 
-    fn numbers(&self) -> (Option<u64>, Option<u64>) {
-        match self {
-            Self::KeyTooLarge { limit, actual }
-            | Self::HeadTooLarge { limit, actual }
-            | Self::Beyond { limit, actual, .. }
-            | Self::TooManyBytes { limit, actual }
-            | Self::QuotaExceeded { limit, actual } => (Some(*limit), Some(*actual)),
-            Self::TooLarge { limit, actual } => (Some(*limit), *actual),
-            Self::OverQuota(over) => (Some(over.limit), Some(over.actual)),
-            Self::TooManyHeaders { limit } => (Some(*limit), None),
-            Self::BadRequest(_)
-            | Self::Unauthenticated
-            | Self::Forbidden(_)
-            | Self::FromPage(_)
-            | Self::NotFound(_)
-            | Self::NoKey
-            | Self::NoLease(_)
-            | Self::LeaseExists(_)
-            | Self::MethodNotAllowed
-            | Self::TooSlow
-            | Self::PreconditionFailed { .. }
-            | Self::Fenced(_)
-            | Self::UnsupportedType { .. }
-            | Self::Encoded
-            | Self::Misdirected(_)
-            | Self::Unprocessable(_)
-            | Self::Compacted { .. }
-            | Self::NotSatisfiable { .. }
-            | Self::Overloaded
-            | Self::TooManyWatches
-            | Self::OutOfTime
-            | Self::Postponed
-            | Self::NoLeader(_)
-            | Self::NoCluster(_)
-            | Self::NotTransferred(_)
-            | Self::Draining(_)
-            | Self::OutcomeUnknown(_)
-            | Self::NoSpace(_)
-            | Self::Conflict(_)
-            | Self::StillQueued
-            | Self::Damaged(_)
-            | Self::Rebuilding
-            | Self::NotAudited(_) => (None, None),
-        }
-    }
-
-    /// The header that RFC 9110 (11.6.1, 15.5.17) and RFC 5789 (3.1) require for this rejection.
-    fn own_header(&self) -> Option<(HeaderName, HeaderValue)> {
-        if matches!(self, Self::Unauthenticated) {
-            let scheme = HeaderValue::from_static("Bearer realm=\"mmapd\"");
-            return Some((header::WWW_AUTHENTICATE, scheme));
-        }
-        if let Self::NotSatisfiable { size } = self {
-            let size = HeaderValue::try_from(format!("bytes */{size}")).ok()?;
-            return Some((header::CONTENT_RANGE, size));
-        }
-        if matches!(self, Self::Encoded) {
-            return Some((header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
-        }
-        if let Self::UnsupportedType { wanted, header } = self {
-            return Some((HeaderName::from_static(header), HeaderValue::from_static(wanted)));
-        }
-        None
-    }
-
-    /// Whether the rest of the request is not read, so that the connection cannot be reused.
-    fn ends_connection(&self) -> bool {
-        matches!(
-            self,
-            Self::TooSlow
-                | Self::TooLarge { .. }
-                | Self::HeadTooLarge { .. }
-                | Self::TooManyHeaders { .. }
-        )
-    }
-
-    /// The problem document. It can also be written into a response that has begun.
-    pub(crate) fn problem(&self, request_id: &str) -> Problem {
+    fn problem(&self, request_id: &str) -> Problem {
         let ((status, title), code) = (self.status(), self.code());
-        let (limit, actual) = self.numbers();
+        let (limit, actual) = numbers(self);
         let current = if let Self::PreconditionFailed { current } = self { *current } else { None };
         let current_etag = current.and_then(|it| etag(it).to_str().ok().map(str::to_owned));
         let oldest_revision =
@@ -164,23 +105,100 @@ impl ApiError {
     }
 }
 
-impl IntoResponse for ApiError {
+fn numbers(error: &ApiError) -> (Option<u64>, Option<u64>) {
+    match error {
+        ApiError::KeyTooLarge { limit, actual }
+        | ApiError::HeadTooLarge { limit, actual }
+        | ApiError::Beyond { limit, actual, .. }
+        | ApiError::TooManyBytes { limit, actual }
+        | ApiError::QuotaExceeded { limit, actual } => (Some(*limit), Some(*actual)),
+        ApiError::TooLarge { limit, actual } => (Some(*limit), *actual),
+        ApiError::OverQuota(over) => (Some(over.limit), Some(over.actual)),
+        ApiError::TooManyHeaders { limit } => (Some(*limit), None),
+        ApiError::BadRequest(_)
+        | ApiError::Unauthenticated
+        | ApiError::Forbidden(_)
+        | ApiError::FromPage(_)
+        | ApiError::NotFound(_)
+        | ApiError::NoKey
+        | ApiError::NoLease(_)
+        | ApiError::LeaseExists(_)
+        | ApiError::MethodNotAllowed
+        | ApiError::TooSlow
+        | ApiError::PreconditionFailed { .. }
+        | ApiError::Fenced(_)
+        | ApiError::UnsupportedType { .. }
+        | ApiError::Encoded
+        | ApiError::Misdirected(_)
+        | ApiError::Unprocessable(_)
+        | ApiError::Compacted { .. }
+        | ApiError::NotSatisfiable { .. }
+        | ApiError::Overloaded
+        | ApiError::TooManyWatches
+        | ApiError::OutOfTime
+        | ApiError::Postponed
+        | ApiError::NoLeader(_)
+        | ApiError::NoCluster(_)
+        | ApiError::NotTransferred(_)
+        | ApiError::Draining(_)
+        | ApiError::OutcomeUnknown(_)
+        | ApiError::NoSpace(_)
+        | ApiError::Conflict(_)
+        | ApiError::StillQueued
+        | ApiError::Damaged(_)
+        | ApiError::Rebuilding
+        | ApiError::NotAudited(_) => (None, None),
+    }
+}
+
+/// The header that RFC 9110 (11.6.1, 15.5.17) and RFC 5789 (3.1) require for this rejection.
+fn own_header(error: &ApiError) -> Option<(HeaderName, HeaderValue)> {
+    if matches!(error, ApiError::Unauthenticated) {
+        let scheme = HeaderValue::from_static("Bearer realm=\"mmapd\"");
+        return Some((header::WWW_AUTHENTICATE, scheme));
+    }
+    if let ApiError::NotSatisfiable { size } = error {
+        let size = HeaderValue::try_from(format!("bytes */{size}")).ok()?;
+        return Some((header::CONTENT_RANGE, size));
+    }
+    if matches!(error, ApiError::Encoded) {
+        return Some((header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
+    }
+    if let ApiError::UnsupportedType { wanted, header } = error {
+        return Some((HeaderName::from_static(header), HeaderValue::from_static(wanted)));
+    }
+    None
+}
+
+/// Whether the rest of the request is not read, so that the connection cannot be reused.
+fn ends_connection(error: &ApiError) -> bool {
+    matches!(
+        error,
+        ApiError::TooSlow
+            | ApiError::TooLarge { .. }
+            | ApiError::HeadTooLarge { .. }
+            | ApiError::TooManyHeaders { .. }
+    )
+}
+
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        let mut response = self.status().0.into_response();
+        let Self(error) = self;
+        let mut response = error.status().0.into_response();
         let headers = response.headers_mut();
-        if let Self::OverQuota(over) = &self {
+        if let ApiError::OverQuota(over) = &error {
             headers.extend(over.retry_after.map(|seconds| (header::RETRY_AFTER, seconds.into())));
-        } else if self.is_retryable() {
+        } else if error.is_retryable() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
-        if let Self::PreconditionFailed { current: Some(revision) } = self {
+        if let ApiError::PreconditionFailed { current: Some(revision) } = error {
             headers.insert(header::ETAG, etag(revision));
         }
-        headers.extend(self.own_header());
-        if self.ends_connection() {
+        headers.extend(own_header(&error));
+        if ends_connection(&error) {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        response.extensions_mut().insert(self);
+        response.extensions_mut().insert(error);
         response
     }
 }

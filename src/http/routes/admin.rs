@@ -6,7 +6,8 @@ use utoipa_axum::routes;
 
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
-use crate::service::{ApiError, Operation, RequestContext, maintenance};
+use crate::http::request::problem::HttpError;
+use crate::service::{Operation, RequestContext, maintenance};
 use api::answers::{Compaction, Finding, ScrubBody};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -31,7 +32,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 pub(crate) async fn compact(
     context: RequestContext,
     request: Request,
-) -> Result<Json<Compaction>, ApiError> {
+) -> Result<Json<Compaction>, HttpError> {
     let operation = Operation::authorize(&context)?;
     query::<()>(request.uri())?;
     let start = std::time::Instant::now();
@@ -62,7 +63,7 @@ pub(crate) async fn compact(
 pub(crate) async fn scrub(
     context: RequestContext,
     request: Request,
-) -> Result<Json<ScrubBody>, ApiError> {
+) -> Result<Json<ScrubBody>, HttpError> {
     let operation = Operation::authorize(&context)?;
     query::<()>(request.uri())?;
     let start = std::time::Instant::now();

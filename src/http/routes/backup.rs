@@ -17,6 +17,7 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
 use crate::http::request::policy::PeerPort;
+use crate::http::request::problem::HttpError;
 use crate::http::request::schemas;
 use crate::node::backup::Description;
 use crate::node::{Consistency, RELAYED};
@@ -68,7 +69,7 @@ parameters! {
 pub(crate) async fn backup(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let BackupParameters { consistency, timeout } = query(request.uri())?;
     let reader = backups::authorize(&context)?;
     let options = ReadOptions::new(consistency.unwrap_or_default(), context.timeout(timeout)?);
@@ -97,7 +98,7 @@ pub(crate) async fn backup(
 pub(crate) async fn status(
     context: RequestContext,
     request: Request,
-) -> Result<Json<BackupsBody>, ApiError> {
+) -> Result<Json<BackupsBody>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let leader = context.node().status().leader;
@@ -106,8 +107,12 @@ pub(crate) async fn status(
     }
     let leader = leader.filter(|_| !request.headers().contains_key(RELAYED));
     let not_reported = ApiError::NoLeader("the leader did not report its backups");
-    let Some(leader) = leader else { return Err(not_reported) };
-    ask(&context, leader, &BackupsRequest).await.map(Json).map_err(|_| not_reported)
+    let Some(leader) = leader else { return Err(not_reported.into()) };
+    ask(&context, leader, &BackupsRequest)
+        .await
+        .map(Json)
+        .map_err(|_| not_reported)
+        .map_err(HttpError)
 }
 
 /// Pieces of a body that a thread reads.

@@ -8,6 +8,7 @@ use utoipa_axum::routes;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
+use crate::http::request::problem::HttpError;
 use crate::http::request::{extract, json_body};
 use crate::node::bootstrap::InitialMember;
 use crate::service::{ApiError, RequestContext};
@@ -37,14 +38,14 @@ pub(crate) const WITHOUT_MAX: u64 = 4 << 10;
 pub(crate) async fn found(
     context: RequestContext,
     request: Request,
-) -> Result<Json<LeftOut>, ApiError> {
+) -> Result<Json<LeftOut>, HttpError> {
     context.allow(&[Permission::all(Verb::Operate)])?;
     query::<()>(request.uri())?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, WITHOUT_MAX, &context.config.http).await?;
     read(&body)?;
     let id = context.node().cluster_id();
-    Err(ApiError::Conflict(format!("this node already belongs to cluster {id}")))
+    Err(ApiError::Conflict(format!("this node already belongs to cluster {id}")).into())
 }
 
 pub(crate) fn read(body: &[u8]) -> Result<LeftOut, ApiError> {
@@ -65,10 +66,10 @@ pub(crate) fn read(body: &[u8]) -> Result<LeftOut, ApiError> {
 pub(crate) async fn initial_member(
     context: RequestContext,
     request: Request,
-) -> Result<Json<InitialMember>, ApiError> {
+) -> Result<Json<InitialMember>, HttpError> {
     let node = context.allow_peer()?;
     query::<()>(request.uri())?;
     let initial_member = node.initial_member();
     let none = || ApiError::NotFound("this node did not bootstrap a multi-node cluster".into());
-    initial_member.map(Json).ok_or_else(none)
+    initial_member.map(Json).ok_or_else(none).map_err(HttpError)
 }

@@ -9,6 +9,7 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
 use crate::http::request::policy::{Audience, PeerPort};
+use crate::http::request::problem::HttpError;
 use crate::node::RELAYED;
 use crate::service::peer_requests::{StatusRequest, ask_others};
 use crate::service::{ApiError, RequestContext, cluster};
@@ -34,7 +35,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 pub(crate) async fn status(
     context: RequestContext,
     request: Request,
-) -> Result<Json<StatusBody>, ApiError> {
+) -> Result<Json<StatusBody>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     Ok(Json(cluster::own_status(&context)))
@@ -52,7 +53,7 @@ pub(crate) async fn status(
 pub(crate) async fn statuses(
     context: RequestContext,
     request: Request,
-) -> Result<Json<ClusterStatus>, ApiError> {
+) -> Result<Json<ClusterStatus>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let others = ask_others(&context, StatusRequest).await;
@@ -73,7 +74,7 @@ pub(crate) async fn statuses(
 pub(crate) async fn cluster(
     context: RequestContext,
     request: Request,
-) -> Result<Json<ClusterBody>, ApiError> {
+) -> Result<Json<ClusterBody>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let is_relayed = request.headers().contains_key(RELAYED);
@@ -95,7 +96,7 @@ pub(crate) async fn cluster(
 pub(crate) async fn leader(
     context: RequestContext,
     request: Request,
-) -> Result<Json<Leader>, ApiError> {
+) -> Result<Json<Leader>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let status = context.node().status();

@@ -11,6 +11,7 @@ use super::moment::{self, Moment};
 use super::pages::{page_limit, percent_encode, read_page};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::service::admission::ByteShare;
 use crate::service::reads::{Reader, check_readable};
 use crate::service::{ApiError, RequestContext};
@@ -60,7 +61,7 @@ parameters! {
         (status = 422, description = "`unprocessable`, also if a revision is newer than the store"),
     ),
 )]
-pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let uri = request.uri();
     let (mut wanted, reading) = query::<(DiffParameters, Reading)>(uri)?;
     moment::exclude(wanted.at, "from", wanted.from)?;
@@ -75,6 +76,7 @@ pub(crate) async fn diff(context: RequestContext, request: Request) -> Result<Re
         page(view, &rest, &wanted, limit, share)
     })
     .await
+    .map_err(HttpError)
 }
 
 fn page(

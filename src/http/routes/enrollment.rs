@@ -12,9 +12,10 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Waiting, query};
 use crate::http::request::policy::Audience;
+use crate::http::request::problem::HttpError;
 use crate::http::request::{extract, json_body};
 use crate::service::enrollment::{self, PeerCredentials, TOKEN_TTL, token_hash, token_id};
-use crate::service::{ApiError, Reader, RequestContext};
+use crate::service::{Reader, RequestContext};
 use api::enrollment::{
     ClusterCa, Enrolled, Enrollment, JoinTokenBody, JoinTokenList, NewJoinToken,
 };
@@ -60,7 +61,7 @@ fn token_body(hash: &str, expires_ms: u64, token: Option<String>) -> JoinTokenBo
 async fn create_token(
     context: RequestContext,
     request: Request,
-) -> Result<(StatusCode, Json<JoinTokenBody>), ApiError> {
+) -> Result<(StatusCode, Json<JoinTokenBody>), HttpError> {
     let (operation, body) = read_operation(&context, request).await?;
     let NewJoinToken { ttl } = json_body::json(&body)?;
     let ttl = ttl.map_or(TOKEN_TTL, |text| api::parse_duration(&text).unwrap_or_default());
@@ -84,7 +85,7 @@ async fn create_token(
 async fn list_tokens(
     context: RequestContext,
     request: Request,
-) -> Result<Json<JoinTokenList>, ApiError> {
+) -> Result<Json<JoinTokenList>, HttpError> {
     let reader = Reader::authorize(&context, [Permission::all(Verb::Operate)])?;
     query::<()>(request.uri())?;
     let tokens = enrollment::read(&context, &reader).await?.tokens;
@@ -108,7 +109,7 @@ async fn revoke_token(
     context: RequestContext,
     id: Result<Path<String>, PathRejection>,
     request: Request,
-) -> Result<StatusCode, ApiError> {
+) -> Result<StatusCode, HttpError> {
     let (operation, _) = read_operation(&context, request).await?;
     enrollment::revoke_token(&operation, id.as_ref().map_or("", |id| id)).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -130,7 +131,7 @@ async fn revoke_token(
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enrolled>, ApiError> {
+async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enrolled>, HttpError> {
     let (head, body) = request.into_parts();
     query::<()>(&head.uri)?;
     let body = extract::body(&head.headers, body, ENROLLMENT_MAX, &context.config.http).await?;
@@ -148,7 +149,7 @@ async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enroll
         (status = 503, description = "`no-leader`"),
     ),
 )]
-async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>, ApiError> {
+async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>, HttpError> {
     let reader = Reader::authorize(&context, [])?;
     query::<()>(request.uri())?;
     Ok(Json(enrollment::describe(&enrollment::read(&context, &reader).await?.roster)))
@@ -171,7 +172,7 @@ async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>
 async fn rotate(
     context: RequestContext,
     request: Request,
-) -> Result<(StatusCode, Json<ClusterCa>), ApiError> {
+) -> Result<(StatusCode, Json<ClusterCa>), HttpError> {
     let (operation, _) = read_operation(&context, request).await?;
     Ok((StatusCode::ACCEPTED, Json(enrollment::rotate(&operation).await?)))
 }
@@ -185,6 +186,6 @@ async fn rotate(
         (status = 503, description = "`no-leader`"),
     ),
 )]
-async fn peer_credentials(context: RequestContext) -> Result<Json<PeerCredentials>, ApiError> {
+async fn peer_credentials(context: RequestContext) -> Result<Json<PeerCredentials>, HttpError> {
     Ok(Json(enrollment::for_peer(&context).await?))
 }

@@ -7,7 +7,8 @@ use axum::response::{IntoResponse, Response};
 use super::operator::read_operation;
 use crate::http::request::json_body;
 use crate::http::request::parameters::Waiting;
-use crate::service::{ApiError, RequestContext, members};
+use crate::http::request::problem::HttpError;
+use crate::service::{RequestContext, members};
 use api::answers::Leader;
 use api::requests::HandoverRequest;
 
@@ -31,7 +32,7 @@ use api::requests::HandoverRequest;
 pub(crate) async fn hand_over(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (operation, body) = read_operation(&context, request).await?;
     let HandoverRequest { to } =
         if body.is_empty() { HandoverRequest::default() } else { json_body::json(&body)? };

@@ -17,6 +17,7 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::routes::keys::KeyInPath;
 use crate::http::routes::write::WriteHeaders;
 use crate::node::Consistency;
@@ -126,7 +127,7 @@ impl HistoryParameters {
 pub(crate) async fn history(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let uri = request.uri();
     let key = extract::key(uri, PREFIX)?;
     let (paging, reading) = query::<(HistoryParameters, Reading)>(uri)?;
@@ -140,6 +141,7 @@ pub(crate) async fn history(
         page(view, &key, before, limit)
     })
     .await
+    .map_err(HttpError)
 }
 
 fn page(view: &View, key: &[u8], before: Option<u64>, most: usize) -> Result<Past, ApiError> {
@@ -193,7 +195,7 @@ parameters! {
 pub(crate) async fn revisions(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let uri = request.uri();
     let ((RevisionsParameters { prefix, after }, paging), reading) =
         query::<((_, HistoryParameters), Reading)>(uri)?;
@@ -215,6 +217,7 @@ pub(crate) async fn revisions(
         Ok(RevisionPage { revision, items, more, next_before, oldest_revision })
     })
     .await
+    .map_err(HttpError)
 }
 
 parameters! {
@@ -240,7 +243,7 @@ parameters! {
 pub(crate) async fn forget(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (ForgetParameters { before }, Forwarding { timeout, redirect }) = query(&head.uri)?;
@@ -257,7 +260,8 @@ pub(crate) async fn forget(
     if revision > newest {
         return Err(ApiError::Unprocessable(format!(
             "revision {revision} is in the future; {newest} is the newest"
-        )));
+        ))
+        .into());
     }
     let options = write_options(&head.headers, timeout)?;
     maintenance::compact_history(&context, options, revision).await?;

@@ -15,8 +15,9 @@ use super::write::write_options;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::counted_body::counted_response;
-use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
-use crate::http::request::{NUMBER_MAX, extract, json_body};
+use crate::http::request::parameters::{Forwarding, NUMBER_MAX, Reading, parameters, query};
+use crate::http::request::problem::HttpError;
+use crate::http::request::{extract, json_body};
 use crate::http::routes::write::{FenceHeader, WriteHeaders, lease_ttl_ms};
 use crate::service::keys::Deletion;
 use crate::service::reads::long_read;
@@ -76,7 +77,7 @@ fn format_ms(ms: u64) -> String {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn make(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn make(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let Forwarding { timeout, redirect } = query(&head.uri)?;
@@ -88,7 +89,9 @@ pub(crate) async fn make(context: RequestContext, request: Request) -> Result<Re
     let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
     let LeaseRequest { ttl, id } = json_body::json(&body)?;
     if id.is_some_and(|id| !(1..=EXACT_MAX).contains(&id)) {
-        return Err(ApiError::BadRequest(format!("a lease id must be between 1 and {EXACT_MAX}")));
+        return Err(
+            ApiError::BadRequest(format!("a lease id must be between 1 and {EXACT_MAX}")).into()
+        );
     }
     let ttl_ms = lease_ttl_ms(&ttl)?;
     let options = write_options(&head.headers, timeout)?;
@@ -120,7 +123,7 @@ parameters! {
         (status = 200, body = LeasePage, description = "a page"),
     ),
 )]
-pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let uri = request.uri();
     let (LeasesParameters { limit, after }, reading) = query::<(_, Reading)>(uri)?;
     let (limit, after) = (page_limit(&context, limit)?, after.unwrap_or(0));
@@ -173,7 +176,7 @@ pub(crate) async fn look(
     context: RequestContext,
     Path(id): Path<String>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let uri = request.uri();
     let (LeaseParameters { keys }, reading) = query::<(_, Reading)>(uri)?;
     let (id, with_keys) = (path_id(&id)?, keys == Some(true));
@@ -225,7 +228,7 @@ pub(crate) async fn keep_one(
     context: RequestContext,
     Path(id): Path<String>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, _) = request.into_parts();
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
@@ -260,7 +263,7 @@ pub(crate) async fn keep_one(
 pub(crate) async fn keep_many(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
@@ -273,12 +276,13 @@ pub(crate) async fn keep_many(
     let actual = ids.len() as u64;
     if actual > KEEPALIVE_MAX {
         let what = "leases to keep alive at once";
-        return Err(ApiError::Beyond { what, limit: KEEPALIVE_MAX, actual });
+        return Err(ApiError::Beyond { what, limit: KEEPALIVE_MAX, actual }.into());
     }
     if let Some(id) = ids.iter().find(|id| **id > NUMBER_MAX) {
         return Err(ApiError::BadRequest(format!(
             "lease ids must be at most {NUMBER_MAX}, not {id}"
-        )));
+        ))
+        .into());
     }
     let options = write_options(&head.headers, timeout)?;
     let Committed { result, share, .. } = leases::renew(&context, options, ids.clone()).await?;
@@ -310,7 +314,7 @@ pub(crate) async fn end(
     context: RequestContext,
     Path(id): Path<String>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let Forwarding { timeout, redirect } = query(&head.uri)?;

@@ -16,6 +16,7 @@ use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::extract;
 use crate::http::request::parameters::query;
 use crate::http::request::policy::Audience;
+use crate::http::request::problem::HttpError;
 use crate::node::{Consistency, RoleName};
 use crate::service::keys::Put;
 use crate::service::reads::{ReadOptions, authorized_view};
@@ -67,7 +68,7 @@ fn text(bytes: Bytes) -> Response {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let key = extract::key(&head.uri, "/set/")?;
@@ -75,7 +76,7 @@ pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Res
     let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     // The text between multipart boundaries would not be parsed as a field of this form.
     if kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("multipart/")) {
-        return Err(ApiError::UnsupportedType { wanted: FORM, header: "accept-post" });
+        return Err(ApiError::UnsupportedType { wanted: FORM, header: "accept-post" }.into());
     }
     context.precheck(&[Permission::new(Verb::Write, KeyRange::key(&key))])?;
     let limits = &context.config.limits;
@@ -105,7 +106,7 @@ pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Res
         (status = 503, description = "`no-leader`, `draining`"),
     ),
 )]
-pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let key = extract::key(request.uri(), "/get/")?;
     query::<()>(request.uri())?;
     let options =
@@ -122,7 +123,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     get, path = "/status", operation_id = "legacyStatus", tag = "legacy",
     responses((status = 200, body = Object, content_type = "application/json", description = "the fields `id`, `state`, `term`, `voted for`, `commit index`, `last applied`, `next index` and `match index`")),
 )]
-pub(crate) async fn status(context: RequestContext) -> Result<Json<Value>, ApiError> {
+pub(crate) async fn status(context: RequestContext) -> Result<Json<Value>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     let status = context.node().status();
     let by_id = |number: fn(&crate::node::MemberStatus) -> Option<u64>| {

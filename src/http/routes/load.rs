@@ -9,6 +9,7 @@ use utoipa_axum::routes;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::request::schemas;
 use crate::metrics::load::{Buckets, KEPT_SECONDS, Sample};
 use crate::node::RELAYED;
@@ -50,14 +51,15 @@ parameters! {
 pub(crate) async fn load(
     context: RequestContext,
     request: Request,
-) -> Result<Json<LoadBody>, ApiError> {
+) -> Result<Json<LoadBody>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     let LoadParameters { last, node, buckets } = query(request.uri())?;
     let last = last.map_or(KEPT_SECONDS, |last| last.as_secs());
     if !(1..=KEPT_SECONDS).contains(&last) {
         return Err(ApiError::BadRequest(
             "query parameter \"last\" must be between 1s and 1h".into(),
-        ));
+        )
+        .into());
     }
     let (own, step) = (context.node().id(), last.div_ceil(SAMPLES_MAX));
     let node = if request.headers().contains_key(RELAYED) { Some(own) } else { node };
@@ -80,7 +82,7 @@ pub(crate) async fn load(
         nodes.extend(other.nodes);
     }
     if nodes.is_empty() && missing.is_empty() {
-        return Err(ApiError::NotFound("there is no such member".into()));
+        return Err(ApiError::NotFound("there is no such member".into()).into());
     }
     nodes.sort_unstable();
     let latency = |of: &Buckets| Latency {

@@ -21,6 +21,7 @@ use crate::http::connection::{Arrival, InFlightPermit};
 use crate::http::declared::Declared;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Forwarding, Reading, name_in_path, parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::request::schemas;
 use crate::http::request::{extract, json_body};
 use crate::http::routes::pages::percent_encode;
@@ -169,7 +170,7 @@ parameters! {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let (mut head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let name = lock_name(&head.uri)?;
@@ -197,7 +198,8 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     };
     let waiting = Instant::now();
     let claim = locks::claim(&context, &name, options, attempt, disconnected).await;
-    let mut response = claim.map(|claim| Json(lock_held(&name, claim))).into_response();
+    let held = claim.map(|claim| Json(lock_held(&name, claim)));
+    let mut response = held.map_err(HttpError).into_response();
     response.extensions_mut().insert(Waited(waiting.elapsed()));
     Ok(response)
 }
@@ -217,7 +219,7 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
         (status = 503, description = "`no-leader`, `draining`, `rebuilding`"),
     ),
 )]
-pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let uri = request.uri();
     let name = lock_name(uri)?;
     let reading: Reading = query(uri)?;
@@ -227,7 +229,7 @@ pub(crate) async fn look(context: RequestContext, request: Request) -> Result<Re
     }
     let view = reader.view(&context, reading.options(&context)?).await?;
     let Some(lock) = view.lock(&name, WAITERS_MAX)? else {
-        return Err(ApiError::NotFound("the lock is not held".into()));
+        return Err(ApiError::NotFound("the lock is not held".into()).into());
     };
     let waiting: Vec<Waiter> = lock.waiting.into_iter().map(|it| waiter(&view, it)).collect();
     let holder = holder(&view, &name, lock.holder);
@@ -264,7 +266,7 @@ parameters! {
         (status = 200, body = LockPage, description = "a page"),
     ),
 )]
-pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let uri = request.uri();
     let (LocksParameters { limit, after, prefix, waiting }, reading) = query::<(_, Reading)>(uri)?;
     let limit = page_limit(&context, limit)?;
@@ -292,6 +294,7 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
         Ok(LockPage { revision: view.revision(), locks, more, next })
     })
     .await
+    .map_err(HttpError)
 }
 
 parameters! {
@@ -325,7 +328,7 @@ parameters! {
 pub(crate) async fn release(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let name = lock_name(&head.uri)?;
@@ -334,7 +337,7 @@ pub(crate) async fn release(
     let ticket = match (own.token, own.ticket) {
         (Some(number), None) | (None, Some(number)) => number,
         (None, None) | (Some(_), Some(_)) => {
-            return Err(ApiError::BadRequest("specify either token or ticket".into()));
+            return Err(ApiError::BadRequest("specify either token or ticket".into()).into());
         }
     };
     context.precheck(&[Permission::new(Verb::Lock, KeyRange::key(&name))])?;

@@ -9,6 +9,7 @@ use utoipa_axum::routes;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
+use crate::http::request::problem::HttpError;
 use crate::http::request::{extract, json_body};
 use crate::logs::{Filter, Now};
 use crate::service::{ApiError, Operation, RequestContext, maintenance};
@@ -45,7 +46,7 @@ fn to_json(now: Now) -> LogBody {
 pub(crate) async fn look(
     context: RequestContext,
     request: Request,
-) -> Result<Json<LogBody>, ApiError> {
+) -> Result<Json<LogBody>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     Ok(Json(to_json(context.log_filter.now())))
@@ -66,7 +67,7 @@ pub(crate) async fn look(
 pub(crate) async fn set(
     context: RequestContext,
     request: Request,
-) -> Result<Json<LogBody>, ApiError> {
+) -> Result<Json<LogBody>, HttpError> {
     let operation = Operation::authorize(&context)?;
     query::<()>(request.uri())?;
     let (head, body) = request.into_parts();

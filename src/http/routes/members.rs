@@ -10,6 +10,7 @@ use super::operator::read_operation;
 use crate::http::declared::Declared;
 use crate::http::request::json_body;
 use crate::http::request::parameters::Waiting;
+use crate::http::request::problem::HttpError;
 use crate::node::{MemberChange, NodeId};
 use crate::service::{ApiError, RequestContext, members};
 use api::answers::ClusterBody;
@@ -37,7 +38,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-pub(crate) async fn add(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn add(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let (operation, body) = read_operation(&context, request).await?;
 
     let member: NewMember = json_body::json(&body)?;
@@ -76,7 +77,7 @@ pub(crate) async fn set(
     context: RequestContext,
     Path(id): Path<String>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (operation, body) = read_operation(&context, request).await?;
     let MemberPatch { role, url, force } = json_body::json(&body)?;
     let change = MemberChange::Set {
@@ -111,7 +112,7 @@ pub(crate) async fn remove(
     context: RequestContext,
     Path(id): Path<String>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (operation, _) = read_operation(&context, request).await?;
     let change = MemberChange::Remove { id: path_id(&id)? };
     Ok(Json(members::change(&operation, change, false).await?).into_response())
@@ -137,14 +138,14 @@ pub(crate) async fn remove(
 pub(crate) async fn replace(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (operation, body) = read_operation(&context, request).await?;
     let MemberSet { members, force } = json_body::json(&body)?;
     let mut wanted: Vec<(NodeId, String, bool)> = Vec::new();
     for member in members {
         let id = node_id(member.id)?;
         if wanted.iter().any(|(other, ..)| *other == id) {
-            return Err(ApiError::BadRequest(format!("member {} is listed twice", id.0)));
+            return Err(ApiError::BadRequest(format!("member {} is listed twice", id.0)).into());
         }
         wanted.push((
             id,

@@ -13,6 +13,7 @@ use crate::http::openapi::{ALL_ROUTES, CLIENT_ROUTES};
 use crate::http::request::accept;
 use crate::http::request::parameters::{parameters, query};
 use crate::http::request::policy::Audience;
+use crate::http::request::problem::HttpError;
 use crate::http::request::schemas;
 use crate::metrics;
 use crate::service::{ApiError, RequestContext, admission, cluster, quotas};
@@ -55,7 +56,10 @@ parameters! {
         (status = 200, body = String, content_type = "text/plain", description = "alive"),
     ),
 )]
-pub(crate) async fn livez(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn livez(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     let LivezParameters { verbose, exclude } = query(request.uri())?;
     let is_shown = verbose == Some(true) && !exclude.iter().any(|name| name == "process");
@@ -92,7 +96,7 @@ parameters! {
 pub(crate) async fn readyz(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     let ReadyzParameters { verbose, exclude, role } = query(request.uri())?;
     let wants_leader = match role.as_deref() {
@@ -101,7 +105,8 @@ pub(crate) async fn readyz(
         Some(other) => {
             return Err(ApiError::BadRequest(format!(
                 "query parameter \"role\" must be leader, not {other:?}"
-            )));
+            ))
+            .into());
         }
     };
     let is_local = !wants_leader && exclude.iter().any(|name| name == "linearizable_read");
@@ -126,7 +131,7 @@ pub(crate) async fn readyz(
 pub(crate) async fn scrape(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let alarms = cluster::alarms(&context);
@@ -155,7 +160,7 @@ pub(crate) async fn scrape(
         (status = 303, description = "for browsers: the dashboard", headers(("Location" = String, description = "its path"))),
     ),
 )]
-pub(crate) async fn root(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn root(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let vary = [(header::VARY, "Accept")];
@@ -183,7 +188,7 @@ pub(crate) async fn root(context: RequestContext, request: Request) -> Result<Re
 pub(crate) async fn client_description(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     described(&context, &request, &CLIENT_ROUTES)
 }
 
@@ -197,7 +202,7 @@ pub(crate) async fn client_description(
 pub(crate) async fn description(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     described(&context, &request, &ALL_ROUTES)
 }
 
@@ -205,7 +210,7 @@ fn described(
     context: &RequestContext,
     request: &Request,
     document: &Bytes,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
     query::<()>(request.uri())?;
     let kind = HeaderValue::from_static("application/json");

@@ -12,6 +12,7 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Reading, Waiting, parameters, query};
 use crate::http::request::policy::PeerPort;
+use crate::http::request::problem::HttpError;
 use crate::http::request::{extract, json_body};
 use crate::http::routes::redirect::leader_redirect;
 use crate::node::RELAYED;
@@ -28,7 +29,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 
 const BODY_MAX: u64 = 4 << 10;
 
-type Changed = Result<Json<QuotaChanged>, ApiError>;
+type Changed = Result<Json<QuotaChanged>, HttpError>;
 
 parameters! {
     QuotaPrefix {
@@ -59,7 +60,7 @@ parameters! {
         (status = 503, description = "`no-leader`, `draining`, `rebuilding`"),
     ),
 )]
-pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     context.precheck_any(&Verb::OF_CLIENTS)?;
     let reading: Reading = query(request.uri())?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, request.uri())? {

@@ -15,10 +15,11 @@ use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
 use crate::http::request::policy::Audience;
+use crate::http::request::problem::HttpError;
 use crate::node::{
     CLUSTER, FORWARDED_MAX, PeerError, SENDER_URL, SENDER_VERSION, STRANGER, Sender,
 };
-use crate::service::{ApiError, RequestContext, admission};
+use crate::service::{RequestContext, admission};
 
 pub(crate) fn routes() -> Vec<Declared> {
     let all = [
@@ -58,7 +59,7 @@ pub(crate) async fn append(
     context: RequestContext,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let node = context.allow_peer()?;
     let stream = node.peer_stream(body.into_data_stream(), sender(&context, &headers));
     tokio::select! {
@@ -67,14 +68,14 @@ pub(crate) async fn append(
             Err(error) => refusal(&context, error),
         }),
         // When the sender reconnects, it uses the current secret.
-        error = context.until_revoked(vec![Permission::all(Verb::Peer)]) => Err(error),
+        error = context.until_revoked(vec![Permission::all(Verb::Peer)]) => Err(error.into()),
     }
 }
 
 /// Refuses a message. If it was for another cluster, the response names the cluster of this node.
 fn refusal(context: &RequestContext, error: PeerError) -> Response {
     let is_misdirected = matches!(error, PeerError::Misdirected(_));
-    let mut response = ApiError::from(error).into_response();
+    let mut response = HttpError::from(error).into_response();
     if is_misdirected && let Ok(id) = HeaderValue::try_from(context.node().cluster_id()) {
         response.headers_mut().insert(CLUSTER, id);
     }
@@ -90,7 +91,7 @@ fn refusal(context: &RequestContext, error: PeerError) -> Response {
         (status = 503, description = "`draining`"),
     ),
 )]
-pub(crate) async fn vote(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn vote(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
@@ -131,7 +132,7 @@ fn sender(context: &RequestContext, headers: &HeaderMap) -> Sender {
 pub(crate) async fn handover(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
@@ -148,7 +149,7 @@ pub(crate) async fn handover(
         (status = 200, body = RawValue, content_type = "application/octet-stream", description = "the readable part of the range in this node's quarantined database"),
     ),
 )]
-pub(crate) async fn keys(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn keys(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
@@ -185,7 +186,7 @@ parameters! {
 pub(crate) async fn snapshot(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let node = context.allow_peer()?;
     let (head, body) = request.into_parts();
     let SnapshotParameters { ask, resume } = query(&head.uri)?;
@@ -208,7 +209,7 @@ pub(crate) async fn snapshot(
 pub(crate) async fn propose(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let node = context.allow_peer()?;
     // Nothing was proposed yet, so the follower can safely ask the next leader.
     let _permit = admission::shutdown_permit(&context)?;

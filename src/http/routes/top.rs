@@ -8,6 +8,7 @@ use super::usage::row_limit;
 use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::node::RELAYED;
 use crate::service::top::report;
 use crate::service::{ApiError, RequestContext};
@@ -44,7 +45,7 @@ parameters! {
 pub(crate) async fn top(
     context: RequestContext,
     request: Request,
-) -> Result<Json<TopReport>, ApiError> {
+) -> Result<Json<TopReport>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     let TopParameters { sort, limit, node } = query(request.uri())?;
     let order = sort.map(|text| text.parse()).transpose();

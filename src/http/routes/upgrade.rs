@@ -4,7 +4,8 @@ use axum::Json;
 use axum::extract::Request;
 
 use crate::http::request::parameters::{Waiting, query};
-use crate::service::{ApiError, Operation, RequestContext, cluster, maintenance};
+use crate::http::request::problem::HttpError;
+use crate::service::{Operation, RequestContext, cluster, maintenance};
 use api::answers::ClusterBody;
 
 /// Finalize a held upgrade
@@ -24,7 +25,7 @@ use api::answers::ClusterBody;
 pub(crate) async fn finalize(
     context: RequestContext,
     request: Request,
-) -> Result<Json<ClusterBody>, ApiError> {
+) -> Result<Json<ClusterBody>, HttpError> {
     let operation = Operation::authorize(&context)?;
     let Waiting { timeout } = query(request.uri())?;
     maintenance::finalize_upgrade(&operation.with_timeout(timeout)?).await?;

@@ -10,6 +10,7 @@ use crate::auth::Verb;
 use crate::http::declared::Declared;
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::{Reading, parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::routes::redirect::leader_redirect;
 use crate::service::{ApiError, RequestContext, admission, usage};
 use api::usage::UsageReport;
@@ -54,7 +55,7 @@ parameters! {
 pub(crate) async fn measure(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     context.precheck_any(&[Verb::Read])?;
     let (UsageParameters { prefix, delimiter, limit }, reading): (_, Reading) =
         query(request.uri())?;

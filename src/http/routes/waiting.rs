@@ -17,7 +17,7 @@ use crate::auth::{Permission, SharedAuthStore, Verb};
 use crate::config::{Config, Http};
 use crate::http::request::layer::{REQUEST_ID, request_id};
 use crate::http::request::policy::{Audience, Policy};
-use crate::http::request::problem::write_problem;
+use crate::http::request::problem::{HttpError, ToProblem, write_problem};
 use crate::http::request::{authenticate, extract};
 use crate::node::bootstrap::Waiting;
 use crate::service::{ApiError, auth};
@@ -73,22 +73,27 @@ impl WaitingState {
     }
 }
 
-async fn refuse(State(state): State<WaitingState>) -> ApiError {
-    state.refusal()
+async fn refuse(State(state): State<WaitingState>) -> HttpError {
+    HttpError(state.refusal())
 }
 
 async fn initial_member(
     State(state): State<WaitingState>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     state.allow(Verb::Peer, &request)?;
-    state.waiting.initial_member().map(|it| Json(it).into_response()).ok_or_else(|| state.refusal())
+    state
+        .waiting
+        .initial_member()
+        .map(|it| Json(it).into_response())
+        .ok_or_else(|| state.refusal())
+        .map_err(HttpError)
 }
 
 async fn found(
     State(state): State<WaitingState>,
     request: Request,
-) -> Result<Json<LeftOut>, ApiError> {
+) -> Result<Json<LeftOut>, HttpError> {
     state.allow(Verb::Operate, &request)?;
     let (head, body) = request.into_parts();
     let body = extract::body(&head.headers, body, WITHOUT_MAX, &state.http).await?;
@@ -102,7 +107,7 @@ async fn found(
 async fn claimed(
     State(state): State<WaitingState>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     state.allow(Verb::Peer, &request)?;
     let (mut head, mut body) = (Vec::new(), request.into_body());
     while !state.waiting.hear(&head) {
@@ -110,5 +115,5 @@ async fn claimed(
         let Some(data) = frame.data_ref() else { break };
         head.extend_from_slice(data);
     }
-    Err(state.refusal())
+    Err(state.refusal().into())
 }

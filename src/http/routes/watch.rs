@@ -32,6 +32,7 @@ use crate::http::connection::{InFlightPermit, WriteStall};
 use crate::http::declared::Declared;
 use crate::http::request::extract;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::request::schemas;
 use crate::metrics;
 use crate::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector};
@@ -208,7 +209,10 @@ parameters! {
         (status = 503, description = "`no-leader`, `draining`, `rebuilding`"),
     ),
 )]
-pub(crate) async fn watch(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn watch(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
     let (head, _) = request.into_parts();
     let given: WatchParameters = query(&head.uri)?;
     let after = after(&head.headers, given.from_revision)?;
@@ -217,7 +221,7 @@ pub(crate) async fn watch(context: RequestContext, request: Request) -> Result<R
     let resume =
         after.unwrap_or_else(|| if node.is_readable() { node.known_revision() } else { 0 });
     let started = start(context, &head, given, after).await;
-    started.or_else(|error| try_again(&head.headers, resume, error))
+    started.or_else(|error| try_again(&head.headers, resume, error)).map_err(HttpError)
 }
 
 async fn start(

@@ -9,8 +9,9 @@ use super::keys::envelope::format_time;
 use crate::auth::Caller;
 use crate::http::declared::Declared;
 use crate::http::request::parameters::query;
+use crate::http::request::problem::HttpError;
 use crate::node::wall_ms;
-use crate::service::{ApiError, RequestContext};
+use crate::service::RequestContext;
 use api::answers::CallerBody;
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -29,7 +30,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 pub(crate) async fn whoami(
     context: RequestContext,
     request: Request,
-) -> Result<Json<CallerBody>, ApiError> {
+) -> Result<Json<CallerBody>, HttpError> {
     context.allow(&[])?;
     query::<()>(request.uri())?;
     let (auth_store, caller) = (context.access.current(), &context.origin.caller);

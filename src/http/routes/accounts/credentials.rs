@@ -9,6 +9,7 @@ use super::{name, read_all, read_change, remove};
 use crate::auth::{Account, AccountError, Kind};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::Waiting;
+use crate::http::request::problem::HttpError;
 use crate::http::routes::keys::envelope::format_time;
 use crate::http::routes::write::ttl_ms;
 use crate::node::wall_ms;
@@ -46,7 +47,7 @@ pub(super) fn routes() -> Vec<Declared> {
 async fn create_token(
     context: RequestContext,
     request: Request,
-) -> Result<(StatusCode, Json<IssuedToken>), ApiError> {
+) -> Result<(StatusCode, Json<IssuedToken>), HttpError> {
     let (admin, NewToken { name, roles, owner, ttl }) = read_change(&context, request).await?;
     let expires_ms = ttl.as_deref().map(ttl_ms).transpose()?.map(|ttl| wall_ms() + ttl);
     admin
@@ -73,7 +74,7 @@ async fn create_token(
 async fn list_tokens(
     context: RequestContext,
     request: Request,
-) -> Result<Json<TokenList>, ApiError> {
+) -> Result<Json<TokenList>, HttpError> {
     let access = read_all(&context, request).await?;
     Ok(Json(TokenList {
         tokens: access.accounts().tokens.iter().map(|(name, it)| info(name, it)).collect(),
@@ -97,8 +98,8 @@ async fn list_tokens(
 async fn change_token(
     context: RequestContext,
     request: Request,
-) -> Result<Json<AccountInfo>, ApiError> {
-    change(&context, Kind::Token, request).await
+) -> Result<Json<AccountInfo>, HttpError> {
+    change(&context, Kind::Token, request).await.map_err(HttpError)
 }
 
 /// Revoke a token
@@ -116,8 +117,8 @@ async fn change_token(
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn revoke_token(context: RequestContext, request: Request) -> Result<StatusCode, ApiError> {
-    remove(&context, Kind::Token, request).await
+async fn revoke_token(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
+    remove(&context, Kind::Token, request).await.map_err(HttpError)
 }
 
 /// Create a user
@@ -138,7 +139,7 @@ async fn revoke_token(context: RequestContext, request: Request) -> Result<Statu
 async fn create_user(
     context: RequestContext,
     request: Request,
-) -> Result<(StatusCode, Json<AccountInfo>), ApiError> {
+) -> Result<(StatusCode, Json<AccountInfo>), HttpError> {
     let (admin, NewUser { name, password, roles, owner }) = read_change(&context, request).await?;
     let password = admin.hash(Some(password.0)).await?;
     admin
@@ -162,7 +163,10 @@ async fn create_user(
         (status = 503, description = "`no-leader`"),
     ),
 )]
-async fn list_users(context: RequestContext, request: Request) -> Result<Json<UserList>, ApiError> {
+async fn list_users(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<UserList>, HttpError> {
     let access = read_all(&context, request).await?;
     Ok(Json(UserList {
         users: access.accounts().users.iter().map(|(name, it)| info(name, it)).collect(),
@@ -186,8 +190,8 @@ async fn list_users(context: RequestContext, request: Request) -> Result<Json<Us
 async fn change_user(
     context: RequestContext,
     request: Request,
-) -> Result<Json<AccountInfo>, ApiError> {
-    change(&context, Kind::User, request).await
+) -> Result<Json<AccountInfo>, HttpError> {
+    change(&context, Kind::User, request).await.map_err(HttpError)
 }
 
 /// Delete a user
@@ -205,8 +209,8 @@ async fn change_user(
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn delete_user(context: RequestContext, request: Request) -> Result<StatusCode, ApiError> {
-    remove(&context, Kind::User, request).await
+async fn delete_user(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
+    remove(&context, Kind::User, request).await.map_err(HttpError)
 }
 
 async fn change(

@@ -17,6 +17,7 @@ use crate::auth::{AuthStore, Kind, Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::{Waiting, query};
 use crate::http::request::policy::{Audience, PeerPort};
+use crate::http::request::problem::HttpError;
 use crate::http::request::{extract, json_body};
 use crate::service::accounts::{self, Administration};
 use crate::service::{ApiError, RequestContext};
@@ -41,7 +42,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 200, body = AuthStatus, description = "the state on this node"),
     ),
 )]
-async fn status(context: RequestContext, request: Request) -> Result<Json<AuthStatus>, ApiError> {
+async fn status(context: RequestContext, request: Request) -> Result<Json<AuthStatus>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     Ok(Json(accounts::status(&context)))
@@ -63,7 +64,7 @@ async fn status(context: RequestContext, request: Request) -> Result<Json<AuthSt
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn switch(context: RequestContext, request: Request) -> Result<Json<AuthStatus>, ApiError> {
+async fn switch(context: RequestContext, request: Request) -> Result<Json<AuthStatus>, HttpError> {
     let (admin, AuthSwitch { enabled }) = read_change(&context, request).await?;
     if enabled {
         admin
@@ -94,7 +95,7 @@ async fn switch(context: RequestContext, request: Request) -> Result<Json<AuthSt
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn log_in(context: RequestContext, request: Request) -> Result<Json<IssuedToken>, ApiError> {
+async fn log_in(context: RequestContext, request: Request) -> Result<Json<IssuedToken>, HttpError> {
     let Waiting { timeout } = query(request.uri())?;
     let timeout = context.timeout(timeout.or(Some(context.config.limits.max_timeout)))?;
     let Login { name, password } = read_body(&context, request, LOGIN_MAX).await?;

@@ -9,6 +9,7 @@ use super::{name, read_all, read_change, remove, rights};
 use crate::auth::{Accounts, Kind, ROOT, Role};
 use crate::http::declared::Declared;
 use crate::http::request::parameters::Waiting;
+use crate::http::request::problem::HttpError;
 use crate::service::{ApiError, RequestContext};
 use api::accounts::{RoleChange, RoleInfo, RoleList, RoleRights};
 
@@ -26,7 +27,7 @@ pub(super) fn routes() -> Vec<Declared> {
         (status = 503, description = "`no-leader`"),
     ),
 )]
-async fn list(context: RequestContext, request: Request) -> Result<Json<RoleList>, ApiError> {
+async fn list(context: RequestContext, request: Request) -> Result<Json<RoleList>, HttpError> {
     let access = read_all(&context, request).await?;
     let accounts = access.accounts();
     Ok(Json(RoleList { roles: accounts.roles.keys().map(|name| info(accounts, name)).collect() }))
@@ -45,7 +46,7 @@ async fn list(context: RequestContext, request: Request) -> Result<Json<RoleList
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn set(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, ApiError> {
+async fn set(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, HttpError> {
     let name = name(request.uri())?;
     let (admin, RoleRights { rights }) = read_change(&context, request).await?;
     check_editable(&name)?;
@@ -76,7 +77,7 @@ async fn set(context: RequestContext, request: Request) -> Result<Json<RoleInfo>
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn change(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, ApiError> {
+async fn change(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, HttpError> {
     let name = name(request.uri())?;
     let (admin, RoleChange { revoke, grant }) = read_change(&context, request).await?;
     check_editable(&name)?;
@@ -106,8 +107,8 @@ async fn change(context: RequestContext, request: Request) -> Result<Json<RoleIn
         (status = 504, description = "`outcome-unknown`"),
     ),
 )]
-async fn delete(context: RequestContext, request: Request) -> Result<StatusCode, ApiError> {
-    remove(&context, Kind::Role, request).await
+async fn delete(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
+    remove(&context, Kind::Role, request).await.map_err(HttpError)
 }
 
 fn check_editable(name: &str) -> Result<(), ApiError> {

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use crate::http::request::problem::ToProblem;
 use crate::http::request::{extract, json_body};
 use crate::http::routes::write::lifetime;
 use crate::service::ApiError;

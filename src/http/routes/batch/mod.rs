@@ -31,6 +31,7 @@ use crate::http::declared::Declared;
 use crate::http::request::extract::BODY_RATE;
 use crate::http::request::lazy_body::Step;
 use crate::http::request::parameters::{parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::request::schemas;
 use crate::http::request::{extract, lazy_body};
 use crate::http::routes::redirect::leader_redirect;
@@ -98,7 +99,10 @@ parameters! {
         (status = 422, description = "`unprocessable`: batches do not support `Idempotency-Key`"),
     ),
 )]
-pub(crate) async fn batch(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn batch(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let BatchParameters { timeout, redirect } = query(&head.uri)?;
@@ -109,7 +113,8 @@ pub(crate) async fn batch(context: RequestContext, request: Request) -> Result<R
     if head.headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(ApiError::Unprocessable(
             "Idempotency-Key is not supported for batches; put conditions on the writes".into(),
-        ));
+        )
+        .into());
     }
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::auth::{Permission, Verb};
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, write_options};
 use crate::service::keys::Deletion;
@@ -54,7 +55,7 @@ parameters! {
 pub(crate) async fn delete_range(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, _) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (own, Forwarding { timeout, redirect }) = query(&head.uri)?;

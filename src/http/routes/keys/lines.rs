@@ -19,6 +19,7 @@ use super::list::{envelope, weight};
 use super::listing::{CHANGED_BYTES, ListEntry, Listing};
 use crate::auth::{Permission, Verb};
 use crate::http::request::lazy_body::Step;
+use crate::http::request::problem::ToProblem;
 use crate::http::request::{accept, lazy_body};
 use crate::http::routes::pieces::{LONG, LongValue, Pieces};
 use crate::service::admission::{SLICE, read_in_turn};

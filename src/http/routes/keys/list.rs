@@ -12,6 +12,7 @@ use super::listing::{CHANGED_BYTES, ListEntry, ListParameters, Listing, list_vie
 use crate::http::connection::InFlightPermit;
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::parameters::{Reading, query};
+use crate::http::request::problem::HttpError;
 use crate::http::routes::redirect::leader_redirect;
 use crate::service::admission::ByteShare;
 use crate::service::reads::long_read;
@@ -45,13 +46,15 @@ pub(crate) const PAGE_BYTES: usize = 1 << 20;
         (status = 500, description = "`damaged`"),
     ),
 )]
-pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let start = Instant::now();
     let (head, _) = request.into_parts();
     let (own, reading) = query::<(ListParameters, Reading)>(&head.uri)?;
     let wanted = Listing::read(own)?;
     if wanted.counts_groups && lines::wanted(&head.headers) {
-        return Err(ApiError::Unprocessable("counts is not supported for NDJSON streams".into()));
+        return Err(
+            ApiError::Unprocessable("counts is not supported for NDJSON streams".into()).into()
+        );
     }
     let reader = Reader::of_keys(&context, wanted.range.clone())?;
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {

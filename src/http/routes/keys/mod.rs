@@ -23,7 +23,7 @@ use crate::auth::{Permission, Verb};
 use crate::http::declared::Declared;
 use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::parameters::{Forwarding, name_in_path, parameters, query};
-use crate::http::request::problem::etag;
+use crate::http::request::problem::{HttpError, etag};
 use crate::http::request::schemas;
 use crate::http::request::{extract, json_body};
 use crate::http::routes::redirect::leader_redirect;
@@ -105,7 +105,7 @@ parameters! {
         (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
     ),
 )]
-pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
     let (own, Forwarding { timeout, redirect }) = query::<(PutParameters, _)>(&head.uri)?;
@@ -170,7 +170,7 @@ parameters! {
 pub(crate) async fn delete(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, _) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
     let (own, Forwarding { timeout, redirect }) = query::<(DeleteParameters, _)>(&head.uri)?;
@@ -211,14 +211,19 @@ pub(crate) async fn delete(
         (status = 422, description = "`unprocessable`: the patch has no `ttl`, or the `Idempotency-Key` was used for another request"),
     ),
 )]
-pub(crate) async fn patch(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn patch(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
     let Forwarding { timeout, redirect } = query(&head.uri)?;
     let timeout = context.timeout(timeout)?;
     let conditions = extract::conditions(&head.headers)?;
     if !is_merge_patch(&head.headers) {
-        return Err(ApiError::UnsupportedType { wanted: MERGE_PATCH, header: "accept-patch" });
+        return Err(
+            ApiError::UnsupportedType { wanted: MERGE_PATCH, header: "accept-patch" }.into()
+        );
     }
     context.precheck(&[Permission::new(Verb::Write, KeyRange::key(&key))])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {

@@ -15,7 +15,7 @@ use super::{KeyInPath, PREFIX, range, value};
 use crate::http::request::counted_body::counted_response;
 use crate::http::request::layer::Waited;
 use crate::http::request::parameters::{Reading, parameters, query};
-use crate::http::request::problem::etag;
+use crate::http::request::problem::{HttpError, etag};
 use crate::http::request::{accept, extract};
 use crate::http::routes::moment::{self, Moment};
 use crate::http::routes::redirect::leader_redirect;
@@ -69,7 +69,7 @@ parameters! {
         (status = 422, description = "`unprocessable`, also if `revision` is newer than the store"),
     ),
 )]
-pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     let start = Instant::now();
     let (head, _) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
@@ -94,7 +94,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     let view = reader.view(&context, options).await?;
     let lookup = KeyLookup { context, reader, head, key, conditions };
     let Some(wait) = wait else {
-        return lookup.answer_in_turn(view, revision, start + timeout).await;
+        return lookup.answer_in_turn(view, revision, start + timeout).await.map_err(HttpError);
     };
     // A failed `If-Match` is rejected at once, without a wait.
     lookup.check_if_match(view.get(&lookup.key)?.as_ref())?;
@@ -106,7 +106,7 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
         Ok(view) => lookup.answer_in_turn(view, None, Instant::now() + timeout).await,
         Err(error) => Err(error),
     };
-    let mut response = response.unwrap_or_else(ApiError::into_response);
+    let mut response = response.unwrap_or_else(|error| HttpError(error).into_response());
     wait.mark(&mut response, waited);
     Ok(response)
 }
@@ -274,6 +274,6 @@ fn is_run_by_browsers(kind: &str) -> bool {
         (status = 422, description = "`unprocessable`, also if `revision` is newer than the store"),
     ),
 )]
-pub(crate) async fn head(context: RequestContext, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn head(context: RequestContext, request: Request) -> Result<Response, HttpError> {
     get(context, request).await
 }

@@ -16,6 +16,7 @@ use crate::http::declared::Declared;
 use crate::http::request::counted_body::{counted_response, read_body};
 use crate::http::request::extract;
 use crate::http::request::parameters::{Forwarding, Reading, parameters, query};
+use crate::http::request::problem::HttpError;
 use crate::http::request::schemas;
 use crate::http::routes::redirect::leader_redirect;
 use crate::http::routes::write::{WriteHeaders, fence, write_options};
@@ -77,7 +78,7 @@ parameters! {
 pub(crate) async fn transact(
     context: RequestContext,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let (head, body) = request.into_parts();
     extract::refuse_conditions(&head.headers)?;
     let (TxnParameters { consistency, min_revision }, Forwarding { timeout, redirect }) =
@@ -93,11 +94,13 @@ pub(crate) async fn transact(
     drop(body);
     if txn.is_read_only() {
         let reading = Reading { consistency, min_revision, timeout, redirect };
-        return read(&context, &head.headers, &reading, txn, share).await;
+        return read(&context, &head.headers, &reading, txn, share).await.map_err(HttpError);
     }
     let given = [("consistency", consistency.is_some()), ("min_revision", min_revision.is_some())];
     if let Some((read, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
-        return Err(ApiError::BadRequest(format!("{read} applies only to read-only transactions")));
+        return Err(
+            ApiError::BadRequest(format!("{read} applies only to read-only transactions")).into()
+        );
     }
     let options = write_options(&head.headers, wait)?.with_share(share);
     let Committed { result, position, share } =
