@@ -108,7 +108,7 @@ async fn send(
         _ = revoked => Some("the client's permission was revoked".to_owned()),
     };
     if let Some(why) = failed {
-        log_late!(warn, handle.trace(), %why, "a backup was not sent completely");
+        log_late!(WARN, handle.trace(), %why, "a backup was not sent completely");
         // The backup is dropped by now and pins nothing, so this may wait for the client.
         drop(sender.send(Err(io::Error::other(why))).await);
     }

@@ -190,8 +190,9 @@ macro_rules! log_late {
     ($level:ident, $trace:expr, $($rest:tt)*) => {{
         let trace = $trace;
         let trace = trace.as_deref();
-        ::tracing::$level!(
-            request_id = trace.map($crate::logs::Trace::request_id),
+        ::telemetry::log!(
+            $level,
+            request_id = trace.map(::telemetry::logs::Trace::request_id),
             trace_id = trace.map(|trace| ::tracing::field::display(trace.trace_id())),
             span_id = trace.map(|trace| ::tracing::field::display(trace.span_id())),
             $($rest)*

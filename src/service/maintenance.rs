@@ -117,14 +117,14 @@ pub(crate) fn set_log_filter(
     audit::describe(context, "set", || format!("log filter {filter}"));
     let switch = context.log_filter.clone();
     // Logged before the change, since the new filter may suppress this line.
-    tracing::info!(%filter, before = %switch.now().filter, lasts = ?duration, "log filter changed");
+    telemetry::log!(INFO, %filter, before = %switch.now().filter, lasts = ?duration, "log filter changed");
     let change = switch.set(filter, duration);
     if let Some(duration) = duration {
         tasks::spawn(async move {
             tokio::time::sleep(duration).await;
             if switch.expire(change) {
                 let filter = switch.now().filter;
-                tracing::info!(%filter, "log filter reset to the configured one");
+                telemetry::log!(INFO, %filter, "log filter reset to the configured one");
             }
         });
     }

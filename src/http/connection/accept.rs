@@ -78,7 +78,7 @@ pub(crate) async fn accept(
         let (stream, remote, port, tls) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                telemetry::log!(WARN, %error, "a connection could not be accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -104,7 +104,7 @@ pub(crate) async fn accept(
                 Ok(opened) => opened,
                 Err(error) => {
                     log_failed_handshake(remote, &error);
-                    return tracing::debug!(%error, "no handshake");
+                    return telemetry::log!(DEBUG, %error, "no handshake");
                 }
             };
             let certificate = stream.certificate().map(Arc::new);
@@ -122,7 +122,7 @@ pub(crate) async fn accept(
                 let served =
                     Box::pin(http2::serve(stream, routes, client, settings, permit, stopped));
                 if let Err(error) = served.await {
-                    tracing::debug!(%error, "a connection ended early");
+                    telemetry::log!(DEBUG, %error, "a connection ended early");
                 }
                 // A graceful shutdown waits for this connection.
                 return drop(watcher);
@@ -138,7 +138,7 @@ pub(crate) async fn accept(
             });
             let connection = pin!(watcher.watch(http.serve_connection(io, service)));
             if let Err(error) = repolled(connection).await {
-                tracing::debug!(%error, "a connection ended early");
+                telemetry::log!(DEBUG, %error, "a connection ended early");
             }
         };
         let task = match clients.cloned() {
@@ -165,7 +165,9 @@ pub(crate) async fn accept(
                                 connection.served_by(task.abort_handle());
                             }
                         }
-                        Err(error) => tracing::debug!(%error, "a connection sent no request"),
+                        Err(error) => {
+                            telemetry::log!(DEBUG, %error, "a connection sent no request")
+                        }
                     }
                 })
             }

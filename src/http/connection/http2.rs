@@ -128,7 +128,7 @@ async fn take_requests(
                     unauthenticated = if streams.is_authenticated() { 0 } else { unauthenticated + 1 };
                     let (at_once, total) = UNAUTHENTICATED;
                     if unauthenticated > 0 && (handlers.len() >= at_once || unauthenticated > total) {
-                        tracing::debug!("too many requests without credentials on one connection");
+                        telemetry::log!(DEBUG, "too many requests without credentials on one connection");
                         break Ok(());
                     }
                     let job = batcher.push(&responder, StreamRequest::new(request, respond));

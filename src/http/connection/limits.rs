@@ -47,7 +47,7 @@ async fn addresses(url: &str) -> Vec<IpAddr> {
     match tokio::net::lookup_host(authority).await {
         Ok(found) => found.map(|address| address.ip().to_canonical()).collect(),
         Err(error) => {
-            tracing::debug!(%url, %error, "a member's name cannot be resolved");
+            telemetry::log!(DEBUG, %url, %error, "a member's name cannot be resolved");
             Vec::new()
         }
     }

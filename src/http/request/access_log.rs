@@ -73,8 +73,9 @@ impl RequestLog {
 
     /// A span for the log lines that the handler writes before the response begins.
     pub(crate) fn span(&self) -> Span {
-        tracing::debug_span!(
+        tracing::span!(
             target: ACCESS,
+            tracing::Level::DEBUG,
             "request",
             request_id = self.trace.request_id(),
             trace_id = %self.trace.trace_id(),
@@ -114,8 +115,9 @@ impl RequestLog {
         // A stalled disk makes every request slow.
         let Some(skipped) = sample(SLOW, Duration::from_millis(100)) else { return };
         let range = origin.range.get().filter(|_| names_keys);
-        tracing::warn!(
+        telemetry::log!(
             target: SLOW,
+            WARN,
             request_id = self.trace.request_id(),
             caller = origin.tenant.to_string(),
             method = method(&self.method),

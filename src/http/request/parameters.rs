@@ -69,6 +69,18 @@ pub(crate) trait FromQuery: Sized {
     fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError>;
 }
 
+/// The type of an optional parameter of one API. That API cannot implement [`FromQuery`] for an
+/// `Option` itself.
+pub(crate) trait OptionalParameter: Sized {
+    fn of(query: &Query<'_>, name: &str) -> Result<Option<Self>, ApiError>;
+}
+
+impl<T: OptionalParameter> FromQuery for Option<T> {
+    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
+        T::of(query, name)
+    }
+}
+
 /// Declares parameters. The comment of a field is its description. A type that is not one of JSON
 /// needs `#[param(value_type = ...)]`.
 macro_rules! parameters {

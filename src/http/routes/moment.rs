@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use crate::http::request::parameters::{FromQuery, Query, Reading};
+use crate::http::request::parameters::{FromQuery, OptionalParameter, Query, Reading};
 use crate::service::reads::{Reader, check_readable, sliced_read};
 use crate::service::{ApiError, RequestContext};
 
@@ -10,8 +10,8 @@ use crate::service::{ApiError, RequestContext};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment(u64);
 
-impl FromQuery for Option<Moment> {
-    fn of(query: &Query<'_>, name: &str) -> Result<Self, ApiError> {
+impl OptionalParameter for Moment {
+    fn of(query: &Query<'_>, name: &str) -> Result<Option<Self>, ApiError> {
         let Some(text) = Option::<String>::of(query, name)? else { return Ok(None) };
         let ms = archive::moment::parse_zoned(&text)
             .map_err(|why| ApiError::BadRequest(format!("query parameter {name:?}: {why}")))?;

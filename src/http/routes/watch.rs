@@ -357,7 +357,7 @@ impl Stream {
         if self.open.is_some() {
             // A message is incomplete. The client ignores it, and resumes before it.
             log_late!(
-                debug,
+                DEBUG,
                 &self.context.origin.trace,
                 ?why,
                 "a watch lost the rest of a revision"
@@ -375,7 +375,7 @@ impl Stream {
                 self.message("draining", Some(revision), &WatchDraining { revision });
             }
             PastError::Store(error) => {
-                log_late!(error, &self.context.origin.trace, %error, "a watch cannot read the history");
+                log_late!(ERROR, &self.context.origin.trace, %error, "a watch cannot read the history");
                 return Err(StreamError);
             }
         }
@@ -554,7 +554,7 @@ impl futures_util::Stream for Stream {
             }
             // A message is incomplete. The client ignores it, and resumes before it.
             Err(error) => {
-                log_late!(debug, &self.context.origin.trace, ?error, "a watch lost a long value");
+                log_late!(DEBUG, &self.context.origin.trace, ?error, "a watch lost a long value");
                 self.ended = true;
                 Err(StreamError)
             }

@@ -58,7 +58,7 @@ pub(crate) async fn compare_tokens_files(context: RequestContext) {
         }
         let differ = !members.is_empty();
         if !context.tokens_differ.swap(differ, Ordering::Relaxed) && differ {
-            tracing::warn!(?members, "other members have a different tokens file, or none");
+            telemetry::log!(WARN, ?members, "other members have a different tokens file, or none");
         }
     }
 }

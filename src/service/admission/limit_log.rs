@@ -10,7 +10,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Logs that this setting has rejected something, unless that was logged recently.
 pub(crate) fn limit_reached(setting: &'static str) {
     if let Some(skipped) = sample(setting, INTERVAL) {
-        tracing::warn!(parent: None, setting, rejected = skipped + 1, "a limit is reached");
+        telemetry::log!(parent: None, WARN, setting, rejected = skipped + 1, "a limit is reached");
     }
 }
 

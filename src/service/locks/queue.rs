@@ -180,7 +180,7 @@ impl Drop for QueuedLock {
             tasks::spawn_on(&runtime, async move {
                 if let Err(error) = release.await {
                     log_late!(
-                        warn, trace, %error,
+                        WARN, trace, %error,
                         "a queued lock request could not be released; it expires with its lease"
                     );
                 }

@@ -20,6 +20,11 @@ macro_rules! log {
         use $crate::logs::target::tracing;
         tracing::event!(target: $target, tracing::Level::$level, $($line)+)
     }};
+    (parent: $parent:expr, $level:ident, $($line:tt)+) => {{
+        use $crate::logs::target::{length, rooted, text, tracing};
+        const TARGET: &str = text(&rooted::<{ length(module_path!()) }>(module_path!()));
+        tracing::event!(target: TARGET, parent: $parent, tracing::Level::$level, $($line)+)
+    }};
     ($level:ident, $($line:tt)+) => {{
         use $crate::logs::target::{length, rooted, text, tracing};
         const TARGET: &str = text(&rooted::<{ length(module_path!()) }>(module_path!()));

@@ -197,7 +197,7 @@ impl Lines {
     }
 
     fn failed(&mut self, error: &ApiError) -> Vec<u8> {
-        log_late!(debug, &self.context.origin.trace, ?error, "a listing was not sent completely");
+        log_late!(DEBUG, &self.context.origin.trace, ?error, "a listing was not sent completely");
         let error = Box::new(error.problem(self.context.request_id()));
         self.last(&ListLine::Failed { error })
     }
