@@ -1,12 +1,11 @@
 //! mmapd: a distributed, strongly consistent key-value store served over plain HTTP.
 //!
-//! This crate is the service. The node, the protocol, the store, the replicated state machine and the
-//! settings are crates of their own. `ARCHITECTURE.md` is a tour of all of them.
+//! This crate is the command line and the wiring. The service, both APIs, the node, the protocol and
+//! the store are crates of their own. `ARCHITECTURE.md` is a tour of all of them.
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`http`] | the REST API and etcd's API: they parse requests and render responses |
-//! | `service` | authorization, audit, admission and the operations beneath both APIs |
+//! | [`http`] | serves the REST API and etcd's API on a node's listeners |
 //! | [`node`] | turns the decisions of the protocol into effects, in one fixed order |
 //! | [`peers`] | connections to the other nodes |
 //! | [`auth`], [`tls`] | who a caller is and what it may do |
@@ -18,15 +17,14 @@
 
 pub mod cli;
 pub mod http;
-mod resources;
-mod service;
 
 #[doc(inline)]
 pub use ::client;
+use ::service;
 pub use credentials::{Credentials, auth, tls};
 pub use ctl::linear;
+use replica::tasks;
 pub use replica::{node, peers};
-use replica::{repoll, tasks};
-pub use resources::Resources;
+pub use service::Resources;
 pub use settings as config;
 pub use telemetry::{logs, metrics};

@@ -3,7 +3,7 @@
 
 // etcd's client in Go also sends the calls that are ready with one write.
 #[expect(dead_code, reason = "only the service flushes early")]
-#[path = "../../src/http/connection/cork.rs"]
+#[path = "../../crates/http/src/connection/cork.rs"]
 mod cork;
 mod pipeline;
 

@@ -1,23 +1,7 @@
-//! The two APIs: REST in `routes/`, and etcd's in `etcd/`. Each parses requests, calls `service`
-//! and renders responses. Neither imports the other.
-//!
-//! Every response carries the request id. Responses of the data API also name the node, its term
-//! and its revision.
-//!
-//! `connection/` and `request/` serve both APIs.
+//! Joins the REST API and etcd's API into one router, and serves it on a node's listeners.
 
-mod connection;
-mod declared;
-mod docs;
-mod etcd;
-mod grpc;
-mod openapi;
 mod probes;
-mod request;
 mod router;
-mod routes;
-mod shared_answers;
-mod ui;
 
 use std::sync::Arc;
 
@@ -29,17 +13,17 @@ use crate::auth::Port;
 use crate::config::Config;
 use crate::node::Handle;
 use crate::node::bootstrap::Waiting;
-use crate::service::RequestContext;
 use crate::{Credentials, Resources, tasks};
-use connection::{Admission, accept};
+use mmapd_http::connection::{Admission, accept};
+use rest::routes::waiting;
 use router::{overload_router, router};
-use routes::waiting;
+use service::RequestContext;
 
-pub(crate) use connection::BEYOND_LIMIT;
-pub use connection::Listeners;
-pub(crate) use etcd::{VERSION as ETCD_VERSION, right_of as etcd_right};
-pub use openapi::{client_openapi, openapi};
+pub(crate) use etcd_api::{VERSION as ETCD_VERSION, right_of as etcd_right};
+pub(crate) use mmapd_http::connection::BEYOND_LIMIT;
+pub use mmapd_http::connection::Listeners;
 pub use probes::Probes;
+pub use rest::{client_openapi, openapi};
 
 /// Serves connections until `stopping` turns true, then lets the requests in flight finish. The
 /// caller limits how long that may take.
@@ -74,9 +58,8 @@ pub async fn serve_apart(
         Admission::new(&context.config, router(context.clone()), overload_router(context.clone()));
     admission.availability = handle.availability();
     let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
-    let compare_task =
-        tasks::spawn(crate::service::accounts::compare_tokens_files(context.clone()));
-    let publish_task = tasks::spawn(crate::service::member_names::publish(context.clone()));
+    let compare_task = tasks::spawn(service::accounts::compare_tokens_files(context.clone()));
+    let publish_task = tasks::spawn(service::member_names::publish(context.clone()));
     let graceful =
         accept(listeners, &context.config, &resources.credentials, &admission, stopping, clients)
             .await;
@@ -86,7 +69,7 @@ pub async fn serve_apart(
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.
     let drained = async {
-        crate::service::admission::drain(&context).await;
+        service::admission::drain(&context).await;
         handle.end_streams();
     };
     tokio::join!(graceful.shutdown(), drained);

@@ -15,18 +15,18 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-use super::connection::{Admission, Listeners, accept};
-use super::request::layer::{REQUEST_ID, request_id};
-use super::request::problem::{HttpError, ToProblem, write_problem};
 use super::router::{monitoring_paths, router};
-use super::routes::waiting;
 use crate::auth::{Port, SharedAuthStore};
 use crate::config::{Config, ProbeMetrics};
 use crate::node::Handle;
 use crate::node::bootstrap::Waiting;
-use crate::service::{ApiError, RequestContext};
 use crate::tls::Tls;
 use crate::{Credentials, Resources};
+use mmapd_http::connection::{Admission, Listeners, accept};
+use mmapd_http::request::layer::{REQUEST_ID, request_id};
+use mmapd_http::request::problem::{HttpError, ToProblem, write_problem};
+use rest::routes::waiting;
+use service::{ApiError, RequestContext};
 
 /// The connection limit. At the limit, the longest idle connection is evicted.
 const CONNECTIONS: u32 = 32;

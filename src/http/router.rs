@@ -6,17 +6,17 @@ use axum::http::{HeaderValue, Method, Uri, header};
 use axum::middleware::map_response;
 use axum::response::Response;
 
-use super::connection::Routes;
-use super::request::layer::{RouteLayer, no_method, unmatched};
-use super::request::policy::{Audience, Policy};
-use super::routes::{ops, raft};
-use super::{docs, etcd, routes, ui};
-use crate::http::request::RouterState;
-use crate::service::{ApiError, RequestContext};
+use mmapd_http::connection::Routes;
+use mmapd_http::request::RouterState;
+use mmapd_http::request::layer::{RouteLayer, no_method, unmatched};
+use mmapd_http::request::policy::{Audience, Policy};
+use rest::routes::{ops, raft};
+use rest::{docs, routes, ui};
+use service::{ApiError, RequestContext};
 
 pub(super) fn router(context: RequestContext) -> Routes {
-    let (etcd, shortcuts) = etcd::routes(&context);
-    let batched = etcd::batch_route(&context);
+    let (etcd, shortcuts) = etcd_api::routes(&context);
+    let batched = etcd_api::batch_route(&context);
     let layer = |audience| RouteLayer::unmeasured(&context, Policy::of(audience));
     let router = routes::all()
         .fold(Router::new(), |router, declared| declared.route(router, &context))
@@ -53,7 +53,7 @@ async fn no_route(method: Method, uri: Uri) -> Response {
 /// The path patterns that `http.probe_listen` serves.
 pub(super) fn monitoring_paths() -> Vec<String> {
     let declared = routes::all().filter(|declared| declared.policy().is_for_monitoring());
-    declared.map(|declared| declared.path().to_owned()).chain(etcd::probe_paths()).collect()
+    declared.map(|declared| declared.path().to_owned()).chain(etcd_api::probe_paths()).collect()
 }
 
 #[cfg(test)]
@@ -69,10 +69,10 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::http::openapi;
-    use crate::http::request::policy::PeerPort;
     use crate::metrics;
     use crate::node::{Consistency, Node};
-    use crate::service::auth::DENIED;
+    use mmapd_http::request::policy::PeerPort;
+    use service::auth::DENIED;
 
     /// Requests that reach the permission check. The examples of the description do, except for
     /// routes that are named here.
@@ -186,7 +186,7 @@ mod tests {
             }
             let fields = r#"{"key":"YQ==","leader":{"key":"YQ=="},"create_request":{},
                 "ID":1,"peerURLs":["http://localhost:1"]}"#;
-            for path in etcd::gateway_paths() {
+            for path in etcd_api::gateway_paths() {
                 is_denied(&router, "post", &path, fields.into()).await;
             }
             for page in ["/version", "/health", "/docs/", "/docs/swagger-ui.css", "/ui/"] {

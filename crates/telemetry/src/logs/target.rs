@@ -6,7 +6,7 @@ const ROOTS: [(&str, &str); 5] = [
     ("mmapd_engine", "mmapd::node"),
     ("mmapd_service", "mmapd::service"),
     ("mmapd_http", "mmapd::http"),
-    ("mmapd_rest", "mmapd::http::routes"),
+    ("mmapd_rest", "mmapd::http"),
     ("mmapd_etcd_api", "mmapd::http::etcd"),
 ];
 
@@ -90,6 +90,7 @@ mod tests {
             ("mmapd_replica::peers::lane", "mmapd::peers::lane"),
             ("mmapd_engine::core::health", "mmapd::node::core::health"),
             ("mmapd_service", "mmapd::service"),
+            ("mmapd_rest::routes::watch", "mmapd::http::routes::watch"),
             ("mmapd_etcd_api::watch", "mmapd::http::etcd::watch"),
             ("mmapd_etcd::codec", "mmapd::codec"),
         ] {

@@ -1,0 +1,86 @@
+//! `/version`, `/health`, the single checks below `/livez` and `/readyz`, and the health service of
+//! gRPC. They need no credentials.
+
+use axum::http::{StatusCode, Uri};
+use axum::response::IntoResponse;
+use axum::routing::{MethodRouter, get};
+use axum::{Json, Router};
+use serde_json::json;
+
+use super::call::{Call, Reply};
+use super::maintenance::has_alarm;
+use super::{CLUSTER_VERSION, VERSION, error};
+use credentials::auth::{Permission, Verb};
+use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
+use mmapd_http::request::RouterState;
+use mmapd_http::request::layer::layered;
+use mmapd_http::request::policy::{Audience, Policy};
+use mmapd_http::request::problem::HttpError;
+use replica::node::RoleName;
+use service::{ApiError, RequestContext, cluster};
+
+pub(super) fn routes() -> [(&'static str, MethodRouter<RouterState>); 4] {
+    [
+        ("/version", get(version)),
+        ("/health", get(health)),
+        ("/livez/{check}", get(single)),
+        ("/readyz/{check}", get(single)),
+    ]
+}
+
+pub(super) fn router(context: &RequestContext) -> Router<RouterState> {
+    routes().into_iter().fold(Router::new(), |router, (path, route)| {
+        router.route(path, layered(route, context, path, Policy::of(Audience::Probes)))
+    })
+}
+
+async fn version(context: RequestContext) -> Result<impl IntoResponse, HttpError> {
+    context.allow(&[Permission::all(Verb::Probe)])?;
+    Ok(Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
+}
+
+/// Probes for liveness ask with `serializable=true`, and get a response that needs no other node.
+async fn health(context: RequestContext, uri: Uri) -> Result<impl IntoResponse, HttpError> {
+    context.allow(&[Permission::all(Verb::Probe)])?;
+    let has = |pair: &str| uri.query().is_some_and(|it| it.split('&').any(|it| it == pair));
+    let alarms = [(AlarmType::NoSpace, "exclude=NOSPACE"), (AlarmType::Corrupt, "exclude=CORRUPT")];
+    let is_raised = |(kind, excluded)| has_alarm(&context, kind) && !has(excluded);
+    let is_healthy = has("serializable=true")
+        || cluster::readiness(&context, false).is_ok() && !alarms.into_iter().any(is_raised);
+    let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    Ok((status, Json(json!({"health": is_healthy.to_string()}))))
+}
+
+/// One of etcd's checks, such as `/readyz/linearizable_read`.
+async fn single(context: RequestContext, uri: Uri) -> Result<&'static str, HttpError> {
+    context.allow(&[Permission::all(Verb::Probe)])?;
+    let passes = match uri.path() {
+        "/livez/serializable_read" => true,
+        "/readyz/serializable_read" => context.node().is_readable(),
+        "/readyz/linearizable_read" => cluster::readiness(&context, false).map(|_| true)?,
+        "/readyz/data_corruption" => !has_alarm(&context, AlarmType::Corrupt),
+        "/readyz/non_learner" => context.node().status().role != RoleName::Learner,
+        _ => return Err(ApiError::NotFound("there is no such check".into()).into()),
+    };
+    if passes {
+        Ok("ok\n")
+    } else {
+        Err(ApiError::Draining("not ready: this check fails".into()).into())
+    }
+}
+
+pub(super) async fn check(
+    call: Call,
+    request: HealthCheckRequest,
+) -> error::Result<Reply<HealthCheckResponse>> {
+    call.allow(&[Permission::all(Verb::Probe)])?;
+    if !request.service.is_empty() {
+        return Err(ApiError::NotFound(
+            "health is only reported for the whole node: leave the service name empty".into(),
+        )
+        .into());
+    }
+    let status = cluster::readiness(&call, false)
+        .map_or(ServingStatus::NotServing, |_| ServingStatus::Serving);
+    Ok(call.reply(&HealthCheckResponse { status }))
+}

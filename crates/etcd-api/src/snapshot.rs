@@ -1,0 +1,193 @@
+//! The call `Snapshot`: one file from which both etcd and mmapd can be restored.
+//!
+//! The file has an etcd database, an mmapd backup, and the checksum that etcd's client expects.
+//! etcd treats the backup as unused space in its database, and `mmapd restore` skips the database.
+
+#![expect(clippy::big_endian_bytes, reason = "etcd has the numbers in its keys in that order")]
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::call::{Call, etcd_revision};
+use super::error::{CORRUPT, Code, Error, Result};
+use super::lease;
+use super::streams::Replies;
+use etcd::messages::{Lease, ResponseHeader, SnapshotRequest, SnapshotResponse};
+use etcd::{Message, bolt};
+use replica::node::Consistency;
+use replica::node::backup::padding;
+use service::reads::{ReadOptions, Reader, long_read};
+use service::{ApiError, backups};
+use state::{Item, Meter, Range, Record, Stopped, View};
+use store::db::snapshot::CHUNK_MAX;
+
+pub(super) async fn snapshot(
+    call: Call,
+    _: SnapshotRequest,
+    replies: Replies<SnapshotResponse>,
+) -> Result<()> {
+    let reader = backups::authorize(&call)?;
+    let mut file = send_database(&call, &reader, replies).await?;
+    let (_, count, mut pieces) =
+        backups::begin(&call, &reader, ReadOptions::new(Consistency::Stale, call.timeout)).await?;
+    for left in (1..=count).rev() {
+        let piece =
+            pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
+        // After Unavailable the client retries, and then learns of corruption before the first byte.
+        let piece = piece.map_err(|why| {
+            Error::from(ApiError::Draining(why.to_string())).with_code(Code::Unavailable)
+        })?;
+        file.send(piece, left * CHUNK_MAX as u64).await;
+    }
+    let zeros = padding(file.len);
+    let hash = file.hash.clone().chain_update(&zeros).finalize();
+    file.send([&zeros[..], &hash].concat().into(), 0).await;
+    Ok(())
+}
+
+/// The snapshot file as far as it has been sent.
+struct File {
+    replies: Replies<SnapshotResponse>,
+    header: ResponseHeader,
+    hash: Sha256,
+    len: u64,
+}
+
+impl File {
+    /// `left` estimates the bytes that follow.
+    async fn send(&mut self, mut bytes: Bytes, left: u64) {
+        self.len += bytes.len() as u64;
+        while !bytes.is_empty() {
+            let blob = bytes.split_to(bytes.len().min(CHUNK_MAX));
+            self.hash.update(&blob);
+            let (header, remaining_bytes) = (self.header.clone(), left + bytes.len() as u64);
+            self.replies.send(&SnapshotResponse { header, remaining_bytes, blob }).await;
+        }
+    }
+}
+
+async fn send_database(
+    call: &Call,
+    reader: &Reader,
+    replies: Replies<SnapshotResponse>,
+) -> Result<File> {
+    drop(call.own_view(reader).await?);
+    let frozen = Arc::new(backups::freeze(call, reader).await?);
+    let view = move || View::new(Arc::new(frozen.snapshot()));
+    let header = call.header(view().revision());
+    let (mut file, first) = (File { replies, header, hash: Sha256::new(), len: 0 }, view.clone());
+    let listed = call.metered(
+        move |meter| Database::list(&first(), meter),
+        |_, mut database, share| Ok((database.count_pages()?, database, share)),
+    );
+    let (pages, mut database, _share) = listed.await?;
+    let total = pages * bolt::PAGE as u64 + call.node().status().db_live_bytes;
+    database.writer.out = bolt::head(pages);
+    while database.pages.is_none() {
+        reader.check(call)?;
+        let view = view.clone();
+        let read = move || {
+            let view = view();
+            let piece =
+                database.piece(|key| Ok(stored(&key.name, view.get(&key.name)?.ok_or(CORRUPT)?)));
+            Ok((piece, database))
+        };
+        let (piece, rest) = long_read(call, Instant::now() + call.local_timeout, read).await?;
+        database = rest;
+        file.send(piece?.into(), total - file.len).await;
+    }
+    Ok(file)
+}
+
+/// A key without its value.
+struct Key {
+    name: Box<[u8]>,
+    mod_revision: u64,
+    stored_len: usize,
+}
+
+/// An etcd database, compacted at its revision, and the progress of writing it.
+#[derive(Default)]
+struct Database {
+    revision: u64,
+    /// In the order of their revisions, as etcd stores them.
+    keys: Vec<Key>,
+    leases: Vec<Lease>,
+    writer: bolt::Writer,
+    written: usize,
+    /// The page count, once the database is complete.
+    pages: Option<u64>,
+}
+
+impl Database {
+    fn list(view: &View, meter: &mut Meter<'_>) -> std::result::Result<Self, Stopped> {
+        let (mut keys, mut fits) = (Vec::new(), Ok(()));
+        view.scan(&Range::prefix(b""), |Item { key, record }| {
+            let stored_len = stored(key, record).len();
+            keys.push(Key { name: key.into(), mod_revision: record.mod_revision, stored_len });
+            fits = meter.look(&record).and_then(|()| meter.hold(size_of::<Key>() + key.len()));
+            fits.is_ok()
+        })?;
+        fits?;
+        keys.sort_unstable_by_key(|key| key.mod_revision);
+        let leases = lease::all(|after| view.leases(after, lease::PAGE, None), meter)?
+            .into_iter()
+            .map(|it| Lease {
+                id: it.id.cast_signed(),
+                ttl: it.lease.ttl_ms.div_ceil(1000).cast_signed(),
+            });
+        Ok(Self { revision: view.revision(), keys, leases: leases.collect(), ..Self::default() })
+    }
+
+    /// Counts the pages in a dry run without the values.
+    fn count_pages(&mut self) -> Result<u64> {
+        loop {
+            self.piece(|key| Ok(vec![0; key.stored_len]))?;
+            if let Some(pages) = self.pages.take() {
+                (self.writer, self.written) = Default::default();
+                return Ok(pages);
+            }
+        }
+    }
+
+    /// The next pages.
+    fn piece(&mut self, read: impl Fn(&Key) -> Result<Vec<u8>>) -> Result<Vec<u8>> {
+        let writer = &mut self.writer;
+        for key in &self.keys[self.written..] {
+            writer.put(&place(key.mod_revision, self.written as u64), read(key)?);
+            self.written += 1;
+            if writer.out.len() >= CHUNK_MAX {
+                return Ok(std::mem::take(&mut writer.out));
+            }
+        }
+        writer.end_bucket("key");
+        for lease in &self.leases {
+            writer.put(&lease.id.to_be_bytes(), encoded(lease));
+        }
+        writer.end_bucket("lease");
+        for name in ["finishedCompactRev", "scheduledCompactRev"] {
+            writer.put(name.as_bytes(), place(etcd_revision(self.revision), 0));
+        }
+        writer.end_bucket("meta");
+        self.pages = Some(writer.end());
+        Ok(std::mem::take(&mut writer.out))
+    }
+}
+
+/// etcd's key for a change: its main revision and sub-revision.
+fn place(revision: u64, nth: u64) -> Vec<u8> {
+    [&revision.to_be_bytes()[..], b"_", &nth.to_be_bytes()].concat()
+}
+
+fn stored(key: &[u8], record: Record<'_>) -> Vec<u8> {
+    encoded(&super::kv::key_value((Bytes::copy_from_slice(key), record.to_owned())))
+}
+
+fn encoded(message: &dyn Message) -> Vec<u8> {
+    let mut out = Vec::with_capacity(message.size());
+    message.put_fields(&mut out);
+    out
+}

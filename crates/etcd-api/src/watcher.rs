@@ -1,0 +1,131 @@
+//! The changes of some keys, in whole revisions. A client of etcd resumes after the revision of its
+//! last event, so it must never get a part of one.
+
+use std::future::poll_fn;
+use std::task::{Poll, Waker, ready};
+
+use super::call::{Call, SHORT};
+use super::error::{Code, Result};
+use etcd::Message as _;
+use etcd::messages::Event;
+use replica::node::ReadError;
+use replica::node::watch::PastError;
+use service::admission::ByteShare;
+use service::watches::{Cursor, CursorError, Revisions};
+use service::{ApiError, Reader, admission};
+use state::{Change, Gone, KeyRange};
+
+pub(super) struct Watcher {
+    cursor: Cursor,
+    /// The start revision was compacted, even if this node still has those changes in memory.
+    gone: Option<Gone>,
+}
+
+/// What [`Watcher::next`] finds.
+pub(super) enum Next {
+    /// The events up to the new position, perhaps none. There may be more.
+    Events(Vec<Event>, ByteShare),
+    /// No changes yet. The waker is notified when there are some.
+    Nothing,
+    /// The changes up to this revision cannot be delivered.
+    Gone(u64),
+    /// The caller may not read the keys any more.
+    Denied(ApiError),
+}
+
+impl Watcher {
+    /// Starts after `position`. `reader` must cover these keys.
+    pub(super) fn new(
+        call: &Call,
+        reader: &Reader,
+        ranges: Vec<KeyRange>,
+        position: u64,
+    ) -> Result<Self> {
+        let selectors: Vec<_> = ranges.into_iter().map(Into::into).collect();
+        let permit = admission::watch_permit(call, &selectors)?;
+        Ok(Self {
+            cursor: Cursor::new(permit, reader.clone(), selectors, position),
+            gone: reader.newest_view(call).ok().and_then(|view| view.kept(position).err()),
+        })
+    }
+
+    /// All changes up to this revision were returned.
+    pub(super) fn position(&self) -> u64 {
+        self.cursor.position()
+    }
+
+    /// The next changes, converted by `show`. If `end` is an applied revision ahead of the watcher,
+    /// each call makes progress towards it and returns nothing after it.
+    pub(super) async fn next(
+        &mut self,
+        call: &Call,
+        end: Option<u64>,
+        waker: &Waker,
+        show: impl Fn(&Change) -> Option<Event>,
+    ) -> Result<Next> {
+        if let Err(error) = self.cursor.reader().check(call) {
+            return Ok(Next::Denied(error));
+        }
+        if let Some(gone) = self.gone {
+            return Ok(Next::Gone(gone.oldest));
+        }
+        let (mut events, mut bytes, mut share) = (Vec::new(), 0, call.answer_share());
+        loop {
+            let upto = end.unwrap_or(u64::MAX);
+            let read = poll_fn(|cx| self.cursor.poll_whole(call, SHORT, upto, waker, cx));
+            let Revisions { revisions, last, is_complete } = match (read.await, end) {
+                (Ok(Some(revisions)), _) => revisions,
+                (Ok(None), Some(end)) if self.position() < end => {
+                    self.cursor.wait_for(end).await;
+                    continue;
+                }
+                (Ok(None), _) => return Ok(Next::Nothing),
+                (Err(CursorError::Denied(error)), _) => return Ok(Next::Denied(error)),
+                (Err(CursorError::History(error)), _) => return oldest(error).map(Next::Gone),
+            };
+            let changes = revisions.iter().flat_map(|it| &it.changes).map(|cached| &cached.change);
+            for event in changes.filter(|change| self.cursor.wants(&change.key)).filter_map(&show) {
+                bytes += size_of::<Event>() + event.size();
+                events.push(event);
+            }
+            if call.never_fits(bytes) {
+                return Ok(Next::Gone(last));
+            }
+            // This code makes the client reconnect and resume.
+            call.reserve(&mut share, bytes).map_err(|error| error.with_code(Code::Unavailable))?;
+            if is_complete {
+                self.cursor.sent(events.len() as u64);
+                return Ok(Next::Events(events, share));
+            }
+        }
+    }
+
+    /// Waits for the next revision that changes one of the keys. If the history has lost some, it
+    /// returns the oldest that is left.
+    pub(super) async fn changed(mut self, call: &Call) -> Result<u64> {
+        loop {
+            let read = poll_fn(|cx| {
+                let polled = self.cursor.poll_whole(call, 1, u64::MAX, cx.waker(), cx);
+                ready!(polled).transpose().map_or(Poll::Pending, Poll::Ready)
+            });
+            match read.await {
+                Ok(Revisions { revisions, .. }) => {
+                    if let Some(first) = revisions.first() {
+                        return Ok(first.revision);
+                    }
+                }
+                Err(CursorError::Denied(error)) => return Err(error.into()),
+                Err(CursorError::History(error)) => return oldest(error),
+            }
+        }
+    }
+}
+
+/// The oldest revision that is left, if the history has lost the next changes.
+fn oldest(error: PastError) -> Result<u64> {
+    match error {
+        PastError::Gone(gone) => Ok(gone.oldest),
+        PastError::Store(error) => Err(error.into()),
+        PastError::Released | PastError::Stopping => Err(ReadError::Draining.into()),
+    }
+}

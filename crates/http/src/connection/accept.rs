@@ -1,0 +1,302 @@
+//! The accept loop: connections with limits and deadlines, and a graceful shutdown.
+//!
+//! axum's own loop has no deadlines and no connection limit, and on shutdown it waits forever for a
+//! client that stopped halfway through a request.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{HeaderValue, Request, Response, header};
+use hyper::body::{Body, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use hyper_util::server::graceful::GracefulShutdown;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tower::ServiceExt;
+
+use super::arrival::{Arrival, Client};
+use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
+use super::in_flight::InFlightPermit;
+use super::limits::{ConnectionPermit, MemberAddresses, PerAddress, TotalPermit};
+use super::origin::is_from_node;
+use super::stream::{Stream, set_options};
+use super::waiting::WaitingConnections;
+use super::{Listeners, Routes, forbid_embedding, http2};
+use credentials::Credentials;
+use credentials::auth::Port;
+use credentials::tls::{TlsIdentity, log_failed_handshake};
+use replica::node::Unavailable;
+use replica::repoll::repolled;
+use replica::tasks;
+use service::admission::limit_reached;
+use settings::Config;
+use telemetry::metrics;
+
+/// Pause after `accept` failed, for example because the process is out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Connections beyond `limits.connections` that may still be used for probes and by nodes.
+const SPARE: u32 = 16;
+/// Further connections of that kind, only for addresses of members, so that clients cannot use them
+/// up.
+const RESERVED: u32 = 64;
+/// Roughly how many evicted connections may still be open. The runtime preempts the accept loop
+/// after this many operations.
+const CLOSING: u32 = 128;
+/// The most connections beyond `limits.connections`.
+pub const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
+
+/// Accepts connections until `stopping` turns true. The returned value waits for those still open.
+/// `clients` is the runtime that serves the connections of clients, if it is another one than that of
+/// the caller.
+pub async fn accept(
+    mut listeners: Listeners,
+    config: &Config,
+    credentials: &Credentials,
+    admission: &Admission,
+    mut stopping: watch::Receiver<bool>,
+    clients: Option<&Handle>,
+) -> GracefulShutdown {
+    let mut http = hyper::server::conn::http1::Builder::new();
+    // `deadlines.rs` limits how long a head may take.
+    http.header_read_timeout(None)
+        .max_headers(usize::try_from(config.limits.headers).unwrap_or(100))
+        .max_buf_size(buffer_size(config))
+        .half_close(true);
+
+    let settings = Arc::new(config.clone());
+    let graceful = GracefulShutdown::new();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listeners.accept() => accepted,
+            _ = stopping.wait_for(|stopping| *stopping) => break,
+        };
+        let (stream, remote, port, tls) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                telemetry::log!(WARN, %error, "a connection could not be accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let Some((permit, routes)) = admission.admit(remote.ip()) else { continue };
+        if set_options(&stream).is_err() {
+            continue;
+        }
+        let watcher = graceful.watcher();
+        let (routes, http, settings, identity) =
+            (routes.clone(), http.clone(), Arc::clone(&settings), tls.now());
+        let access = credentials.access.clone();
+        let connection = permit.connection();
+        let (mut stops, mut availability) = (stopping.clone(), admission.availability.clone());
+        let serve = async move |stream| {
+            let offers_http2 = settings.etcd.enabled && availability.borrow().is_none();
+            let opened = tokio::select! {
+                biased;
+                opened = open(stream, identity, offers_http2, &settings) => opened,
+                _ = stops.wait_for(|stopping| *stopping) => return,
+            };
+            let (stream, is_http2) = match opened {
+                Ok(opened) => opened,
+                Err(error) => {
+                    log_failed_handshake(remote, &error);
+                    return telemetry::log!(DEBUG, %error, "no handshake");
+                }
+            };
+            let certificate = stream.certificate().map(Arc::new);
+            let is_node = port != Port::Client
+                && certificate.as_ref().is_some_and(|it| access.current().is_node(it));
+            let client = Client { address: remote, port, certificate, streams: None };
+            if is_http2 {
+                let stopped = async move {
+                    tokio::select! {
+                        _ = stops.wait_for(|stopping| *stopping) => {}
+                        Ok(_) = availability.wait_for(Option::is_some) => {}
+                    }
+                };
+                // Boxed, so that connections of HTTP/1.1 do not pay for its size.
+                let served =
+                    Box::pin(http2::serve(stream, routes, client, settings, permit, stopped));
+                if let Err(error) = served.await {
+                    telemetry::log!(DEBUG, %error, "a connection ended early");
+                }
+                // A graceful shutdown waits for this connection.
+                return drop(watcher);
+            }
+            let progress = Arc::new(Progress::new(is_node));
+            let io = TokioIo::new(TimedStream::new(stream, progress.clone(), &settings, permit));
+            let service = service_fn(move |mut request: Request<Incoming>| {
+                let progress = InProgress::begin(&progress);
+                let (cut, disconnect) = (progress.cut(), progress.disconnect_signal());
+                let permit =
+                    Arrival::new(&client, cut, disconnect).attach(request.extensions_mut());
+                answer(routes.router.clone(), request, progress, permit)
+            });
+            let connection = pin!(watcher.watch(http.serve_connection(io, service)));
+            if let Err(error) = repolled(connection).await {
+                telemetry::log!(DEBUG, %error, "a connection ended early");
+            }
+        };
+        let task = match clients.cloned() {
+            None => tasks::spawn(serve(stream)),
+            Some(clients) => {
+                let (limit, connection) = (config.http.header_timeout, connection.clone());
+                let is_member = port != Port::Client && admission.members.contains(remote.ip());
+                let mut stopping = stopping.clone();
+                tasks::spawn(async move {
+                    let is_from_node = tokio::select! {
+                        is_from_node = is_from_node(&stream, is_member, limit) => is_from_node,
+                        _ = stopping.wait_for(|stopping| *stopping) => return,
+                    };
+                    match is_from_node {
+                        Ok(true) => serve(stream).await,
+                        Ok(false) => {
+                            let Ok(stream) = stream.into_std() else { return };
+                            let task = tasks::spawn_on(&clients, async move {
+                                if let Ok(stream) = TcpStream::from_std(stream) {
+                                    serve(stream).await;
+                                }
+                            });
+                            if let Some(connection) = connection {
+                                connection.served_by(task.abort_handle());
+                            }
+                        }
+                        Err(error) => {
+                            telemetry::log!(DEBUG, %error, "a connection sent no request")
+                        }
+                    }
+                })
+            }
+        };
+        if let Some(connection) = connection {
+            connection.begun_by(task.abort_handle());
+        }
+    }
+    graceful
+}
+
+/// Performs the handshake, and finds out whether the client speaks HTTP/2.
+async fn open(
+    stream: TcpStream,
+    identity: Option<Arc<TlsIdentity>>,
+    offers_http2: bool,
+    config: &Config,
+) -> std::io::Result<(Stream, bool)> {
+    let mut stream = Stream::accept(stream, identity, offers_http2).await?;
+    let limit = config.http.header_timeout;
+    let is_http2 =
+        offers_http2 && tokio::time::timeout(limit, stream.begins_with(http2::PREFACE)).await??;
+    Ok((stream, is_http2))
+}
+
+/// Decides which connections are accepted, and which routes they get.
+#[expect(missing_debug_implementations, reason = "it holds `Routes`")]
+pub struct Admission {
+    connections: Arc<Semaphore>,
+    waiting: WaitingConnections,
+    spare: Arc<Semaphore>,
+    reserved: Arc<Semaphore>,
+    addresses: PerAddress,
+    pub members: MemberAddresses,
+    /// An unavailable node rejects HTTP/2, because gRPC clients keep using every node that accepts
+    /// their connection, even if all calls fail.
+    pub availability: watch::Receiver<Option<Unavailable>>,
+    routes: Routes,
+    overload_routes: Routes,
+    refused: ::metrics::Counter,
+}
+
+impl Admission {
+    pub fn new(config: &Config, routes: impl Into<Routes>, overload_router: Router) -> Self {
+        let limits = &config.limits;
+        Self {
+            connections: semaphore(limits.connections),
+            waiting: WaitingConnections::new(),
+            spare: semaphore(SPARE),
+            reserved: semaphore(RESERVED),
+            members: MemberAddresses::default(),
+            availability: watch::channel(None).1,
+            addresses: PerAddress::new(limits.connections_per_address),
+            routes: routes.into(),
+            overload_routes: overload_router.into(),
+            refused: metrics::install().refused_connections.clone(),
+        }
+    }
+
+    /// A permit for one more connection from `address`, and its routes. `None`: a limit is reached
+    /// and the connection is closed.
+    fn admit(&self, address: IpAddr) -> Option<(ConnectionPermit, &Routes)> {
+        let is_member = self.members.contains(address);
+        let address_permit = self.addresses.acquire(address, is_member);
+        if address_permit.is_none() {
+            limit_reached("limits.connections_per_address");
+        }
+        let admitted = address_permit.and_then(|address_permit| {
+            let (total, routes) = self.total(is_member)?;
+            Some((ConnectionPermit::new(total, address_permit), routes))
+        });
+        if admitted.is_none() {
+            self.refused.increment(1);
+        }
+        admitted
+    }
+
+    fn total(&self, is_member: bool) -> Option<(TotalPermit, &Routes)> {
+        let acquire = |semaphore: &Arc<Semaphore>| semaphore.clone().try_acquire_owned().ok();
+        let usual = acquire(&self.connections).or_else(|| {
+            limit_reached("limits.connections");
+            self.waiting.close_longest()
+        });
+        if let Some(permit) = usual {
+            return Some((TotalPermit::Usual(self.waiting.add(permit)), &self.routes));
+        }
+        // If all connections have a request in progress, a new one may still probe the node, and
+        // nodes may still replicate: clients alone must not be able to stop the cluster.
+        let reserved = is_member.then(|| acquire(&self.reserved)).flatten();
+        let permit = reserved.or_else(|| acquire(&self.spare))?;
+        Some((TotalPermit::Beyond(permit), &self.overload_routes))
+    }
+}
+
+fn semaphore(permits: u32) -> Arc<Semaphore> {
+    let permits = usize::try_from(permits).unwrap_or(usize::MAX);
+    Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)))
+}
+
+async fn answer(
+    router: Router,
+    request: Request<Incoming>,
+    progress: InProgress,
+    permit: InFlightPermit,
+) -> Result<Response<ResponseBody>, Infallible> {
+    let has_body = !request.body().is_end_stream();
+    let is_sized = request.body().size_hint().exact().is_some();
+    let is_for_nodes = request.uri().path().starts_with("/v1/raft/");
+    let request = request.map(|body| progress.body(body));
+    let mut response = router.oneshot(request).await?;
+    if progress.ends_connection(is_sized) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    let status = response.status();
+    forbid_embedding(response.headers_mut());
+    if let Some(write_stall) = response.extensions_mut().remove() {
+        progress.limit_write_stall(write_stall);
+    }
+    if is_for_nodes && status.is_success() {
+        progress.note_node();
+    }
+    if has_body && (status.is_client_error() || status.is_server_error()) {
+        progress.leave_body_unread();
+    }
+    Ok(response.map(|body| ResponseBody::new(body, progress, permit)))
+}
+
+/// Enough for the largest request head, plus the closing bytes of a truncated one.
+fn buffer_size(config: &Config) -> usize {
+    usize::try_from(config.limits.header_bytes + (8 << 10)).unwrap_or(usize::MAX)
+}

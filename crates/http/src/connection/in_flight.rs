@@ -1,0 +1,53 @@
+//! The permit that a request of the data API needs while it is in flight.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::http::Extensions;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Arrival;
+use service::admission::Permit;
+
+/// Holds a `limits.in_flight` permit, and an HTTP/2 stream's `limits.streams` slot, until the
+/// response is sent. Routes with streaming responses release both earlier, so that they do not
+/// block others.
+#[derive(Clone, Debug, Default)]
+pub struct InFlightPermit(Arc<Mutex<Permits>>);
+
+#[derive(Debug, Default)]
+struct Permits {
+    request: Option<Permit>,
+    slot: Option<OwnedSemaphorePermit>,
+}
+
+impl InFlightPermit {
+    fn permits(&self) -> MutexGuard<'_, Permits> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn hold(&self, permit: Permit) {
+        self.permits().request = Some(permit);
+    }
+
+    pub(super) fn hold_slot(&self, slot: Option<OwnedSemaphorePermit>) {
+        self.permits().slot = slot;
+    }
+
+    pub fn give_away(&self) {
+        *self.permits() = Permits::default();
+    }
+
+    /// Exchanges what a request holds for the permit of a stream.
+    pub fn exchange(request: &Extensions, stream: Permit) {
+        if let Some(arrival) = request.get::<Arrival>() {
+            *arrival.permit.permits() = Permits { request: Some(stream), slot: None };
+        }
+    }
+
+    /// Releases the permit of a request, if it has one.
+    pub fn free(request: &Extensions) {
+        if let Some(arrival) = request.get::<Arrival>() {
+            arrival.permit.give_away();
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Connections: connection limits, TLS, request framing, and a deadline for each step.
+
+mod accept;
+mod arrival;
+mod batch;
+mod cork;
+mod deadlines;
+mod framing;
+mod http2;
+mod in_flight;
+mod limits;
+mod listeners;
+mod origin;
+mod responder;
+mod routes;
+mod stream;
+mod streams;
+mod waiting;
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+
+pub use accept::{Admission, BEYOND_LIMIT, accept};
+pub use arrival::Arrival;
+pub use batch::{Answered, BATCH_MAX, Batch, BatchRoute, Outcome, Unanswered};
+pub use deadlines::{DisconnectSignal, WriteStall};
+pub(crate) use framing::CutHead;
+pub use in_flight::InFlightPermit;
+pub use listeners::Listeners;
+pub use routes::{Endpoint, ResponseFuture, Routes};
+pub use streams::Streams;
+
+/// Forbids cross-origin embedding of any response.
+fn forbid_embedding(response: &mut HeaderMap) {
+    const POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+    response.insert(POLICY, HeaderValue::from_static("same-origin"));
+}

@@ -1,0 +1,336 @@
+//! Checks every request before its route runs: is it valid, who sends it, and may that caller use
+//! this node at all? Bodies are read later, so the body of an unknown caller is never read.
+
+use axum::extract::Request;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
+
+use super::access_log::RequestLog;
+use super::policy::Policy;
+use crate::connection::Arrival;
+use credentials::auth::{AuthStore, Caller, Hash, bearer_token, is_account_token, is_same_host};
+use replica::node::wall_ms;
+use service::{ApiError, RequestContext, accounts, admission};
+
+/// Tells where the page that sends a request comes from. Browsers set it (Fetch Metadata).
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// Tells what a browser wants to use the response for (Fetch Metadata).
+const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
+/// The values of [`FETCH_DEST`] that execute the response or let it change a page.
+const CODE: [&str; 8] = [
+    "audioworklet",
+    "paintworklet",
+    "script",
+    "serviceworker",
+    "sharedworker",
+    "style",
+    "worker",
+    "xslt",
+];
+
+/// Every header other than `Host` for which [`validate`] may reject a request.
+static RESTRICTED: [HeaderName; 5] =
+    [FETCH_SITE, FETCH_DEST, header::ORIGIN, header::CONTENT_RANGE, header::CONTENT_ENCODING];
+
+/// Rejects a missing, repeated or foreign `Host`, cross-site writes, attempts to load stored data
+/// as code, and partial or compressed bodies. `is_own` recognizes the hosts of this node and of the
+/// other members.
+pub fn validate(
+    request: &Request,
+    policy: &Policy,
+    access: &AuthStore,
+    is_own: impl Fn(&str) -> bool,
+) -> Result<(), ApiError> {
+    let headers = request.headers();
+    if let Some(arrival) = request.extensions().get::<Arrival>() {
+        policy.check_port(arrival.client.port, request.method())?;
+    }
+    // RFC 9112, 3.2. With two hosts, a proxy may have routed by the one that this server ignores.
+    let mut hosts = headers.get_all(header::HOST).iter();
+    let host = hosts.next();
+    if hosts.next().is_some() || (host.is_none() && request.version() == Version::HTTP_11) {
+        return Err(ApiError::BadRequest("expected one Host header".into()));
+    }
+    // A target with a host takes precedence (RFC 9112, 3.2.2).
+    let host = request.uri().authority().map_or_else(|| host.map_or("", text), Authority::as_str);
+    if !policy.is_for_monitoring() && !access.accepts_host(host) && !is_own(host) {
+        return Err(ApiError::Misdirected(format!(
+            "{host:?} is not a name of this node; if clients use it, add it to http.hosts"
+        )));
+    }
+    // Most requests have none of the remaining headers, and one pass is cheaper than five lookups.
+    if !headers.keys().any(|name| RESTRICTED.contains(name)) {
+        return Ok(());
+    }
+    let use_of_answer = headers.get(FETCH_DEST).map_or("", text);
+    if CODE.iter().any(|code| use_of_answer.eq_ignore_ascii_case(code)) && !policy.is_public() {
+        return Err(ApiError::FromPage("stored data may not be loaded as a script or stylesheet"));
+    }
+    let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    if !is_safe && !is_of_this_origin(headers, host) {
+        return Err(ApiError::FromPage("cross-origin requests may not change data"));
+    }
+    check_body(request.method(), headers)
+}
+
+/// Rejects partial and compressed bodies, which would be stored as if they were the value.
+fn check_body(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+    if !matches!(*method, Method::PUT | Method::POST | Method::PATCH) {
+        return Ok(());
+    }
+    if headers.contains_key(header::CONTENT_RANGE) {
+        return Err(ApiError::BadRequest(
+            "partial uploads with Content-Range are not supported; send the entire body \
+             (with curl, omit -C)"
+                .into(),
+        ));
+    }
+    let mut codings =
+        headers.get_all(header::CONTENT_ENCODING).iter().flat_map(|it| text(it).split(','));
+    let is_plain = |coding: &str| {
+        let coding = coding.trim();
+        coding.is_empty() || coding.eq_ignore_ascii_case("identity")
+    };
+    if codings.all(is_plain) { Ok(()) } else { Err(ApiError::Encoded) }
+}
+
+/// The value of a header. A name with other characters than ASCII is no name of this node.
+fn text(value: &HeaderValue) -> &str {
+    value.to_str().unwrap_or("?")
+}
+
+/// Whether the host is the one in this URL.
+pub fn is_host_of(url: &str, host: &str) -> bool {
+    url.split_once("://").is_some_and(|(_, authority)| is_same_host(authority, host))
+}
+
+/// A browser sends a simple POST to any server without asking that server first, even to one that
+/// only this machine can reach. But it names the page's origin. Other clients send neither header.
+fn is_of_this_origin(headers: &HeaderMap, host: &str) -> bool {
+    let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_ascii_lowercase();
+    if let Some(site) = headers.get(FETCH_SITE) {
+        // `none`: the user typed the address. Another port of the same host is another origin.
+        return matches!(text(site).as_str(), "same-origin" | "none");
+    }
+    let Some(origin) = headers.get(header::ORIGIN) else { return true };
+    let (origin, host) = (text(origin), host.to_ascii_lowercase());
+    // The schemes differ behind a proxy that ends TLS. `null` is an opaque origin, never this one.
+    let Some((scheme, of)) = origin.split_once("://") else { return false };
+    let port = if scheme == "https" { ":443" } else { ":80" };
+    of.strip_suffix(port).unwrap_or(of) == host.strip_suffix(port).unwrap_or(&host)
+}
+
+/// Authenticates the request. Unknown credentials are recorded in the audit log, and so are
+/// anonymous requests if they have no permissions.
+///
+/// # Errors
+/// `Unauthenticated`: the credentials are unknown, expired or missing.
+/// [`ApiError::ACCOUNTS_BEHIND`]: call [`look_up`], and try again.
+pub(crate) fn caller(
+    server: &RequestContext,
+    access: &AuthStore,
+    request: &Request,
+    policy: &Policy,
+    log: &RequestLog,
+) -> Result<Caller, ApiError> {
+    let refused = |why| {
+        // Probes are answered without credentials.
+        if !policy.is_probe() {
+            log.refused(request, why);
+        }
+        ApiError::Unauthenticated
+    };
+    let caller = identify(access, request);
+    let has_unknown_token = !caller.as_ref().is_ok_and(Caller::has_token)
+        && account_token(request).is_some()
+        && !policy.is_probe();
+    let lacks_accounts = policy.needs_accounts()
+        && caller.as_ref().is_ok_and(|caller| server.lacks_accounts_for(access, caller));
+    if (has_unknown_token || lacks_accounts) && request.extensions().get::<LookedUp>().is_none() {
+        return Err(ApiError::ACCOUNTS_BEHIND);
+    }
+    let caller = caller.map_err(|()| refused("unknown credentials"))?;
+    if access.has_no_rights(&caller) && !policy.is_public() {
+        return Err(refused("no credentials"));
+    }
+    Ok(caller)
+}
+
+/// Marks a request for which this node has caught up.
+#[derive(Clone, Copy)]
+struct LookedUp;
+
+fn account_token(request: &Request) -> Option<&str> {
+    bearer_token(text(request.headers().get(header::AUTHORIZATION)?))
+        .filter(|it| is_account_token(it))
+}
+
+/// Catches up with the cluster, for a token that this node does not know or for its first accounts.
+pub(crate) async fn look_up(
+    server: &RequestContext,
+    request: &mut Request,
+) -> Result<(), ApiError> {
+    let address = Arrival::address(request.extensions()).map(|it| it.ip());
+    let tenant = admission::Tenant::of(&server.access.current(), &Caller::Anonymous, address);
+    let _permit = admission::admit(server, &tenant, admission::Class::Control)?;
+    let token = Hash::of(account_token(request).unwrap_or_default().as_bytes());
+    request.extensions_mut().insert(LookedUp);
+    accounts::look_up(server, &token).await
+}
+
+/// Identifies the caller by its credentials, or else by the certificate of its connection.
+#[expect(clippy::result_unit_err, reason = "a client is not told why its credentials are invalid")]
+pub fn identify(access: &AuthStore, request: &Request) -> Result<Caller, ()> {
+    let mut given = request.headers().get_all(header::AUTHORIZATION).iter();
+    let credentials = given.next().map(|value| value.to_str().unwrap_or_default());
+    if given.next().is_some() {
+        return Err(());
+    }
+    let client = request.extensions().get().map(|it: &Arrival| &it.client);
+    let (port, certificate) =
+        client.map(|it| (it.port, it.certificate.as_ref())).unwrap_or_default();
+    access.identify_on(port, credentials, certificate, wall_ms()).map_err(drop)
+}
+
+/// Whether the host is the one in the URL of this node or of another member.
+pub(crate) fn is_own_host(context: &RequestContext, host: &str) -> bool {
+    let is_of = |url: &str| is_host_of(url, host);
+    let status = context.node().status();
+    is_of(&context.config.node.advertise)
+        || status.members.iter().any(|it| is_of(&it.url))
+        || context.config.clients.urls().iter().any(|url| is_of(url))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::super::policy::Audience;
+    use super::super::problem::ToProblem;
+    use super::*;
+
+    fn validated(method: &str, version: Version, headers: &[(&str, &str)]) -> Result<(), ApiError> {
+        validated_at(Audience::Clients, "/", method, version, headers)
+    }
+
+    fn validated_at(
+        audience: Audience,
+        target: &str,
+        method: &str,
+        version: Version,
+        headers: &[(&str, &str)],
+    ) -> Result<(), ApiError> {
+        let mut request = Request::builder().method(method).uri(target).version(version);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(Body::empty()).expect("a request");
+        let is_own = |host: &str| is_host_of("http://own.example:3001", host);
+        validate(&request, &Policy::of(audience), &AuthStore::default(), is_own)
+    }
+
+    fn status(audience: Audience, target: &str, headers: &[(&str, &str)]) -> u16 {
+        let valid = validated_at(audience, target, "GET", Version::HTTP_11, headers);
+        valid.map_or_else(|error| error.problem("").status, |()| 200)
+    }
+
+    #[test]
+    fn a_name_of_others_is_refused_except_for_probers() {
+        let of = |audience, target, host| status(audience, target, &[("host", host)]);
+        for audience in
+            [Audience::Clients, Audience::Observers, Audience::Everyone, Audience::Peers]
+        {
+            assert_eq!(of(audience, "/", "evil.example:3001"), 421, "{audience:?}");
+            assert_eq!(of(audience, "/", "own.example"), 200, "{audience:?}");
+        }
+        for audience in [Audience::Probes, Audience::Scrapers] {
+            assert_eq!(of(audience, "/", "evil.example:3001"), 200, "{audience:?}");
+        }
+        // The host in the target counts.
+        assert_eq!(of(Audience::Clients, "http://evil.example/v1/keys/a", "own.example"), 421);
+        assert_eq!(of(Audience::Clients, "http://own.example/v1/keys/a", "evil.example"), 200);
+    }
+
+    #[test]
+    fn stored_data_is_never_code() {
+        let of = |audience, dest| {
+            status(audience, "/", &[("host", "localhost:3001"), ("sec-fetch-dest", dest)])
+        };
+        for dest in CODE {
+            assert_eq!(of(Audience::Clients, dest), 403, "{dest}");
+            assert_eq!(of(Audience::Everyone, dest), 200, "{dest}");
+        }
+        for dest in ["document", "empty", "image"] {
+            assert_eq!(of(Audience::Clients, dest), 200, "{dest}");
+        }
+    }
+
+    #[test]
+    fn a_body_is_what_it_seems() {
+        let of = |method, name, value| {
+            let valid = validated(method, Version::HTTP_11, &[("host", "[::1]"), (name, value)]);
+            valid.map_or_else(|error| error.problem("").status, |()| 200)
+        };
+        for method in ["PUT", "POST", "PATCH"] {
+            assert_eq!(of(method, "content-range", "bytes 5-9/10"), 400);
+            for coding in ["gzip", "identity, br", "aws-chunked", "\u{ff}"] {
+                assert_eq!(of(method, "content-encoding", coding), 415, "{coding}");
+            }
+            assert_eq!(of(method, "content-encoding", "Identity"), 200);
+        }
+        assert_eq!(of("GET", "content-encoding", "gzip"), 200);
+    }
+
+    #[test]
+    fn there_is_one_host() {
+        let of = |version, headers: &[_]| validated("GET", version, headers).is_ok();
+        assert!(of(Version::HTTP_11, &[("host", "[::1]")]));
+        assert!(!of(Version::HTTP_11, &[]));
+        assert!(!of(Version::HTTP_11, &[("host", "[::1]"), ("host", "[::1]")]));
+        assert!(of(Version::HTTP_10, &[]));
+        assert!(!of(Version::HTTP_10, &[("host", "[::1]"), ("host", "127.0.0.1")]));
+    }
+
+    #[test]
+    fn pages_of_others_change_nothing() {
+        let of = |method, name, value| {
+            let headers = [("host", "localhost:3001"), (name, value)];
+            validated(method, Version::HTTP_11, &headers)
+        };
+        for method in ["POST", "PUT", "PATCH", "DELETE", "NEW"] {
+            for (name, value) in [
+                ("sec-fetch-site", "cross-site"),
+                ("sec-fetch-site", "same-site"),
+                ("sec-fetch-site", "\u{ff}"),
+                ("origin", "http://evil.example"),
+                ("origin", "http://localhost:8080"),
+                ("origin", "http://localhost"),
+                ("origin", "null"),
+                ("origin", ""),
+            ] {
+                let refused = of(method, name, value).expect_err(value).problem("").status;
+                assert_eq!(refused, 403, "{name}: {value}");
+            }
+            for (name, value) in [
+                ("sec-fetch-site", "same-origin"),
+                ("sec-fetch-site", "none"),
+                ("origin", "http://localhost:3001"),
+                ("origin", "https://LOCALHOST:3001"),
+                ("accept", "*/*"),
+            ] {
+                assert_eq!(of(method, name, value), Ok(()), "{name}: {value}");
+            }
+        }
+        for method in ["GET", "HEAD", "OPTIONS"] {
+            assert_eq!(of(method, "sec-fetch-site", "cross-site"), Ok(()));
+        }
+        // A browser leaves out the default port, other clients may not.
+        let usual = [("host", "own.example:443"), ("origin", "https://own.example")];
+        assert_eq!(validated("PUT", Version::HTTP_11, &usual), Ok(()));
+        // `Sec-Fetch-Site` takes precedence over `Origin`.
+        let both =
+            [("host", "localhost"), ("origin", "http://b"), ("sec-fetch-site", "same-origin")];
+        assert_eq!(validated("PUT", Version::HTTP_11, &both), Ok(()));
+    }
+}

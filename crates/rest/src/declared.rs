@@ -1,0 +1,100 @@
+//! What a file of routes declares. The macro `routes!` reads path and method from the attributes of
+//! the handlers, so the router and the description cannot differ.
+
+use axum::Router;
+use axum::http::Method;
+use utoipa::openapi::OpenApi;
+use utoipa_axum::router::UtoipaMethodRouter;
+
+use super::shared_answers;
+use mmapd_http::request::RouterState;
+use mmapd_http::request::layer::layered;
+use mmapd_http::request::policy::{Audience, PeerPort, Policy};
+use service::RequestContext;
+
+/// The parameters of a path that may have any bytes, also a `/`.
+const NAMES: [&str; 2] = ["{key}", "{name}"];
+
+/// One path with its methods.
+#[expect(missing_debug_implementations, reason = "it is only passed to a router")]
+pub struct Declared {
+    routes: UtoipaMethodRouter<RouterState>,
+    policy: Policy,
+}
+
+impl Declared {
+    /// A path of the data API. Each of its requests needs an in-flight permit.
+    pub(crate) fn data(routes: UtoipaMethodRouter<RouterState>) -> Self {
+        Self { routes, policy: Policy { is_data: true, ..Policy::default() } }
+    }
+
+    /// Any other path.
+    pub(crate) fn other(routes: UtoipaMethodRouter<RouterState>) -> Self {
+        Self { routes, policy: Policy::default() }
+    }
+
+    /// A path below `/v1/cluster`. Members relay such requests to each other.
+    pub(crate) fn cluster(routes: UtoipaMethodRouter<RouterState>) -> Self {
+        Self::other(routes).on_peer_port(PeerPort::All)
+    }
+
+    /// See [`Policy::liveness`].
+    pub(crate) fn with_liveness(mut self, method: Method) -> Self {
+        self.policy.liveness = Some(method);
+        self
+    }
+
+    pub(crate) fn serving(mut self, audience: Audience) -> Self {
+        self.policy.audience = audience;
+        self
+    }
+
+    pub fn on_peer_port(mut self, requests: PeerPort) -> Self {
+        self.policy.peer_port = requests;
+        self
+    }
+
+    pub fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    pub fn path(&self) -> &str {
+        self.routes.1.paths.keys().next().expect("`routes!` takes a handler")
+    }
+
+    /// The tags of its operations.
+    pub(crate) fn tags(&self) -> impl Iterator<Item = &str> {
+        let paths = self.routes.1.paths.values();
+        let operations = paths.flat_map(|item| {
+            [&item.get, &item.head, &item.put, &item.post, &item.delete, &item.patch]
+        });
+        operations.flatten().flat_map(|it| it.tags.iter().flatten()).map(String::as_str)
+    }
+
+    /// Adds the path to the description.
+    pub(crate) fn describe(self, document: &mut OpenApi) {
+        let (schemas, mut paths, _) = self.routes;
+        if self.policy.is_data {
+            paths.paths.values_mut().for_each(shared_answers::add_those_of_data);
+        }
+        document.paths.paths.extend(paths.paths);
+        document.components.get_or_insert_default().schemas.extend(schemas);
+    }
+
+    /// Adds the path to a router. The metrics count its requests under its pattern, never under a key.
+    pub fn route(
+        self,
+        router: Router<RouterState>,
+        context: &RequestContext,
+    ) -> Router<RouterState> {
+        let path = &self.path().to_owned();
+        let methods = layered(self.routes.2, context, path, self.policy);
+        let Some(parent) = NAMES.iter().find_map(|name| path.strip_suffix(name)) else {
+            return router.route(path, methods);
+        };
+        let name = path[parent.len()..].trim_matches(['{', '}']);
+        let router = router.route(&format!("{parent}{{*{name}}}"), methods.clone());
+        // On the parent path, the name is a query parameter. Legacy routes do not support that.
+        if parent.starts_with("/v1/") { router.route(parent, methods) } else { router }
+    }
+}

@@ -1,0 +1,66 @@
+//! Swagger UI at `/docs`. It loads nothing from other servers: there is no validator, and all files
+//! are part of this program.
+//!
+//! The router of `utoipa-swagger-ui` is not used. It would compile a second writer of the whole
+//! description, for routes that this service has already.
+
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+
+use credentials::auth::{Permission, Verb};
+use mmapd_http::request::RouterState;
+use mmapd_http::request::extract::percent_decode;
+use mmapd_http::request::problem::HttpError;
+use service::RequestContext;
+use utoipa_swagger_ui::{Config, Url};
+
+const FOLDER: &str = "/docs/";
+/// The pages may load their own files, and inline images and styles.
+const POLICY: &str = "default-src 'self'; img-src 'self' data:; \
+    style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
+
+static CONFIG: LazyLock<Arc<Config<'static>>> = LazyLock::new(|| {
+    let descriptions = [
+        Url::with_primary("API", "/v1/openapi.json", true),
+        Url::new("API with legacy and internal routes", "/openapi.json"),
+    ];
+    Arc::new(Config::new(descriptions).validator_url("none"))
+});
+
+pub fn router(context: &RequestContext) -> Router<RouterState> {
+    let paths = ["/docs", FOLDER, "/docs/{*rest}"];
+    let router = paths.iter().fold(Router::new(), |router, path| router.route(path, get(file)));
+    router.layer(from_fn_with_state(RouterState(context.clone()), public))
+}
+
+async fn file(uri: Uri) -> Result<Response, HttpError> {
+    let Some(name) = uri.path().strip_prefix(FOLDER) else {
+        return Ok(Redirect::to(FOLDER).into_response());
+    };
+    let name = percent_decode(name, false)?;
+    let found = utoipa_swagger_ui::serve(&String::from_utf8_lossy(&name), Arc::clone(&CONFIG));
+    let Some(file) = found.expect("the settings of the page are plain data") else {
+        return Ok(StatusCode::NOT_FOUND.into_response());
+    };
+    let encoding = file.gzpipped.then_some([(header::CONTENT_ENCODING, "gzip")]);
+    Ok(([(header::CONTENT_TYPE, file.content_type)], encoding, file.bytes).into_response())
+}
+
+/// Everyone gets the same files. Browsers revalidate them, since the next version may have others.
+async fn public(context: RequestContext, request: Request, next: Next) -> Response {
+    let mut response = match context.allow(&[Permission::all(Verb::Probe)]) {
+        Ok(()) => next.run(request).await,
+        Err(error) => HttpError(error).into_response(),
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

@@ -1,0 +1,266 @@
+//! `/v1/auth/users` and `/v1/auth/tokens`
+
+use axum::Json;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use utoipa_axum::routes;
+
+use super::{name, read_all, read_change, remove};
+use crate::declared::Declared;
+use crate::routes::keys::envelope::format_time;
+use crate::routes::write::ttl_ms;
+use api::accounts::{
+    AccountChange, AccountInfo, IssuedToken, NewToken, NewUser, Secret, TokenList, UserList,
+};
+use credentials::auth::{Account, AccountError, Kind};
+use mmapd_http::request::parameters::Waiting;
+use mmapd_http::request::problem::HttpError;
+use replica::node::wall_ms;
+use service::{ApiError, RequestContext};
+
+pub(super) fn routes() -> Vec<Declared> {
+    vec![
+        Declared::other(routes!(list_tokens, create_token)),
+        Declared::other(routes!(change_token, revoke_token)),
+        Declared::other(routes!(list_users, create_user)),
+        Declared::other(routes!(change_user, delete_user)),
+    ]
+}
+
+/// Create a token
+///
+/// The response is the only place where the token appears. The cluster stores its hash.
+#[utoipa::path(
+    post, path = "/v1/auth/tokens", operation_id = "createToken", tag = "accounts",
+    params(Waiting),
+    request_body = NewToken,
+    responses(
+        (status = 201, body = IssuedToken, description = "the token"),
+        (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
+        (status = 409, description = "`conflict`: the name is taken"),
+        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn create_token(
+    context: RequestContext,
+    request: Request,
+) -> Result<(StatusCode, Json<IssuedToken>), HttpError> {
+    let (admin, NewToken { name, roles, owner, ttl }) = read_change(&context, request).await?;
+    let expires_ms = ttl.as_deref().map(ttl_ms).transpose()?.map(|ttl| wall_ms() + ttl);
+    admin
+        .change("create", describe(Kind::Token, &name, &roles, &[]), |accounts| {
+            let token = Secret(accounts.add_token(&name)?);
+            let account = accounts.account(Kind::Token, &name)?;
+            account.expires_ms = expires_ms;
+            assign(account, &roles, owner.as_deref())?;
+            Ok((StatusCode::CREATED, Json(IssuedToken { token })))
+        })
+        .await
+}
+
+/// List the tokens
+#[utoipa::path(
+    get, path = "/v1/auth/tokens", operation_id = "listTokens", tag = "accounts",
+    params(Waiting),
+    responses(
+        (status = 200, body = TokenList, description = "the replicated tokens"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+async fn list_tokens(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<TokenList>, HttpError> {
+    let access = read_all(&context, request).await?;
+    Ok(Json(TokenList {
+        tokens: access.accounts().tokens.iter().map(|(name, it)| info(name, it)).collect(),
+    }))
+}
+
+/// Change a token
+#[utoipa::path(
+    patch, path = "/v1/auth/tokens/{account}", operation_id = "changeToken", tag = "accounts",
+    params(("account" = String, Path, description = "the name", example = "ci"), Waiting),
+    request_body = AccountChange,
+    responses(
+        (status = 200, body = AccountInfo, description = "the token"),
+        (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
+        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn change_token(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<AccountInfo>, HttpError> {
+    change(&context, Kind::Token, request).await.map_err(HttpError)
+}
+
+/// Revoke a token
+///
+/// No write or linearizable read that begins after the response succeeds, on any node.
+#[utoipa::path(
+    delete, path = "/v1/auth/tokens/{account}", operation_id = "revokeToken", tag = "accounts",
+    params(("account" = String, Path, description = "the name", example = "ci"), Waiting),
+    responses(
+        (status = 204, description = "revoked"),
+        (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
+        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn revoke_token(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
+    remove(&context, Kind::Token, request).await.map_err(HttpError)
+}
+
+/// Create a user
+#[utoipa::path(
+    post, path = "/v1/auth/users", operation_id = "createUser", tag = "accounts",
+    params(Waiting),
+    request_body = NewUser,
+    responses(
+        (status = 201, body = AccountInfo, description = "the user"),
+        (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
+        (status = 409, description = "`conflict`: the name is taken"),
+        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn create_user(
+    context: RequestContext,
+    request: Request,
+) -> Result<(StatusCode, Json<AccountInfo>), HttpError> {
+    let (admin, NewUser { name, password, roles, owner }) = read_change(&context, request).await?;
+    let password = admin.hash(Some(password.0)).await?;
+    admin
+        .change("create", describe(Kind::User, &name, &roles, &[]), |accounts| {
+            accounts.add(Kind::User, &name)?;
+            let account = accounts.account(Kind::User, &name)?;
+            account.password.clone_from(&password);
+            assign(account, &roles, owner.as_deref())?;
+            Ok((StatusCode::CREATED, Json(info(&name, account))))
+        })
+        .await
+}
+
+/// List the users
+#[utoipa::path(
+    get, path = "/v1/auth/users", operation_id = "listUsers", tag = "accounts",
+    params(Waiting),
+    responses(
+        (status = 200, body = UserList, description = "the replicated users"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+async fn list_users(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<UserList>, HttpError> {
+    let access = read_all(&context, request).await?;
+    Ok(Json(UserList {
+        users: access.accounts().users.iter().map(|(name, it)| info(name, it)).collect(),
+    }))
+}
+
+/// Change a user
+#[utoipa::path(
+    patch, path = "/v1/auth/users/{account}", operation_id = "changeUser", tag = "accounts",
+    params(("account" = String, Path, description = "the name", example = "alice"), Waiting),
+    request_body = AccountChange,
+    responses(
+        (status = 200, body = AccountInfo, description = "the user"),
+        (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
+        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn change_user(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<AccountInfo>, HttpError> {
+    change(&context, Kind::User, request).await.map_err(HttpError)
+}
+
+/// Delete a user
+///
+/// No write or linearizable read that begins after the response succeeds, on any node.
+#[utoipa::path(
+    delete, path = "/v1/auth/users/{account}", operation_id = "deleteUser", tag = "accounts",
+    params(("account" = String, Path, description = "the name", example = "alice"), Waiting),
+    responses(
+        (status = 204, description = "deleted"),
+        (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
+        (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
+        (status = 429, description = "`overloaded`"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn delete_user(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
+    remove(&context, Kind::User, request).await.map_err(HttpError)
+}
+
+async fn change(
+    context: &RequestContext,
+    kind: Kind,
+    request: Request,
+) -> Result<Json<AccountInfo>, ApiError> {
+    let name = name(request.uri())?;
+    let (admin, AccountChange { revoke, grant, owner, password }) =
+        read_change(context, request).await?;
+    if kind == Kind::Token && password.is_some() {
+        return Err(ApiError::BadRequest("a token has no password; create a new token".into()));
+    }
+    let password = admin.hash(password.map(|it| it.0)).await?;
+    let object =
+        describe(kind, &name, &grant, &revoke) + password.as_ref().map_or("", |_| ", new password");
+    admin
+        .change("update", object, |accounts| {
+            let account = accounts.account(kind, &name)?;
+            revoke.iter().try_for_each(|role| account.revoke_role(role))?;
+            assign(account, &grant, owner.as_deref())?;
+            if password.is_some() {
+                account.password.clone_from(&password);
+            }
+            Ok(Json(info(&name, account)))
+        })
+        .await
+}
+
+fn assign(
+    account: &mut Account,
+    roles: &[String],
+    owner: Option<&str>,
+) -> Result<(), AccountError> {
+    account.roles.extend(roles.iter().cloned());
+    owner.map_or(Ok(()), |owner| account.set_owner(owner))
+}
+
+/// The object for the audit log.
+fn describe(kind: Kind, name: &str, granted: &[String], revoked: &[String]) -> String {
+    let granted = granted.iter().map(|role| format!(", with {}", Kind::Role.describe(role)));
+    let revoked = revoked.iter().map(|role| format!(", without {}", Kind::Role.describe(role)));
+    [kind.describe(name)].into_iter().chain(granted).chain(revoked).collect()
+}
+
+fn info(name: &str, account: &Account) -> AccountInfo {
+    AccountInfo {
+        name: name.into(),
+        roles: account.roles.iter().cloned().collect(),
+        owner: account.owner.clone(),
+        expires_at: account.expires_ms.and_then(format_time),
+    }
+}

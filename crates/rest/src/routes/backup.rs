@@ -1,0 +1,127 @@
+//! `GET /v1/backup`: the whole store as one file. `GET /v1/backups`: continuous backups.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderName, header};
+use axum::response::{IntoResponse, Response};
+use tokio::sync::mpsc;
+use utoipa_axum::routes;
+
+use super::keys::RawValue;
+use crate::declared::Declared;
+use api::answers::BackupsBody;
+use credentials::auth::{Permission, Verb};
+use mmapd_http::request::parameters::{parameters, query};
+use mmapd_http::request::policy::PeerPort;
+use mmapd_http::request::problem::HttpError;
+use mmapd_http::request::schemas;
+use replica::node::backup::Description;
+use replica::node::{Consistency, RELAYED};
+use service::peer_requests::{BackupsRequest, ask};
+use service::reads::ReadOptions;
+use service::{ApiError, RequestContext, backups};
+
+pub(crate) fn routes() -> Vec<Declared> {
+    vec![
+        Declared::other(routes!(backup)),
+        Declared::other(routes!(status)).on_peer_port(PeerPort::Reads),
+    ]
+}
+
+parameters! {
+    BackupParameters {
+        /// `linearizable` (default), or `stale`: the current state of this replica
+        #[param(inline, value_type = Option<schemas::ConsistencyText>)]
+        consistency: Option<Consistency>,
+        /// how long to wait for a leader to confirm, such as `5s`
+        #[param(inline, value_type = Option<schemas::DurationText>)]
+        timeout: Option<Duration>,
+    }
+}
+
+/// Back up the store
+///
+/// Streams all keys of this node at one revision as one file for `mmapd restore`. Requests are
+/// served meanwhile. The backup has every write that was acknowledged before it began, unless
+/// `consistency=stale` asks for the current state of this replica. The file ends with a count and a
+/// checksum, so that a truncated one is rejected.
+#[utoipa::path(
+    get, path = "/v1/backup", operation_id = "backup", tag = "operations",
+    params(
+        BackupParameters,
+    ),
+    responses(
+        (status = 200, content_type = "application/vnd.mmapd.backup", body = RawValue, description = "the backup",
+            headers(
+                ("mmapd-revision" = u64, description = "the revision that the backup holds"),
+                ("mmapd-digest" = String, description = "the checksum of all keys, in hexadecimal"),
+            )),
+        (status = 422, description = "`unprocessable`: `consistency=lease` without `raft.lease`"),
+        (status = 500, description = "`damaged`: this node's database is corrupt; use another node"),
+        (status = 503, description = "`no-leader`, `rebuilding`; `draining`: the node is shutting down, or its disk is too slow"),
+    ),
+)]
+pub(crate) async fn backup(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let BackupParameters { consistency, timeout } = query(request.uri())?;
+    let reader = backups::authorize(&context)?;
+    let options = ReadOptions::new(consistency.unwrap_or_default(), context.timeout(timeout)?);
+    let (Description { revision, digest, .. }, _, pieces) =
+        backups::begin(&context, &reader, options).await?;
+    let headers = [
+        (HeaderName::from_static("mmapd-revision"), revision.to_string()),
+        (HeaderName::from_static("mmapd-digest"), format!("{digest:032x}")),
+        (header::CONTENT_TYPE, "application/vnd.mmapd.backup".to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"mmapd-{revision}.backup\"")),
+    ];
+    Ok((headers, Body::from_stream(Pieces(pieces))).into_response())
+}
+
+/// Status of continuous backups
+///
+/// Returns the ranges that the archive at `backup.url` can restore, the upload lag and the last
+/// verification. The leader uploads, so a follower returns the leader's response.
+#[utoipa::path(
+    get, path = "/v1/backups", operation_id = "getBackups", tag = "operations",
+    responses(
+        (status = 200, body = BackupsBody, description = "the status; `url` is null if continuous backups are disabled"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+pub(crate) async fn status(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<BackupsBody>, HttpError> {
+    context.allow(&[Permission::all(Verb::Observe)])?;
+    query::<()>(request.uri())?;
+    let leader = context.node().status().leader;
+    if leader == Some(context.node().id()) {
+        return Ok(Json(context.archiver.status()));
+    }
+    let leader = leader.filter(|_| !request.headers().contains_key(RELAYED));
+    let not_reported = ApiError::NoLeader("the leader did not report its backups");
+    let Some(leader) = leader else { return Err(not_reported.into()) };
+    ask(&context, leader, &BackupsRequest)
+        .await
+        .map(Json)
+        .map_err(|_| not_reported)
+        .map_err(HttpError)
+}
+
+/// Pieces of a body that a thread reads.
+pub(super) struct Pieces(pub(super) mpsc::Receiver<backups::Piece>);
+
+impl futures_util::Stream for Pieces {
+    type Item = backups::Piece;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<backups::Piece>> {
+        self.0.poll_recv(cx)
+    }
+}

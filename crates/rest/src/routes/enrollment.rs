@@ -1,0 +1,191 @@
+//! Join tokens, enrollment and the CA of a cluster that `mmapd init` created.
+
+use axum::Json;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request};
+use axum::http::StatusCode;
+use utoipa_axum::routes;
+
+use super::keys::envelope::format_time;
+use super::operator::read_operation;
+use crate::declared::Declared;
+use api::enrollment::{
+    ClusterCa, Enrolled, Enrollment, JoinTokenBody, JoinTokenList, NewJoinToken,
+};
+use credentials::auth::{Permission, Verb};
+use mmapd_http::request::parameters::{Waiting, query};
+use mmapd_http::request::policy::Audience;
+use mmapd_http::request::problem::HttpError;
+use mmapd_http::request::{extract, json_body};
+use service::enrollment::{self, PeerCredentials, TOKEN_TTL, token_hash, token_id};
+use service::{Reader, RequestContext};
+
+/// The largest enrollment request. It is read before the caller is authenticated.
+const ENROLLMENT_MAX: u64 = 16 << 10;
+
+pub(crate) fn routes() -> Vec<Declared> {
+    vec![
+        Declared::cluster(routes!(list_tokens, create_token)),
+        Declared::cluster(routes!(revoke_token)),
+        Declared::cluster(routes!(enroll)).serving(Audience::Everyone),
+        Declared::cluster(routes!(ca)),
+        Declared::cluster(routes!(rotate)),
+        Declared::other(routes!(peer_credentials)).serving(Audience::Peers),
+    ]
+}
+
+fn token_body(hash: &str, expires_ms: u64, token: Option<String>) -> JoinTokenBody {
+    JoinTokenBody {
+        id: token_id(hash),
+        expires_at: format_time(expires_ms).unwrap_or_default(),
+        token,
+    }
+}
+
+/// Create a join token
+///
+/// The token lets one machine become a member with `mmapd join`. It is returned only once, and is
+/// valid only while the caller's credentials are valid and have all permissions.
+#[utoipa::path(
+    post, path = "/v1/cluster/join-tokens", operation_id = "createJoinToken", tag = "cluster",
+    params(Waiting),
+    request_body = NewJoinToken,
+    responses(
+        (status = 201, body = JoinTokenBody, description = "the new token"),
+        (status = 409, description = "`conflict`: the CA is being rotated"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn create_token(
+    context: RequestContext,
+    request: Request,
+) -> Result<(StatusCode, Json<JoinTokenBody>), HttpError> {
+    let (operation, body) = read_operation(&context, request).await?;
+    let NewJoinToken { ttl } = json_body::json(&body)?;
+    let ttl = ttl.map_or(TOKEN_TTL, |text| api::parse_duration(&text).unwrap_or_default());
+    let expires_ms = enrollment::token_expiry(ttl)?;
+    let token = enrollment::create_token(&operation, expires_ms).await?;
+    Ok((
+        StatusCode::CREATED,
+        Json(token_body(&token_hash(&token), expires_ms, Some(token.encode()))),
+    ))
+}
+
+/// List join tokens
+#[utoipa::path(
+    get, path = "/v1/cluster/join-tokens", operation_id = "listJoinTokens", tag = "cluster",
+    responses(
+        (status = 200, body = JoinTokenList, description = "the valid tokens, without secrets"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+async fn list_tokens(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<JoinTokenList>, HttpError> {
+    let reader = Reader::authorize(&context, [Permission::all(Verb::Operate)])?;
+    query::<()>(request.uri())?;
+    let tokens = enrollment::read(&context, &reader).await?.tokens;
+    let items = tokens.iter().map(|(hash, it)| token_body(hash, it.expires_ms, None)).collect();
+    Ok(Json(JoinTokenList { items }))
+}
+
+/// Revoke a join token
+#[utoipa::path(
+    delete, path = "/v1/cluster/join-tokens/{id}", operation_id = "revokeJoinToken", tag = "cluster",
+    params(("id" = String, Path, description = "the token's ID"), Waiting),
+    responses(
+        (status = 204, description = "revoked"),
+        (status = 404, description = "`not-found`: no valid token has this ID"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn revoke_token(
+    context: RequestContext,
+    id: Result<Path<String>, PathRejection>,
+    request: Request,
+) -> Result<StatusCode, HttpError> {
+    let (operation, _) = read_operation(&context, request).await?;
+    enrollment::revoke_token(&operation, id.as_ref().map_or("", |id| id)).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Redeem a join token
+///
+/// Adds a learner and issues its certificate. `mmapd join` sends this request, with the join token
+/// as its only credential. Retrying with the same key is safe.
+#[utoipa::path(
+    post, path = "/v1/cluster/enroll", operation_id = "enroll", tag = "cluster",
+    request_body = Enrollment,
+    responses(
+        (status = 200, body = Enrolled, description = "the new member"),
+        (status = 404, description = "`not-found`: the member to replace never existed"),
+        (status = 409, description = "`conflict`: the URL is in use, or the member to replace is running"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enrolled>, HttpError> {
+    let (head, body) = request.into_parts();
+    query::<()>(&head.uri)?;
+    let body = extract::body(&head.headers, body, ENROLLMENT_MAX, &context.config.http).await?;
+    Ok(Json(enrollment::enroll(&context, json_body::json(&body)?).await?))
+}
+
+/// Get the cluster's CA
+///
+/// Any authenticated caller may read it.
+#[utoipa::path(
+    get, path = "/v1/cluster/ca", operation_id = "getCa", tag = "cluster",
+    responses(
+        (status = 200, body = ClusterCa, description = "the CA"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>, HttpError> {
+    let reader = Reader::authorize(&context, [])?;
+    query::<()>(request.uri())?;
+    Ok(Json(enrollment::describe(&enrollment::read(&context, &reader).await?.roster)))
+}
+
+/// Rotate the cluster's CA
+///
+/// Revokes all join tokens and starts a rotation, unless one is in progress. It completes once
+/// every member has a new key and a certificate of the new CA.
+#[utoipa::path(
+    post, path = "/v1/cluster/ca/rotate", operation_id = "rotateCa", tag = "cluster",
+    params(Waiting),
+    responses(
+        (status = 202, body = ClusterCa, description = "the rotation is in progress"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+async fn rotate(
+    context: RequestContext,
+    request: Request,
+) -> Result<(StatusCode, Json<ClusterCa>), HttpError> {
+    let (operation, _) = read_operation(&context, request).await?;
+    Ok((StatusCode::ACCEPTED, Json(enrollment::rotate(&operation).await?)))
+}
+
+/// Credentials for a member
+#[utoipa::path(
+    post, path = "/v1/raft/credentials", operation_id = "raftCredentials", tag = "raft (internal)",
+    responses(
+        (status = 200, body = Object, description = "the roster, a new certificate and, for a voter, the CA's keys"),
+        (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+async fn peer_credentials(context: RequestContext) -> Result<Json<PeerCredentials>, HttpError> {
+    Ok(Json(enrollment::for_peer(&context).await?))
+}

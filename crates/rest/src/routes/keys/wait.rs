@@ -1,0 +1,138 @@
+//! Long polls: waits for a key to change, with `Prefer: wait=30` (RFC 7240) and `If-None-Match`.
+//!
+//! A waiting request releases its in-flight permit, so that waiting clients do not block others.
+//! Only `limits.connections` limits their number. The request needs no new permit after the wait:
+//! the response costs one lookup, and a client that waited must not be rejected as one too many.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue, request};
+use axum::response::Response;
+use tokio::time::{Instant, sleep_until};
+
+use mmapd_http::connection::InFlightPermit;
+use mmapd_http::request::layer::Waited;
+use replica::node::Consistency;
+use service::reads::ReadOptions;
+use service::{ApiError, Reader, RequestContext, admission};
+use state::{Tags, View};
+
+/// A request to wait for a change.
+#[derive(Debug)]
+pub(crate) struct Wait {
+    /// The revisions of the key that the client knows.
+    known: Tags,
+    deadline: Instant,
+    granted: Duration,
+}
+
+impl Wait {
+    /// The wait that the headers ask for, limited by the time that the request may take.
+    pub(crate) fn requested(
+        context: &RequestContext,
+        headers: &HeaderMap,
+        timeout: Option<Duration>,
+        known: &Tags,
+        start: Instant,
+    ) -> Result<Option<Self>, ApiError> {
+        let Some(preference) = preferred(headers) else { return Ok(None) };
+        let most = context.config.limits.max_timeout;
+        let granted = preference.min(context.timeout(Some(timeout.unwrap_or(most)))?);
+        Ok(Some(Self { known: known.clone(), deadline: start + granted, granted }))
+    }
+
+    /// Adds the granted time to the response.
+    pub(crate) fn mark(&self, response: &mut Response, waited: Waited) {
+        let text = format!("wait={}", self.granted.as_secs());
+        if let Ok(value) = HeaderValue::try_from(text) {
+            let name = HeaderName::from_static("preference-applied");
+            response.headers_mut().insert(name, value);
+        }
+        response.extensions_mut().insert(waited);
+    }
+
+    /// Waits while `key` has a revision that the client knows. Returns a view in which it has
+    /// another one or is deleted, or the newest view once the time is over.
+    pub(crate) async fn until_changed(
+        &self,
+        context: &RequestContext,
+        reader: &Reader,
+        head: &request::Parts,
+        key: &[u8],
+        first: View,
+    ) -> Result<View, ApiError> {
+        // Subscribe first, so that no change after `first` is missed.
+        let mut applied = context.node().applied();
+        let mut view = first;
+        let (mut timed_out, mut is_waiting) = (false, false);
+        let mut revoked = pin!(reader.until_revoked(context));
+        loop {
+            let current = view.get(key)?.map(|record| record.mod_revision);
+            if timed_out || !self.is_known(current) {
+                return Ok(view);
+            }
+            // A view keeps the database from reusing pages, so none is kept during the wait.
+            drop(view);
+            if !std::mem::replace(&mut is_waiting, true) {
+                InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(context)?);
+            }
+            tokio::select! {
+                biased;
+                error = &mut revoked => return Err(error),
+                why = context.node().leaving() => return Err(why.into()),
+                change = applied.changed() => change.map_err(|_| ApiError::shutting_down())?,
+                () = sleep_until(self.deadline) => timed_out = true,
+            }
+            view =
+                reader.view(context, ReadOptions::new(Consistency::Stale, Duration::ZERO)).await?;
+        }
+    }
+
+    fn is_known(&self, current: Option<u64>) -> bool {
+        match (&self.known, current) {
+            (_, None) => false,
+            (Tags::Any, Some(_)) => true,
+            (Tags::Revisions(known), Some(revision)) => known.contains(&revision),
+        }
+    }
+}
+
+/// `wait` of the first `Prefer` that has one. An invalid one is ignored.
+fn preferred(headers: &HeaderMap) -> Option<Duration> {
+    let lists = headers.get_all("prefer").iter().filter_map(|list| list.to_str().ok());
+    let mut preferences = lists.flat_map(|list| list.split(',')).filter_map(|preference| {
+        let (name, value) = preference.split(';').next()?.split_once('=')?;
+        name.trim().eq_ignore_ascii_case("wait").then_some(value.trim())
+    });
+    let value = preferences.next()?;
+    let quoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let digits = quoted.unwrap_or(value);
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    Some(Duration::from_secs(digits.parse().unwrap_or(u64::MAX)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wishes_are_read_as_rfc_7240_says() {
+        let read = |lists: &[&'static str]| {
+            let mut headers = HeaderMap::new();
+            for list in lists {
+                headers.append("prefer", HeaderValue::from_static(list));
+            }
+            preferred(&headers).map(|wait| wait.as_secs())
+        };
+        assert_eq!(read(&["wait=30"]), Some(30));
+        assert_eq!(read(&["respond-async, Wait = \"7\"; x=1"]), Some(7));
+        assert_eq!(read(&["respond-async", "wait=1, wait=2"]), Some(1), "the first counts");
+        assert_eq!(read(&["wait=99999999999999999999999"]), Some(u64::MAX));
+        for none in ["wait", "wait=", "wait=-1", "wait=1.5", "wait=x", "waits=1", ""] {
+            assert_eq!(read(&[none]), None, "{none}");
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Parses what the requests of operators share.
+
+use axum::extract::Request;
+use bytes::Bytes;
+
+use mmapd_http::request::extract;
+use mmapd_http::request::parameters::{Waiting, query};
+use replica::node::RELAYED;
+use service::{ApiError, Operation, RequestContext};
+
+/// The largest body, enough for a hundred members.
+const BODY_MAX: u64 = 64 << 10;
+
+/// Authorizes the request, and reads its timeout and body.
+pub(super) async fn read_operation(
+    context: &RequestContext,
+    request: Request,
+) -> Result<(Operation<'_>, Bytes), ApiError> {
+    let (head, body) = request.into_parts();
+    let operation = Operation::authorize(context)?.relayed(head.headers.contains_key(RELAYED));
+    let Waiting { timeout } = query(&head.uri)?;
+    Ok((
+        operation.with_timeout(timeout)?,
+        extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?,
+    ))
+}

@@ -1,0 +1,219 @@
+//! The routes between nodes of the cluster. The crate `wire` defines their bodies. A message for
+//! another cluster or another node gets 421.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use utoipa_axum::routes;
+
+use super::backup::Pieces;
+use super::bootstrap;
+use super::keys::RawValue;
+use crate::declared::Declared;
+use credentials::auth::{Permission, Verb};
+use mmapd_http::request::extract;
+use mmapd_http::request::parameters::{parameters, query};
+use mmapd_http::request::policy::Audience;
+use mmapd_http::request::problem::HttpError;
+use replica::node::{
+    CLUSTER, FORWARDED_MAX, PeerError, SENDER_URL, SENDER_VERSION, STRANGER, Sender,
+};
+use service::{RequestContext, admission};
+
+pub fn routes() -> Vec<Declared> {
+    let all = [
+        routes!(append),
+        routes!(vote),
+        routes!(snapshot),
+        routes!(propose),
+        routes!(handover),
+        routes!(keys),
+        routes!(bootstrap::initial_member),
+    ];
+    all.map(|it| Declared::other(it).serving(Audience::Peers)).into()
+}
+
+/// Largest message of an election.
+const VOTE_MAX: u64 = 64 << 10;
+/// Largest header of a snapshot.
+const HEADER_MAX: u64 = 128 << 10;
+
+/// Longest accepted version of a sender's program.
+const VERSION_MAX: usize = 64;
+/// The version to assume for senders that do not name theirs. Later versions always do.
+const ASSUMED_VERSION: &str = "0.1.0";
+
+/// Messages from a peer
+///
+/// A stream of log entries, heartbeats and their responses. It lasts for seconds.
+#[utoipa::path(
+    post, path = "/v1/raft/append", operation_id = "raftAppend", tag = "raft (internal)",
+    request_body(content = RawValue, content_type = "application/octet-stream"),
+    responses(
+        (status = 204, description = "the stream ended"),
+        (status = 503, description = "`draining`"),
+    ),
+)]
+pub(crate) async fn append(
+    context: RequestContext,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, HttpError> {
+    let node = context.allow_peer()?;
+    let stream = node.peer_stream(body.into_data_stream(), sender(&context, &headers));
+    tokio::select! {
+        ended = stream => Ok(match ended {
+            Ok(()) => StatusCode::NO_CONTENT.into_response(),
+            Err(error) => refusal(&context, error),
+        }),
+        // When the sender reconnects, it uses the current secret.
+        error = context.until_revoked(vec![Permission::all(Verb::Peer)]) => Err(error.into()),
+    }
+}
+
+/// Refuses a message. If it was for another cluster, the response names the cluster of this node.
+fn refusal(context: &RequestContext, error: PeerError) -> Response {
+    let is_misdirected = matches!(error, PeerError::Misdirected(_));
+    let mut response = HttpError::from(error).into_response();
+    if is_misdirected && let Ok(id) = HeaderValue::try_from(context.node().cluster_id()) {
+        response.headers_mut().insert(CLUSTER, id);
+    }
+    response
+}
+
+/// A message of an election
+#[utoipa::path(
+    post, path = "/v1/raft/vote", operation_id = "raftVote", tag = "raft (internal)",
+    request_body(content = RawValue, content_type = "application/octet-stream"),
+    responses(
+        (status = 204, description = "delivered"),
+        (status = 503, description = "`draining`"),
+    ),
+)]
+pub(crate) async fn vote(context: RequestContext, request: Request) -> Result<Response, HttpError> {
+    let node = context.allow_peer()?;
+    let (head, body) = request.into_parts();
+    let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
+    let is_not_a_member = match node.peer_vote(body, sender(&context, &head.headers)).await {
+        Ok(is_not_a_member) => is_not_a_member,
+        Err(error) => return Ok(refusal(&context, error)),
+    };
+    let mut response = StatusCode::NO_CONTENT.into_response();
+    if is_not_a_member {
+        response.headers_mut().insert(STRANGER, HeaderValue::from_static("true"));
+    }
+    Ok(response)
+}
+
+/// What a peer says about itself. Its address is ignored if nodes of this cluster cannot have it.
+fn sender(context: &RequestContext, headers: &HeaderMap) -> Sender {
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let is_valid = |url: &&str| {
+        settings::url_problem(url).is_none()
+            && context.config.allows_url(&context.certificates, url)
+    };
+    let is_short = |version: &&str| version.len() <= VERSION_MAX;
+    Sender {
+        url: header(SENDER_URL).filter(is_valid).map(str::to_owned),
+        version: header(SENDER_VERSION).filter(is_short).unwrap_or(ASSUMED_VERSION).to_owned(),
+    }
+}
+
+/// A wish to move leadership, forwarded by a follower
+#[utoipa::path(
+    post, path = "/v1/raft/handover", operation_id = "raftHandover", tag = "raft (internal)",
+    request_body(content = RawValue, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, body = RawValue, content_type = "application/octet-stream", description = "the new leader, or the reason why leadership did not move"),
+        (status = 503, description = "`draining`"),
+    ),
+)]
+pub(crate) async fn handover(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let node = context.allow_peer()?;
+    let (head, body) = request.into_parts();
+    let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
+    Ok(node.peer_handover(body).await?.into_response())
+}
+
+/// Keys of a damaged database
+///
+/// If all nodes have lost their databases, each asks the others for the keys that it cannot read.
+#[utoipa::path(
+    post, path = "/v1/raft/keys", operation_id = "raftKeys", tag = "raft (internal)",
+    request_body(content = RawValue, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, body = RawValue, content_type = "application/octet-stream", description = "the readable part of the range in this node's quarantined database"),
+    ),
+)]
+pub(crate) async fn keys(context: RequestContext, request: Request) -> Result<Response, HttpError> {
+    let node = context.allow_peer()?;
+    let (head, body) = request.into_parts();
+    let body = extract::body(&head.headers, body, VOTE_MAX, &context.config.http).await?;
+    Ok(Body::from_stream(Pieces(node.peer_keys(body)?)).into_response())
+}
+
+parameters! {
+    SnapshotParameters {
+        /// the body is only the header of the snapshot: return how many of its chunks arrived already
+        ask: Option<bool>,
+        /// the body is the header and the missing chunks
+        resume: Option<bool>,
+    }
+}
+
+/// A snapshot from the leader
+///
+/// If the connection breaks, the chunks that have arrived are kept. The sender asks how many there
+/// are, and continues after them.
+#[utoipa::path(
+    post, path = "/v1/raft/snapshot", operation_id = "raftSnapshot", tag = "raft (internal)",
+    params(
+        SnapshotParameters,
+    ),
+    request_body(content = RawValue, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, body = RawValue, content_type = "application/octet-stream", description = "installed; term and index of its last entry"),
+        (status = 413, description = "`too-large`: the header"),
+        (status = 422, description = "`unprocessable`: the snapshot is corrupt"),
+        (status = 503, description = "`draining`"),
+        (status = 507, description = "`no-space`"),
+    ),
+)]
+pub(crate) async fn snapshot(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let node = context.allow_peer()?;
+    let (head, body) = request.into_parts();
+    let SnapshotParameters { ask, resume } = query(&head.uri)?;
+    if ask == Some(true) {
+        let body = extract::body(&head.headers, body, HEADER_MAX, &context.config.http).await?;
+        return Ok(node.peer_snapshot_kept(&body).await?.into_response());
+    }
+    Ok(node.peer_snapshot(body.into_data_stream(), resume == Some(true)).await?.into_response())
+}
+
+/// A command forwarded by a follower
+#[utoipa::path(
+    post, path = "/v1/raft/propose", operation_id = "raftPropose", tag = "raft (internal)",
+    request_body(content = RawValue, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, body = RawValue, content_type = "application/octet-stream", description = "the result of the command"),
+        (status = 503, description = "`draining`"),
+    ),
+)]
+pub(crate) async fn propose(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let node = context.allow_peer()?;
+    // Nothing was proposed yet, so the follower can safely ask the next leader.
+    let _permit = admission::shutdown_permit(&context)?;
+    let (head, body) = request.into_parts();
+    let body = extract::body(&head.headers, body, FORWARDED_MAX, &context.config.http).await?;
+    Ok(node.peer_propose(body).await?.into_response())
+}

@@ -1,0 +1,166 @@
+//! `POST /v1/txn`: several comparisons and steps, executed atomically.
+
+mod body;
+
+use axum::Json;
+use axum::extract::Request;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Response};
+use tokio::time::Instant;
+use utoipa_axum::routes;
+
+use super::keys::envelope::{entry_json, write_json};
+use super::leases::lease_made;
+use crate::declared::Declared;
+use crate::routes::redirect::leader_redirect;
+use crate::routes::write::{WriteHeaders, fence, write_options};
+use api::answers::{Envelope, StepDeleted, StepItems, StepResult, TxnAnswer};
+use api::requests::TxnRequest;
+use credentials::auth::Verb;
+use mmapd_http::request::counted_body::{counted_response, read_body};
+use mmapd_http::request::extract;
+use mmapd_http::request::parameters::{Forwarding, Reading, parameters, query};
+use mmapd_http::request::problem::HttpError;
+use mmapd_http::request::schemas;
+use replica::node::Consistency;
+use service::admission::{ByteShare, Slice};
+use service::keys::TxnResult;
+use service::reads::sliced_read;
+use service::{ApiError, Committed, RequestContext, keys, reads};
+use state::{ANSWER_MAX, Meter, Op, OpResult, OwnedRecord, Txn};
+
+pub(crate) fn routes() -> Vec<Declared> {
+    vec![Declared::data(routes!(transact))]
+}
+
+parameters! {
+    TxnParameters {
+        /// for transactions that only read: `linearizable` (default), `lease` or `stale`
+        #[param(inline, value_type = Option<schemas::ConsistencyText>)]
+        consistency: Option<Consistency>,
+        /// for transactions that only read: wait until this replica has applied this revision
+        min_revision: Option<u64>,
+    }
+}
+
+/// Execute a transaction
+///
+/// If all comparisons in `if` hold, the steps in `then` are executed, else those in `else`. Either
+/// all of them happen or none, at one revision, and no reader sees a part of them. Comparisons see
+/// the state before the transaction. Each step sees the changes of the steps before it. No key can
+/// be written twice, or written and deleted. A key in base64 is given as `key_b64`, `prefix_b64`, `start_b64` or
+/// `end_b64`.
+///
+/// A transaction that only reads does not enter the log. Only such transactions accept
+/// `consistency` and `min_revision`, and `Idempotency-Key` has no effect on them. All results of a
+/// transaction together hold up to 8 MiB of keys and values.
+#[utoipa::path(
+    post, path = "/v1/txn", operation_id = "transact", tag = "transactions",
+    params(
+        TxnParameters,
+        Forwarding,
+        WriteHeaders,
+    ),
+    request_body = TxnRequest,
+    responses(
+        (status = 200, body = TxnAnswer, description = "the transaction was executed, with `then` or `else`"),
+        (status = 404, description = "`not-found`: there is no such lease, or `keep_value` or `keep_lifetime` names a \
+         missing key"),
+        (status = 408, description = "`request-timeout`: the body did not arrive in time"),
+        (status = 409, description = "`conflict`: the id for the new lease is in use"),
+        (status = 413, description = "`too-large`: the body, or a value"),
+        (status = 414, description = "`too-large`: a key"),
+        (status = 422, description = "`unprocessable`: too many operations or compared keys, a key that is written twice, a lease that no step creates, or an `Idempotency-Key` that was used for another request"),
+        (status = 503, description = "`no-leader`, `draining`, `rebuilding`, `out-of-time`"),
+        (status = 507, description = "`quota-exceeded`, or `no-space`: the disk is full"),
+    ),
+)]
+pub(crate) async fn transact(
+    context: RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (head, body) = request.into_parts();
+    extract::refuse_conditions(&head.headers)?;
+    let (TxnParameters { consistency, min_revision }, Forwarding { timeout, redirect }) =
+        query(&head.uri)?;
+    let (limits, wait) = (&context.config.limits, context.timeout(timeout)?);
+    // The keys are in the body. A caller without any permission need not send it.
+    context.precheck_any(&[Verb::Read, Verb::Write, Verb::Lease])?;
+    if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
+        return Ok(redirect);
+    }
+    let (body, share) = read_body(&context, &head.headers, body, limits.txn_bytes).await?;
+    let txn = body::read(&body, limits)?;
+    drop(body);
+    if txn.is_read_only() {
+        let reading = Reading { consistency, min_revision, timeout, redirect };
+        return read(&context, &head.headers, &reading, txn, share).await.map_err(HttpError);
+    }
+    let given = [("consistency", consistency.is_some()), ("min_revision", min_revision.is_some())];
+    if let Some((read, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
+        return Err(
+            ApiError::BadRequest(format!("{read} applies only to read-only transactions")).into()
+        );
+    }
+    let options = write_options(&head.headers, wait)?.with_share(share);
+    let Committed { result, position, share } =
+        keys::transact(&context, options, txn.clone()).await?;
+    Ok(counted_response(share, Json(answer(&txn, result, position.time_ms)).into_response()))
+}
+
+/// Executes a transaction that only reads, on a view.
+async fn read(
+    context: &RequestContext,
+    headers: &HeaderMap,
+    reading: &Reading,
+    txn: Txn,
+    mut share: ByteShare,
+) -> Result<Response, ApiError> {
+    let until = Instant::now() + context.timeout(reading.timeout)?;
+    let view = reads::txn_view(context, reading.options(context)?, &txn, fence(headers)?).await?;
+    let read = move |slice: &mut Slice| {
+        share.reserve(ANSWER_MAX as u64)?;
+        let read = state::read(&view, &txn, &mut Meter::new(&mut |_| slice.proceed()))?;
+        let answer = answer(&txn, read.try_into()?, view.time_ms());
+        Ok(counted_response(share, Json(answer).into_response()))
+    };
+    sliced_read(context, until, read).await
+}
+
+/// `now_ms` is the clock of the log, which decides the remaining TTLs.
+fn answer(txn: &Txn, result: TxnResult, now_ms: u64) -> TxnAnswer {
+    let TxnResult { succeeded, revision, results } = result;
+    let results = txn
+        .branch(succeeded)
+        .iter()
+        .zip(results)
+        .map(|(step, result)| to_json(step, result, now_ms));
+    TxnAnswer { succeeded, revision, results: results.collect() }
+}
+
+fn to_json(step: &Op, result: OpResult, now_ms: u64) -> StepResult {
+    match result {
+        OpResult::Put(written) => {
+            let key = if let Op::Put { key, .. } = step { &key[..] } else { &[] };
+            StepResult::Put(Box::new(write_json(key, &written, now_ms)))
+        }
+        OpResult::Deleted { deleted, prev } => {
+            let asked = matches!(step, Op::Delete { prev: true, .. });
+            StepResult::Delete(StepDeleted {
+                deleted,
+                prev: asked.then(|| envelopes(&prev, now_ms)),
+            })
+        }
+        OpResult::Got { items, more } => {
+            StepResult::Get(StepItems { items: envelopes(&items, now_ms), more })
+        }
+        OpResult::Granted(granted) => StepResult::Lease(lease_made(granted)),
+        OpResult::Found(_) | OpResult::Txn { .. } => {
+            unreachable!("`body::read` makes no such step")
+        }
+    }
+}
+
+fn envelopes(items: &[(bytes::Bytes, OwnedRecord)], now_ms: u64) -> Vec<Envelope> {
+    items.iter().map(|(key, record)| entry_json(key, &record.as_record(), now_ms, true)).collect()
+}

@@ -1,0 +1,119 @@
+//! The routes of a node that has no cluster yet: liveness, the reason for waiting, and the
+//! bootstrap state for other initial members. All other requests are rejected.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use http_body_util::BodyExt;
+
+use super::bootstrap;
+use super::bootstrap::WITHOUT_MAX;
+use api::requests::LeftOut;
+use credentials::auth::{Permission, SharedAuthStore, Verb};
+use mmapd_http::request::layer::{REQUEST_ID, request_id};
+use mmapd_http::request::policy::{Audience, Policy};
+use mmapd_http::request::problem::{HttpError, ToProblem, write_problem};
+use mmapd_http::request::{authenticate, extract};
+use replica::node::bootstrap::Waiting;
+use service::{ApiError, auth};
+use settings::{Config, Http};
+
+#[derive(Clone)]
+struct WaitingState {
+    waiting: Arc<Waiting>,
+    access: SharedAuthStore,
+    advertise: String,
+    http: Http,
+}
+
+/// All routes of a waiting node.
+pub fn router(waiting: Arc<Waiting>, config: &Config, access: SharedAuthStore) -> Router {
+    let http = config.http.clone();
+    let state = WaitingState { waiting, access, advertise: config.node.advertise.clone(), http };
+    Router::new()
+        .route("/livez", get(async || "ok\n"))
+        .route("/v1/raft/founder", get(initial_member))
+        .route("/v1/cluster/found", post(found))
+        .route("/v1/raft/append", post(claimed))
+        .route("/v1/raft/vote", post(claimed))
+        .fallback(refuse)
+        .layer(from_fn(problems))
+        .with_state(state)
+}
+
+/// Writes the bodies of rejections.
+async fn problems(request: Request, next: Next) -> Response {
+    let id = request_id(request.headers());
+    let mut response = next.run(request).await;
+    if let Some(error) = response.extensions_mut().remove::<ApiError>() {
+        write_problem(&error.problem(id.to_str().unwrap_or_default()), &mut response);
+    }
+    response.headers_mut().insert(REQUEST_ID, id);
+    response
+}
+
+impl WaitingState {
+    fn allow(&self, verb: Verb, request: &Request) -> Result<(), ApiError> {
+        let access = self.access.current();
+        let is_own = |host: &str| authenticate::is_host_of(&self.advertise, host);
+        let audience = if verb == Verb::Peer { Audience::Peers } else { Audience::Clients };
+        authenticate::validate(request, &Policy::of(audience).on_peer_port(), &access, is_own)?;
+        let caller =
+            authenticate::identify(&access, request).map_err(|()| ApiError::Unauthenticated)?;
+        auth::check(&access, &caller, &[Permission::all(verb)])
+    }
+
+    fn refusal(&self) -> ApiError {
+        ApiError::NoCluster(format!("this node has no cluster yet: {}", self.waiting.why()))
+    }
+}
+
+async fn refuse(State(state): State<WaitingState>) -> HttpError {
+    HttpError(state.refusal())
+}
+
+async fn initial_member(
+    State(state): State<WaitingState>,
+    request: Request,
+) -> Result<Response, HttpError> {
+    state.allow(Verb::Peer, &request)?;
+    state
+        .waiting
+        .initial_member()
+        .map(|it| Json(it).into_response())
+        .ok_or_else(|| state.refusal())
+        .map_err(HttpError)
+}
+
+async fn found(
+    State(state): State<WaitingState>,
+    request: Request,
+) -> Result<Json<LeftOut>, HttpError> {
+    state.allow(Verb::Operate, &request)?;
+    let (head, body) = request.into_parts();
+    let body = extract::body(&head.headers, body, WITHOUT_MAX, &state.http).await?;
+    let without: BTreeSet<u64> = bootstrap::read(&body)?.without.into_iter().collect();
+    let without = state.waiting.leave_out(&without).map_err(ApiError::Conflict)?;
+    Ok(Json(LeftOut { without }))
+}
+
+/// Handles a Raft message, whose sender believes that this node is a member of its cluster. Only
+/// the header is read, which names that cluster.
+async fn claimed(
+    State(state): State<WaitingState>,
+    request: Request,
+) -> Result<Response, HttpError> {
+    state.allow(Verb::Peer, &request)?;
+    let (mut head, mut body) = (Vec::new(), request.into_body());
+    while !state.waiting.hear(&head) {
+        let Some(Ok(frame)) = body.frame().await else { break };
+        let Some(data) = frame.data_ref() else { break };
+        head.extend_from_slice(data);
+    }
+    Err(state.refusal().into())
+}

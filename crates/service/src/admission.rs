@@ -1,0 +1,311 @@
+//! Admission control: every scarce resource of a request is acquired here, for both APIs, and is
+//! shared fairly among [`Tenant`]s. What a request holds comes from a [`Pool`], which rejects. What
+//! it passes through has a [`Queue`], where it waits.
+
+mod byte_budget;
+mod limit_log;
+mod long_reads;
+mod passwords;
+mod pool;
+mod queue;
+mod tenant;
+mod write_cost;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::reads::while_wanted;
+use super::timings::Phase;
+use long_reads::LongReads;
+use passwords::Passwords;
+use pool::{Pool, counter};
+use queue::{Queue, Turn};
+use replica::node::watch::{HISTORY_READERS, Selector, WatchAdmission, WatchPermit};
+use replica::node::{RENEWALS_MAX, WriteError};
+use settings::Config;
+use state::Command;
+use tenant::TenantId;
+
+pub use byte_budget::{ByteBudget, ByteShare};
+pub use limit_log::{limit_reached, sample};
+pub use long_reads::{SLICE, Slice};
+pub use pool::Permit;
+pub use tenant::{Tenant, address_group};
+
+/// The least capacity for each [`Class`] other than data.
+const RESERVE: u64 = 64;
+
+/// Which requests compete with each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    Data,
+    /// Renewals and releases of leases and locks. They have a reserve, so that a caller's own
+    /// load cannot cost it a lock.
+    Liveness,
+    /// Status, metrics, administration, and the start of a stream.
+    Control,
+    /// Health checks, which must not fail because of their caller's other requests.
+    Probe,
+}
+
+/// The resources that all requests of a node share.
+#[derive(Debug)]
+pub(crate) struct Budgets {
+    /// `limits.in_flight`
+    in_flight: Arc<Pool>,
+    liveness: Arc<Pool>,
+    control: Arc<Pool>,
+    probes: Arc<Pool>,
+    /// Unlimited. It only lets a shutdown wait for the holders.
+    shutdown: Arc<Pool>,
+    /// `limits.in_flight_bytes`
+    bytes: Arc<ByteBudget>,
+    /// `etcd.answer_bytes`
+    etcd_bytes: Arc<ByteBudget>,
+    /// `etcd.streams`
+    etcd_streams: Arc<Pool>,
+    /// REST requests that wait or stream. Only clients of HTTP/2 can reach this limit.
+    rest_streams: Arc<Pool>,
+    /// `limits.watches`
+    watches: Arc<Pool>,
+    writes: Arc<Queue>,
+    renewals: Arc<Queue>,
+    /// Watches that read the history.
+    catch_ups: Arc<Queue>,
+    long_reads: Arc<LongReads>,
+    passwords: Passwords,
+}
+
+impl Budgets {
+    pub(super) fn new(Config { limits, etcd, .. }: &Config) -> Self {
+        let reserve = RESERVE.max(limits.in_flight.into());
+        Self {
+            in_flight: counter(limits.in_flight),
+            liveness: counter(reserve),
+            control: counter(reserve),
+            probes: counter(reserve),
+            shutdown: counter(u64::MAX),
+            bytes: ByteBudget::new("limits.in_flight_bytes", limits.in_flight_bytes),
+            etcd_bytes: ByteBudget::new("etcd.answer_bytes", etcd.answer_bytes),
+            etcd_streams: counter(etcd.streams),
+            rest_streams: counter(2 * u64::from(limits.connections)),
+            watches: counter(limits.watches),
+            writes: Queue::new(write_cost::ALONE, write_cost::SHARED),
+            renewals: Queue::new(2 * RENEWALS_MAX as u64, RENEWALS_MAX as u64),
+            catch_ups: Queue::new(HISTORY_READERS as u64, HISTORY_READERS as u64),
+            long_reads: LongReads::new(),
+            passwords: Passwords::new(),
+        }
+    }
+}
+
+fn caller(context: &RequestContext) -> TenantId {
+    context.origin.tenant.id()
+}
+
+fn overloaded(context: &RequestContext, setting: &'static str) -> ApiError {
+    if context.handle.is_draining() {
+        return ApiError::shutting_down();
+    }
+    limit_reached(setting);
+    ApiError::Overloaded
+}
+
+/// Admits a request that has no context of its own yet.
+pub fn admit(server: &RequestContext, caller: &Tenant, class: Class) -> Result<Permit, ApiError> {
+    let pool = match class {
+        Class::Data => &server.budgets.in_flight,
+        Class::Liveness => &server.budgets.liveness,
+        Class::Control => &server.budgets.control,
+        Class::Probe => &server.budgets.probes,
+    };
+    if matches!(class, Class::Data | Class::Liveness) {
+        check_cluster(server)?;
+    }
+    pool.acquire(caller.id()).ok_or_else(|| overloaded(server, "limits.in_flight"))
+}
+
+/// Admits a request of the data API.
+pub(crate) fn request_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+    admit(context, &context.origin.tenant, Class::Data)
+}
+
+/// Like [`request_permit`], but does not record a rejection.
+pub fn try_request_permit(context: &RequestContext) -> Option<Permit> {
+    check_cluster(context).ok()?;
+    context.budgets.in_flight.acquire(caller(context))
+}
+
+/// Makes a shutdown wait for work that holds no request permit: forwarded writes and lock waiters.
+pub fn shutdown_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+    context.budgets.shutdown.acquire(caller(context)).ok_or_else(ApiError::shutting_down)
+}
+
+/// Admits a streaming call of etcd's API.
+pub fn stream_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+    check_cluster(context)?;
+    context
+        .budgets
+        .etcd_streams
+        .acquire(caller(context))
+        .ok_or_else(|| overloaded(context, "etcd.streams"))
+}
+
+/// Admits a REST request that waits or streams for as long as its client likes.
+pub fn rest_stream_permit(context: &RequestContext) -> Result<Permit, ApiError> {
+    context
+        .budgets
+        .rest_streams
+        .acquire(caller(context))
+        .ok_or_else(|| overloaded(context, "limits.connections"))
+}
+
+/// An empty share of `limits.in_flight_bytes`.
+pub fn share(context: &RequestContext) -> ByteShare {
+    context.budgets.bytes.share(caller(context))
+}
+
+/// An empty share of `etcd.answer_bytes`.
+pub fn etcd_share(context: &RequestContext) -> ByteShare {
+    context.budgets.etcd_bytes.share(caller(context))
+}
+
+/// The caller's turn to propose `command`, or what to pass to [`wait_for_turn`].
+pub(super) fn write_turn(
+    context: &RequestContext,
+    command: &Command,
+) -> Result<Turn, oneshot::Receiver<Turn>> {
+    let Budgets { writes, renewals, .. } = &context.budgets;
+    if let Command::KeepAlive { ids } = command {
+        renewals.join(caller(context), ids.len() as u64)
+    } else if let Command::Unlock { .. } | Command::Revoke { .. } = command {
+        // These do not share an entry, so they take more of the window than a renewal.
+        renewals.join(caller(context), RENEWALS_MAX as u64 / write_cost::SHARED)
+    } else {
+        writes.join(caller(context), write_cost::of(command))
+    }
+}
+
+/// Waits in a queue of writes, and deducts that time from `timeout`. A write with little time left
+/// is rejected, which is better than an unknown outcome.
+pub(super) async fn wait_for_turn(
+    context: &RequestContext,
+    turn: oneshot::Receiver<Turn>,
+    timeout: &mut Duration,
+) -> Result<Turn, ApiError> {
+    let (start, _timer) = (Instant::now(), context.origin.timings.start(Phase::Queue));
+    let Ok(Ok(turn)) = tokio::time::timeout(*timeout * 3 / 4, turn).await else {
+        context.handle.status().leader.ok_or(WriteError::NoLeader)?;
+        return Err(overloaded(context, "limits.request_timeout"));
+    };
+    *timeout = timeout.saturating_sub(start.elapsed());
+    Ok(turn)
+}
+
+/// Runs `read` on the threads for long reads, when it is the caller's turn.
+pub async fn read_in_turn<T: Send + 'static>(
+    context: &RequestContext,
+    read: impl FnOnce(&mut Slice) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    let _timer = context.origin.timings.start(Phase::Read);
+    Arc::clone(&context.budgets.long_reads).run(caller(context), read).await
+}
+
+/// Runs `hash`, which hashes a new password, when it is the caller's turn.
+pub(super) async fn hash_password<T: Send + 'static>(
+    context: &RequestContext,
+    timeout: Duration,
+    hash: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    within(context, timeout, context.budgets.passwords.hash(caller(context), hash)).await
+}
+
+/// Runs `verify`, which returns `None` for a wrong password, within the limit on guesses. That limit
+/// applies to the client's address, so other credentials on the request do not raise it.
+pub(super) async fn verify_password<T: Send + 'static>(
+    context: &RequestContext,
+    name: &str,
+    password: &str,
+    timeout: Duration,
+    verify: impl FnOnce() -> Option<T> + Send + 'static,
+) -> Result<Option<T>, ApiError> {
+    let address = Tenant::at(context.origin.address).id();
+    within(context, timeout, context.budgets.passwords.verify(address, name, password, verify))
+        .await
+}
+
+/// Abandons queued work after `timeout`, when the client disconnects, or when this node stops serving clients.
+async fn within<T>(
+    context: &RequestContext,
+    timeout: Duration,
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let done = async { Ok(work.await) };
+    tokio::select! {
+        done = while_wanted(context, tokio::time::Instant::now() + timeout, done) => {
+            done.map_err(|_| ApiError::Overloaded)?
+        }
+        why = context.handle.leaving() => Err(why.into()),
+    }
+}
+
+/// Fails if nodes of another cluster claim this node as their member.
+pub fn check_cluster(context: &RequestContext) -> Result<(), ApiError> {
+    if !context.handle.is_claimed() {
+        return Ok(());
+    }
+    Err(ApiError::NoCluster(
+        "other nodes expect this node as a member of another cluster: stop it and mount its \
+         volume. Only if that cluster is obsolete, set cluster.id to the cluster_id in this \
+         node's /v1/status"
+            .into(),
+    ))
+}
+
+/// Rejects what a removed member or a node with a stalled disk cannot serve.
+pub fn check_available(context: &RequestContext) -> Result<(), ApiError> {
+    context.handle.unavailable().map_or(Ok(()), |why| Err(why.into()))
+}
+
+#[derive(Debug)]
+struct AdmittedWatch {
+    _counted: super::activity::OpenWatch,
+    _permit: Permit,
+    caller: TenantId,
+    catch_ups: Arc<Queue>,
+}
+
+impl WatchAdmission for AdmittedWatch {
+    fn turn(&self) -> BoxFuture<'_, Box<dyn Send>> {
+        Box::pin(async { Box::new(self.catch_ups.turn(self.caller).await) as Box<dyn Send> })
+    }
+}
+
+/// A permit for one more watch.
+pub fn watch_permit(
+    context: &RequestContext,
+    selectors: &[Selector],
+) -> Result<WatchPermit, ApiError> {
+    let (caller, catch_ups) = (caller(context), Arc::clone(&context.budgets.catch_ups));
+    let _permit = context.budgets.watches.acquire(caller).ok_or_else(|| {
+        limit_reached("limits.watches");
+        ApiError::TooManyWatches
+    })?;
+    let first = selectors.first().map(|it| it.range().start).unwrap_or_default();
+    let _counted = context.activity.watch(&context.origin.tenant, &first);
+    Ok(context.handle.watch(Arc::new(AdmittedWatch { _counted, _permit, caller, catch_ups })))
+}
+
+/// Waits until all admitted requests are finished, and admits no further ones.
+pub async fn drain(context: &RequestContext) {
+    let Budgets { in_flight, liveness, shutdown, .. } = &context.budgets;
+    for pool in [in_flight, liveness, shutdown] {
+        pool.close();
+        pool.until_unused().await;
+    }
+}

@@ -1,0 +1,128 @@
+//! Streams a backup of this node.
+//!
+//! A backup pins the pages of a checkpoint, so that the database cannot reuse them. Therefore a
+//! client that stops reading is cut off. After any failure the connection is closed before the end
+//! of the body, so the file lacks its end too, and `mmapd restore` rejects it.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::audit;
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::reads::{ReadOptions, Reader};
+use crate::log_late;
+use credentials::auth::{Permission, Verb};
+use replica::node::backup::{Backup, Description};
+use replica::node::{BackupUnavailable, Handle};
+use replica::tasks;
+use store::Frozen;
+
+/// Pieces that are read ahead of the connection. Each has up to 256 KiB.
+const READ_AHEAD: usize = 2;
+
+/// How long a client may read nothing.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+pub type Piece = io::Result<Bytes>;
+
+/// A backup holds all keys.
+/// Checks the permissions for a backup, and records it in the audit log.
+pub fn authorize(context: &RequestContext) -> Result<Reader, ApiError> {
+    let required = [Permission::all(Verb::Backup)];
+    // The audit log names the permissions that the caller has.
+    let implying = Permission::implying_backup();
+    if implying.iter().all(|permission| context.has(permission)) {
+        context.allow(&implying)?;
+    } else {
+        context.allow(&required)?;
+    }
+    audit::describe(context, "backup", || format!("member {}", context.handle.id()));
+    Reader::for_step(context, required)
+}
+
+/// The local state for a long download. Unlike a view, it does not keep the pages that are written
+/// meanwhile.
+pub async fn freeze(context: &RequestContext, reader: &Reader) -> Result<Frozen, ApiError> {
+    let frozen = context.handle.freeze().await?;
+    // The caller may have been revoked since its last view.
+    reader.newest_view(context)?;
+    Ok(frozen)
+}
+
+/// Starts a backup after [`authorize`]. Returns its description, the number of pieces, and the pieces.
+pub async fn begin(
+    context: &RequestContext,
+    reader: &Reader,
+    options: ReadOptions,
+) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
+    drop(reader.view(context, options).await?);
+    let mut backup = context.handle.backup().await?;
+    // The checkpoint is newer than that view, and may contain the caller's revocation.
+    drop(reader.newest_view(context)?);
+    // Verify first: once the body has begun, an error can only abort it.
+    let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
+    let backup = verified.await.map_err(|_| BackupUnavailable::Stopping)??;
+    let (description, count) = (backup.description().clone(), backup.pieces());
+    let (sender, pieces) = mpsc::channel(READ_AHEAD);
+    tasks::spawn(send(backup, sender, context.handle.clone(), reader.until_revoked(context)));
+    Ok((description, count, pieces))
+}
+
+/// Sends the backup until it is complete, the client stalls or loses its permission, or the node
+/// stops.
+async fn send(
+    mut backup: Backup,
+    sender: mpsc::Sender<Piece>,
+    handle: Handle,
+    revoked: impl Future<Output = ApiError>,
+) {
+    let sending = async {
+        loop {
+            // Pages may have to be read from the disk, which would block the async runtime.
+            let read = tasks::spawn_blocking(move || {
+                let piece = backup.piece();
+                (backup, piece)
+            });
+            let piece = match read.await {
+                Ok((rest, Ok(Some(piece)))) => {
+                    backup = rest;
+                    piece
+                }
+                Ok((_, Ok(None))) => return None,
+                Ok((_, Err(error))) => return Some(error.to_string()),
+                Err(error) => return Some(error.to_string()),
+            };
+            match tokio::time::timeout(STALL_LIMIT, sender.send(Ok(piece))).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => return Some("the client disconnected".to_owned()),
+                Err(_) => return Some("the client stopped reading".to_owned()),
+            }
+        }
+    };
+    let failed = tokio::select! {
+        failed = sending => failed,
+        () = handle.stopped() => Some("this node is shutting down".to_owned()),
+        _ = revoked => Some("the client's permission was revoked".to_owned()),
+    };
+    if let Some(why) = failed {
+        log_late!(WARN, handle.trace(), %why, "a backup was not sent completely");
+        // The backup is dropped by now and pins nothing, so this may wait for the client.
+        drop(sender.send(Err(io::Error::other(why))).await);
+    }
+}
+
+impl From<BackupUnavailable> for ApiError {
+    fn from(error: BackupUnavailable) -> Self {
+        match error {
+            BackupUnavailable::Rebuilding => Self::Rebuilding,
+            BackupUnavailable::Stopping => Self::shutting_down(),
+            BackupUnavailable::TooSlow => {
+                Self::Draining("no checkpoint was durable in time".into())
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The status of this node and of the other members.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::admission;
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::peer_requests::{ClusterRequest, ask};
+use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
+use replica::node::{Alarm, MemberStatus, RoleName, WaitsFor};
+use state::{PREVIOUS_RULES, RULES};
+
+pub fn own_status(context: &RequestContext) -> StatusBody {
+    let status = context.handle.status();
+    StatusBody {
+        id: context.handle.id(),
+        cluster_id: status.cluster_id.clone(),
+        role: status.role.into(),
+        term: status.term,
+        leader: status.leader,
+        commit_index: status.commit_index,
+        applied_index: status.applied_index,
+        revision: status.revision,
+        last_log_index: status.last_log_index,
+        first_log_index: status.first_log_index,
+        log_size_bytes: status.log_size_bytes,
+        db_size_bytes: status.db_size_bytes,
+        db_live_bytes: status.db_live_bytes,
+        keys: status.keys,
+        alarms: alarms(context).iter().map(Alarm::to_string).collect(),
+        replaced: status.replaced.iter().map(Replaced::from).collect(),
+        version: api::VERSION.to_owned(),
+        rules: status.rules,
+        knows_rules: if status.upgrade_held { PREVIOUS_RULES.0 } else { RULES.0 },
+        upgrade_held: status.upgrade_held,
+        uptime_seconds: status.uptime_ms / 1000,
+    }
+}
+
+/// Waits until [`local`] has all acknowledged membership changes.
+pub async fn catch_up(context: &RequestContext, timeout: Duration) -> Result<(), ApiError> {
+    Ok(context.handle.wait_for_members(timeout).await?)
+}
+
+/// The node's alarms, plus those for the quota and the audit log.
+pub fn alarms(context: &RequestContext) -> Vec<Alarm> {
+    let status = context.handle.status();
+    let own = [
+        (Alarm::Quota, context.handle.within_quota().is_err()),
+        (Alarm::TokensDiffer, context.tokens_differ.load(Ordering::Relaxed)),
+        (Alarm::Audit, context.audit.problem().is_some()),
+        (Alarm::Backup, context.archiver.is_failing()),
+    ];
+    let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
+    raised.chain(status.alarms.iter().copied()).collect()
+}
+
+/// The cluster as this node knows it.
+pub fn local(context: &RequestContext) -> ClusterBody {
+    let status = context.handle.status();
+    let election_ms = context.config.raft.election_timeout.as_millis();
+    let answers = |member: &MemberStatus| match (member.is_self, status.leader) {
+        (true, _) => Some(true),
+        (false, Some(leader)) if leader == context.handle.id() => {
+            member.last_contact_ms.map(|ms| u128::from(ms) < election_ms)
+        }
+        (false, Some(leader)) => (member.id == leader).then_some(true),
+        (false, None) => member.voter.then(|| !status.silent.contains(&member.id)),
+    };
+    let members = status.members.iter().map(|member| Member {
+        id: member.id,
+        url: member.url.clone(),
+        role: match (member.is_self, member.leader, member.voter) {
+            (true, ..) => status.role.into(),
+            (false, true, _) => Role::Leader,
+            (false, false, true) => Role::Follower,
+            (false, false, false) => Role::Learner,
+        },
+        voter: member.voter,
+        incarnation: member.incarnation.clone(),
+        match_index: member.match_index,
+        next_index: member.next_index,
+        lag: member.lag,
+        last_contact_ms: member.last_contact_ms,
+        answers: answers(member),
+        version: member.version.clone(),
+        knows_rules: member.knows_rules,
+        waits_for: member.waits_for.map(|it| match it {
+            WaitsFor::Log => "log".to_owned(),
+            WaitsFor::ThirdMember => "third-member".to_owned(),
+        }),
+    });
+    ClusterBody {
+        changing: status.joint,
+        cluster_id: status.cluster_id.clone(),
+        node: context.handle.id(),
+        term: status.term,
+        leader: status.leader,
+        rules: status.rules,
+        told_by: context.handle.id(),
+        members: members.collect(),
+    }
+}
+
+/// The cluster with the members' progress, which only the leader knows. Falls back to [`local`].
+pub async fn from_leader(context: &RequestContext) -> ClusterBody {
+    let own = local(context);
+    let Some(leader) = own.leader.filter(|id| *id != own.node) else { return own };
+    match ask(context, leader, &ClusterRequest).await.ok() {
+        Some(ClusterBody { node, leader, term, members, .. }) if leader == Some(node) => {
+            ClusterBody { leader, told_by: node, term, members, ..own }
+        }
+        Some(_) | None => own,
+    }
+}
+
+/// The checks of `/readyz`, each on a line, if all pass.
+pub fn readiness(context: &RequestContext, wants_leader: bool) -> Result<String, ApiError> {
+    admission::check_cluster(context)?;
+    admission::check_available(context)?;
+    let status = context.handle.status();
+    let checks = [
+        ("not draining", !context.handle.is_draining()),
+        ("leader known", status.leader.is_some()),
+        ("caught up", status.caught_up),
+        ("is the leader", !wants_leader || status.role == RoleName::Leader),
+    ];
+    let mut text = String::new();
+    for (name, good) in checks.iter().take(if wants_leader { 4 } else { 3 }) {
+        text.push_str(&format!("[{}] {name}\n", if *good { '+' } else { '-' }));
+    }
+    let Some((name, _)) = checks.iter().find(|(_, good)| !good) else { return Ok(text) };
+    let errors = context.handle.peer_errors().into_iter();
+    let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
+    Err(match *name {
+        "leader known" => ApiError::NoCluster(format!("this node knows no leader{errors}")),
+        "caught up" => ApiError::Draining(format!("not ready: {name}: no{errors}")),
+        _ => ApiError::Draining(format!("not ready: {name}: no")),
+    })
+}

@@ -1,0 +1,55 @@
+//! Who created a join token. The token is valid only while its creator could create another.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use credentials::auth::{AuthStore, Caller, Hash, Permission};
+use credentials::pki::{PublicKey, Roster};
+use replica::node::wall_ms;
+
+/// Identifies a credential and not a name, so a new account with the same name is another creator.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Creator {
+    /// A replicated token, by the hash of its secret.
+    Token(Hash),
+    /// A user, by an ID that changes with the password.
+    User(Hash),
+    /// An entry of the tokens file. The file of the node that redeems the join token decides.
+    FileToken(Hash),
+    PeerSecret(Hash),
+    /// A member's certificate, by its key.
+    Member(PublicKey),
+    /// A caller without credentials, where those have all permissions.
+    Anonymous,
+}
+
+impl Creator {
+    pub(super) fn of(caller: &Caller) -> Self {
+        match caller {
+            Caller::Account { id, is_user: false, .. } => Self::Token(id.clone()),
+            Caller::Account { id, is_user: true, .. } => Self::User(id.clone()),
+            Caller::Token { hash, .. } => Self::FileToken(hash.clone()),
+            Caller::Peer(hash) => Self::PeerSecret(hash.clone()),
+            Caller::CertifiedPeer(certificate) => {
+                certificate.key().cloned().map_or(Self::Anonymous, Self::Member)
+            }
+            // With `tls.managed`, neither a client certificate nor the port identifies a caller.
+            Caller::Anonymous | Caller::Certificate { .. } | Caller::OnPeerPort => Self::Anonymous,
+        }
+    }
+
+    pub(super) fn is_authorized(&self, access: &AuthStore, roster: &Roster) -> bool {
+        let name = Arc::default();
+        let caller = match self.clone() {
+            Self::Token(id) => Caller::Account { name, id, is_user: false },
+            Self::User(id) => Caller::Account { name, id, is_user: true },
+            Self::FileToken(hash) => Caller::Token { name, hash },
+            Self::PeerSecret(hash) => Caller::Peer(hash),
+            Self::Member(key) => return roster.id_of(&key).is_some(),
+            Self::Anonymous => Caller::Anonymous,
+        };
+        access.allow(&caller, &Permission::administer(), wall_ms()).is_ok()
+    }
+}

@@ -1,0 +1,433 @@
+//! Why a request failed. `request/problem.rs` in `crates/http` maps each error to a REST response,
+//! and `error.rs` in `crates/etcd-api` to etcd's status. Neither has a wildcard arm, so a new error does not
+//! compile until both APIs handle it.
+
+use super::quota_error::Exceeded;
+use api::answers::Outcome;
+use replica::node::{PeerError, ReadError, Unavailable, WriteError};
+use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
+use store::StoreError;
+
+/// Every reason to reject a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ApiError {
+    /// The request is malformed or has an unknown parameter.
+    BadRequest(String),
+    /// The credentials are missing, unknown or expired.
+    Unauthenticated,
+    /// The caller lacks a permission, which the text names.
+    Forbidden(String),
+    /// A browser sent the request for a page that may not do this, for the given reason.
+    FromPage(&'static str),
+    /// There is no such route, member or lock.
+    NotFound(String),
+    NoKey,
+    NoLease(u64),
+    LeaseExists(u64),
+    /// The route exists, the method does not.
+    MethodNotAllowed,
+    /// The body took too long to arrive.
+    TooSlow,
+    /// A condition did not hold.
+    PreconditionFailed {
+        /// The key's tag; `None`: there is no such key.
+        current: Option<u64>,
+    },
+    /// The lock that the fence names is not held with its token.
+    Fenced(String),
+    /// A key over the limit.
+    KeyTooLarge {
+        limit: u64,
+        actual: u64,
+    },
+    /// A first line and headers over the limit.
+    HeadTooLarge {
+        limit: u64,
+        actual: u64,
+    },
+    TooManyHeaders {
+        limit: u64,
+    },
+    /// A value or body over the limit.
+    TooLarge {
+        limit: u64,
+        /// Bytes given, as far as is known.
+        actual: Option<u64>,
+    },
+    /// The body must have another type.
+    UnsupportedType {
+        /// The type it must have.
+        wanted: &'static str,
+        /// The header that names it.
+        header: &'static str,
+    },
+    /// The body is compressed, or changed in another way that `Content-Encoding` names.
+    Encoded,
+    /// The request was meant for another cluster or node.
+    Misdirected(String),
+    /// The request is well-formed, but asks for something impossible.
+    Unprocessable(String),
+    /// The request is well-formed, but exceeds a limit.
+    Beyond {
+        what: &'static str,
+        limit: u64,
+        /// How much the request has, at least.
+        actual: u64,
+    },
+    /// The request asks for a revision that is compacted.
+    Compacted {
+        /// The oldest revision that is still known.
+        oldest: u64,
+    },
+    /// The value is too short for the requested range.
+    NotSatisfiable {
+        size: u64,
+    },
+    /// Too many requests in flight.
+    Overloaded,
+    TooManyWatches,
+    /// Too many bytes of bodies and responses in flight.
+    TooManyBytes {
+        limit: u64,
+        /// Bytes there would be with this request.
+        actual: u64,
+    },
+    /// A long read did not finish in the time of its request.
+    OutOfTime,
+    /// A write waited for unfinished deletions until its timeout.
+    Postponed,
+    NoLeader(&'static str),
+    /// This node has no cluster yet.
+    NoCluster(String),
+    /// The leadership did not move in time.
+    NotTransferred(String),
+    /// This node is shutting down, or not ready.
+    Draining(String),
+    /// A write was proposed, but not confirmed in time.
+    OutcomeUnknown(&'static str),
+    /// The quota of a prefix or owner is used up.
+    OverQuota(Box<Exceeded>),
+    /// The database is full.
+    QuotaExceeded {
+        limit: u64,
+        actual: u64,
+    },
+    NoSpace(&'static str),
+    /// Another operation is running or an object exists that excludes this.
+    Conflict(String),
+    /// The wait for a lock is over, and the caller keeps its place in the queue.
+    StillQueued,
+    /// A page of the database is corrupt.
+    Damaged(String),
+    /// This node is rebuilding its database.
+    Rebuilding,
+    /// The change could not be written to the audit log, which the settings require.
+    NotAudited(String),
+}
+
+impl ApiError {
+    /// The result of a write does not fit its command.
+    pub const NOT_UNDERSTOOD: Self =
+        Self::OutcomeUnknown("the leader runs another version and did not understand the command");
+
+    /// The caller's credentials can be neither confirmed nor rejected.
+    pub const ACCOUNTS_BEHIND: Self =
+        Self::NoLeader("this node could not confirm the credentials in time; try another node");
+
+    pub fn shutting_down() -> Self {
+        Self::Draining("this node is shutting down".into())
+    }
+
+    /// The stable name of the error, in problem documents and in the audit log.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::BadRequest(_) => "bad-request",
+            Self::Unauthenticated => "unauthenticated",
+            Self::Forbidden(_) | Self::FromPage(_) => "forbidden",
+            Self::NotFound(_) | Self::NoKey | Self::NoLease(_) => "not-found",
+            Self::MethodNotAllowed => "method-not-allowed",
+            Self::TooSlow => "request-timeout",
+            Self::PreconditionFailed { .. } | Self::Fenced(_) => "precondition-failed",
+            Self::KeyTooLarge { .. }
+            | Self::HeadTooLarge { .. }
+            | Self::TooManyHeaders { .. }
+            | Self::TooLarge { .. } => "too-large",
+            Self::UnsupportedType { .. } | Self::Encoded => "unsupported-media-type",
+            Self::Misdirected(_) => "misdirected",
+            Self::Unprocessable(_) | Self::Beyond { .. } => "unprocessable",
+            Self::Compacted { .. } => "compacted",
+            Self::NotSatisfiable { .. } => "range-not-satisfiable",
+            Self::Overloaded | Self::TooManyWatches | Self::TooManyBytes { .. } => "overloaded",
+            Self::OutOfTime | Self::Postponed => "out-of-time",
+            Self::NoLeader(_) | Self::NoCluster(_) => "no-leader",
+            Self::NotTransferred(_) => "not-transferred",
+            Self::Draining(_) => "draining",
+            Self::OutcomeUnknown(_) => "outcome-unknown",
+            Self::QuotaExceeded { .. } => "quota-exceeded",
+            Self::OverQuota(over) if over.is_rate() => "rate-limited",
+            Self::OverQuota(_) => "over-quota",
+            Self::NoSpace(_) => "no-space",
+            Self::Conflict(_) | Self::LeaseExists(_) => "conflict",
+            Self::StillQueued => "still-queued",
+            Self::Damaged(_) => "damaged",
+            Self::Rebuilding => "rebuilding",
+            Self::NotAudited(_) => "not-audited",
+        }
+    }
+
+    /// Whether a write that failed with this error may have been applied.
+    pub fn outcome(&self) -> Outcome {
+        if matches!(self, Self::OutcomeUnknown(_)) { Outcome::Unknown } else { Outcome::NotApplied }
+    }
+
+    pub fn detail(&self) -> String {
+        match self {
+            Self::NoKey => "there is no such key".into(),
+            Self::NoLease(id) => format!("there is no lease {id}"),
+            Self::LeaseExists(id) => format!("lease {id} already exists"),
+            Self::BadRequest(detail)
+            | Self::NotFound(detail)
+            | Self::Misdirected(detail)
+            | Self::Unprocessable(detail)
+            | Self::NotTransferred(detail)
+            | Self::NoCluster(detail)
+            | Self::Draining(detail)
+            | Self::Conflict(detail)
+            | Self::Fenced(detail)
+            | Self::Forbidden(detail)
+            | Self::Damaged(detail) => detail.clone(),
+            Self::OverQuota(over) => over.detail.clone(),
+            Self::NotAudited(why) => {
+                format!("this node rejects changes while it cannot write its audit log: {why}")
+            }
+            Self::Unauthenticated => {
+                "send a valid token that has not expired: Authorization: Bearer TOKEN".into()
+            }
+            Self::MethodNotAllowed => {
+                "this route does not support the method; see the Allow header".into()
+            }
+            Self::StillQueued => {
+                "the lock is still held; repeat the request to keep waiting".into()
+            }
+            Self::TooSlow => "the body did not arrive in time".into(),
+            Self::PreconditionFailed { current: Some(revision) } => {
+                format!("the key is at revision {revision}")
+            }
+            Self::PreconditionFailed { current: None } => "there is no such key".into(),
+            Self::KeyTooLarge { limit, actual } => {
+                format!("the key exceeds the limit of {limit} bytes: it has {actual}")
+            }
+            Self::HeadTooLarge { limit, .. } => {
+                format!("the request line and the headers may have at most {limit} bytes")
+            }
+            Self::TooManyHeaders { limit } => format!("a request may have at most {limit} headers"),
+            Self::TooLarge { limit, .. } => format!("the body may have at most {limit} bytes"),
+            Self::UnsupportedType { wanted, .. } => format!("the body must be {wanted}"),
+            Self::Encoded => {
+                "Content-Encoding is not supported; send the body without compression".into()
+            }
+            Self::Rebuilding => "this node's database was corrupt and is being rebuilt".into(),
+            Self::Beyond { what, limit, actual } => {
+                format!("{what}: the limit is {limit}, got {actual}")
+            }
+            Self::Compacted { oldest } => {
+                format!("the oldest available revision is {oldest}")
+            }
+            Self::NotSatisfiable { size } => format!("the value has {size} bytes"),
+            Self::Overloaded => {
+                "too many requests are in flight: the caller has used its share of this node".into()
+            }
+            Self::TooManyWatches => {
+                "too many watches: the caller has used its share of limits.watches".into()
+            }
+            Self::TooManyBytes { .. } => {
+                "too many request and response bytes are in flight: the caller has used its \
+                 share of this node"
+                    .into()
+            }
+            Self::OutOfTime => {
+                "the read did not finish in time: give a longer timeout, or read a smaller range"
+                    .into()
+            }
+            Self::Postponed => "the request would step over too many deleted keys that are still \
+                                being removed: retry it, or give a longer timeout"
+                .into(),
+            Self::FromPage(detail)
+            | Self::NoLeader(detail)
+            | Self::OutcomeUnknown(detail)
+            | Self::NoSpace(detail) => (*detail).into(),
+            Self::QuotaExceeded { limit: 0, .. } => {
+                "the quota is 0, as during an operator's alarm: see `etcdctl alarm list`".into()
+            }
+            Self::QuotaExceeded { limit, actual } => {
+                format!("the database uses {actual} of {limit} bytes; reads and deletes still work")
+            }
+        }
+    }
+
+    /// Whether the same request may succeed later without a change.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Overloaded
+            | Self::TooManyWatches
+            | Self::TooManyBytes { .. }
+            | Self::NoLeader(_)
+            | Self::NoCluster(_)
+            | Self::NotTransferred(_)
+            | Self::Draining(_)
+            | Self::Rebuilding
+            | Self::Postponed
+            | Self::NotAudited(_) => true,
+            Self::OverQuota(over) => over.retry_after.is_some(),
+            Self::BadRequest(_)
+            | Self::Unauthenticated
+            | Self::Forbidden(_)
+            | Self::FromPage(_)
+            | Self::NotFound(_)
+            | Self::NoKey
+            | Self::NoLease(_)
+            | Self::LeaseExists(_)
+            | Self::MethodNotAllowed
+            | Self::TooSlow
+            | Self::PreconditionFailed { .. }
+            | Self::Fenced(_)
+            | Self::KeyTooLarge { .. }
+            | Self::HeadTooLarge { .. }
+            | Self::TooManyHeaders { .. }
+            | Self::TooLarge { .. }
+            | Self::UnsupportedType { .. }
+            | Self::Encoded
+            | Self::Misdirected(_)
+            | Self::Unprocessable(_)
+            | Self::Beyond { .. }
+            | Self::Compacted { .. }
+            | Self::NotSatisfiable { .. }
+            | Self::OutOfTime
+            | Self::OutcomeUnknown(_)
+            | Self::QuotaExceeded { .. }
+            | Self::NoSpace(_)
+            | Self::Conflict(_)
+            | Self::StillQueued
+            | Self::Damaged(_) => false,
+        }
+    }
+
+    /// The error for a command that was applied without succeeding.
+    pub fn of(applied: Applied) -> Self {
+        match applied {
+            Applied::ConditionFailed { current } => Self::PreconditionFailed { current },
+            Applied::NoKey => Self::NoKey,
+            Applied::OverQuota(over) => Exceeded::storage(*over),
+            Applied::NoLease { id } => Self::NoLease(id),
+            Applied::NoLock => Self::NotFound(
+                "no client holds or awaits this lock with that token or ticket".into(),
+            ),
+            Applied::LeaseExists { id } => Self::LeaseExists(id),
+            Applied::Held { token } => {
+                Self::Conflict(format!("another client holds this lock, with token {token}"))
+            }
+            Applied::Fenced { current: Some(token) } => {
+                Self::Fenced(format!("the lock is held with token {token}"))
+            }
+            Applied::Fenced { current: None } => Self::Fenced("the lock is not held".into()),
+            Applied::OtherRequest => Self::Unprocessable(
+                "this Idempotency-Key was used for another request before".into(),
+            ),
+            Applied::TooMany { actual } => {
+                Self::Beyond { what: "keys to delete at once", limit: DELETE_MAX, actual }
+            }
+            Applied::TooLarge => Self::Unprocessable(format!(
+                "a transaction that writes can read {DELETE_MAX} keys, and return or keep \
+                 {WHOLE_MAX} bytes: use smaller ranges"
+            )),
+            Applied::AccountsChanged { .. } => Self::ACCOUNTS_BEHIND,
+            Applied::Postponed => Self::Postponed,
+            Applied::Replayed(first) | Applied::WithoutValues(first) => Self::of(*first),
+            Applied::Unknown
+            | Applied::Put(_)
+            | Applied::Deleted { .. }
+            | Applied::Touched { .. }
+            | Applied::Granted(_)
+            | Applied::KeptAlive { .. }
+            | Applied::Revoked { .. }
+            | Applied::Locked { .. }
+            | Applied::Unlocked { .. }
+            | Applied::Txn { .. }
+            | Applied::Batch { .. }
+            | Applied::Cataloged { .. }
+            | Applied::Alarmed { .. }
+            | Applied::QuotaSet { .. }
+            | Applied::Swept { .. } => Self::NOT_UNDERSTOOD,
+        }
+    }
+}
+
+impl From<Gone> for ApiError {
+    fn from(gone: Gone) -> Self {
+        Self::Compacted { oldest: gone.oldest }
+    }
+}
+
+/// For reads whose only limit is their timeout.
+impl From<Stopped> for ApiError {
+    fn from(stopped: Stopped) -> Self {
+        match stopped {
+            Stopped::TooCostly => Self::OutOfTime,
+            Stopped::Store(error) => error.into(),
+        }
+    }
+}
+
+impl From<WriteError> for ApiError {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::NoLeader | WriteError::NotLeader(_) => {
+                Self::NoLeader("no leader could be reached in time")
+            }
+            WriteError::Draining => Self::shutting_down(),
+            WriteError::Unavailable(why) => why.into(),
+            WriteError::Overloaded => Self::Overloaded,
+            WriteError::Full { limit, actual } => Self::QuotaExceeded { limit, actual },
+            WriteError::NoSpace => Self::NoSpace("the disk is full; reads still work"),
+            WriteError::Unknown(why) => Self::OutcomeUnknown(why),
+        }
+    }
+}
+
+impl From<ReadError> for ApiError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::NoLeader => Self::NoLeader("no leader could be reached in time"),
+            ReadError::Draining => Self::shutting_down(),
+            ReadError::Unavailable(why) => why.into(),
+            ReadError::Overloaded => Self::Overloaded,
+            ReadError::Rebuilding => Self::Rebuilding,
+            ReadError::Corrupt(why) => Self::Damaged(why),
+            ReadError::TimedOut => Self::NoLeader("the leader could not confirm the read in time"),
+        }
+    }
+}
+
+impl From<Unavailable> for ApiError {
+    fn from(why: Unavailable) -> Self {
+        Self::Draining(why.to_string())
+    }
+}
+
+impl From<StoreError> for ApiError {
+    fn from(error: StoreError) -> Self {
+        Self::Damaged(error.to_string())
+    }
+}
+
+impl From<PeerError> for ApiError {
+    fn from(error: PeerError) -> Self {
+        match error {
+            PeerError::Misdirected(why) => Self::Misdirected(why),
+            PeerError::Malformed(why) => Self::BadRequest(why),
+            PeerError::Damaged(why) => Self::Unprocessable(why),
+            PeerError::NoSpace => Self::NoSpace("the disk has no space for the snapshot"),
+            PeerError::Unavailable(why) => Self::Draining(why),
+        }
+    }
+}

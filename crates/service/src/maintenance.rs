@@ -1,0 +1,164 @@
+//! Maintenance of the history, of one node, and of upgrades.
+
+use std::time::Duration;
+
+use super::audit;
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::operation::Operation;
+use super::peer_requests::{StatusRequest, ask_others};
+use super::writes::{Committed, WriteOptions, propose, typed};
+use replica::node::{DefragError, DefragRequestError, Defragmented, ScrubError, Scrubbed};
+use replica::tasks;
+use state::{Applied, Command, RULES, View, rules};
+use telemetry::logs::Filter;
+
+/// Drops the changes up to and including `revision`. The state at that revision stays readable.
+pub async fn compact_history(
+    context: &RequestContext,
+    options: WriteOptions,
+    revision: u64,
+) -> Result<Committed<()>, ApiError> {
+    let committed = propose(context, options, Command::Compact { revision }).await?;
+    typed!(committed, Applied::Swept { .. } => ())
+}
+
+/// Like [`compact_history`], but a watch can still start with the changes of `revision`, as in etcd.
+pub async fn compact_history_before(
+    context: &RequestContext,
+    options: WriteOptions,
+    revision: u64,
+) -> Result<Committed<()>, ApiError> {
+    let mut command = Command::CompactBefore { revision };
+    if context.handle.rules_for(command.rules(), options.timeout).await? < command.rules() {
+        command = Command::Compact { revision: revision.saturating_sub(1) };
+    }
+    let committed = propose(context, options, command).await?;
+    typed!(committed, Applied::Swept { .. } => ())
+}
+
+/// Waits until this node has applied [`compact_history_before`], and with `physical` until it has
+/// also removed the changes. Returns `false` on timeout.
+pub async fn until_compacted(
+    context: &RequestContext,
+    revision: u64,
+    physical: bool,
+    timeout: Duration,
+) -> bool {
+    let last = revision.saturating_sub(1);
+    let is_done = |view: &View| {
+        let is_applied = if view.rules() < rules::HIGH_WATER_MARKS {
+            view.compact_revision() >= last
+        } else {
+            view.oldest_revision().is_ok_and(|oldest| oldest.max(1) >= revision)
+        };
+        is_applied && (!physical || view.is_swept(last).unwrap_or(false))
+    };
+    context.handle.until(timeout, is_done).await
+}
+
+/// Raises or clears an operator's alarm, which stops writes. Returns whether that changed anything.
+pub async fn set_alarm(
+    context: &RequestContext,
+    options: WriteOptions,
+    member: u64,
+    raised: bool,
+) -> Result<Committed<bool>, ApiError> {
+    let committed = propose(context, options, Command::Alarm { member, raised }).await?;
+    typed!(committed, Applied::Alarmed { changed } => changed)
+}
+
+/// Rewrites this node's database file without gaps.
+pub async fn defragment(
+    Operation { context, .. }: &Operation<'_>,
+) -> Result<Defragmented, ApiError> {
+    audit::describe(context, "defragment", || format!("member {}", context.handle.id()));
+    Ok(context.handle.defragment().await?)
+}
+
+/// Verifies all checksums on this node's disk.
+pub async fn scrub(Operation { context, .. }: &Operation<'_>) -> Result<Scrubbed, ApiError> {
+    audit::describe(context, "scrub", || format!("member {}", context.handle.id()));
+    Ok(context.handle.scrub().await?)
+}
+
+/// Activates the newest rules although `cluster.hold_upgrade` is set.
+pub async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), ApiError> {
+    let (context, timeout) = (operation.context, operation.time_left());
+    audit::describe(context, "finalize", || format!("upgrade to feature version {}", RULES.0));
+    operation.confirm().await?;
+    if context.handle.status().rules < RULES.0 {
+        let others = ask_others(context, StatusRequest).await;
+        let old = others.responses.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
+        let old = old.map(|it| format!("node {} runs version {}", it.id, it.version));
+        let missing = others.failures.iter().map(|(id, why)| format!("node {id} {why}"));
+        let reasons: Vec<String> = old.chain(missing).collect();
+        if !reasons.is_empty() {
+            return Err(ApiError::Unprocessable(format!(
+                "{}: upgrade and start all members, or remove those that are gone",
+                reasons.join(", ")
+            )));
+        }
+        if !context.handle.finalize_upgrade(timeout).await {
+            return Err(ApiError::OutcomeUnknown(
+                "the new feature version was not activated in time",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Changes this node's log filter, for `duration` or until the configuration is reloaded.
+pub fn set_log_filter(
+    Operation { context, .. }: &Operation<'_>,
+    filter: Filter,
+    duration: Option<Duration>,
+) {
+    audit::describe(context, "set", || format!("log filter {filter}"));
+    let switch = context.log_filter.clone();
+    // Logged before the change, since the new filter may suppress this line.
+    telemetry::log!(INFO, %filter, before = %switch.now().filter, lasts = ?duration, "log filter changed");
+    let change = switch.set(filter, duration);
+    if let Some(duration) = duration {
+        tasks::spawn(async move {
+            tokio::time::sleep(duration).await;
+            if switch.expire(change) {
+                let filter = switch.now().filter;
+                telemetry::log!(INFO, %filter, "log filter reset to the configured one");
+            }
+        });
+    }
+}
+
+impl From<DefragRequestError> for ApiError {
+    fn from(error: DefragRequestError) -> Self {
+        match error {
+            DefragRequestError::Refused(DefragError::Busy) => {
+                Self::Conflict("a compaction is already running".into())
+            }
+            DefragRequestError::Refused(DefragError::Superseded) => {
+                Self::Conflict("a snapshot replaced the database during the compaction".into())
+            }
+            DefragRequestError::Refused(DefragError::NoSpace) => {
+                Self::NoSpace("the disk has no space for a second database file")
+            }
+            DefragRequestError::Refused(DefragError::Damaged(why)) => Self::Damaged(why),
+            DefragRequestError::Refused(DefragError::Differs) => {
+                Self::Damaged("the new file differed from the old one and was discarded".into())
+            }
+            DefragRequestError::Refused(DefragError::Ended) | DefragRequestError::Stopping => {
+                Self::shutting_down()
+            }
+        }
+    }
+}
+
+impl From<ScrubError> for ApiError {
+    fn from(error: ScrubError) -> Self {
+        match error {
+            ScrubError::Busy => Self::Conflict("a scrub is already running".into()),
+            ScrubError::Failed(why) => Self::Damaged(why),
+            ScrubError::Stopping => Self::shutting_down(),
+        }
+    }
+}

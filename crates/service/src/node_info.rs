@@ -1,0 +1,81 @@
+//! What an API may know about its node without reading the state.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::context::RequestContext;
+use super::error::ApiError;
+use credentials::auth::{Permission, Verb};
+use replica::node::{Handle, ReadError, Status};
+
+/// The part of [`Handle`] that reveals no keys and changes nothing.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeInfo<'a>(&'a Handle);
+
+impl RequestContext {
+    pub fn node(&self) -> NodeInfo<'_> {
+        NodeInfo(&self.handle)
+    }
+
+    /// Authorizes a request of another member, which may use the whole node.
+    pub fn allow_peer(&self) -> Result<&Handle, ApiError> {
+        self.allow(&[Permission::all(Verb::Peer)])?;
+        Ok(&self.handle)
+    }
+}
+
+impl NodeInfo<'_> {
+    pub fn id(self) -> u64 {
+        self.0.id()
+    }
+
+    pub fn cluster_id(self) -> String {
+        self.0.cluster_id()
+    }
+
+    pub fn short_cluster_id(self) -> u64 {
+        self.0.short_cluster_id()
+    }
+
+    pub fn term(self) -> u64 {
+        self.0.term()
+    }
+
+    pub fn status(self) -> Arc<Status> {
+        self.0.status()
+    }
+
+    pub fn leader_url(self) -> Option<String> {
+        self.0.leader_url()
+    }
+
+    pub fn known_revision(self) -> u64 {
+        self.0.known_revision()
+    }
+
+    pub fn applied(self) -> watch::Receiver<u64> {
+        self.0.applied()
+    }
+
+    pub fn is_initialized(self) -> bool {
+        self.0.is_initialized()
+    }
+
+    /// Whether a stale read would be served at once.
+    pub fn is_readable(self) -> bool {
+        self.0.is_initialized() && self.0.local_view().is_ok()
+    }
+
+    pub fn is_draining(self) -> bool {
+        self.0.is_draining()
+    }
+
+    pub async fn leaving(self) -> ReadError {
+        self.0.leaving().await
+    }
+
+    pub async fn stopped(self) {
+        self.0.stopped().await;
+    }
+}

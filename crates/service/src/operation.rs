@@ -1,0 +1,153 @@
+//! An operator's request, and how a follower relays it to the leader.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::reads::Reader;
+use api::answers::{Outcome, Problem};
+use credentials::auth::{Permission, Verb};
+use replica::node::{Consistency, NodeId, RelayError};
+
+/// Proof that the caller has the `operate` permission, and that the audit log will record the
+/// request. Every function that changes the cluster or a node takes one.
+#[derive(Debug)]
+pub struct Operation<'a> {
+    pub(super) context: &'a RequestContext,
+    reader: Reader,
+    start: Instant,
+    /// The client's timeout. It is passed on to the leader.
+    timeout: Option<Duration>,
+    /// Another node relayed the request. It is never relayed twice.
+    is_relayed: bool,
+}
+
+/// A request as it travels to the leader. Nodes of all releases understand these REST routes.
+#[derive(Debug)]
+pub(super) struct Relay {
+    method: &'static str,
+    path: String,
+    body: Bytes,
+}
+
+impl Relay {
+    pub(super) fn new(
+        method: &'static str,
+        path: impl Into<String>,
+        body: &impl Serialize,
+    ) -> Self {
+        Self {
+            method,
+            path: path.into(),
+            body: serde_json::to_vec(body).expect("plain data").into(),
+        }
+    }
+}
+
+impl<'a> Operation<'a> {
+    pub fn authorize(context: &'a RequestContext) -> Result<Self, ApiError> {
+        let reader = Reader::authorize(context, [Permission::all(Verb::Operate)])?;
+        Ok(Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false })
+    }
+
+    /// For a caller whose join token has been verified.
+    pub(super) fn of_join_token(context: &'a RequestContext) -> Result<Self, ApiError> {
+        if let Some(audit_record) = &context.origin.audit_record {
+            let permissions = [Permission::all(Verb::Operate)];
+            audit_record.check(&permissions)?;
+            audit_record.allowed(&permissions);
+        }
+        let reader = Reader::without_permissions();
+        Ok(Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false })
+    }
+
+    pub fn with_timeout(self, timeout: Option<Duration>) -> Result<Self, ApiError> {
+        self.context.timeout(timeout)?;
+        Ok(Self { timeout, ..self })
+    }
+
+    pub fn relayed(self, is_relayed: bool) -> Self {
+        Self { is_relayed, ..self }
+    }
+
+    pub fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    /// Checks the permission again, with every acknowledged change to the accounts.
+    pub(super) async fn confirm(&self) -> Result<(), ApiError> {
+        let context = self.context;
+        if context.may_be_revoked(&context.access.current(), &context.origin.caller) {
+            context.handle.view(Consistency::Linearizable, self.time_left()).await?;
+            self.reader.check(context)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        self.timeout
+            .unwrap_or(self.context.config.limits.request_timeout)
+            .saturating_sub(self.start.elapsed())
+    }
+
+    /// Relays the request to `leader`. Returns `None` if nothing was done and the caller should retry,
+    /// because another node may lead by now, perhaps this one.
+    pub(super) async fn relay<T: DeserializeOwned>(
+        &self,
+        leader: Option<NodeId>,
+        request: &Relay,
+    ) -> Result<Option<T>, ApiError> {
+        let handle = &self.context.handle;
+        if let Some(leader) = leader.filter(|_| !self.is_relayed) {
+            let query = self.timeout.map(|timeout| format!("?timeout={}ms", timeout.as_millis()));
+            let target = format!("{}{}", request.path, query.unwrap_or_default());
+            match handle
+                .relay(leader, request.method, &target, request.body.clone(), self.time_left())
+                .await
+            {
+                Ok(response) if !response.is_from_follower() => {
+                    return serde_json::from_slice(&response.body)
+                        .map(Some)
+                        .map_err(|_| leader_error(&response.body));
+                }
+                Ok(_) | Err(RelayError::NotSent) => {}
+                Err(RelayError::Lost) => {
+                    return Err(ApiError::OutcomeUnknown("the leader did not respond"));
+                }
+            }
+        }
+        if self.is_relayed || self.time_left().is_zero() {
+            return Err(ApiError::NoLeader("no leader could be reached in time"));
+        }
+        handle.wait_for_leader_change(Instant::now() + self.time_left()).await;
+        Ok(None)
+    }
+}
+
+/// Decodes the leader's problem document: the inverse of [`ApiError::code`] for the errors that a
+/// relayed request can have.
+pub fn leader_error(body: &[u8]) -> ApiError {
+    let Ok(Problem { code, detail, outcome: Outcome::NotApplied, retryable, .. }) =
+        serde_json::from_slice(body)
+    else {
+        return ApiError::OutcomeUnknown("the leader could not confirm the change");
+    };
+    match &*code {
+        "bad-request" => ApiError::BadRequest(detail),
+        "unauthenticated" => ApiError::Unauthenticated,
+        "forbidden" => ApiError::Forbidden(detail),
+        "not-found" => ApiError::NotFound(detail),
+        "request-timeout" => ApiError::TooSlow,
+        "conflict" => ApiError::Conflict(detail),
+        "misdirected" => ApiError::Misdirected(detail),
+        "overloaded" => ApiError::Overloaded,
+        "not-transferred" => ApiError::NotTransferred(detail),
+        _ if retryable => ApiError::Draining(detail),
+        _ => ApiError::Unprocessable(detail),
+    }
+}

@@ -1,0 +1,243 @@
+//! The only way in which an API reads the state.
+//!
+//! A [`Reader`] checks its permissions again for each view, with accounts that are at least as new
+//! as that view. So no caller reads anything that was written after its access was revoked.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::admission::{Slice, read_in_turn};
+use super::auth::required_by;
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::timings::Phase;
+use credentials::auth::{Permission, Verb};
+use replica::node::Consistency;
+use state::{Applied, Command, Fence, KeyRange, Request, Txn, View};
+
+/// How long a read of this replica waits for the writes that this node has acknowledged.
+const OWN_WRITES_WAIT: Duration = Duration::from_millis(200);
+/// A client of HTTP/1.1 that closes only its sending side looks as if it had gone. It still gets
+/// the response to a read that takes less than this.
+const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+pub struct ReadOptions {
+    pub consistency: Consistency,
+    pub min_revision: Option<u64>,
+    pub timeout: Duration,
+}
+
+impl ReadOptions {
+    pub fn new(consistency: Consistency, timeout: Duration) -> Self {
+        Self { consistency, min_revision: None, timeout }
+    }
+}
+
+/// The permissions with which a request reads.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    permissions: Vec<Permission>,
+}
+
+impl Reader {
+    /// Authorizes a read: see [`RequestContext::allow`].
+    pub fn authorize(
+        context: &RequestContext,
+        permissions: impl Into<Vec<Permission>>,
+    ) -> Result<Self, ApiError> {
+        let permissions = permissions.into();
+        context.allow(&permissions)?;
+        Ok(Self { permissions })
+    }
+
+    /// Authorizes a read of these keys.
+    pub fn of_keys(context: &RequestContext, range: KeyRange) -> Result<Self, ApiError> {
+        Self::authorize(context, [Permission::new(Verb::Read, range)])
+    }
+
+    /// For a step of a request that is audited and charged elsewhere, such as a read that precedes a
+    /// write: see [`RequestContext::precheck`].
+    pub fn for_step(
+        context: &RequestContext,
+        permissions: impl Into<Vec<Permission>>,
+    ) -> Result<Self, ApiError> {
+        let permissions = permissions.into();
+        context.precheck(&permissions)?;
+        Ok(Self { permissions })
+    }
+
+    /// For a caller that was authorized in another way, and may be anonymous.
+    pub(super) fn without_permissions() -> Self {
+        // An empty list would still require authentication. Everyone may probe.
+        Self { permissions: vec![Permission::all(Verb::Probe)] }
+    }
+
+    /// Checks the permissions against the current accounts.
+    pub fn check(&self, context: &RequestContext) -> Result<(), ApiError> {
+        context.check(&self.permissions)
+    }
+
+    /// Completes with the error once the caller loses these permissions.
+    pub fn until_revoked(
+        &self,
+        context: &RequestContext,
+    ) -> impl Future<Output = ApiError> + Send + use<> {
+        context.until_revoked(self.permissions.clone())
+    }
+
+    /// The state to read from, with the consistency and the revision that the client asks for.
+    pub async fn view(
+        &self,
+        context: &RequestContext,
+        options: ReadOptions,
+    ) -> Result<View, ApiError> {
+        let ReadOptions { mut consistency, min_revision, timeout } = options;
+        if consistency == Consistency::Lease && !context.config.raft.lease {
+            return Err(ApiError::Unprocessable(
+                "lease reads are not enabled; use linearizable or stale".into(),
+            ));
+        }
+        if consistency == Consistency::Stale {
+            if let Some(revision) = min_revision
+                && !context.handle.reached(revision, timeout).await
+            {
+                return Err(ApiError::NoLeader(
+                    "this replica has not applied that revision in time",
+                ));
+            }
+            if !context.handle.is_initialized() {
+                consistency = Consistency::Linearizable;
+            }
+        }
+        let _timer =
+            (consistency != Consistency::Stale).then(|| context.origin.timings.start(Phase::Raft));
+        let view = context.handle.view(consistency, timeout).await?;
+        self.check(context)?;
+        // The response names this revision: a client that watched from a newer one would miss
+        // changes.
+        context.origin.viewed.set(view.revision());
+        // A linearizable view holds everything that was acknowledged before the request came.
+        if let Some(revision) = min_revision
+            && view.applied().0 < revision
+        {
+            return Err(ApiError::Unprocessable(format!(
+                "min_revision {revision} is in the future; {} is the newest",
+                view.revision()
+            )));
+        }
+        Ok(view)
+    }
+
+    /// A view that needs no quorum. It waits briefly for the writes that this node has acknowledged,
+    /// because a follower acknowledges a forwarded write before it applies it.
+    pub async fn local_view(
+        &self,
+        context: &RequestContext,
+        timeout: Duration,
+    ) -> Result<View, ApiError> {
+        context.handle.reached(context.handle.known_revision(), OWN_WRITES_WAIT).await;
+        self.view(context, ReadOptions::new(Consistency::Stale, timeout)).await
+    }
+
+    /// The newest local state, for a request that continues after its first view.
+    pub fn newest_view(&self, context: &RequestContext) -> Result<View, ApiError> {
+        if !context.handle.is_initialized() {
+            return Err(ApiError::NoLeader("this node has not received the cluster's state yet"));
+        }
+        let view = context.handle.local_view()?;
+        self.check(context)?;
+        Ok(view)
+    }
+}
+
+/// Authorizes a read of these keys, and returns the state to read them from.
+pub async fn authorized_view(
+    context: &RequestContext,
+    range: KeyRange,
+    options: ReadOptions,
+) -> Result<View, ApiError> {
+    Reader::of_keys(context, range)?.view(context, options).await
+}
+
+/// Waits for all acknowledged writes, if a quorum confirms them within `timeout`.
+pub async fn try_catch_up(context: &RequestContext, timeout: Duration) {
+    if context.handle.status().leader.is_some() {
+        drop(context.handle.view(Consistency::Linearizable, timeout).await);
+    }
+}
+
+/// Authorizes a read-only transaction, and returns a view in which its fence holds.
+pub async fn txn_view(
+    context: &RequestContext,
+    options: ReadOptions,
+    txn: &Txn,
+    fence: Option<Fence>,
+) -> Result<View, ApiError> {
+    let request = Request { fence, ..Command::Txn(txn.clone()).into() };
+    let view = Reader::authorize(context, required_by(&request))?.view(context, options).await?;
+    if let Some(fence) = &request.fence {
+        let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);
+        if current != Some(fence.token) {
+            return Err(ApiError::of(Applied::Fenced { current }));
+        }
+    }
+    Ok(view)
+}
+
+/// Runs `read` on the threads for long reads, and fails at `until`.
+///
+/// # Errors
+/// `OutOfTime`, or the error of `read`.
+pub async fn long_read<T: Send + 'static>(
+    context: &RequestContext,
+    until: Instant,
+    read: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    sliced_read(context, until, |_| read()).await
+}
+
+/// Like [`long_read`], for a read that calls [`Slice::proceed`].
+pub async fn sliced_read<T: Send + 'static>(
+    context: &RequestContext,
+    until: Instant,
+    read: impl FnOnce(&mut Slice) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    while_wanted(context, until, read_in_turn(context, read)).await
+}
+
+/// Drops `read` at `until`, or when the client has gone.
+pub async fn while_wanted<T>(
+    context: &RequestContext,
+    until: Instant,
+    read: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let gone = async {
+        sleep(HALF_CLOSE_GRACE).await;
+        match context.origin.disconnect.clone() {
+            Some(disconnect) => disconnect.wait().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        result = read => result,
+        _ = timeout_at(until, gone) => Err(ApiError::OutOfTime),
+    }
+}
+
+/// Checks that the state as of `revision` is still known, and that the revision exists.
+pub fn check_kept(view: &View, revision: u64) -> Result<(), ApiError> {
+    let limit = view.revision();
+    if revision > limit {
+        return Err(ApiError::Beyond { what: "revision", limit, actual: revision });
+    }
+    check_readable(view, revision)
+}
+
+/// Checks that the state after `revision` may still be read.
+pub fn check_readable(view: &View, revision: u64) -> Result<(), ApiError> {
+    let oldest = view.oldest_revision()?;
+    if revision < oldest { Err(ApiError::Compacted { oldest }) } else { Ok(()) }
+}

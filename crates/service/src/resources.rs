@@ -1,0 +1,28 @@
+//! The live objects that startup builds from the settings. [`Config`] itself is plain data.
+
+use credentials::Credentials;
+use settings::Config;
+use telemetry::logs::{Audit, Switch};
+
+/// What can change while the process runs. Clones share their state, so a reload affects all.
+#[derive(Clone, Debug)]
+pub struct Resources {
+    pub credentials: Credentials,
+    /// Starts with `log.level`. An operator can change it.
+    pub log_filter: Switch,
+    /// Does nothing until it is started.
+    pub audit: Audit,
+    pub archiver: archive::Archiver,
+}
+
+impl Resources {
+    #[must_use]
+    pub fn new(config: &Config, credentials: Credentials) -> Self {
+        Self {
+            credentials,
+            log_filter: Switch::new(config.log.level.filter()),
+            audit: Audit::default(),
+            archiver: archive::Archiver::default(),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The path of every write: authorize, reserve memory, propose, audit.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::admission::ByteShare;
+use super::auth::required_by;
+use super::context::{Replay, RequestContext};
+use super::error::ApiError;
+use super::response_size::ResponseSize;
+use super::timings::Phase;
+use super::{admission, audit, lease_access};
+use raft::types::Rules;
+use replica::node::{Handle, LeaderPosition, WriteError};
+use state::{Applied, Command, Fence, Idempotency, PREVIOUS_RULES, Request};
+
+/// What a write has beside its command.
+#[derive(Debug)]
+pub struct WriteOptions {
+    pub timeout: Duration,
+    pub fence: Option<Fence>,
+    pub idempotency_key: Option<Bytes>,
+    /// Counts the request body. The response is added to it.
+    pub share: Option<ByteShare>,
+}
+
+impl WriteOptions {
+    pub fn new(timeout: Duration) -> Self {
+        Self { timeout, fence: None, idempotency_key: None, share: None }
+    }
+
+    pub fn with_share(self, share: ByteShare) -> Self {
+        Self { share: Some(share), ..self }
+    }
+}
+
+/// The result of a write that succeeded.
+#[derive(Debug)]
+pub struct Committed<T> {
+    pub result: T,
+    /// The leader's revision and clock when it applied the write. This node may be behind.
+    pub position: LeaderPosition,
+    /// Memory reserved for the response.
+    pub share: ByteShare,
+}
+
+/// Converts a `Committed<Applied>` to the result that its command has on success. Every other
+/// result becomes an error.
+macro_rules! typed {
+    ($committed:expr, $($success:pat => $result:expr),+) => {{
+        let $crate::writes::Committed { result, position, share } = $committed;
+        match result {
+            $($success => Ok($crate::writes::Committed { result: $result, position, share }),)+
+            failure => Err($crate::error::ApiError::of(failure)),
+        }
+    }};
+}
+pub(super) use typed;
+
+/// Replicates `command` on behalf of the caller. Memory for the response is reserved first, because
+/// an applied write can no longer be rejected.
+pub(super) fn propose(
+    context: &RequestContext,
+    options: WriteOptions,
+    command: Command,
+) -> impl Future<Output = Result<Committed<Applied>, ApiError>> {
+    let WriteOptions { timeout, fence, idempotency_key, share } = options;
+    let mut request = Box::new(Request { fence, ..command.into() });
+    // The fingerprint detects the reuse of a key for a different request.
+    request.idempotency = idempotency_key.map(|key| Idempotency {
+        key,
+        fingerprint: xxhash_rust::xxh3::xxh3_128(&request.encode()),
+    });
+    replicate(context, request, timeout, share)
+}
+
+/// Separate from [`propose`] to keep the future small, because it is copied for every request.
+async fn replicate(
+    context: &RequestContext,
+    mut request: Box<Request>,
+    mut timeout: Duration,
+    share: Option<ByteShare>,
+) -> Result<Committed<Applied>, ApiError> {
+    request.accounts_version = context.accounts_version();
+    super::rates::admit_write(context, &request.command, || context.allow(&required_by(&request)))?;
+    let txn = audit::proposing(context, &request.command);
+    context.name_owners(&mut request);
+    let checks_leases = lease_access::needs_check(context, &request);
+    if checks_leases {
+        // Boxed, so that other writes do not pay for its size.
+        Box::pin(lease_access::check_write(context, &request.command, &mut timeout)).await?;
+    }
+    let _turn = match admission::write_turn(context, &request.command) {
+        Ok(turn) => turn,
+        // Boxed, so that other writes do not pay for its size.
+        Err(later) => Box::pin(admission::wait_for_turn(context, later, &mut timeout)).await?,
+    };
+    let mut share = share.unwrap_or_else(|| admission::share(context));
+    share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
+    let _timer = context.origin.timings.start(Phase::Raft);
+    wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
+    let (mut result, position) =
+        context.propose_authorized(request, checks_leases, timeout).await?;
+    if let Applied::Replayed(first) = result {
+        let replay;
+        (result, replay) = if let Applied::WithoutValues(rest) = *first {
+            (*rest, Replay::WithoutValues)
+        } else {
+            (*first, Replay::Complete)
+        };
+        context.origin.replay.get_or_init(|| replay);
+    }
+    audit::applied(context, txn, &result);
+    Ok(Committed { result, position, share })
+}
+
+/// Waits for `rules`, which a cluster activates shortly after its last member supports them.
+pub(super) async fn wait_for_rules(
+    handle: &Handle,
+    rules: Rules,
+    timeout: Duration,
+) -> Result<(), ApiError> {
+    if rules == Rules::FIRST {
+        return Ok(());
+    }
+    let deadline = Instant::now() + timeout;
+    let left = || deadline.saturating_duration_since(Instant::now());
+    if handle.rules_for(rules, timeout).await? == rules
+        || handle.until(left(), |view| view.rules() >= rules).await
+    {
+        return Ok(());
+    }
+    let status = handle.status();
+    status.leader.ok_or(WriteError::NoLeader)?;
+    let remedy = if status.upgrade_held && rules > PREVIOUS_RULES {
+        "the upgrade is held until `mmapctl cluster upgrade --finalize`"
+    } else {
+        "upgrade and start all members first"
+    };
+    Err(ApiError::Unprocessable(format!(
+        "this request needs feature version {}: {remedy}",
+        rules.0
+    )))
+}
