@@ -17,6 +17,7 @@ pub fn response<B>(content_type: HeaderValue, body: B) -> Response<B> {
 }
 
 /// The trailers of a successful call.
+#[inline]
 pub fn ok_trailers() -> HeaderMap {
     static OK: LazyLock<HeaderMap> =
         LazyLock::new(|| HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]));

@@ -104,6 +104,7 @@ impl Budgets {
     }
 }
 
+#[inline]
 fn caller(context: &RequestContext) -> TenantId {
     context.origin.tenant.id()
 }
@@ -117,6 +118,7 @@ fn overloaded(context: &RequestContext, setting: &'static str) -> ApiError {
 }
 
 /// Admits a request that has no context of its own yet.
+#[inline]
 pub fn admit(server: &RequestContext, caller: &Tenant, class: Class) -> Result<Permit, ApiError> {
     let pool = match class {
         Class::Data => &server.budgets.in_flight,
@@ -131,11 +133,13 @@ pub fn admit(server: &RequestContext, caller: &Tenant, class: Class) -> Result<P
 }
 
 /// Admits a request of the data API.
+#[inline]
 pub(crate) fn request_permit(context: &RequestContext) -> Result<Permit, ApiError> {
     admit(context, &context.origin.tenant, Class::Data)
 }
 
 /// Like [`request_permit`], but does not record a rejection.
+#[inline]
 pub fn try_request_permit(context: &RequestContext) -> Option<Permit> {
     check_cluster(context).ok()?;
     context.budgets.in_flight.acquire(caller(context))
@@ -166,11 +170,13 @@ pub fn rest_stream_permit(context: &RequestContext) -> Result<Permit, ApiError> 
 }
 
 /// An empty share of `limits.in_flight_bytes`.
+#[inline]
 pub fn share(context: &RequestContext) -> ByteShare {
     context.budgets.bytes.share(caller(context))
 }
 
 /// An empty share of `etcd.answer_bytes`.
+#[inline]
 pub fn etcd_share(context: &RequestContext) -> ByteShare {
     context.budgets.etcd_bytes.share(caller(context))
 }
@@ -255,6 +261,7 @@ async fn within<T>(
 }
 
 /// Fails if nodes of another cluster claim this node as their member.
+#[inline]
 pub fn check_cluster(context: &RequestContext) -> Result<(), ApiError> {
     if !context.handle.is_claimed() {
         return Ok(());
@@ -268,6 +275,7 @@ pub fn check_cluster(context: &RequestContext) -> Result<(), ApiError> {
 }
 
 /// Rejects what a removed member or a node with a stalled disk cannot serve.
+#[inline]
 pub fn check_available(context: &RequestContext) -> Result<(), ApiError> {
     context.handle.unavailable().map_or(Ok(()), |why| Err(why.into()))
 }

@@ -24,6 +24,7 @@ pub enum Ending {
 }
 
 impl Ending {
+    #[inline]
     pub fn of(error: Option<&ApiError>) -> Self {
         error.map_or(Self::Done, |error| match error.outcome() {
             Outcome::NotApplied => Self::NotDone(error.code()),

@@ -96,6 +96,7 @@ pub const DENIED: &str = "this is denied";
 impl RequestContext {
     /// Authorizes the request and records it in the audit log: a rejection now, and an allowed
     /// action later with its outcome. A read is charged to its owner's rate quota here.
+    #[inline]
     pub fn allow(&self, permissions: &[Permission]) -> Result<(), ApiError> {
         if self.denies_all {
             return Err(ApiError::Conflict(DENIED.into()));
@@ -131,6 +132,7 @@ impl RequestContext {
     }
 
     /// Like [`Self::precheck`], for one write of a batch.
+    #[inline]
     pub fn precheck_write(&self, write: &Write) -> Result<(), ApiError> {
         self.precheck(&required_by(&Command::Batch(vec![write.clone()]).into()))
     }
@@ -185,11 +187,13 @@ impl RequestContext {
     }
 
     /// Whether the caller has a permission. Unlike [`Self::check`], this formats no error.
+    #[inline]
     pub fn has(&self, permission: &Permission) -> bool {
         let permissions = std::slice::from_ref(permission);
         self.access.current().allow(&self.origin.caller, permissions, wall_ms()).is_ok()
     }
 
+    #[inline]
     pub fn check(&self, permissions: &[Permission]) -> Result<(), ApiError> {
         check(&self.access.current(), &self.origin.caller, permissions)
     }
@@ -197,6 +201,7 @@ impl RequestContext {
 
 /// Checks the caller's current permissions, which a reload may have reduced since the request
 /// arrived.
+#[inline]
 pub fn check(
     auth_store: &AuthStore,
     caller: &Caller,

@@ -58,6 +58,7 @@ pub struct Shared {
 impl Deref for RequestContext {
     type Target = Shared;
 
+    #[inline]
     fn deref(&self) -> &Shared {
         &self.shared
     }
@@ -98,6 +99,7 @@ impl RequestContext {
     }
 
     /// The context of one request, derived from the server's.
+    #[inline]
     pub fn for_request(&self, origin: Arc<Origin>) -> Self {
         let handle = origin.trace.clone().map(|trace| self.handle.on_behalf_of(trace));
         Self {
@@ -108,11 +110,13 @@ impl RequestContext {
     }
 
     /// The request id, for problems that are written into a response that has begun.
+    #[inline]
     pub fn request_id(&self) -> &str {
         self.origin.trace.as_deref().map_or("", Trace::request_id)
     }
 
     /// The client's timeout after validation, or the default.
+    #[inline]
     pub fn timeout(&self, given: Option<Duration>) -> Result<Duration, ApiError> {
         let limits = &self.config.limits;
         let (timeout, most) = (given.unwrap_or(limits.request_timeout), limits.max_timeout);
@@ -171,16 +175,19 @@ pub struct Viewed(AtomicU64);
 const NOT_VIEWED: u64 = u64::MAX;
 
 impl Default for Viewed {
+    #[inline]
     fn default() -> Self {
         Self(AtomicU64::new(NOT_VIEWED))
     }
 }
 
 impl Viewed {
+    #[inline]
     pub fn set(&self, revision: u64) {
         self.0.store(revision, Ordering::Relaxed);
     }
 
+    #[inline]
     pub fn revision(&self) -> Option<u64> {
         Some(self.0.load(Ordering::Relaxed)).filter(|revision| *revision != NOT_VIEWED)
     }

@@ -14,6 +14,7 @@ use replica::node::{Handle, ReadError, Status};
 pub struct NodeInfo<'a>(&'a Handle);
 
 impl RequestContext {
+    #[inline]
     pub fn node(&self) -> NodeInfo<'_> {
         NodeInfo(&self.handle)
     }
@@ -26,6 +27,7 @@ impl RequestContext {
 }
 
 impl NodeInfo<'_> {
+    #[inline]
     pub fn id(self) -> u64 {
         self.0.id()
     }
@@ -34,10 +36,12 @@ impl NodeInfo<'_> {
         self.0.cluster_id()
     }
 
+    #[inline]
     pub fn short_cluster_id(self) -> u64 {
         self.0.short_cluster_id()
     }
 
+    #[inline]
     pub fn term(self) -> u64 {
         self.0.term()
     }
@@ -50,6 +54,7 @@ impl NodeInfo<'_> {
         self.0.leader_url()
     }
 
+    #[inline]
     pub fn known_revision(self) -> u64 {
         self.0.known_revision()
     }
@@ -58,15 +63,18 @@ impl NodeInfo<'_> {
         self.0.applied()
     }
 
+    #[inline]
     pub fn is_initialized(self) -> bool {
         self.0.is_initialized()
     }
 
     /// Whether a stale read would be served at once.
+    #[inline]
     pub fn is_readable(self) -> bool {
         self.0.is_initialized() && self.0.local_view().is_ok()
     }
 
+    #[inline]
     pub fn is_draining(self) -> bool {
         self.0.is_draining()
     }

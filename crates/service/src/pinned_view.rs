@@ -109,6 +109,7 @@ impl PinnedView {
     }
 
     /// The view, also for a while after it was given up.
+    #[inline]
     pub fn last_view(&self) -> Option<View> {
         lock(&self.pinned).view.clone()
     }

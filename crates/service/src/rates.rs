@@ -61,6 +61,7 @@ fn is_first_step(context: &RequestContext) -> bool {
 }
 
 /// Whether the caller's owner has a rate quota.
+#[inline]
 pub fn has_quota(context: &RequestContext) -> bool {
     owner_to_check(context).is_some_and(|owner| context.rates.lock().owners.contains_key(&owner))
 }

@@ -30,6 +30,7 @@ pub struct ReadOptions {
 }
 
 impl ReadOptions {
+    #[inline]
     pub fn new(consistency: Consistency, timeout: Duration) -> Self {
         Self { consistency, min_revision: None, timeout }
     }
@@ -53,6 +54,7 @@ impl Reader {
     }
 
     /// Authorizes a read of these keys.
+    #[inline]
     pub fn of_keys(context: &RequestContext, range: KeyRange) -> Result<Self, ApiError> {
         Self::authorize(context, [Permission::new(Verb::Read, range)])
     }
@@ -75,6 +77,7 @@ impl Reader {
     }
 
     /// Checks the permissions against the current accounts.
+    #[inline]
     pub fn check(&self, context: &RequestContext) -> Result<(), ApiError> {
         context.check(&self.permissions)
     }
@@ -228,6 +231,7 @@ pub async fn while_wanted<T>(
 }
 
 /// Checks that the state as of `revision` is still known, and that the revision exists.
+#[inline]
 pub fn check_kept(view: &View, revision: u64) -> Result<(), ApiError> {
     let limit = view.revision();
     if revision > limit {
@@ -237,6 +241,7 @@ pub fn check_kept(view: &View, revision: u64) -> Result<(), ApiError> {
 }
 
 /// Checks that the state after `revision` may still be read.
+#[inline]
 pub fn check_readable(view: &View, revision: u64) -> Result<(), ApiError> {
     let oldest = view.oldest_revision()?;
     if revision < oldest { Err(ApiError::Compacted { oldest }) } else { Ok(()) }

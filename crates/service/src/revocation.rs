@@ -23,6 +23,7 @@ use state::{Applied, Request};
 
 impl RequestContext {
     /// For [`Request::accounts_version`]. Read it before checking the permissions.
+    #[inline]
     pub(super) fn accounts_version(&self) -> Option<u64> {
         let access = self.access.current();
         access.depends_on_accounts(&self.origin.caller).then(|| access.accounts_version())
@@ -65,6 +66,7 @@ impl RequestContext {
     }
 
     /// Whether this node must catch up before it can tell what the caller may do.
+    #[inline]
     pub fn lacks_accounts_for(&self, access: &AuthStore, caller: &Caller) -> bool {
         !self.handle.is_initialized() && self.may_be_revoked(access, caller)
     }

@@ -19,15 +19,18 @@ pub struct Timings([AtomicU64; 3]);
 
 impl Timings {
     /// Adds to a phase until the result is dropped.
+    #[inline]
     pub(super) fn start(&self, phase: Phase) -> Timer<'_> {
         Timer(self, phase, Instant::now())
     }
 
+    #[inline]
     pub fn add(&self, phase: Phase, time: Duration) {
         self.0[phase as usize]
             .fetch_add(time.as_micros().try_into().unwrap_or(0), Ordering::Relaxed);
     }
 
+    #[inline]
     pub fn of(&self, phase: Phase) -> Duration {
         Duration::from_micros(self.0[phase as usize].load(Ordering::Relaxed))
     }
@@ -36,6 +39,7 @@ impl Timings {
 pub(super) struct Timer<'a>(&'a Timings, Phase, Instant);
 
 impl Drop for Timer<'_> {
+    #[inline]
     fn drop(&mut self) {
         self.0.add(self.1, self.2.elapsed());
     }

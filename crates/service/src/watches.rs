@@ -100,6 +100,7 @@ pub struct Cursor {
 impl Deref for Cursor {
     type Target = Watch;
 
+    #[inline]
     fn deref(&self) -> &Watch {
         &self.watch
     }
@@ -123,6 +124,7 @@ impl Cursor {
         self
     }
 
+    #[inline]
     pub fn reader(&self) -> &Reader {
         &self.reader
     }

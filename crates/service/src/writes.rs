@@ -27,10 +27,12 @@ pub struct WriteOptions {
 }
 
 impl WriteOptions {
+    #[inline]
     pub fn new(timeout: Duration) -> Self {
         Self { timeout, fence: None, idempotency_key: None, share: None }
     }
 
+    #[inline]
     pub fn with_share(self, share: ByteShare) -> Self {
         Self { share: Some(share), ..self }
     }

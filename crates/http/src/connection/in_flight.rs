@@ -21,10 +21,12 @@ struct Permits {
 }
 
 impl InFlightPermit {
+    #[inline]
     fn permits(&self) -> MutexGuard<'_, Permits> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    #[inline]
     pub fn hold(&self, permit: Permit) {
         self.permits().request = Some(permit);
     }

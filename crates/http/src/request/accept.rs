@@ -80,6 +80,7 @@ pub fn prefers(headers: &HeaderMap, special: &str, usual: &str) -> bool {
 }
 
 /// Whether the client wants JSON around a value of type `stored`.
+#[inline]
 pub fn wants_envelope(headers: &HeaderMap, stored: &str) -> bool {
     // Most clients that name JSON beside other types mean the envelope, wherever they name it.
     named(headers, "application/json")

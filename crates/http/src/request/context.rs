@@ -13,6 +13,7 @@ use service::{Origin, RequestContext};
 pub struct RouterState(pub RequestContext);
 
 impl FromRef<RouterState> for RequestContext {
+    #[inline]
     fn from_ref(state: &RouterState) -> Self {
         state.0.clone()
     }

@@ -73,6 +73,7 @@ pub async fn read_body_into(
 }
 
 /// Counts the response body in `share` until the connection has sent it.
+#[inline]
 pub fn counted_response(share: ByteShare, response: Response) -> Response {
     if response.body().size_hint().lower() <= ByteShare::SMALL as u64 {
         return response;
@@ -102,10 +103,12 @@ impl HttpBody for CountedBody {
         )
     }
 
+    #[inline]
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()
     }
 
+    #[inline]
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }

@@ -67,6 +67,7 @@ pub fn name(uri: &Uri, prefix: &str) -> Result<Vec<u8>, ApiError> {
 }
 
 /// The key that a request is about; see [`name`].
+#[inline]
 pub fn key(uri: &Uri, prefix: &str) -> Result<Bytes, ApiError> {
     let key = name(uri, prefix)?;
     check_key(&key)?;
@@ -95,6 +96,7 @@ fn is_dots(part: &str) -> bool {
     matches!(part.to_ascii_lowercase().replace("%2e", ".").as_str(), "." | "..")
 }
 
+#[inline]
 pub fn check_key(key: &[u8]) -> Result<(), ApiError> {
     if key.is_empty() {
         return Err(ApiError::BadRequest("the key must not be empty".into()));
@@ -106,6 +108,7 @@ pub fn check_key(key: &[u8]) -> Result<(), ApiError> {
 }
 
 /// Checks the length of a value, or of all that a request carries.
+#[inline]
 pub fn check_size(bytes: usize, limit: u64) -> Result<(), ApiError> {
     let actual = bytes as u64;
     if actual > limit {
@@ -115,6 +118,7 @@ pub fn check_size(bytes: usize, limit: u64) -> Result<(), ApiError> {
 }
 
 /// Checks how many comparisons and steps a transaction has.
+#[inline]
 pub fn check_operations(count: usize, limit: u32) -> Result<(), ApiError> {
     let (limit, actual) = (limit.into(), count as u64);
     if actual > limit {

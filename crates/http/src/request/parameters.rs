@@ -30,6 +30,7 @@ pub trait Parameters: Sized {
 
 /// A route without parameters.
 impl Parameters for () {
+    #[inline]
     fn may_repeat(_: &str) -> Option<bool> {
         None
     }
@@ -281,6 +282,7 @@ parameters! {
 }
 
 impl Reading {
+    #[inline]
     pub fn options(&self, context: &RequestContext) -> Result<ReadOptions, ApiError> {
         Ok(ReadOptions {
             consistency: self.consistency.unwrap_or_default(),

@@ -54,11 +54,13 @@ impl Policy {
         Self { peer_port: PeerPort::All, ..self }
     }
 
+    #[inline]
     pub fn is_probe(&self) -> bool {
         self.audience == Audience::Probes
     }
 
     /// Whether a caller without any permission reaches the handler.
+    #[inline]
     pub fn is_public(&self) -> bool {
         matches!(self.audience, Audience::Everyone | Audience::Logins | Audience::Probes)
     }

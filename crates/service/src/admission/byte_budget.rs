@@ -42,6 +42,7 @@ impl ByteBudget {
     }
 
     /// An empty share for one request of this caller.
+    #[inline]
     pub(super) fn share(self: &Arc<Self>, caller: TenantId) -> ByteShare {
         ByteShare { of: self.clone(), caller, bytes: 0, excess: None }
     }
@@ -75,6 +76,7 @@ impl ByteShare {
     ///
     /// # Errors
     /// `TooManyBytes`: the budget is too small. The share stays as it was.
+    #[inline]
     pub fn grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
         self.try_grow_to(bytes).inspect_err(|_| limit_reached(self.of.name))
     }
@@ -138,6 +140,7 @@ impl ByteShare {
     }
 
     /// Returns what is above `bytes` to the budget.
+    #[inline]
     pub fn shrink_to(&mut self, bytes: u64) {
         if bytes < self.bytes {
             self.set(bytes);
@@ -146,6 +149,7 @@ impl ByteShare {
 
     /// Counts `bytes` until the last reference to them is dropped. This never fails, because a
     /// response that is already built is not rejected, but it leaves capacity for other clients.
+    #[inline]
     pub fn count(mut self, bytes: Bytes) -> Bytes {
         if bytes.len() <= Self::SMALL {
             return bytes;
@@ -154,6 +158,7 @@ impl ByteShare {
         Bytes::from_owner(CountedBytes { bytes, _share: self })
     }
 
+    #[inline]
     fn set(&mut self, bytes: u64) {
         let (before, after) = (counted(self.bytes), counted(bytes));
         if before != after {
@@ -164,11 +169,13 @@ impl ByteShare {
 }
 
 /// What a share of this size takes of the budget. A small one needs no lock.
+#[inline]
 fn counted(bytes: u64) -> u64 {
     if bytes <= ByteShare::SMALL as u64 { 0 } else { bytes }
 }
 
 impl Drop for ByteShare {
+    #[inline]
     fn drop(&mut self) {
         self.set(0);
     }
@@ -181,6 +188,7 @@ struct CountedBytes {
 }
 
 impl AsRef<[u8]> for CountedBytes {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

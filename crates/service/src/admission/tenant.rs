@@ -24,6 +24,7 @@ pub enum Tenant {
 pub(crate) struct TenantId(pub(crate) u64);
 
 impl Tenant {
+    #[inline]
     pub fn of(access: &AuthStore, caller: &auth::Caller, address: Option<IpAddr>) -> Self {
         if let auth::Caller::Anonymous = caller {
             return Self::at(address);
@@ -37,6 +38,7 @@ impl Tenant {
         address.map(address_group).map_or(Self::Node, Self::Address)
     }
 
+    #[inline]
     pub(super) fn id(&self) -> TenantId {
         TenantId(match self {
             Self::Owner(name) => xxh3_64_with_seed(name.as_bytes(), 1),

@@ -47,11 +47,13 @@ impl RouteLayer {
 }
 
 impl BatchExchange {
+    #[inline]
     pub fn start(&self) -> Instant {
         self.first.log.start()
     }
 
     /// Slow requests must take their ordinary route, which logs them.
+    #[inline]
     pub fn is_slow(&self, took: Duration) -> bool {
         self.first.route.is_slow(took)
     }
