@@ -20,9 +20,10 @@ pub mod http;
 
 #[doc(inline)]
 pub use ::client;
+#[doc(inline)]
+pub use ::linear;
 use ::service;
 pub use credentials::{Credentials, auth, tls};
-pub use ctl::linear;
 use replica::tasks;
 pub use replica::{node, peers};
 pub use service::Resources;

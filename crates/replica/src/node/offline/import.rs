@@ -12,9 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::node::clock::Clock;
-use crate::node::core::Core;
-use crate::node::messages::{Actions, Answer, Event};
 use crate::node::options::{Locks, core_options, lock, open_options};
+use engine::{Actions, Answer, Core, Event};
 use settings::Config;
 use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, TTL_MAX_MS};
 use store::db::discard;
@@ -164,7 +163,7 @@ impl Importer {
         let mut options = open_options(config)?;
         options.db.path.clone_from(&files.draft_db);
         options.log.dir.clone_from(&files.draft_log);
-        let (parts, _) = crate::node::open(disk.clone(), options)?;
+        let (parts, _) = engine::open(disk.clone(), options)?;
         let mut importer = Self {
             core: Core::new(parts, core_options(config)),
             actions: Actions::default(),

@@ -1,0 +1,126 @@
+//! Applies entries that are committed and durable here, and answers the clients.
+
+use super::Core;
+use super::checkpoints::{AHEAD, LATE};
+use super::defrag_job::{APPLY_BATCH, APPLY_MAX, apply_batch};
+use crate::messages::{Actions, Answer};
+use crate::write::WriteError;
+use raft::message::Input;
+use raft::types::{Index, LogId};
+use store::StoreError;
+
+/// The error for a committed entry that the log does not have.
+pub(super) fn unreadable(index: Index) -> StoreError {
+    StoreError::Corrupt {
+        file: "the log".into(),
+        what: "entry",
+        offset: 0,
+        why: format!("entry {index} is committed but cannot be read"),
+    }
+}
+
+impl<W> Core<W> {
+    /// Applies entries that are committed and locally durable, and responds to their clients.
+    pub(super) fn apply(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        let end = Index(self.applied.0 + APPLY_MAX);
+        while self.can_apply() && self.applied < end {
+            let upto = Index(self.applied.0 + APPLY_BATCH).min(end).min(self.commit);
+            let upto = upto.min(self.next_digest_index());
+            let upto = self.damaged_ahead().map_or(upto, |first| upto.min(first.prev()));
+            let upto = self.keep_unread_changes(upto);
+            let outcomes = match apply_batch(&mut self.db, &self.reader, upto, &self.options.limits)
+            {
+                Ok(outcomes) => outcomes.ok_or_else(|| unreadable(self.applied.next()))?,
+                Err(error @ StoreError::Corrupt { .. }) => {
+                    return self.rebuild_database(error, actions);
+                }
+                Err(error) => return Err(error),
+            };
+            actions.measured.applied += upto.0 - self.applied.0;
+            self.applied = upto;
+            if outcomes.iter().any(|(_, applied)| applied.is_none()) {
+                self.note_members()?;
+            }
+            for (id, applied) in outcomes {
+                if let Some(state::Applied::Swept { more }) = &applied {
+                    self.sweep_state.more = *more;
+                }
+                self.answer(id, applied, actions);
+            }
+            // A node that rebuilds its database applies entries for the second time, and the
+            // protocol already knows about them.
+            if upto > self.raft.applied() {
+                self.step_raft(Input::Applied { index: upto }, actions)?;
+            }
+            self.send_digest(actions)?;
+        }
+        if self.is_rebuilding() {
+            return Ok(());
+        }
+        self.advance_defrag();
+        let applied = self.applied;
+        let ready = self.readable.extract_if(.., |(index, _)| *index <= applied);
+        actions.answers.extend(ready.map(|(_, waiter)| (waiter, Answer::Readable)));
+        Ok(())
+    }
+
+    /// Ends the next batch before any entry that trims the history. If the batch starts with such
+    /// an entry, saves the current snapshot for the watches first.
+    fn keep_unread_changes(&self, upto: Index) -> Index {
+        if !self.backlog.has_reader() {
+            return upto;
+        }
+        let trims =
+            |index| self.reader.entry(Index(index)).is_some_and(|it| state::trims_history(&it));
+        if trims(self.applied.0 + 1) && !self.is_rebuilding() {
+            self.backlog.offer(state::View::new(self.db.published().snapshot()));
+        }
+        (self.applied.0 + 2..=upto.0)
+            .find(|index| trims(*index))
+            .map_or(upto, |index| Index(index - 1))
+    }
+
+    /// Is there an entry that can be applied now?
+    pub(super) fn can_apply(&self) -> bool {
+        self.applied < self.commit
+            && !self.health.stateless
+            && !self.is_ahead_of_the_disk()
+            && self.damaged_ahead() != Some(self.applied.next())
+    }
+
+    /// Whether applying must wait for the running checkpoint. Until it finishes, memory holds new
+    /// changes, its unwritten pages, and pages pinned by slow readers. To bound that, committed
+    /// entries wait in the log. The limit that includes pinned pages is higher, because finishing
+    /// the checkpoint does not free them.
+    fn is_ahead_of_the_disk(&self) -> bool {
+        self.checkpoints.has_reached(AHEAD, &self.db)
+    }
+
+    /// Will entries soon wait for the running checkpoint, unless it writes faster?
+    #[must_use]
+    pub fn is_checkpoint_late(&self) -> bool {
+        self.checkpoints.has_reached(LATE, &self.db)
+    }
+
+    pub(super) fn answer(
+        &mut self,
+        id: LogId,
+        applied: Option<state::Applied>,
+        actions: &mut Actions<W>,
+    ) {
+        while self.proposals.front().is_some_and(|first| first.id.index <= id.index) {
+            let proposal = self.proposals.pop_front().expect("just seen");
+            let answer = if proposal.id == id {
+                let latency = self.now.mono_us.saturating_sub(proposal.since_us);
+                actions.measured.commit_latency_us.push(latency);
+                // The only clients that wait for an entry without a command are those that change
+                // the membership.
+                applied.clone().map_or(Answer::Changed(Ok(id.index)), |it| Answer::Write(Ok(it)))
+            } else {
+                // Another entry was committed at this index, so this proposal never will be.
+                Answer::Write(Err(WriteError::NotLeader(self.raft.leader())))
+            };
+            actions.answers.push((proposal.waiter, answer));
+        }
+    }
+}

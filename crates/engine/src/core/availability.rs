@@ -1,0 +1,102 @@
+//! A node that cannot serve fails its pending requests, so that clients retry on another node.
+//!
+//! *A removed member* gets no more entries. It keeps running, and serves again when it is added
+//! again.
+//!
+//! *A stalled disk* makes a leader step down (`raft::health`), with requests in progress. An entry
+//! that the others have committed is applied here only when the disk recovers, so its result is
+//! computed in advance. An entry that was never written has reached no other node, so its request
+//! can go to the next leader.
+
+use super::Core;
+use super::defrag_job::APPLY_MAX;
+use crate::messages::{Actions, Answer};
+use crate::write::{Unavailable, WriteError};
+use raft::types::Index;
+use state::Applied;
+
+/// A sync that takes this long means that the disk is stalled, and not just slow.
+const STALL_US: u64 = 3_000_000;
+
+impl<W> Core<W> {
+    #[must_use]
+    pub fn unavailable(&self) -> Option<Unavailable> {
+        let timeout = u64::from(self.options.active_ticks);
+        // A lagging peer may wrongly report a new member as removed, so allow time for an election.
+        if self.ticks - self.member_at_tick > timeout / 2 {
+            return Some(Unavailable::Removed);
+        }
+        // The ticks do not count the time for which the process was paused.
+        let is_stalled = self.syncing
+            && self.ticks - self.wrote_at_tick > timeout
+            && self.now.mono_us.saturating_sub(self.wrote_at_us) > STALL_US;
+        let follows = self.raft.leader().is_some_and(|leader| leader != self.us.node);
+        (is_stalled && follows).then_some(Unavailable::DiskStalled)
+    }
+
+    /// Is this a leader whose new entries wait behind a stalled sync, such as that of a mark? They
+    /// reach no follower, so the protocol cannot find out that the other disks work.
+    pub(super) fn blocks_writes(&self) -> bool {
+        self.raft.is_disk_stalled()
+            && self.syncing
+            && self.ticks - self.wrote_at_tick > u64::from(self.options.active_ticks / 2)
+            && self.raft.commit() >= self.log.written().index
+            && self.raft.most_caught_up().is_some()
+    }
+
+    /// Completes or fails requests that would otherwise block on this node. Runs at every tick.
+    pub(super) fn check_availability(&mut self, actions: &mut Actions<W>) {
+        if self.raft.leader().is_some() || self.is_member() {
+            self.member_at_tick = self.ticks;
+        }
+        if self.raft.is_disk_stalled() {
+            self.answer_committed(actions);
+        }
+        if self.unavailable().is_some() {
+            let unconfirmed = std::mem::take(&mut self.reads).into_values().flatten();
+            let waiters = unconfirmed.chain(self.readable.drain(..).map(|(_, waiter)| waiter));
+            actions.answers.extend(waiters.map(|waiter| (waiter, Answer::NotReadable(None))));
+        }
+    }
+
+    /// Answers proposals that are committed but not durable here. Their entries are applied to a
+    /// batch that is then dropped, so the database never gets ahead of the durable log.
+    fn answer_committed(&mut self, actions: &mut Actions<W>) {
+        let upto = self.raft.commit().min(self.log.written().index);
+        let is_waiting = self.proposals.front().is_some_and(|first| first.id.index <= upto);
+        if !is_waiting || self.applied < self.commit || self.is_rebuilding() {
+            return;
+        }
+        let (mut txn, mut outcomes) = (self.db.begin().preview(), Vec::new());
+        for index in (self.applied.0 + 1..=upto.0.min(self.applied.0 + APPLY_MAX)).map(Index) {
+            // The entry in the files may be about to be replaced.
+            let entry = self.reader.entry(index);
+            let Some(entry) = entry.filter(|it| self.raft.terms().at(index) == Some(it.id.term))
+            else {
+                break;
+            };
+            match state::apply(&mut txn, &entry, &self.options.limits) {
+                // A rollback also discards the earlier entries. An error recurs when the entry is
+                // really applied.
+                Ok(Some(Applied::Postponed | Applied::TooLarge)) | Err(_) => break,
+                Ok(outcome) => outcomes.push((entry.id, outcome)),
+            }
+        }
+        drop(txn);
+        for (id, outcome) in outcomes {
+            self.answer(id, outcome, actions);
+        }
+    }
+
+    /// Rejects proposals from `first` on that a new leader replaced before they were written to the
+    /// log.
+    pub(super) fn release_unwritten(&mut self, first: Index, actions: &mut Actions<W>) {
+        while let Some(gone) =
+            self.proposals.pop_back_if(|it| !it.is_written && it.id.index >= first)
+        {
+            actions
+                .answers
+                .push((gone.waiter, Answer::Write(Err(WriteError::NotLeader(self.raft.leader())))));
+        }
+    }
+}

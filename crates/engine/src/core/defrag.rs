@@ -1,0 +1,188 @@
+//! Defragmentation: a new file is written beside the old one while entries are still being applied,
+//! and then replaces it.
+//!
+//! The job copies the newest snapshot, applies to the copy what this node has applied meanwhile,
+//! and returns the copy when it has nearly caught up. The node applies the rest, a few entries in
+//! each step. When both databases have the same state, including digest and chain, the copy
+//! replaces the database. Until then the log keeps everything after the snapshot; afterwards it
+//! keeps, as always, everything after the last checkpoint but one.
+//!
+//! When the node stops, the job ends at its next piece. After a crash, the next start removes the
+//! unfinished file.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::Core;
+use super::defrag_job::{
+    APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented, apply_batch,
+};
+use crate::messages::{Actions, Answer, Garbage};
+use raft::types::Index;
+use store::db::discard;
+use store::{Db, StoreError};
+
+/// Entries that one step applies to the copy. If the step has applied many entries to the database,
+/// it applies twice as many to the copy instead.
+const SWAP_SLICE: u64 = 128;
+
+#[derive(Debug)]
+pub(super) struct Defrag<W> {
+    /// `None` if the node started the defragmentation itself to repair on-disk corruption.
+    waiter: Option<W>,
+    since_us: u64,
+    /// The log has to keep the entries after this one.
+    after: Index,
+    /// The last entry that the job may apply to the copy, because it is applied here.
+    applied: Arc<AtomicU64>,
+    /// The generation of the copied database. If another file has replaced that database, the copy
+    /// is useless.
+    generation: u64,
+    /// The scrubber found corruption in the database, so the copy may contain it.
+    distrusted: bool,
+    /// The copy, once the job has returned it.
+    copy: Option<Box<Db>>,
+    path: PathBuf,
+}
+
+/// Responds to the client that requested the defragmentation, if any.
+fn answer<W>(
+    waiter: Option<W>,
+    outcome: Result<Defragmented, DefragError>,
+    actions: &mut Actions<W>,
+) {
+    actions.answers.extend(waiter.map(|waiter| (waiter, Answer::Defragmented(outcome))));
+}
+
+impl<W> Core<W> {
+    /// Starts a defragmentation unless one is running.
+    pub(super) fn begin_defrag(&mut self, waiter: Option<W>, actions: &mut Actions<W>) {
+        if self.defrag.is_some() {
+            return answer(waiter, Err(DefragError::Busy), actions);
+        }
+        let copying = self.db.begin_defragment();
+        let applied = Arc::new(AtomicU64::new(self.applied.0));
+        self.defrag = Some(Defrag {
+            waiter,
+            since_us: self.now.mono_us,
+            after: copying.applied().index,
+            applied: Arc::clone(&applied),
+            generation: self.db.generation(),
+            distrusted: false,
+            copy: None,
+            path: copying.path().to_owned(),
+        });
+        actions.defrag = Some(DefragJob {
+            limits: self.options.limits,
+            copying,
+            disk: Arc::clone(&self.disk),
+            log: self.reader.clone(),
+            applied,
+            dirty_max: self.options.checkpoint_dirty_bytes,
+        });
+    }
+
+    /// Handles the end of the job.
+    pub(super) fn defragmented(
+        &mut self,
+        done: DefragDone,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        match done.copy {
+            Ok(copy) => {
+                if let Some(defrag) = &mut self.defrag {
+                    defrag.copy = Some(copy);
+                }
+                Ok(())
+            }
+            Err(why) => {
+                let Some(defrag) = self.defrag.take() else { return Ok(()) };
+                if defrag.waiter.is_none()
+                    && let DefragError::Damaged(why) = why
+                {
+                    return self.cannot_rewrite(why, actions);
+                }
+                answer(defrag.waiter, Err(why), actions);
+                Ok(())
+            }
+        }
+    }
+
+    /// Records that the copy may contain corruption, so that it does not replace the database.
+    pub(super) fn distrust_copy(&mut self) {
+        if let Some(defrag) = &mut self.defrag {
+            defrag.distrusted = true;
+        }
+    }
+
+    /// The log has to keep the entries after this one.
+    pub(super) fn defrag_needs(&self) -> Option<Index> {
+        self.defrag.as_ref().map(|defrag| defrag.after)
+    }
+
+    /// Is a copy about to replace the database?
+    pub(super) fn is_swapping(&self) -> bool {
+        self.defrag.as_ref().is_some_and(|defrag| defrag.copy.is_some())
+    }
+
+    pub(super) fn is_copying(&self) -> bool {
+        self.defrag.as_ref().is_some_and(|defrag| defrag.copy.is_none())
+    }
+
+    /// Allows the job to apply the entries that are applied here.
+    pub(super) fn advance_defrag(&self) {
+        if let Some(defrag) = &self.defrag {
+            defrag.applied.store(self.applied.0, Ordering::Release);
+        }
+    }
+
+    /// Applies some missing entries to the copy, and replaces the database with it when nothing is
+    /// missing. The copy also catches up while a checkpoint keeps the database in place. Otherwise
+    /// the backlog would grow too large for one step.
+    pub(super) fn swap_defragmented(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        if !self.is_swapping() || self.arrived.is_some() {
+            return Ok(());
+        }
+        let Some(mut defrag) = self.defrag.take() else { return Ok(()) };
+        let Some(mut copy) = defrag.copy.take() else { return Ok(()) };
+        let gone =
+            defrag.generation != self.db.generation() || defrag.distrusted || self.is_rebuilding();
+        let refusal = if gone {
+            Some(DefragError::Superseded)
+        } else {
+            let most = SWAP_SLICE.max(2 * actions.measured.applied);
+            let upto = self.applied.0.min(copy.state().applied.index.0 + most);
+            while copy.state().applied.index.0 < upto {
+                let next = upto.min(copy.state().applied.index.0 + APPLY_BATCH);
+                apply_batch(&mut copy, &self.reader, Index(next), &self.options.limits)?
+                    .ok_or_else(|| super::apply::unreadable(copy.state().applied.index.next()))?;
+            }
+            if upto < self.applied.0 || self.checkpoints.is_running() {
+                defrag.copy = Some(copy);
+                self.defrag = Some(defrag);
+                return Ok(());
+            }
+            (copy.state() != self.db.state()).then_some(DefragError::Differs)
+        };
+        let Defrag { waiter, since_us, path, .. } = defrag;
+        if let Some(why) = refusal {
+            actions.garbage.push(Garbage::Db(copy));
+            discard(&*self.disk, &path)?;
+            answer(waiter, Err(why), actions);
+            return Ok(());
+        }
+        let before_bytes = self.db.size_bytes();
+        let old = self.db.adopt(*copy)?;
+        actions.garbage.push(Garbage::Db(Box::new(old)));
+        actions.measured.defrag_us = Some(self.now.mono_us.saturating_sub(since_us));
+        let defragmented = Defragmented {
+            before_bytes,
+            after_bytes: self.db.size_bytes(),
+            live_bytes: self.db.live_bytes(),
+            revision: self.db.state().revision,
+        };
+        answer(waiter, Ok(defragmented), actions);
+        Ok(())
+    }
+}

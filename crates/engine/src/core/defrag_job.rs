@@ -1,0 +1,168 @@
+//! Applies entries in batches, and runs the background part of a defragmentation.
+//!
+//! The job copies the newest snapshot to a new file, then applies to the copy the entries that the
+//! node has applied meanwhile. `defrag.rs` starts the job and swaps the files.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use raft::types::{Index, LogId};
+use state::Limits;
+use store::db::defrag::DefragCopy;
+use store::db::discard;
+use store::disk::throttle::{Background, Throttle};
+use store::{Db, Disk, Entry, LogReader, StoreError, is_no_space};
+
+/// Entries that one step applies. The limit keeps heartbeats flowing while a restarted node replays
+/// its log.
+pub(crate) const APPLY_MAX: u64 = 2048;
+/// Entries that are applied as one change of the tree.
+pub const APPLY_BATCH: u64 = 512;
+/// Entries that may be left for the step that replaces the database.
+const LEFT_TO_SWAP: u64 = 64;
+/// Maximum number of catch-up batches to get within [`LEFT_TO_SWAP`]. If entries arrive as fast as
+/// the job applies them, more batches would not help.
+const LAST_BATCHES: u32 = 16;
+
+/// The result of each command, by entry.
+type Outcomes = Vec<(LogId, Option<state::Applied>)>;
+
+/// Applies the entries after the last applied one, up to `upto`, as one change. Returns `None` if
+/// the log does not have them; then nothing has changed.
+pub(crate) fn apply_batch(
+    db: &mut Db,
+    log: &LogReader,
+    upto: Index,
+    limits: &Limits,
+) -> Result<Option<Outcomes>, StoreError> {
+    let indexes = db.state().applied.index.0 + 1..=upto.0;
+    let entries: Option<Vec<Entry>> = indexes.map(|index| log.entry(Index(index))).collect();
+    let Some(entries) = entries else { return Ok(None) };
+    let mut txn = db.begin();
+    let outcomes = state::apply_all(&mut txn, &entries, limits)?;
+    txn.commit()?;
+    Ok(Some(entries.iter().map(|entry| entry.id).zip(outcomes).collect()))
+}
+
+/// The result of a defragmentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Defragmented {
+    /// Size of the old file.
+    pub before_bytes: u64,
+    /// Size of the new file.
+    pub after_bytes: u64,
+    /// Bytes of the new file that contain live data.
+    pub live_bytes: u64,
+    /// The revision at which the new file replaced the old one.
+    pub revision: u64,
+}
+
+/// Why a defragmentation failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DefragError {
+    /// Another defragmentation is running.
+    Busy,
+    NoSpace,
+    /// The copy became useless, for example because a snapshot was installed meanwhile.
+    Superseded,
+    /// The database is corrupt, with a description.
+    Damaged(String),
+    /// The new file contained another state. That is a bug, so the file was discarded.
+    Differs,
+    Ended,
+}
+
+/// The part of a defragmentation that runs on a background thread.
+#[derive(Debug)]
+pub struct DefragJob {
+    pub(crate) copying: DefragCopy,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) log: LogReader,
+    pub(crate) applied: Arc<AtomicU64>,
+    pub(crate) dirty_max: u64,
+    pub(crate) limits: Limits,
+}
+
+#[derive(Debug)]
+pub struct DefragDone {
+    pub(crate) copy: Result<Box<Db>, DefragError>,
+}
+
+impl DefragJob {
+    /// Writes the new file, and applies entries to it until few are missing.
+    ///
+    /// # Errors
+    /// Fatal errors of the store. A full disk is not fatal.
+    pub fn run(self, throttle: &dyn Throttle) -> Result<DefragDone, StoreError> {
+        let (disk, path) = (Arc::clone(&self.disk), self.copying.path().to_owned());
+        let copy = match self.copy(&Background(throttle)) {
+            Ok(Some(copy)) => Ok(Box::new(copy)),
+            Ok(None) => Err(DefragError::Superseded),
+            Err(StoreError::Ended) => Err(DefragError::Ended),
+            Err(error) if is_no_space(&error) => Err(DefragError::NoSpace),
+            Err(StoreError::Full { .. }) => Err(DefragError::NoSpace),
+            Err(error @ StoreError::Corrupt { .. }) => Err(DefragError::Damaged(error.to_string())),
+            Err(error) => return Err(error),
+        };
+        if copy.is_err() {
+            discard(&*disk, &path)?;
+        }
+        Ok(DefragDone { copy })
+    }
+
+    /// Returns `None` if the log no longer has the entries.
+    fn copy(self, throttle: &dyn Throttle) -> Result<Option<Db>, StoreError> {
+        let Self { copying, log, applied, dirty_max, limits, disk: _ } = self;
+        let mut copy = copying.run(throttle)?;
+        let missing = |copy: &Db| {
+            applied.load(Ordering::Acquire).saturating_sub(copy.state().applied.index.0)
+        };
+        loop {
+            let left = missing(&copy);
+            if left <= APPLY_MAX {
+                break;
+            }
+            if !catch_up(&mut copy, &log, left, &limits, throttle)? {
+                return Ok(None);
+            }
+            if copy.dirty_bytes() >= dirty_max {
+                checkpoint(&mut copy, throttle)?;
+            }
+        }
+        // Clients wait during the step that replaces the database, so that step should have to
+        // apply only a few entries. Entries that arrive during this checkpoint stay in memory.
+        checkpoint(&mut copy, throttle)?;
+        for _ in 0..LAST_BATCHES {
+            let left = missing(&copy);
+            if left <= LEFT_TO_SWAP {
+                break;
+            }
+            if !catch_up(&mut copy, &log, left, &limits, throttle)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(copy))
+    }
+}
+
+/// Applies the next batch of the missing entries. Returns `false` if the log no longer has them.
+fn catch_up(
+    copy: &mut Db,
+    log: &LogReader,
+    missing: u64,
+    limits: &Limits,
+    throttle: &dyn Throttle,
+) -> Result<bool, StoreError> {
+    if throttle.is_ending() {
+        return Err(StoreError::Ended);
+    }
+    let upto = copy.state().applied.index.0 + missing.min(APPLY_BATCH);
+    Ok(apply_batch(copy, log, Index(upto), limits)?.is_some())
+}
+
+fn checkpoint(copy: &mut Db, throttle: &dyn Throttle) -> Result<(), StoreError> {
+    if let Some(job) = copy.begin_checkpoint()? {
+        drop(copy.finish_checkpoint(job.run_at(throttle)?)?);
+    }
+    Ok(())
+}

@@ -1,0 +1,801 @@
+//! The node without threads, clocks and sockets: events go in, actions come out.
+//!
+//! [`Core`] owns the Raft protocol, the log and the database. Only here do decisions of one part
+//! have effects on another. Its caller (`threads.rs`, or the simulator) passes events to
+//! [`Core::handle`], calls [`Core::step`] once to complete the step, and then carries out the
+//! [`Actions`].
+//!
+//! # The order of effects
+//!
+//! 1. *Events.* The protocol decides what to append, save and send. Terms, votes and entries are
+//!    only staged for the log. Messages are handed out at once.
+//! 2. *Write.* If no sync is running, everything staged is written as one batch and becomes
+//!    readable. A sync job then makes it durable. While a sync runs, the next batch fills up, so
+//!    group commit needs no timer.
+//! 3. *Replicate.* Written entries are sent to the followers before they are durable here, so that
+//!    all disks work at the same time (thesis 10.2.1).
+//! 4. *Apply.* Entries that are committed and durable here are applied, and then the clients are
+//!    answered.
+//!
+//! # Why it is safe
+//!
+//! * The protocol withholds every message until the term and the vote that it depends on are
+//!   durable, and every acknowledgement until its entries are. So sending messages at once promises
+//!   nothing that a crash could undo.
+//! * The leader counts its own copy of an entry only when the sync job has returned. So an entry
+//!   that was sent early is not committed early.
+//! * A client is answered only after its entry was applied, which is after it was committed.
+//!
+//! Nothing here blocks. Slow work is returned as a job in the actions, and its result comes back as
+//! an event.
+
+mod apply;
+mod availability;
+mod checkpoints;
+mod clock;
+mod damage;
+mod defrag;
+pub(super) mod defrag_job;
+mod disk_rollback;
+mod files;
+mod full_disk;
+mod handover;
+mod health;
+mod members;
+mod ready;
+mod replaced;
+mod replicate;
+mod rules;
+mod silence;
+mod snapshot_transfers;
+mod sweep;
+mod window;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+
+use super::backlog::Backlog;
+use checkpoints::{CheckpointScheduler, Triggers};
+use clock::ReplicatedClock;
+use health::Health;
+use members::Incarnations;
+use ready::Readiness;
+use silence::Silence;
+use snapshot_transfers::SnapshotTransfers;
+
+use super::messages::{Actions, Answer, Arrived, Event, Garbage, Now};
+use super::open::Parts;
+use crate::write::WriteError;
+use raft::Raft;
+use raft::message::{
+    Append, AppendSource, Effects, EntryRun, Input, IoToken, Message, ReadOutcome, Refusal,
+    Replicate,
+};
+use raft::types::{EntryKind, Index, LogId, NodeId, Rules, Term};
+use state::{Limits, Sweep};
+use store::log::frame::Verified;
+use store::{Db, Disk, Log, LogReader, Published, StoreError};
+use telemetry::logs::target::RAFT;
+use wire::Address;
+
+/// Ticks between two attempts to make a spare segment when the disk has no space for it.
+const SPARE_TICKS: u64 = 400;
+
+#[derive(Clone, Debug)]
+pub struct CoreOptions {
+    /// Largest number of bytes of entries in one message.
+    pub batch_bytes: usize,
+    /// Largest number of bytes of entries in flight to one follower.
+    pub inflight_bytes: usize,
+    /// Bytes written to the log after which a checkpoint is due.
+    pub checkpoint_log_bytes: u64,
+    /// Bytes of changed pages in memory after which a checkpoint is due.
+    pub checkpoint_dirty_bytes: u64,
+    /// Ticks after which a checkpoint is due even if little has changed.
+    pub checkpoint_ticks: u64,
+    /// Ticks without an answer after which the log no longer keeps entries for a follower.
+    pub active_ticks: u32,
+    /// Like `active_ticks`, for a follower that is receiving a snapshot, which is expensive to
+    /// resend.
+    pub snapshot_ticks: u32,
+    /// The longest step of the replicated clock, in microseconds: the election timeout.
+    pub clock_step_us: u64,
+    /// Ticks without a write after which a mark is written to the log. The mark proves that the
+    /// last write was durable. Without it, corruption of that write looks like a torn write, which
+    /// may be cut off.
+    pub mark_ticks: u64,
+    /// Bytes of log that are kept for slow followers although checkpoints cover them.
+    pub log_retain_bytes: u64,
+    /// Nodes compare the digests of their states at every multiple of this index.
+    pub digest_entries: u64,
+    /// What the leader removes: expired keys, old history, old idempotency records.
+    pub sweep: Sweep,
+    /// Changes younger than this are exempt from the limit on the number of events.
+    pub history_age_us: u64,
+    /// How much one entry deletes. All nodes of a cluster must have the same limits.
+    pub limits: Limits,
+}
+
+/// A proposal of this node that is not applied yet.
+#[derive(Debug)]
+struct Proposal<W> {
+    id: LogId,
+    waiter: W,
+    since_us: u64,
+    /// Its entry is in the log's files, so other nodes may have it.
+    is_written: bool,
+}
+
+/// The state machine of a node, see the module.
+#[derive(Debug)]
+pub struct Core<W> {
+    /// Its `rules` are those that this node announces.
+    us: Address,
+    /// The newest rules that this binary knows.
+    program_rules: Rules,
+    hold: Option<rules::Hold>,
+    backlog: Arc<Backlog>,
+    archive_log: Option<super::archive_log::ArchiveLog>,
+    options: CoreOptions,
+    raft: Raft,
+    log: Log,
+    reader: LogReader,
+    db: Db,
+    disk: Arc<dyn Disk>,
+    effects: Effects,
+    now: Now,
+    ticks: u64,
+    /// The tick of the last write to the log.
+    wrote_at_tick: u64,
+    /// The time of that write, in microseconds.
+    wrote_at_us: u64,
+    /// The last tick at which this node was a member or had a leader.
+    member_at_tick: u64,
+    /// The newest token that the protocol has issued. It covers everything that is staged.
+    io: IoToken,
+    syncing: bool,
+    checkpoints: CheckpointScheduler,
+    defrag: Option<defrag::Defrag<W>>,
+    /// The last entry that is committed and durable here.
+    commit: Index,
+    applied: Index,
+    /// Replication orders whose entries are not written yet or do not fit in the follower's window.
+    orders: Vec<Replicate>,
+    windows: window::Windows,
+    /// The send time of each peer's unacknowledged heartbeat.
+    heartbeats: BTreeMap<NodeId, u64>,
+    /// In ascending order of their indexes.
+    proposals: VecDeque<Proposal<W>>,
+    /// Reads that the protocol has not decided yet, by token.
+    reads: BTreeMap<u64, Vec<W>>,
+    next_read: u64,
+    /// Reads that can be answered once this entry is applied.
+    readable: Vec<(Index, W)>,
+    /// A received snapshot, which is installed when no job is running.
+    arrived: Option<Arrived<W>>,
+    /// No spare segment is made before this tick, because the disk had no space for the last one.
+    spare_at_tick: u64,
+    disk_space: full_disk::DiskSpace,
+    clock: ReplicatedClock,
+    read_time_ms: Arc<AtomicU64>,
+    /// By how much the leader's wall-clock time was ahead of this node's at its last heartbeat.
+    leader_ahead_ms: i64,
+    /// The time of the newest entry, staged or written.
+    time_ms: u64,
+    health: Health,
+    readiness: Readiness,
+    incarnations: Incarnations,
+    /// The newest rules that each member knows.
+    member_rules: rules::MemberRules,
+    sweep_state: sweep::SweepState,
+    /// The hard state records that this node may have lost acknowledged entries.
+    amnesia_noted: bool,
+    transfers: SnapshotTransfers,
+    silence: Silence,
+    /// Members whose committed entries were replaced.
+    reports: replaced::Reports,
+    /// Set when committed entries of this node were replaced, so the process must exit.
+    ending: Option<replaced::Ending>,
+}
+
+impl<W> Core<W> {
+    /// Makes a node from files that [`super::open()`] has opened and made consistent.
+    pub fn new(parts: Parts, options: CoreOptions) -> Self {
+        let Parts { us, raft, log, db, disk, lost } = parts;
+        let time_ms = db.state().time_ms;
+        let stateless = db.state().applied.index.next() < log.first();
+        let applied = db.state().applied.index.max(log.first().prev());
+        // A database that is being rebuilt must not answer reads before it has caught up with the
+        // commit index.
+        let is_behind = lost.is_some() && applied < raft.commit();
+        let rebuild_to = if stateless { Some(applied) } else { is_behind.then(|| raft.commit()) };
+        db.published().withhold(rebuild_to.is_some());
+        let triggers = Triggers {
+            dirty_bytes: options.checkpoint_dirty_bytes,
+            log_bytes: options.checkpoint_log_bytes,
+            ticks: options.checkpoint_ticks,
+        };
+        let health = Health::new(stateless, rebuild_to);
+        Self {
+            leader_ahead_ms: 0,
+            read_time_ms: Arc::new(u64::MAX.into()),
+            clock: ReplicatedClock::new(time_ms, options.clock_step_us),
+            spare_at_tick: 0,
+            disk_space: full_disk::DiskSpace::default(),
+            amnesia_noted: raft.is_amnesiac(),
+            health,
+            readiness: Readiness::default(),
+            transfers: SnapshotTransfers::default(),
+            silence: Silence::default(),
+            reports: replaced::Reports::load(&*disk, &db),
+            ending: None,
+            incarnations: Incarnations::default(),
+            member_rules: rules::MemberRules::new(),
+            sweep_state: sweep::SweepState::default(),
+            checkpoints: CheckpointScheduler::new(triggers, db.free_bytes()),
+            us,
+            program_rules: us.rules,
+            hold: None,
+            backlog: Arc::default(),
+            archive_log: None,
+            options,
+            reader: log.reader(),
+            raft,
+            log,
+            db,
+            disk,
+            effects: Effects::default(),
+            now: Now::default(),
+            ticks: 0,
+            wrote_at_tick: 0,
+            wrote_at_us: 0,
+            member_at_tick: 0,
+            io: IoToken::default(),
+            syncing: false,
+            defrag: None,
+            commit: applied,
+            applied,
+            orders: Vec::new(),
+            windows: window::Windows::default(),
+            heartbeats: BTreeMap::new(),
+            proposals: VecDeque::new(),
+            reads: BTreeMap::new(),
+            next_read: 0,
+            readable: Vec::new(),
+            arrived: None,
+            time_ms,
+        }
+    }
+
+    /// Sets the time for the events that follow.
+    pub fn set_now(&mut self, now: Now) {
+        self.now = now;
+    }
+
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    pub fn db(&self) -> &Db {
+        &self.db
+    }
+
+    /// Gives readers access to the newest state.
+    pub fn published(&self) -> Published {
+        self.db.published()
+    }
+
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// The replicated clock in milliseconds, for readers on other threads.
+    pub fn time_ms(&self) -> Arc<AtomicU64> {
+        self.clock.published()
+    }
+
+    /// The time that a log entry would have had in place of the newest linearizable read, or `u64::MAX`
+    /// if this node was not the leader. Unlike [`Core::time_ms`], it does not lag by a heartbeat.
+    pub fn read_time_ms(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.read_time_ms)
+    }
+
+    /// Retains the snapshots that watches still need.
+    pub fn backlog(&self) -> Arc<Backlog> {
+        Arc::clone(&self.backlog)
+    }
+
+    /// Has this node applied everything that it knows to be committed?
+    pub fn is_caught_up(&self) -> bool {
+        self.applied >= self.raft.commit() && !self.is_rebuilding()
+    }
+
+    /// Is the database being rebuilt after corruption or loss?
+    pub fn is_rebuilding(&self) -> bool {
+        self.health.rebuild_to.is_some()
+    }
+
+    /// Handles one event. Nothing is written before [`Core::step`].
+    ///
+    /// # Errors
+    /// Those of the store. All of them are fatal.
+    pub fn handle(&mut self, event: Event<W>, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        let Some(event) = self.filter_while_ending(event, actions)? else { return Ok(()) };
+        match event {
+            Event::Tick => self.tick(actions),
+            Event::Packet(packet) => self.receive(packet, actions),
+            Event::ChangeMembers(waiter, change) => self.change_members(waiter, &change, actions),
+            Event::Propose(batch) => self.propose(batch, actions),
+            Event::Read(waiters) => {
+                let leads = self.raft.is_leader() && self.clock.leads(self.raft.term());
+                let time_ms = self.time_ms.max(self.clock.for_entry(self.now.mono_us));
+                self.read_time_ms.store(if leads { time_ms } else { u64::MAX }, Ordering::Relaxed);
+                self.submit_reads(waiters, actions, |token| Input::Read { token })
+            }
+            Event::LeaseRead(waiters) => {
+                // The clock was read after these requests arrived. So a lease that is valid at
+                // that time was valid when they arrived.
+                self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
+                self.submit_reads(waiters, actions, |token| Input::LeaseRead { token })
+            }
+            Event::Synced(synced) => {
+                self.syncing = false;
+                let io = self.log.synced(synced);
+                self.step_raft(Input::Durable { io }, actions)
+            }
+            Event::Checkpointed(done) => {
+                self.checkpoints.finish();
+                let pages = self.db.finish_checkpoint(*done)?;
+                actions.garbage.push(Garbage::Pages(pages));
+                self.truncate_log(actions)
+            }
+            Event::CheckpointGivenUp => {
+                self.checkpoints.abort();
+                Ok(())
+            }
+            Event::Defragment(waiter) => {
+                self.begin_defrag(Some(waiter), actions);
+                Ok(())
+            }
+            Event::SpareMade(done) => {
+                if !done.is_made() {
+                    self.spare_at_tick = self.ticks + SPARE_TICKS;
+                }
+                self.log.spare_ready(done);
+                Ok(())
+            }
+            Event::Defragmented(done) => self.defragmented(done, actions),
+            Event::Unreachable(peer) => self.step_raft(Input::Unreachable { peer }, actions),
+            Event::LeaderGone(peer) => self.step_raft(Input::LeaderGone { peer }, actions),
+            Event::Located(id, incarnation, url) => {
+                self.locate(id, incarnation, url);
+                Ok(())
+            }
+            Event::Disowned => {
+                self.disowned();
+                Ok(())
+            }
+            Event::SnapshotArrived(arrived) => {
+                if let Some(older) = self.arrived.replace(arrived) {
+                    actions.answers.push((older.waiter, Answer::Installed(None)));
+                }
+                Ok(())
+            }
+            Event::SnapshotSent(to, installed) => self.snapshot_sent(to, installed, actions),
+            Event::SnapshotRefused(to) => self.snapshot_refused(to, actions),
+            Event::CheckpointFailed(why) => {
+                self.checkpoints.finish();
+                self.rebuild_database(why, actions)
+            }
+            Event::ScrubWanted => {
+                self.begin_scrub(actions);
+                Ok(())
+            }
+            Event::Damaged(finding) => {
+                self.handle_finding(&finding);
+                Ok(())
+            }
+            Event::Scrubbed { clean } => {
+                self.health.disk_damage = !clean;
+                Ok(())
+            }
+            Event::HandOver(to, waiter) => self.hand_over(to, waiter, actions),
+            Event::FinalizeUpgrade => {
+                self.finalize_upgrade(actions);
+                Ok(())
+            }
+            Event::StepDown => match self.raft.most_caught_up() {
+                Some(to) => self.step_raft(Input::Transfer { to }, actions),
+                None => Ok(()),
+            },
+        }
+    }
+
+    fn tick(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.ticks += 1;
+        self.check_health(actions)?;
+        self.reclaim_space_when_full(actions)?;
+        // The tick may send heartbeats, and a lease is counted from the time when they are sent.
+        self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
+        self.step_raft(Input::Tick, actions)?;
+        self.check_readiness(actions)?;
+        self.check_availability(actions);
+        self.end_pauses(actions)?;
+        self.detect_silent_peers(actions);
+        self.clock.count(self.raft.term(), self.raft.served_until());
+        self.record_members(actions)?;
+        self.announce_address(actions);
+        self.begin_rules_when_due(actions)?;
+        self.sweep_when_due(actions)?;
+        if !self.syncing && self.ticks - self.wrote_at_tick >= self.options.mark_ticks {
+            // It is written at the end of this step. A second mark would prove nothing, so an idle
+            // node writes one and stays idle.
+            self.log.stage_mark();
+        }
+        Ok(())
+    }
+
+    fn submit_reads(
+        &mut self,
+        waiters: Vec<W>,
+        actions: &mut Actions<W>,
+        input: impl Fn(u64) -> Input,
+    ) -> Result<(), StoreError> {
+        if self.unavailable().is_some() {
+            actions.answers.extend(waiters.into_iter().map(|it| (it, Answer::NotReadable(None))));
+            return Ok(());
+        }
+        // One token for all, or the first read would open a round that the others cannot join.
+        self.next_read += 1;
+        self.reads.insert(self.next_read, waiters);
+        self.step_raft(input(self.next_read), actions)
+    }
+
+    /// Completes a step: writes, sends and applies what the events since the last call led to. It
+    /// runs both halves, [`Core::begin_step`] and [`Core::end_step`].
+    ///
+    /// # Errors
+    /// Those of the store. All of them are fatal: the process must end without answering anyone.
+    pub fn step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.begin_step(actions)?;
+        self.end_step(actions)
+    }
+
+    /// The first half: writes what is staged and sends entries to the followers. The caller may
+    /// carry out the actions of this half before it runs the second, so that disks and networks
+    /// work while this node applies entries.
+    ///
+    /// # Errors
+    /// As [`Core::step`].
+    pub fn begin_step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.repair(actions)?;
+        self.install_arrived(actions)?;
+        self.write(actions)?;
+        self.send_entries(actions);
+        actions.again = true;
+        Ok(())
+    }
+
+    /// The second half: applies committed entries, and begins checkpoints when they are due. The
+    /// caller may leave it to a later step. Until then `actions.again` is set.
+    ///
+    /// # Errors
+    /// As [`Core::step`].
+    pub fn end_step(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.apply(actions)?;
+        if self.sweep_state.more {
+            self.sweep_when_due(actions)?;
+        }
+        self.swap_defragmented(actions)?;
+        self.checkpoint_when_due(actions)?;
+        // Applying entries can lead the protocol to new decisions that must be written.
+        self.write(actions)?;
+        self.send_entries(actions);
+        self.repair(actions)?;
+        actions.again = self.can_apply() || (self.is_swapping() && !self.checkpoints.is_running());
+        Ok(())
+    }
+
+    /// Would [`Core::end_step`] now take no longer than applying `entries` entries? A thread that
+    /// has other work uses this to decide whether to leave the second half to the node's own
+    /// thread.
+    pub fn end_step_is_short(&self, entries: u64) -> bool {
+        let applies = if self.can_apply() { self.commit.0 - self.applied.0 } else { 0 };
+        applies <= entries && !self.is_swapping() && !self.is_checkpoint_due()
+    }
+
+    /// Does this node lead while a sync is running? Then new commands wait for the next batch.
+    pub fn batches_commands(&self) -> bool {
+        self.syncing && self.raft.is_leader()
+    }
+
+    /// Does this node lead while a round of heartbeats confirms reads? Then new reads wait for the
+    /// next round.
+    pub fn batches_reads(&self) -> bool {
+        self.raft.has_open_round()
+    }
+
+    fn propose(
+        &mut self,
+        batch: Vec<(W, Bytes)>,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        let (waiters, payloads): (Vec<W>, Vec<Bytes>) = batch.into_iter().unzip();
+        let sizes = payloads
+            .iter()
+            .map(|payload| u32::try_from(payload.len()).expect("values are far below 4 GiB"))
+            .collect();
+        self.effects.proposed = None;
+        let own = (EntryKind::Command, &payloads[..]);
+        self.step_raft_with(Input::Propose { sizes }, &Verified::default(), own, actions)?;
+        match self.effects.proposed.take() {
+            Some(Ok(first)) => self.wait_for(first, waiters, actions),
+            Some(Err(refusal)) => {
+                let error = match refusal {
+                    Refusal::NotLeader(leader) => WriteError::NotLeader(leader),
+                    Refusal::Transferring => WriteError::NotLeader(None),
+                    Refusal::Overloaded => WriteError::Overloaded,
+                };
+                let refused = waiters.into_iter().map(|it| (it, Answer::Write(Err(error.clone()))));
+                actions.answers.extend(refused);
+            }
+            None => unreachable!("the protocol answers every proposal in the same step"),
+        }
+        Ok(())
+    }
+
+    /// Proposes an entry that no client waits for. Returns `None` if the protocol rejects it now.
+    fn propose_own(
+        &mut self,
+        kind: EntryKind,
+        payload: Bytes,
+        actions: &mut Actions<W>,
+    ) -> Result<Option<LogId>, StoreError> {
+        let sizes = vec![u32::try_from(payload.len()).expect("it is a few numbers")];
+        self.effects.proposed = None;
+        self.step_raft_with(
+            Input::Propose { sizes },
+            &Verified::default(),
+            (kind, &[payload]),
+            actions,
+        )?;
+        Ok(self.effects.proposed.take().and_then(Result::ok))
+    }
+
+    /// Makes `waiters` wait for the entries from `first` on.
+    fn wait_for(&mut self, first: LogId, waiters: Vec<W>, actions: &mut Actions<W>) {
+        // Older proposals with these indexes were in a suffix of the log that was cut off.
+        while self.proposals.back().is_some_and(|last| last.id.index >= first.index) {
+            let gone = self.proposals.pop_back().expect("just seen");
+            actions.answers.push((gone.waiter, Answer::Write(Err(WriteError::LEADER_CHANGED))));
+        }
+        let since_us = self.now.mono_us;
+        for (index, waiter) in (first.index.0..).zip(waiters) {
+            let id = LogId { term: first.term, index: Index(index) };
+            self.proposals.push_back(Proposal { id, waiter, since_us, is_written: false });
+        }
+    }
+
+    /// Passes an input without payload to the protocol.
+    fn step_raft(&mut self, input: Input, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        self.step_raft_with(input, &Verified::default(), (EntryKind::Noop, &[]), actions)
+    }
+
+    /// Passes an input to the protocol and carries out or stages what it decides. `frames` are
+    /// those of a received append, `own` are the kind and payloads of proposed entries.
+    fn step_raft_with(
+        &mut self,
+        input: Input,
+        frames: &Verified<'_>,
+        own: (EntryKind, &[Bytes]),
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        let mut effects = std::mem::take(&mut self.effects);
+        self.raft.step(input, &mut effects);
+        // A node that forgets its vote could vote twice in one term. So term and vote come first
+        // in the batch, and the protocol keeps back what depends on them until they are durable.
+        if let Some(lost) = effects.amnesia.take() {
+            self.note_disk_rollback(lost);
+        }
+        if let Some(state) = effects.hard_state.take() {
+            telemetry::log!(target: RAFT, TRACE, ?state, "term or vote changed");
+            self.log.stage_hard_state(state);
+        }
+        for append in effects.appends.drain(..) {
+            if append.source == AppendSource::Received {
+                self.release_unwritten(append.first, actions);
+            }
+            self.stage(append, frames, own)?;
+        }
+        if let Some(io) = effects.io.take() {
+            self.io = io;
+        }
+        self.take_orders(&mut effects);
+        for envelope in effects.messages.drain(..) {
+            if matches!(envelope.message, Message::Heartbeat { .. }) {
+                if !self.may_send_to(envelope.to) {
+                    continue;
+                }
+                self.heartbeats.insert(envelope.to, self.now.mono_us);
+            }
+            if !self.understands(&envelope) {
+                continue;
+            }
+            actions.packets.push(self.outgoing(&envelope));
+        }
+        for to in effects.snapshots.drain(..) {
+            self.send_snapshot(to, actions)?;
+        }
+        if let Some(commit) = effects.commit.take() {
+            assert!(commit >= self.commit, "the commit index never goes back");
+            telemetry::log!(target: RAFT, TRACE, index = commit.0, "commit index advanced");
+            self.commit = commit;
+        }
+        for (token, outcome) in effects.reads.drain(..) {
+            if let ReadOutcome::At(index) = outcome {
+                self.readiness.confirmed(index, self.ticks);
+            }
+            let waiters = self.reads.remove(&token).into_iter().flatten();
+            match outcome {
+                ReadOutcome::At(index) if index <= self.applied && !self.is_rebuilding() => {
+                    actions.answers.extend(waiters.map(|it| (it, Answer::Readable)));
+                }
+                ReadOutcome::At(index) => self.readable.extend(waiters.map(|it| (index, it))),
+                ReadOutcome::Refused(leader) => {
+                    actions.answers.extend(waiters.map(|it| (it, Answer::NotReadable(leader))));
+                }
+            }
+        }
+        self.effects = effects;
+        Ok(())
+    }
+
+    /// Stages the entries of one append for the next write.
+    fn stage(
+        &mut self,
+        append: Append,
+        frames: &Verified<'_>,
+        (kind, payloads): (EntryKind, &[Bytes]),
+    ) -> Result<(), StoreError> {
+        // Entries carry the replicated clock. It must not go back along the log.
+        self.time_ms = self.time_ms.max(self.clock.for_entry(self.now.mono_us));
+        let first = LogId { term: append.term, index: append.first };
+        match append.source {
+            AppendSource::Noop => {
+                // After a restart, the log may contain entries newer than the last applied one.
+                let before = self.reader.entry(append.first.prev());
+                self.time_ms = self.time_ms.max(before.map_or(0, |entry| entry.time_ms));
+                if self.time_ms == 0 {
+                    // A new cluster. Any start value works, but wall-clock time is easier to read.
+                    self.time_ms = self.now.wall_ms;
+                }
+                self.clock.hear(self.time_ms);
+                // The content of a new leader's first entry does not matter, so that entry can
+                // begin the next rules if there are any.
+                match self.next_rules() {
+                    Some(rules) => {
+                        let payload = rules.encode();
+                        self.log.stage_own(first, EntryKind::Rules, &payload, self.time_ms);
+                    }
+                    None => self.log.stage_own(first, EntryKind::Noop, &[], self.time_ms),
+                }
+            }
+            AppendSource::Config => {
+                let config = wire::encode_membership(self.raft.membership_at(append.first));
+                self.log.stage_own(first, EntryKind::Config, &config, self.time_ms);
+            }
+            AppendSource::Proposed => {
+                for (index, payload) in (append.first.0..=append.last.0).zip(payloads) {
+                    let id = LogId { term: append.term, index: Index(index) };
+                    self.log.stage_own(id, kind, payload, self.time_ms);
+                }
+            }
+            AppendSource::Received => {
+                self.log.stage_frames(append.first, frames)?;
+                self.time_ms = self.time_ms.max(frames.frames().last().map_or(0, |it| it.time_ms));
+                self.clock.hear(self.time_ms);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a packet of a peer.
+    fn receive(
+        &mut self,
+        packet: wire::Packet,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        self.silence.heard(packet.from, self.ticks);
+        if !self.accepts_sender(&packet, actions) {
+            return Ok(());
+        }
+        self.note_rules(&packet, actions);
+        let wire::Packet { from, rules, content, clocks, frames, .. } = packet;
+        let mut envelope = match content {
+            wire::Content::Protocol(envelope) => envelope,
+            wire::Content::Maintenance(message) => {
+                return self.receive_maintenance(from, message, frames, actions);
+            }
+        };
+        if let Some(clocks) = clocks.filter(|_| envelope.term >= self.raft.term()) {
+            self.clock.hear(clocks.time_ms);
+            self.clock.note_leader(envelope.term);
+            self.leader_ahead_ms = clocks.wall_ms.cast_signed() - self.now.wall_ms.cast_signed();
+        }
+        if matches!(envelope.message, Message::HeartbeatReply { .. })
+            && let Some(sent) = self.heartbeats.remove(&envelope.from)
+        {
+            let took = self.now.mono_us.saturating_sub(sent);
+            actions.measured.round_trips_us.push((envelope.from, took));
+        }
+        // An append with corrupt frames is dropped here, before it reaches the log.
+        let Ok(frames) = Verified::new(&frames) else { return Ok(()) };
+        let term = envelope.term;
+        if let Message::Append { prev, entries, .. } = &mut envelope.message {
+            match super::open::describe(*prev, &frames) {
+                Some(run) => *entries = run,
+                None => return Ok(()),
+            }
+            if let Some((first, last)) = self.committed_conflict(term, *prev, entries) {
+                self.begin_ending(first, last, actions);
+                return Ok(());
+            }
+        }
+        telemetry::log!(target: RAFT, TRACE, ?envelope, "message received");
+        // A 0.1.0 leader does not send `Acknowledged`. Derive it from the heartbeat, unless that
+        // was meant for a previous incarnation of this node.
+        if rules == Rules::FIRST
+            && self.raft.membership().knows(self.us.node, self.us.incarnation)
+            && let Some(unsaid) = self.raft.unsaid(&envelope)
+        {
+            self.step_raft(Input::Receive(unsaid), actions)?;
+        }
+        self.step_raft_with(Input::Receive(envelope), &frames, (EntryKind::Noop, &[]), actions)
+    }
+
+    /// Checks a received append against the committed entries of this log. A leader has every entry
+    /// that was ever committed, unless a majority lost entries that it had acknowledged, because
+    /// its disks were rolled back or wiped. Then this log may be the last one with those entries,
+    /// so it must not be truncated.
+    ///
+    /// Returns the first committed entry that the leader has replaced, and the last committed
+    /// entry.
+    fn committed_conflict(
+        &self,
+        term: Term,
+        prev: LogId,
+        entries: &EntryRun,
+    ) -> Option<(Index, Index)> {
+        let (ours, commit) = (self.raft.terms(), self.raft.commit());
+        if term < self.raft.term() || prev.index > commit {
+            return None; // the protocol handles these
+        }
+        let runs = [prev].into_iter().chain(entries.terms.iter().copied());
+        let ends = entries.terms.iter().map(|run| run.index).chain([entries.last.next()]);
+        let mut theirs = runs.zip(ends).flat_map(|(run, end)| {
+            (run.index.0..end.0.min(commit.0 + 1)).map(move |index| (Index(index), run.term))
+        });
+        let other = theirs.find(|(index, term)| ours.at(*index).is_some_and(|own| own != *term));
+        other.map(|(first, _)| (first, commit))
+    }
+
+    /// Records a clean shutdown. Call it last, when no job is running.
+    pub fn stop(&mut self) -> Result<(), StoreError> {
+        if self.log.has_staged() {
+            return Ok(()); // the disk is full; it was never acknowledged
+        }
+        self.log.mark_clean()
+    }
+
+    /// Is no job running? Only then may [`Core::stop`] be called.
+    pub fn is_idle(&self) -> bool {
+        !self.syncing && !self.checkpoints.is_running() && !self.is_copying()
+    }
+}

@@ -1,0 +1,174 @@
+//! Tracks which rules each member supports, and activates new rules.
+//!
+//! Entries change the state by versioned rules, and all nodes have to apply an entry by the same
+//! ones. So the leader begins new rules with an entry, once every member has said that it knows
+//! them. Every packet says which rules its sender knows. Only the last packet counts, because a
+//! member may have been downgraded.
+//!
+//! After that entry, a node whose binary is too old gets no more entries: its state would differ.
+//! The leader withholds entries that are too new for a follower. If the leader does not know yet
+//! that a member was downgraded, the member rejects the packet, which names the rules that it
+//! needs. Before a node writes the entry to its log, its database records that older binaries must
+//! not open it.
+//!
+//! A node that *holds* an upgrade announces the rules of the previous release, so no newer ones
+//! begin. To finalize the upgrade, an operator has all members announce what they really know, for
+//! a short time. So a failed attempt leaves the hold in place, and a successful one needs no other
+//! record than the entry that begins the rules.
+
+use std::collections::BTreeMap;
+
+use super::Core;
+use crate::messages::Actions;
+use crate::open::refuse_newer;
+use raft::message::Replicate;
+use raft::types::{EntryKind, Index, NodeId, Rules};
+use store::StoreError;
+use wire::{Maintenance, Packet};
+
+/// The newest rules that each member knows, from its last packet.
+pub(super) type MemberRules = BTreeMap<NodeId, Rules>;
+
+/// For how many ticks a held node announces the newest rules after a request to finalize.
+const FINALIZE_TICKS: u64 = 40;
+
+/// An upgrade that this node holds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hold {
+    /// The rules to announce while the upgrade is held.
+    rules: Rules,
+    /// Until this tick, the node announces the newest rules it supports instead.
+    lifted_until: u64,
+}
+
+impl<W> Core<W> {
+    /// Announces these rules until an operator finalizes the upgrade, unless newer ones have begun.
+    pub fn hold_upgrade(&mut self, rules: Rules) {
+        self.hold = Some(Hold { rules, lifted_until: 0 });
+        self.announce_rules();
+    }
+
+    #[must_use]
+    pub fn holds_upgrade(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    /// Lifts the hold for a short time.
+    pub(super) fn lift_hold(&mut self) {
+        if let Some(hold) = &mut self.hold {
+            hold.lifted_until = self.ticks + FINALIZE_TICKS;
+        }
+        self.announce_rules();
+    }
+
+    /// Lifts the holds of all members. The caller has checked that all know the message.
+    pub(super) fn finalize_upgrade(&mut self, actions: &mut Actions<W>) {
+        self.lift_hold();
+        for to in self.others() {
+            actions.packets.push(self.maintenance_packet(to, Maintenance::Finalize, Vec::new()));
+        }
+    }
+
+    /// Handles the notice that the cluster has begun rules that this node has not announced.
+    pub(super) fn adopt_rules(&mut self, rules: Rules) -> Result<(), StoreError> {
+        refuse_newer(rules, self.program_rules, "the cluster")?;
+        self.hold.take_if(|hold| hold.rules < rules);
+        self.announce_rules();
+        Ok(())
+    }
+
+    /// Decides which rules the packets of this node announce.
+    pub(super) fn announce_rules(&mut self) {
+        let begun = self.db.promised().max(self.db.state().rules);
+        self.hold.take_if(|hold| hold.rules < begun);
+        let hold = self.hold.filter(|hold| self.ticks >= hold.lifted_until);
+        self.us.rules = hold.map_or(self.program_rules, |hold| hold.rules);
+    }
+
+    /// The newest rules that a member's binary knows; `None` if no packet came from it yet.
+    #[must_use]
+    pub fn known_rules(&self, id: NodeId) -> Option<Rules> {
+        if id == self.us.node { Some(self.us.rules) } else { self.member_rules.get(&id).copied() }
+    }
+
+    /// Records which rules the sender of a packet knows. A member that is too old to follow is
+    /// notified why it gets no entries, unless it runs version 0.1.0, which would not understand
+    /// that.
+    pub(super) fn note_rules(&mut self, packet: &Packet, actions: &mut Actions<W>) {
+        let (from, rules) = (packet.from, packet.rules);
+        // Every packet carries them, but they hardly ever change.
+        if self.member_rules.get(&from) != Some(&rules) {
+            if !self.raft.membership().members().contains(&from) {
+                return;
+            }
+            self.member_rules.insert(from, rules);
+        }
+        let needed = self.db.state().rules;
+        if rules > Rules::FIRST && rules < needed && self.incarnations.notified.insert(from) {
+            actions.packets.push(self.maintenance_packet(
+                from,
+                Maintenance::Outdated { rules: needed },
+                Vec::new(),
+            ));
+        }
+    }
+
+    /// The rules for the entry after this one.
+    pub(super) fn rules_after(&self, index: Index) -> Rules {
+        let begun = self.log.rules();
+        match (begun.range(..=index).next_back(), begun.first_key_value()) {
+            (Some((_, rules)), _) => *rules,
+            // The rules were at least one version older. The exact version only matters to members
+            // that are too old anyway.
+            (None, Some((_, first))) => first.prev(),
+            (None, None) => self.db.state().rules,
+        }
+    }
+
+    /// Trims an order to the entries whose rules the follower supports. Returns `None` if none
+    /// remain.
+    pub(super) fn permitted(&self, order: Replicate) -> Option<Replicate> {
+        let known = self.known_rules(order.to).unwrap_or_default();
+        let is_question = order.upto == order.prev.index;
+        if is_question || self.rules_after(order.upto) <= known {
+            return Some(order);
+        }
+        let begun = self.log.rules().iter().find(|(_, rules)| **rules > known);
+        let upto = begun.map_or(Index(0), |(index, _)| index.prev());
+        let knows_first = self.rules_after(order.prev.index) <= known;
+        (knows_first && upto > order.prev.index).then_some(Replicate { upto, ..order })
+    }
+
+    /// The newest rules that this leader can begin now, if there are any.
+    pub(super) fn next_rules(&self) -> Option<Rules> {
+        let now = self.rules_after(self.raft.last().index);
+        if !self.raft.is_leader() || now >= self.us.rules {
+            return None;
+        }
+        let members = self.raft.membership().members();
+        let known = members.into_iter().map(|id| self.known_rules(id).unwrap_or_default());
+        let known_by_all = known.min().unwrap_or_default().min(self.us.rules);
+        (known_by_all > now).then_some(known_by_all)
+    }
+
+    /// Begins the next rules when all members know them.
+    pub(super) fn begin_rules_when_due(
+        &mut self,
+        actions: &mut Actions<W>,
+    ) -> Result<(), StoreError> {
+        self.announce_rules();
+        if let Some(rules) = self.next_rules() {
+            // If the protocol rejects it now, the next tick tries again.
+            self.propose_own(EntryKind::Rules, rules.encode().to_vec().into(), actions)?;
+        }
+        Ok(())
+    }
+
+    /// Records in the database which rules the staged entries need, so that older binaries do not
+    /// open it. Runs before each write to the log.
+    pub(super) fn promise_rules(&mut self) -> Result<(), StoreError> {
+        let Some((_, &newest)) = self.log.rules().last_key_value() else { return Ok(()) };
+        refuse_newer(newest, self.program_rules, "the cluster")?;
+        self.db.promise(newest)
+    }
+}

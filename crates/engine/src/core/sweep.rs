@@ -1,0 +1,139 @@
+//! The leader proposes to remove what has expired. What exactly is removed is decided when the
+//! entry is applied, so all nodes remove the same.
+
+use std::collections::VecDeque;
+
+use super::Core;
+use crate::messages::Actions;
+use raft::types::{EntryKind, Index};
+use state::{Command, Request, Sweep, rules};
+use store::StoreError;
+
+/// A full disk keeps 1/`FULL_DISK_PART` of the history.
+const FULL_DISK_PART: u64 = 16;
+/// Above this size, the history is also limited to the remaining free space.
+const HISTORY_MIN: u64 = 64 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct SweepState {
+    /// The newest sweep entry.
+    proposed: Index,
+    /// The last sweep has not removed everything that is due.
+    pub(super) more: bool,
+    ages: Ages,
+    /// The newest sweep trims the history for its size.
+    trims_for_size: bool,
+    /// The newest revision that was dropped for that reason.
+    trimmed: u64,
+}
+
+/// The age of a change is known to 1/`AGE_STEPS` of `storage.history_age`.
+const AGE_STEPS: u64 = 64;
+
+/// Samples of (monotonic time, revision). Revisions found at startup count as new, so the history
+/// is never shorter than configured.
+#[derive(Debug, Default)]
+struct Ages(VecDeque<(u64, u64)>);
+
+impl Ages {
+    /// Records the current revision. Returns the first one that may be younger than `age_us`.
+    fn young(&mut self, now_us: u64, revision: u64, age_us: u64) -> u64 {
+        let since = |(at_us, _): &(u64, u64)| now_us.saturating_sub(*at_us);
+        if self.0.back().is_none_or(|last| since(last) >= age_us / AGE_STEPS) {
+            self.0.push_back((now_us, revision));
+        }
+        while self.0.get(1).is_some_and(|second| since(second) >= age_us) {
+            self.0.pop_front();
+        }
+        self.0.front().filter(|first| since(first) >= age_us).map_or(0, |(_, old)| old + 1)
+    }
+}
+
+impl<W> Core<W> {
+    /// Has this node, as the leader, dropped changes that are younger than `storage.history_age`?
+    #[must_use]
+    pub fn is_history_short(&self) -> bool {
+        let SweepState { ages, trimmed, .. } = &self.sweep_state;
+        self.options.history_age_us > 0 && ages.0.front().is_some_and(|(_, old)| trimmed > old)
+    }
+
+    /// How large the history may be now.
+    fn history_limit(&self) -> u64 {
+        let configured = self.options.sweep.history_bytes;
+        if self.is_disk_full() {
+            // Deleted values stay in the history, so only trimming it frees their pages.
+            return configured.min(HISTORY_MIN) / FULL_DISK_PART;
+        }
+        if self.db.state().history_bytes <= HISTORY_MIN {
+            return configured;
+        }
+        configured.min(self.db.free_space().max(HISTORY_MIN))
+    }
+
+    /// Proposes a sweep if something is due. Only one such entry is in progress at a time.
+    pub(super) fn sweep_when_due(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
+        let (now_us, age_us) = (self.now.mono_us, self.options.history_age_us);
+        let young = self.sweep_state.ages.young(now_us, self.db.state().revision, age_us);
+        if !self.raft.is_leader() {
+            (self.sweep_state.proposed, self.sweep_state.more) = (Index(0), false);
+            return Ok(());
+        }
+        // Unapplied entries may already remove the data that is due.
+        if self.applied < self.sweep_state.proposed || self.can_apply() || self.is_rebuilding() {
+            return Ok(());
+        }
+        self.sweep_state.more = false;
+        if std::mem::take(&mut self.sweep_state.trims_for_size) {
+            let was_short = self.is_history_short();
+            self.sweep_state.trimmed = self.db.state().compact_revision;
+            if self.is_history_short() && !was_short {
+                telemetry::log!(
+                    WARN,
+                    limit = self.history_limit(),
+                    "changes younger than storage.history_age were dropped: raise \
+                     storage.history_bytes, or free disk space"
+                );
+            }
+        }
+        let rules = self.db.state().rules;
+        let young = (age_us > 0 && rules >= rules::HISTORY_AGE).then_some(young);
+        // Clients that had no leader get time to renew their leases.
+        let (expire, history_bytes) = (self.clock.is_running(now_us), self.history_limit());
+        let sweep = Sweep { expire, young, history_bytes, ..self.options.sweep };
+        let now_ms = self.time_ms.max(self.clock.for_entry(now_us));
+        match state::is_due(&self.db.published().snapshot(), now_ms, &sweep) {
+            Ok(false) => return Ok(()),
+            Ok(true) => {}
+            Err(error @ StoreError::Corrupt { .. }) => {
+                return self.rebuild_database(error, actions);
+            }
+            Err(error) => return Err(error),
+        }
+        // If the protocol rejects it now, the next tick tries again.
+        let wall_ms = if rules >= rules::TIME_AND_OWNER { self.now.wall_ms } else { 0 };
+        let request = Request { wall_ms, ..Command::Sweep(sweep).into() };
+        let payload = request.encode();
+        if let Some(entry) = self.propose_own(EntryKind::Command, payload, actions)? {
+            self.sweep_state.proposed = entry.index;
+            self.sweep_state.trims_for_size = self.db.state().history_bytes > history_bytes;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_young_for_at_least_its_age_and_little_longer() {
+        let (mut ages, age) = (Ages::default(), 100 * AGE_STEPS);
+        for now in 0..3 * age {
+            // One change in each microsecond, after those from before the start.
+            let young = ages.young(now, 500 + now, age);
+            let exact = now.checked_sub(age).map_or(0, |then| 501 + then);
+            assert!(young <= exact && exact <= young + 100, "{young} at {now}");
+            assert!(ages.0.len() as u64 <= AGE_STEPS + 2);
+        }
+    }
+}
