@@ -1,6 +1,6 @@
 //! Admission control: every scarce resource of a request is acquired here, for both APIs, and is
-//! shared fairly among [`Tenant`]s. What a request holds comes from a [`Pool`], which rejects. What
-//! it passes through has a [`Queue`], where it waits.
+//! shared fairly among [`Tenant`]s. What a request holds comes from a `Pool`, which rejects. What
+//! it passes through has a `Queue`, where it waits.
 
 mod byte_budget;
 mod limit_log;
@@ -138,7 +138,7 @@ pub(crate) fn request_permit(context: &RequestContext) -> Result<Permit, ApiErro
     admit(context, &context.origin.tenant, Class::Data)
 }
 
-/// Like [`request_permit`], but does not record a rejection.
+/// Like `request_permit`, but does not record a rejection.
 #[inline]
 pub fn try_request_permit(context: &RequestContext) -> Option<Permit> {
     check_cluster(context).ok()?;

@@ -13,7 +13,7 @@ use service::activity::Counts;
 use service::admission::Tenant;
 use service::{Origin, RequestContext, rates};
 
-/// The [`Exchange`] of a batch's first request, which stands for all of them.
+/// The `Exchange` of a batch's first request, which stands for all of them.
 #[expect(missing_debug_implementations, reason = "it holds a request in progress")]
 pub struct BatchExchange {
     first: Exchange,
