@@ -15,18 +15,18 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-use super::connection::{Admission, Listeners, accept};
-use super::request::layer::{REQUEST_ID, request_id};
-use super::request::problem::write_problem;
 use super::router::{monitoring_paths, router};
-use super::routes::waiting;
 use crate::auth::{Port, SharedAuthStore};
 use crate::config::{Config, ProbeMetrics};
 use crate::node::Handle;
 use crate::node::bootstrap::Waiting;
-use crate::service::{ApiError, RequestContext};
 use crate::tls::Tls;
 use crate::{Credentials, Resources};
+use mmapd_http::connection::{Admission, Listeners, accept};
+use mmapd_http::request::layer::{REQUEST_ID, request_id};
+use mmapd_http::request::problem::{HttpError, ToProblem, write_problem};
+use rest::routes::waiting;
+use service::{ApiError, RequestContext};
 
 /// The connection limit. At the limit, the longest idle connection is evicted.
 const CONNECTIONS: u32 = 32;
@@ -48,7 +48,8 @@ impl Probes {
         let mut config = config.clone();
         config.limits.connections = CONNECTIONS;
         config.limits.connections_per_address = 0;
-        let starting = async || ApiError::Draining("not ready: the node is starting".into());
+        let starting =
+            async || HttpError(ApiError::Draining("not ready: the node is starting".into()));
         let starting = Router::new().route("/livez", get(async || "ok\n")).fallback(starting);
         let current = Arc::new(RwLock::new(starting));
         let shown = Arc::clone(&current);
@@ -101,11 +102,11 @@ impl Probes {
     }
 }
 
-async fn no_route(uri: Uri) -> ApiError {
-    ApiError::NotFound(format!(
+async fn no_route(uri: Uri) -> HttpError {
+    HttpError(ApiError::NotFound(format!(
         "there is no route {} here, but only /livez, /readyz, /health and /metrics",
         uri.path()
-    ))
+    )))
 }
 
 /// Writes the body of a rejection that has passed no route's layer.

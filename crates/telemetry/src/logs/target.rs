@@ -7,7 +7,7 @@ const ROOTS: [(&str, &str); 5] = [
     ("engine", "mmapd::node"),
     ("service", "mmapd::service"),
     ("http", "mmapd::http"),
-    ("rest", "mmapd::http::routes"),
+    ("rest", "mmapd::http"),
     ("etcd_api", "mmapd::http::etcd"),
 ];
 
@@ -22,6 +22,11 @@ macro_rules! log {
     (target: $target:expr, $level:ident, $($line:tt)+) => {{
         use $crate::logs::target::tracing;
         tracing::event!(target: $target, tracing::Level::$level, $($line)+)
+    }};
+    (parent: $parent:expr, $level:ident, $($line:tt)+) => {{
+        use $crate::logs::target::{length, rooted, text, tracing};
+        const TARGET: &str = text(&rooted::<{ length(module_path!()) }>(module_path!()));
+        tracing::event!(target: TARGET, parent: $parent, tracing::Level::$level, $($line)+)
     }};
     ($level:ident, $($line:tt)+) => {{
         use $crate::logs::target::{length, rooted, text, tracing};
@@ -91,6 +96,7 @@ mod tests {
             ("mmapd_replica::peers::lane", "mmapd::peers::lane"),
             ("mmapd_engine::core::health", "mmapd::node::core::health"),
             ("mmapd_service", "mmapd::service"),
+            ("mmapd_rest::routes::watch", "mmapd::http::routes::watch"),
             ("mmapd_etcd_api::watch", "mmapd::http::etcd::watch"),
             ("mmapd_etcd::codec", "mmapd::codec"),
         ] {
