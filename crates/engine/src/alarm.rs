@@ -9,6 +9,9 @@ macro_rules! alarms {
             $($alarm,)*
         }
 
+        #[cfg(test)]
+        const NAMES: &[&str] = &[$($name,)*];
+
         impl Alarm {
             /// The released name, as in `/v1/status` and in metric labels.
             #[must_use]
@@ -56,5 +59,16 @@ alarms! {
 impl fmt::Display for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn each_alarm_of_a_node_is_a_metric() {
+        let declared = BTreeSet::from_iter(&telemetry::metrics::ALARMS);
+        assert_eq!(BTreeSet::from_iter(super::NAMES), declared);
     }
 }

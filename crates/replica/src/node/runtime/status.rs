@@ -545,14 +545,4 @@ mod tests {
         let old = made(APPLY_LAG_MAX);
         assert_eq!((old.caught_up, &old.alarms[..]), (false, &[Alarm::ApplyLag][..]));
     }
-
-    /// Reads the source, so that a new alarm cannot be missing from `/metrics`.
-    #[test]
-    fn each_alarm_of_a_node_is_a_metric() {
-        let mut named: Vec<_> = include_str!("../../../../engine/src/alarm.rs").split('"').skip(1).step_by(2).collect();
-        named.sort_unstable();
-        let mut declared = metrics::ALARMS.to_vec();
-        declared.sort_unstable();
-        assert_eq!(named, declared);
-    }
 }
