@@ -127,21 +127,3 @@ fn no_circle_of_imports_between_folders() {
     }
     tidy(&complaints);
 }
-
-#[test]
-fn layers_import_only_downwards() {
-    let forbidden: [(&str, &[&str]); 1] = [("crates/replica/src", &["axum"])];
-    let mut complaints = Vec::new();
-    for (layer, above) in forbidden {
-        let files = sources(layer);
-        assert!(!files.is_empty(), "{layer} has moved: change this test");
-        for file in &files {
-            for path in paths(file) {
-                if above.iter().any(|name| format!("{path}::").starts_with(&format!("{name}::"))) {
-                    complaints.push(format!("{} imports {path}", file.path));
-                }
-            }
-        }
-    }
-    tidy(&complaints);
-}

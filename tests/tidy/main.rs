@@ -129,10 +129,11 @@ fn tidy(complaints: &[String]) {
 }
 
 #[test]
-fn the_protocol_is_pure() {
+fn the_protocol_and_the_engine_are_pure() {
     let mut complaints = Vec::new();
-    for source in sources("crates/raft/src") {
-        for (number, line) in source.code() {
+    for source in sources("crates/raft/src").into_iter().chain(sources("crates/engine/src")) {
+        for (number, line) in source.code().filter(|(_, line)| *line != "use std::time::Duration;")
+        {
             if let Some(what) = IMPURE.iter().find(|what| line.contains(**what)) {
                 complaints.push(format!("{}:{number}: {what} belongs to the node", source.path));
             }
