@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod auth;
+pub mod enrollment;
 pub mod pki;
 pub mod stored;
 pub mod tls;

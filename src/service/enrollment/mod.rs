@@ -1,6 +1,5 @@
 //! Join tokens and the cluster's CA. Each node acts on these records in `cli/managed/agent.rs`.
 
-mod creator;
 mod enroll;
 mod records;
 
@@ -13,7 +12,7 @@ use super::{ApiError, Operation, RequestContext, audit};
 use crate::auth::{Caller, Permission, Verb};
 use crate::node::{Consistency, NodeId, wall_ms};
 use api::enrollment::{ClusterCa, JoinToken};
-pub(crate) use creator::Creator;
+pub(crate) use credentials::enrollment::Creator;
 use credentials::pki::{Roster, Rotation};
 pub(crate) use enroll::enroll;
 pub(crate) use records::{Records, stored_roster, token_hash, token_id};

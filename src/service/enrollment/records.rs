@@ -93,7 +93,10 @@ impl Records {
     pub(super) fn drop_orphaned_tokens(&mut self, access: &SharedAuthStore) {
         let access = access.current();
         self.tokens.retain(|_, token| {
-            token.creator.as_ref().is_none_or(|it| it.is_authorized(&access, &self.roster))
+            token
+                .creator
+                .as_ref()
+                .is_none_or(|it| it.is_authorized(&access, &self.roster, wall_ms()))
         });
     }
 

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::auth::{AuthStore, Caller, Hash, Permission};
-use crate::node::wall_ms;
-use credentials::pki::{PublicKey, Roster};
+use crate::pki::{PublicKey, Roster};
 
 /// Identifies a credential and not a name, so a new account with the same name is another creator.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Creator {
+pub enum Creator {
     /// A replicated token, by the hash of its secret.
     Token(Hash),
     /// A user, by an ID that changes with the password.
@@ -26,7 +25,8 @@ pub(crate) enum Creator {
 }
 
 impl Creator {
-    pub(super) fn of(caller: &Caller) -> Self {
+    #[must_use]
+    pub fn of(caller: &Caller) -> Self {
         match caller {
             Caller::Account { id, is_user: false, .. } => Self::Token(id.clone()),
             Caller::Account { id, is_user: true, .. } => Self::User(id.clone()),
@@ -40,7 +40,8 @@ impl Creator {
         }
     }
 
-    pub(super) fn is_authorized(&self, access: &AuthStore, roster: &Roster) -> bool {
+    #[must_use]
+    pub fn is_authorized(&self, access: &AuthStore, roster: &Roster, now_ms: u64) -> bool {
         let name = Arc::default();
         let caller = match self.clone() {
             Self::Token(id) => Caller::Account { name, id, is_user: false },
@@ -50,6 +51,6 @@ impl Creator {
             Self::Member(key) => return roster.id_of(&key).is_some(),
             Self::Anonymous => Caller::Anonymous,
         };
-        access.allow(&caller, &Permission::administer(), wall_ms()).is_ok()
+        access.allow(&caller, &Permission::administer(), now_ms).is_ok()
     }
 }

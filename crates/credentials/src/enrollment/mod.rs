@@ -1,0 +1,5 @@
+//! Join tokens.
+
+mod creator;
+
+pub use creator::Creator;
