@@ -1,9 +1,11 @@
 //! Credentials: tokens, peer secrets and their permissions ([`auth`]), and certificates ([`tls`]).
+//! [`enrollment`] and [`agent`] decide how members join and keep their certificates current.
 //!
 //! Log lines name their target, since operators filter by paths that begin with `mmapd::`.
 
 #![forbid(unsafe_code)]
 
+pub mod agent;
 pub mod auth;
 pub mod enrollment;
 pub mod pki;

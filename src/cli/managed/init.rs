@@ -1,6 +1,6 @@
 //! `mmapd init`: creates the CA, the first member and the first administrator.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,9 +14,10 @@ use crate::config::{Config, Sources, parse_duration, show_duration};
 use crate::node::bootstrap::{StartupAction, Waiting, settle, startup_action};
 use crate::node::{Handle, Node};
 use crate::service::accounts::create_administrator;
-use crate::service::enrollment::{Creator, Records, TOKEN_TTL, token_expiry};
+use crate::service::enrollment::{TOKEN_TTL, store_records, token_expiry};
 use crate::{Credentials, metrics};
-use credentials::pki::{Authority, Member, PrivateKey, Roster};
+use credentials::enrollment::{Creator, Records};
+use credentials::pki::{Authority, Member, PrivateKey, Roster, random};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -103,29 +104,20 @@ async fn create(args: &InitArgs, setup: &Setup<'_>, handle: &Handle) -> Result<S
     let (id, url) = (handle.id(), &args.setup.advertise);
     let (key, (ca, ca_key)) = (PrivateKey::generate()?, Authority::generate(None)?);
     let member = Member { key: key.public(), url: url.clone(), token: None, next_key: None };
-    let roster = Roster {
-        cluster: handle.cluster_id(),
-        version: 1,
-        lifetime: args.cert_lifetime,
-        ca,
-        rotation: None,
-        confirmed: BTreeSet::new(),
-        members: BTreeMap::from([(id, member.clone())]),
-        last_id: id,
-        replaces_keys: false,
-    };
+    let members = BTreeMap::from([(id, member.clone())]);
+    let roster = Roster::new(handle.cluster_id(), args.cert_lifetime, ca, members);
     let admin = create_administrator(handle, TIMEOUT).await.map_err(failure)?;
     let creator = Creator::Token(Hash::of(admin.as_bytes()));
     let mut records = Records { roster, tokens: BTreeMap::new() };
     let mut joins = String::new();
     let flag = if systemd::is_state_directory(&setup.dir) { " --systemd" } else { "" };
     for _ in 0..2 {
-        let token = token_expiry(TOKEN_TTL)
-            .and_then(|end| records.add_token(end, creator.clone()))
-            .map_err(failure)?;
+        let expires_ms = token_expiry(TOKEN_TTL).map_err(failure)?;
+        let token = records.add_token(random()?, expires_ms, creator.clone());
+        let token = token.map_err(|error| failure(error.into()))?;
         joins += &format!("  mmapd join {}{flag} --advertise HOST\n", token.encode());
     }
-    records.store(handle, TIMEOUT).await.map_err(failure)?;
+    store_records(handle, TIMEOUT, &mut records).await.map_err(failure)?;
 
     let (roster, tls) = (&records.roster, &setup.tls);
     files::remove(&tls.next_key())?;

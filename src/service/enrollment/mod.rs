@@ -12,10 +12,12 @@ use super::{ApiError, Operation, RequestContext, audit};
 use crate::auth::{Caller, Permission, Verb};
 use crate::node::{Consistency, NodeId, wall_ms};
 use api::enrollment::{ClusterCa, JoinToken};
-pub(crate) use credentials::enrollment::Creator;
-use credentials::pki::{Roster, Rotation};
+use credentials::agent::{ClusterMembers, PeerGrant};
+use credentials::enrollment::{Creator, EnrollmentError, Records};
+pub(crate) use credentials::enrollment::{token_hash, token_id};
+use credentials::pki::{PrivateKey, Roster, random};
 pub(crate) use enroll::enroll;
-pub(crate) use records::{Records, stored_roster, token_hash, token_id};
+pub(crate) use records::{read_records, store_records, stored_roster, update_records};
 use state::View;
 
 pub(crate) const TOKEN_TTL: Duration = Duration::from_hours(1);
@@ -40,12 +42,12 @@ async fn read_with_view(
     reader: &Reader,
 ) -> Result<(Records, View), ApiError> {
     if !context.config.tls.managed {
-        return Err(records::no_ca());
+        return Err(EnrollmentError::NoCa.into());
     }
     let options = ReadOptions::new(Consistency::Linearizable, context.timeout(None)?);
     let view = reader.view(context, options).await?;
-    let mut records = Records::read(&context.handle, &view)?;
-    records.drop_orphaned_tokens(&context.access);
+    let mut records = read_records(&context.handle, &view)?;
+    records.drop_orphaned_tokens(&context.access.current(), wall_ms());
     Ok((records, view))
 }
 
@@ -54,10 +56,10 @@ async fn update<T>(
     change: impl FnMut(&mut Records) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
     if !operation.context.config.tls.managed {
-        return Err(records::no_ca());
+        return Err(EnrollmentError::NoCa.into());
     }
     operation.confirm().await?;
-    Records::update(&operation.context.handle, operation.time_left(), change).await
+    update_records(&operation.context.handle, operation.time_left(), change).await
 }
 
 pub(crate) async fn create_token(
@@ -71,8 +73,8 @@ pub(crate) async fn create_token(
             ApiError::Forbidden(format!("{why}; creating a join token needs all permissions"))
         })?;
         let context = operation.context;
-        records.drop_orphaned_tokens(&context.access);
-        records.add_token(expires_ms, Creator::of(&context.origin.caller))
+        records.drop_orphaned_tokens(&context.access.current(), wall_ms());
+        Ok(records.add_token(random()?, expires_ms, Creator::of(&context.origin.caller))?)
     })
     .await?;
     audit::describe(operation.context, "create", || {
@@ -83,22 +85,15 @@ pub(crate) async fn create_token(
 
 pub(crate) async fn revoke_token(operation: &Operation<'_>, id: &str) -> Result<(), ApiError> {
     audit::describe(operation.context, "revoke", || format!("join token {}", token_id(id)));
-    update(operation, |records| {
-        let revoked = records.tokens.extract_if(.., |hash, _| token_id(hash) == id).next();
-        revoked
-            .map(drop)
-            .ok_or_else(|| ApiError::NotFound("no valid join token has this ID".into()))
-    })
-    .await
+    update(operation, |records| Ok(records.revoke_token(id)?)).await
 }
 
 /// Starts a rotation, unless one is in progress. The members carry it out.
 pub(crate) async fn rotate(operation: &Operation<'_>) -> Result<ClusterCa, ApiError> {
     audit::describe(operation.context, "rotate", || "CA".into());
-    update(operation, |Records { roster, tokens }| {
-        tokens.clear();
-        roster.rotation.get_or_insert(Rotation::Requested);
-        Ok(describe(roster))
+    update(operation, |records| {
+        records.request_rotation();
+        Ok(describe(&records.roster))
     })
     .await
 }
@@ -111,6 +106,13 @@ pub(crate) fn describe(roster: &Roster) -> ClusterCa {
         rotating: roster.rotation.is_some(),
         waits_for: roster.waits_for(),
     }
+}
+
+/// The applied membership. `None` if no configuration has been stored yet.
+pub(crate) fn cluster_members(view: &View) -> Option<ClusterMembers> {
+    let membership = view.membership()?;
+    let role = |id: NodeId| (id.0, membership.is_voter(id));
+    Some(membership.members().into_iter().map(role).collect())
 }
 
 /// What one member fetches from another.
@@ -129,19 +131,15 @@ pub(crate) struct PeerCredentials {
 pub(crate) async fn for_peer(context: &RequestContext) -> Result<PeerCredentials, ApiError> {
     context.allow(&[Permission::all(Verb::Peer)])?;
     let view = context.handle.view(Consistency::Stale, Duration::ZERO).await?;
-    let Records { roster, .. } = Records::read(&context.handle, &view)?;
+    let Records { roster, .. } = read_records(&context.handle, &view)?;
     let Caller::CertifiedPeer(caller) = &context.origin.caller else {
         return Err(ApiError::Unauthenticated);
     };
-    let id = caller.key().and_then(|key| roster.id_of(key)).ok_or(ApiError::Unauthenticated)?;
-    let membership = view.membership().filter(|it| it.members().contains(&NodeId(id)));
-    let is_voter = membership.ok_or(ApiError::Unauthenticated)?.is_voter(NodeId(id));
-    let signer = context.certificates.key_of(&roster.ca);
-    let member = &roster.members[&id];
-    let issue = |signer| roster.issue(&signer, id, &member.url, roster.key_to_certify(member));
-    let certificate = signer.map(issue).transpose()?;
-    let shared = roster.authorities().filter(|_| is_voter);
-    let keys = shared.filter_map(|ca| context.certificates.key_of(ca));
-    let ca_keys = keys.map(|key| key.pem()).collect();
+    let key = caller.key().ok_or(ApiError::Unauthenticated)?;
+    let members = cluster_members(&view).ok_or(ApiError::Unauthenticated)?;
+    let grant = PeerGrant::new(&roster, &members, key, &context.certificates.ca_keys());
+    let grant = grant.ok_or(ApiError::Unauthenticated)?;
+    let certificate = grant.certificate.map(|request| request.sign(&roster)).transpose()?;
+    let ca_keys = grant.ca_keys.iter().map(PrivateKey::pem).collect();
     Ok(PeerCredentials { roster, certificate, ca_keys })
 }

@@ -40,8 +40,7 @@ impl Creator {
         }
     }
 
-    #[must_use]
-    pub fn is_authorized(&self, access: &AuthStore, roster: &Roster, now_ms: u64) -> bool {
+    pub(super) fn is_authorized(&self, access: &AuthStore, roster: &Roster, now_ms: u64) -> bool {
         let name = Arc::default();
         let caller = match self.clone() {
             Self::Token(id) => Caller::Account { name, id, is_user: false },

@@ -87,7 +87,13 @@ impl Authority {
             None => vec![root.clone()],
         };
         chain.truncate(CHAIN_MAX);
-        Ok((Self { key, root, chain }, private))
+        Ok((Self::new(key, root, chain), private))
+    }
+
+    /// A CA with existing certificates, which are not verified.
+    #[must_use]
+    pub fn new(key: PublicKey, root: String, chain: Vec<String>) -> Self {
+        Self { key, root, chain }
     }
 
     /// Whether this PEM file is a member's certificate followed by this CA's chain.
@@ -104,6 +110,27 @@ impl Authority {
 }
 
 impl Roster {
+    /// The first roster of a cluster.
+    #[must_use]
+    pub fn new(
+        cluster: String,
+        lifetime: Duration,
+        ca: Authority,
+        members: BTreeMap<u64, Member>,
+    ) -> Self {
+        Self {
+            cluster,
+            version: 1,
+            lifetime,
+            ca,
+            rotation: None,
+            confirmed: BTreeSet::new(),
+            last_id: members.keys().copied().max().unwrap_or(0),
+            members,
+            replaces_keys: false,
+        }
+    }
+
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
@@ -221,18 +248,8 @@ pub(super) mod tests {
             token: None,
             next_key: None,
         };
-        let roster = Roster {
-            cluster: "c".into(),
-            version: 1,
-            lifetime: Duration::from_hours(1),
-            ca,
-            rotation: None,
-            confirmed: BTreeSet::new(),
-            members: (1..).zip(keys.iter().map(member)).collect(),
-            last_id: keys.len() as u64,
-            replaces_keys: false,
-        };
-        (roster, ca_key)
+        let members = (1..).zip(keys.iter().map(member)).collect();
+        (Roster::new("c".into(), Duration::from_hours(1), ca, members), ca_key)
     }
 
     #[test]

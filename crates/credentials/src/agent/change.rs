@@ -1,0 +1,60 @@
+//! The changes that members make to the replicated roster.
+
+use crate::pki::{Authority, PublicKey, Roster};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RosterChange {
+    /// Drop these members, which were removed from the cluster.
+    Forget(Vec<u64>),
+    /// Begin to distribute the next CA.
+    Distribute { next: Authority, replaces_keys: bool },
+    /// List the next key of member `id`.
+    PublishKey { id: u64, key: PublicKey },
+    /// Record that member `id` has completed the current phase.
+    Confirm { id: u64 },
+}
+
+impl RosterChange {
+    /// Changes `roster`, unless it has moved on from `saved`, on which the member decided.
+    pub fn apply(&self, saved: &Roster, roster: &mut Roster) {
+        let is_same_phase = roster.rotation == saved.rotation;
+        match self {
+            Self::Forget(removed) => roster.members.retain(|id, _| !removed.contains(id)),
+            Self::Distribute { next, replaces_keys } if roster.version == saved.version => {
+                roster.distribute(next.clone(), *replaces_keys);
+            }
+            Self::PublishKey { id, key } if is_same_phase => roster.publish_key(*id, key.clone()),
+            // A confirmation covers only the phase and the keys that the member has saved.
+            Self::Confirm { id } if is_same_phase && roster.members == saved.members => {
+                roster.confirmed.insert(*id);
+            }
+            Self::Distribute { .. } | Self::PublishKey { .. } | Self::Confirm { .. } => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pki::{PrivateKey, roster_of};
+
+    #[test]
+    fn a_confirmation_of_an_outdated_roster_is_ignored() {
+        let new_key = || PrivateKey::generate().unwrap().public();
+        let new_ca = || Authority::generate(None).unwrap().0;
+        let mut saved = roster_of(&[new_key(), new_key()]).0;
+        saved.distribute(new_ca(), true);
+        let is_confirmed_after = |other: RosterChange| {
+            let mut roster = saved.clone();
+            other.apply(&saved, &mut roster);
+            RosterChange::Confirm { id: 1 }.apply(&saved, &mut roster);
+            roster.confirmed.contains(&1)
+        };
+        assert!(is_confirmed_after(RosterChange::Confirm { id: 2 }));
+        assert!(!is_confirmed_after(RosterChange::PublishKey { id: 2, key: new_key() }));
+        assert!(!is_confirmed_after(RosterChange::Distribute {
+            next: new_ca(),
+            replaces_keys: true
+        }));
+    }
+}

@@ -1,0 +1,79 @@
+//! Decides how a member keeps its credentials in line with the replicated roster: it renews its
+//! certificate, tracks the members' keys, and carries out CA rotations.
+//!
+//! The caller executes the steps of [`AgentState`]. It does all I/O and cryptography and reads the
+//! clocks, so the server and the simulator share these decisions.
+
+mod change;
+mod member;
+mod peers;
+mod round;
+
+use std::collections::BTreeMap;
+
+use crate::pki::{Authority, PkiError, PrivateKey, PublicKey, Roster};
+pub use change::RosterChange;
+pub use member::{MemberCertificate, MemberCredentials, SAVE_ORDER};
+pub use peers::{PeerGrant, PeerResponse};
+pub use round::{AgentProblem, AgentState, AgentStep, CurrentState, NodeRole};
+
+/// A private key. The simulator substitutes keys that need no cryptography.
+pub trait SigningKey: Clone {
+    fn public(&self) -> PublicKey;
+}
+
+impl SigningKey for PrivateKey {
+    fn public(&self) -> PublicKey {
+        Self::public(self)
+    }
+}
+
+/// The private key of `ca`, if it is among `keys`.
+pub fn key_of<K: SigningKey>(keys: &[K], ca: &Authority) -> Option<K> {
+    keys.iter().find(|key| key.public() == ca.key).cloned()
+}
+
+/// A certificate to issue for member `id`.
+#[derive(Debug)]
+pub struct SigningRequest<K> {
+    /// The key of [`Roster::ca`].
+    pub signer: K,
+    pub id: u64,
+    pub key: PublicKey,
+}
+
+impl SigningRequest<PrivateKey> {
+    /// Returns the certificate chain in PEM. `roster` is the one that the request was made for.
+    pub fn sign(&self, roster: &Roster) -> Result<String, PkiError> {
+        roster.issue(&self.signer, self.id, &roster.members[&self.id].url, &self.key)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct AgentTime {
+    /// Milliseconds since 1970.
+    pub wall_ms: u64,
+    pub monotonic_ms: u64,
+}
+
+/// The members of the Raft configuration, collected from pairs of an ID and whether it votes.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterMembers(BTreeMap<u64, bool>);
+
+impl ClusterMembers {
+    #[must_use]
+    pub fn contains(&self, id: u64) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    #[must_use]
+    pub fn is_voter(&self, id: u64) -> bool {
+        self.0.get(&id) == Some(&true)
+    }
+}
+
+impl FromIterator<(u64, bool)> for ClusterMembers {
+    fn from_iter<I: IntoIterator<Item = (u64, bool)>>(members: I) -> Self {
+        Self(members.into_iter().collect())
+    }
+}

@@ -1,0 +1,435 @@
+//! The steps of one round of maintenance, and their order.
+//!
+//! Every round compares the current state with the desired one, so a crash, an error or a leader
+//! change only delays the work.
+//!
+//! The local database may be empty, behind or rebuilding. So the local state only tells whether to
+//! look, and the replicated roster is changed only after a linearizable read.
+
+use super::{
+    AgentTime, ClusterMembers, MemberCredentials, PeerResponse, RosterChange, SigningKey,
+    SigningRequest,
+};
+use crate::pki::{Authority, LocalCredentials, Roster, Rotation, RotationStep};
+
+/// The minimum interval between attempts to fetch credentials from peers.
+const FETCH_INTERVAL_MS: u64 = 1000;
+
+/// What the caller does next. After a failure, it calls [`AgentState::step_failed`] and stores no
+/// result.
+#[derive(Debug)]
+pub enum AgentStep<K> {
+    /// Pass the local database's roster, if it is readable, to [`MemberCredentials::adopt`].
+    ReadLocal,
+    /// Read linearizably, and call [`AgentState::read_current`].
+    ReadCurrent,
+    /// Sign, and call [`MemberCredentials::set_certificate`].
+    Renew(SigningRequest<K>),
+    /// Activate the credentials, save them in [`super::SAVE_ORDER`], and clear
+    /// [`MemberCredentials::is_dirty`]. Activation comes first, so that a full disk delays neither a
+    /// renewal nor a member's removal.
+    Install,
+    /// Ask all other members of the roster, and call [`AgentState::fetched`].
+    Fetch,
+    /// Save these keys, and store them in [`MemberCredentials::ca_keys`].
+    SaveCaKeys(Vec<K>),
+    /// Create a CA, and call [`AgentState::created_ca`].
+    CreateCa { replaces_keys: bool },
+    /// Create [`MemberCredentials::next_key`] if there is none. Save it before storing it there.
+    SaveNextKey,
+    /// Apply this change to the replicated roster.
+    Update(RosterChange),
+}
+
+/// The node's own, possibly outdated, view of its role.
+#[derive(Clone, Debug, Default)]
+pub struct NodeRole {
+    pub is_voter: bool,
+    pub is_leader: bool,
+    pub has_leader: bool,
+    /// The applied membership. Only a leader needs it.
+    pub members: Option<ClusterMembers>,
+}
+
+/// The result of a linearizable read, apart from the roster.
+#[derive(Clone, Debug)]
+pub struct CurrentState {
+    /// `None` if no configuration has been stored yet.
+    pub members: Option<ClusterMembers>,
+    /// The cluster's feature version lets a rotation replace the members' keys.
+    pub can_replace_keys: bool,
+}
+
+/// A condition that an operator has to resolve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AgentProblem {
+    /// No peer has renewed the certificate.
+    NotRenewed,
+    /// The roster lists this member with another key.
+    KeyNotListed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    ReadLocal,
+    Renew,
+    Install,
+    Fetch,
+    SaveFetchedKeys,
+    InstallFetched,
+    FindRemoved,
+    ForgetRemoved,
+    VerifyRoster,
+    PlanRotation,
+    InstallCurrent,
+    Rotate,
+    Publish,
+    ReadNewCa,
+    SaveNewCaKey,
+}
+
+/// Each stage takes at most one step.
+const STAGES: [Stage; 15] = [
+    Stage::ReadLocal,
+    Stage::Renew,
+    Stage::Install,
+    Stage::Fetch,
+    Stage::SaveFetchedKeys,
+    Stage::InstallFetched,
+    Stage::FindRemoved,
+    Stage::ForgetRemoved,
+    Stage::VerifyRoster,
+    Stage::PlanRotation,
+    Stage::InstallCurrent,
+    Stage::Rotate,
+    Stage::Publish,
+    Stage::ReadNewCa,
+    Stage::SaveNewCaKey,
+];
+
+/// What the stages of a round pass on to later ones.
+#[derive(Debug, Default)]
+struct Round {
+    role: NodeRole,
+    /// How many of [`STAGES`] have begun.
+    begun: usize,
+    has_failed: bool,
+    has_fetched: bool,
+    current: Option<CurrentState>,
+    /// The local state and the phase that called for a step of the rotation.
+    presumed: Option<(LocalCredentials, Option<Rotation>)>,
+    publishes_key: bool,
+    new_ca: Option<Authority>,
+    replaces_keys: bool,
+}
+
+/// A member's credentials and its progress in the current round.
+#[derive(Debug)]
+pub struct AgentState<K> {
+    pub credentials: MemberCredentials<K>,
+    /// A linearizable read has confirmed the roster since the start.
+    is_verified: bool,
+    fetched_ms: Option<u64>,
+    /// Keys of CAs that this round has fetched or created, and not saved yet.
+    unsaved_keys: Vec<K>,
+    round: Round,
+}
+
+impl<K: SigningKey> AgentState<K> {
+    pub fn new(credentials: MemberCredentials<K>) -> Self {
+        Self {
+            credentials,
+            is_verified: false,
+            fetched_ms: None,
+            unsaved_keys: Vec::new(),
+            round: Round::default(),
+        }
+    }
+
+    pub fn begin_round(&mut self, role: NodeRole) {
+        self.unsaved_keys.clear();
+        self.round = Round { role, ..Round::default() };
+    }
+
+    /// `None` at the end of the round.
+    pub fn next_step(&mut self, now: AgentTime) -> Option<AgentStep<K>> {
+        loop {
+            let stage = *STAGES.get(self.round.begun)?;
+            self.round.begun += 1;
+            if let Some(step) = self.step_of(stage, now) {
+                return Some(step);
+            }
+        }
+    }
+
+    /// Records that the last step failed, which usually ends the round. Returns whether to report
+    /// the error.
+    pub fn step_failed(&mut self) -> bool {
+        let stage = STAGES[self.round.begun - 1];
+        if stage == Stage::VerifyRoster {
+            return false;
+        }
+        self.round.has_failed = true;
+        // With a full disk, a member still fetches a certificate and forgets removed members.
+        if stage != Stage::Install {
+            self.round.begun = STAGES.len();
+        }
+        true
+    }
+
+    /// Adopts the cluster's current roster whatever its version. A cluster that was restored from a
+    /// backup has no roster of its own.
+    pub fn read_current(&mut self, roster: Option<Roster>, current: CurrentState) {
+        if let Some(roster) = roster {
+            self.credentials.set_roster(roster);
+        }
+        self.is_verified = true;
+        self.round.current = Some(current);
+    }
+
+    pub fn fetched(&mut self, response: PeerResponse<K>, now: AgentTime) {
+        self.credentials.adopt(response.roster);
+        self.unsaved_keys.extend(response.ca_keys);
+        if let Some(certificate) = response.certificate {
+            self.credentials.offer_certificate(certificate, now);
+        }
+    }
+
+    /// If the key is lost before it is saved, a later round creates another CA.
+    pub fn created_ca(&mut self, ca: Authority, key: K) {
+        self.round.new_ca = Some(ca);
+        self.unsaved_keys.push(key);
+    }
+
+    /// What is still wrong after a round that has asked the peers.
+    pub fn problem(&self, now: AgentTime) -> Option<AgentProblem> {
+        let credentials = &self.credentials;
+        let is_listed = credentials.roster.members.contains_key(&credentials.id);
+        if !self.round.has_fetched {
+            None
+        } else if credentials.needs_certificate(now) {
+            Some(AgentProblem::NotRenewed)
+        } else {
+            (is_listed && credentials.key_to_certify().is_none())
+                .then_some(AgentProblem::KeyNotListed)
+        }
+    }
+
+    fn step_of(&mut self, stage: Stage, now: AgentTime) -> Option<AgentStep<K>> {
+        let round = &self.round;
+        let may_rotate = round.role.has_leader && !round.has_failed;
+        let install = self.credentials.is_dirty.then_some(AgentStep::Install);
+        match stage {
+            Stage::ReadLocal => Some(AgentStep::ReadLocal),
+            Stage::Renew => self.credentials.renewal(now).map(AgentStep::Renew),
+            Stage::Install => install,
+            Stage::Fetch => self.fetch(now),
+            Stage::SaveFetchedKeys => round.has_fetched.then(|| self.save_ca_keys()),
+            Stage::InstallFetched => install.filter(|_| round.has_fetched),
+            Stage::FindRemoved => {
+                let members = round.role.members.as_ref().filter(|_| round.role.is_leader);
+                (!self.removed(members).is_empty()).then_some(AgentStep::ReadCurrent)
+            }
+            Stage::ForgetRemoved => {
+                let removed = self.removed(round.current.as_ref()?.members.as_ref());
+                Some(AgentStep::Update(RosterChange::Forget(removed)))
+            }
+            Stage::VerifyRoster => {
+                (may_rotate && !self.is_verified).then_some(AgentStep::ReadCurrent)
+            }
+            Stage::PlanRotation => may_rotate.then(|| self.plan_rotation(now))?,
+            Stage::InstallCurrent => install.filter(|_| round.presumed.is_some()),
+            Stage::Rotate => self.rotate(),
+            Stage::Publish => self.publication().map(AgentStep::Update),
+            Stage::ReadNewCa => round.new_ca.is_some().then_some(AgentStep::ReadLocal),
+            Stage::SaveNewCaKey => round.new_ca.is_some().then(|| self.save_ca_keys()),
+        }
+    }
+
+    fn fetch(&mut self, now: AgentTime) -> Option<AgentStep<K>> {
+        let role = &self.round.role;
+        // Without a leader, this node may be rejecting one that joined while it was down.
+        let needs_peers = self.credentials.needs_certificate(now)
+            || (role.is_voter && !self.credentials.has_ca_key())
+            || !role.has_leader;
+        let is_due = self.fetched_ms.is_none_or(|at| now.monotonic_ms >= at + FETCH_INTERVAL_MS);
+        if !needs_peers || !is_due {
+            return None;
+        }
+        self.fetched_ms = Some(now.monotonic_ms);
+        self.round.has_fetched = true;
+        Some(AgentStep::Fetch)
+    }
+
+    fn save_ca_keys(&mut self) -> AgentStep<K> {
+        let received = std::mem::take(&mut self.unsaved_keys);
+        AgentStep::SaveCaKeys(self.credentials.ca_keys_to_keep(&received))
+    }
+
+    /// The roster's members that are not among `members`.
+    fn removed(&self, members: Option<&ClusterMembers>) -> Vec<u64> {
+        let Some(members) = members else { return Vec::new() };
+        let is_removed = |id: &u64| *id != self.credentials.id && !members.contains(*id);
+        self.credentials.roster.members.keys().copied().filter(is_removed).collect()
+    }
+
+    fn plan_rotation(&mut self, now: AgentTime) -> Option<AgentStep<K>> {
+        let credentials = &self.credentials;
+        let presumed = LocalCredentials {
+            id: credentials.id,
+            key: credentials.key.public(),
+            next_key: credentials.next_key.as_ref().map(K::public),
+            is_leader: self.round.role.is_leader,
+            is_voter: self.round.role.is_voter,
+            has_ca_key: credentials.has_ca_key(),
+            has_fetched: self.round.has_fetched,
+            is_certified: credentials.is_certified(),
+            has_old_connections: credentials.has_old_connections(now),
+        };
+        if RotationStep::next(&credentials.roster, &presumed) == RotationStep::Wait {
+            return None;
+        }
+        self.round.presumed = Some((presumed, credentials.roster.rotation.clone()));
+        Some(AgentStep::ReadCurrent)
+    }
+
+    /// Decides again, with the current roster and membership.
+    fn rotate(&mut self) -> Option<AgentStep<K>> {
+        let (presumed, rotation) = self.round.presumed.take()?;
+        let current = self.round.current.take()?;
+        let roster = &self.credentials.roster;
+        if roster.rotation != rotation {
+            return None;
+        }
+        let id = presumed.id;
+        let is_voter = current.members.is_none_or(|it| it.is_voter(id));
+        match RotationStep::next(roster, &LocalCredentials { is_voter, ..presumed }) {
+            RotationStep::Wait => None,
+            RotationStep::CreateCa => {
+                self.round.replaces_keys = current.can_replace_keys;
+                Some(AgentStep::CreateCa { replaces_keys: current.can_replace_keys })
+            }
+            // The key is saved first, so that the roster lists no key that a crash could lose.
+            RotationStep::PublishKey => {
+                self.round.publishes_key = true;
+                Some(AgentStep::SaveNextKey)
+            }
+            RotationStep::Confirm => Some(AgentStep::Update(RosterChange::Confirm { id })),
+        }
+    }
+
+    /// The change that lists the CA or the key that this round has prepared.
+    fn publication(&self) -> Option<RosterChange> {
+        if let Some(next) = self.round.new_ca.clone() {
+            return Some(RosterChange::Distribute {
+                next,
+                replaces_keys: self.round.replaces_keys,
+            });
+        }
+        let next = self.credentials.next_key.as_ref().filter(|_| self.round.publishes_key)?;
+        Some(RosterChange::PublishKey { id: self.credentials.id, key: next.public() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::member::tests::{START, voter};
+    use super::*;
+    use crate::pki::PrivateKey;
+
+    fn members(ids: &[u64]) -> Option<ClusterMembers> {
+        Some(ids.iter().map(|id| (*id, true)).collect())
+    }
+
+    fn follower() -> NodeRole {
+        NodeRole { is_voter: true, has_leader: true, ..NodeRole::default() }
+    }
+
+    fn leader(applied: &[u64]) -> NodeRole {
+        NodeRole { is_leader: true, members: members(applied), ..follower() }
+    }
+
+    /// Runs a round in a cluster of members 1 and 2, and names its steps. Those in `failing` fail.
+    fn run(
+        agent: &mut AgentState<PrivateKey>,
+        role: NodeRole,
+        replicated: &mut Roster,
+        failing: &[&str],
+    ) -> String {
+        let mut names = Vec::new();
+        agent.begin_round(role);
+        while let Some(step) = agent.next_step(START) {
+            let debug = format!("{step:?}").replace("Update(", "");
+            let name: String = debug.chars().take_while(char::is_ascii_alphabetic).collect();
+            let credentials = &mut agent.credentials;
+            match step {
+                _ if failing.contains(&&*name) => drop(agent.step_failed()),
+                AgentStep::ReadLocal => credentials.adopt(replicated.clone()),
+                AgentStep::ReadCurrent => {
+                    let current =
+                        CurrentState { members: members(&[1, 2]), can_replace_keys: true };
+                    agent.read_current(Some(replicated.clone()), current);
+                }
+                AgentStep::Install => credentials.is_dirty = false,
+                AgentStep::Renew(_) | AgentStep::Fetch => {}
+                AgentStep::SaveCaKeys(keys) => credentials.ca_keys = keys,
+                AgentStep::CreateCa { .. } => {
+                    let (ca, key) = Authority::generate(None).unwrap();
+                    agent.created_ca(ca, key);
+                }
+                AgentStep::SaveNextKey => credentials.next_key = PrivateKey::generate().ok(),
+                AgentStep::Update(change) => change.apply(&credentials.roster, replicated),
+            }
+            names.push(name);
+        }
+        names.join(" ")
+    }
+
+    /// An agent after its first round, and the replicated roster.
+    fn started() -> (AgentState<PrivateKey>, Roster) {
+        let mut agent = AgentState::new(voter());
+        let mut roster = agent.credentials.roster.clone();
+        assert_eq!(run(&mut agent, follower(), &mut roster, &[]), "ReadLocal ReadCurrent");
+        (agent, roster)
+    }
+
+    #[test]
+    fn a_member_without_a_leader_fetches_at_most_once_a_second() {
+        let (mut agent, mut roster) = started();
+        for steps in ["ReadLocal Fetch SaveCaKeys", "ReadLocal"] {
+            assert_eq!(run(&mut agent, NodeRole::default(), &mut roster, &[]), steps);
+        }
+    }
+
+    #[test]
+    fn a_leader_with_an_outdated_membership_forgets_nobody() {
+        let (mut agent, mut roster) = started();
+        let steps = run(&mut agent, leader(&[1]), &mut roster, &[]);
+        assert_eq!(steps, "ReadLocal ReadCurrent Forget");
+        assert_eq!(roster.members.len(), 2);
+    }
+
+    #[test]
+    fn a_leader_creates_a_ca_and_saves_its_next_key_before_publishing_it() {
+        let (mut agent, mut roster) = started();
+        roster.rotation = Some(Rotation::Requested);
+        for steps in [
+            "ReadLocal Install ReadCurrent CreateCa Distribute ReadLocal SaveCaKeys",
+            "ReadLocal Install ReadCurrent SaveNextKey PublishKey",
+        ] {
+            assert_eq!(run(&mut agent, leader(&[1, 2]), &mut roster, &[]), steps);
+        }
+        assert_eq!(agent.credentials.ca_keys.len(), 2);
+    }
+
+    #[test]
+    fn a_member_that_cannot_save_fetches_but_takes_no_part_in_a_rotation() {
+        let (mut agent, mut roster) = started();
+        roster.distribute(Authority::generate(None).unwrap().0, true);
+        for steps in ["ReadLocal Install Fetch SaveCaKeys Install", "ReadLocal Install"] {
+            assert_eq!(run(&mut agent, follower(), &mut roster, &["Install"]), steps);
+        }
+        let steps = run(&mut agent, follower(), &mut roster, &["SaveNextKey"]);
+        assert_eq!(steps, "ReadLocal Install ReadCurrent SaveNextKey");
+    }
+}

@@ -1,0 +1,207 @@
+//! Redeems a join token in three steps: claim the token, add a learner, and register its key.
+//!
+//! The claim admits only one machine, which can retry the request after any step. Because the key
+//! is registered last, a key without a member always belongs to a removed one.
+
+use super::{EnrollmentError, Records};
+use crate::agent::ClusterMembers;
+use crate::pki::{Member, PublicKey, Roster, is_certifiable};
+
+/// A machine's request to become a member.
+#[derive(Clone, Debug)]
+pub struct JoinRequest {
+    pub token_hash: String,
+    pub key: PublicKey,
+    pub url: String,
+    /// A dead member to remove first.
+    pub replace: Option<u64>,
+    /// The machine's ID, if it is a member already and only needs a new certificate.
+    pub member: Option<u64>,
+}
+
+/// A step after [`JoinRequest::claim`], with the ID of the member that it affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinStep {
+    /// Remove the replaced member, unless it has been removed already.
+    RemoveMember(u64),
+    /// Add a learner that is promoted once it has caught up.
+    AddLearner(u64),
+    /// Update the records with [`JoinRequest::register`].
+    Register(u64),
+}
+
+impl JoinRequest {
+    fn roster_entry(&self) -> Member {
+        Member {
+            key: self.key.clone(),
+            url: self.url.clone(),
+            token: Some(self.token_hash.clone()),
+            next_key: None,
+        }
+    }
+
+    /// Whether an earlier attempt has completed all steps, so that only the certificate is missing.
+    /// Otherwise the token must be valid.
+    pub fn is_registered(&self, records: &Records) -> Result<bool, EnrollmentError> {
+        let entry = self.roster_entry();
+        let mut members = records.roster.members.values();
+        let is_registered = members.any(|it| Member { next_key: None, ..it.clone() } == entry);
+        if !is_registered && !records.tokens.contains_key(&self.token_hash) {
+            return Err(EnrollmentError::InvalidToken);
+        }
+        Ok(is_registered)
+    }
+
+    /// Rejects a mistaken request on node `local_id` before it uses up the token. Returns the
+    /// member to replace, if the caller must still verify that it is not running.
+    pub fn check(
+        &self,
+        roster: &Roster,
+        members: &ClusterMembers,
+        local_id: u64,
+    ) -> Result<Option<u64>, EnrollmentError> {
+        if !is_certifiable(&self.url) {
+            return Err(EnrollmentError::UnusableUrl(self.url.clone()));
+        }
+        let known = roster.id_of(&self.key);
+        if let Some(id) = self.member.filter(|id| known != Some(*id)) {
+            return Err(EnrollmentError::NotAMember(id));
+        }
+        let is_member = |id| id == local_id || members.contains(id);
+        let is_other = |id| is_member(id) && known != Some(id) && self.replace != Some(id);
+        let mut others = roster.members.iter().filter(|(id, _)| is_other(**id));
+        if let Some((id, _)) = others.find(|(_, other)| other.url == self.url) {
+            return Err(EnrollmentError::UrlInUse { id: *id, url: self.url.clone() });
+        }
+        let Some(old) = self.replace else { return Ok(None) };
+        if !(1..=roster.last_id).contains(&old) || known == Some(old) {
+            return Err(EnrollmentError::NothingToReplace(old));
+        }
+        if old == local_id {
+            return Err(EnrollmentError::StillRunning(old));
+        }
+        Ok(members.contains(old).then_some(old))
+    }
+
+    /// Reserves the token and an ID for this machine, and returns the remaining steps.
+    /// `highest_id` is the highest ID that any member has had.
+    pub fn claim(
+        &self,
+        records: &mut Records,
+        highest_id: u64,
+    ) -> Result<Vec<JoinStep>, EnrollmentError> {
+        let Records { roster, tokens } = records;
+        let known = roster.id_of(&self.key);
+        let highest = highest_id.max(roster.last_id);
+        let token = tokens.get_mut(&self.token_hash).ok_or(EnrollmentError::InvalidToken)?;
+        let proposed = known.unwrap_or(highest.saturating_add(1));
+        let (id, key) = token.claim.get_or_insert((proposed, self.key.clone()));
+        if *key != self.key {
+            return Err(EnrollmentError::InvalidToken);
+        }
+        roster.last_id = highest.max(*id);
+        let remove = self.replace.map(JoinStep::RemoveMember);
+        let add = known.is_none().then_some(JoinStep::AddLearner(*id));
+        Ok(remove.into_iter().chain(add).chain([JoinStep::Register(*id)]).collect())
+    }
+
+    /// Lists the machine in the roster, and uses up the token.
+    pub fn register(&self, records: &mut Records, id: u64) -> Result<(), EnrollmentError> {
+        let Records { roster, tokens } = records;
+        let entry = self.roster_entry();
+        if roster.members.get(&id) != Some(&entry) {
+            tokens.remove(&self.token_hash).ok_or(EnrollmentError::InvalidToken)?;
+            roster.members.retain(|id, _| Some(*id) != self.replace);
+            roster.members.insert(id, entry);
+        }
+        Ok(())
+    }
+
+    /// The ID for the machine's certificate. Fails if the member has been removed meanwhile.
+    pub fn assigned_id(&self, roster: &Roster) -> Result<u64, EnrollmentError> {
+        roster.id_of(&self.key).ok_or(EnrollmentError::InvalidToken)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::records::tests::records_with_token;
+    use super::JoinStep::{AddLearner, Register, RemoveMember};
+    use super::*;
+    use crate::pki::PrivateKey;
+
+    fn request(token_hash: &str) -> JoinRequest {
+        JoinRequest {
+            token_hash: token_hash.into(),
+            key: PrivateKey::generate().unwrap().public(),
+            url: "https://b:1".into(),
+            replace: None,
+            member: None,
+        }
+    }
+
+    #[test]
+    fn only_the_first_machine_can_use_a_token_and_retry() {
+        let (mut records, hash) = records_with_token();
+        let (first, second) = (request(&hash), request(&hash));
+        assert_eq!(first.is_registered(&records), Ok(false));
+        for highest_id in [4, 5] {
+            assert_eq!(first.claim(&mut records, highest_id), Ok(vec![AddLearner(5), Register(5)]));
+            assert_eq!(second.claim(&mut records, highest_id), Err(EnrollmentError::InvalidToken));
+        }
+        for _ in 0..2 {
+            assert_eq!(first.register(&mut records, 5), Ok(()));
+        }
+        assert_eq!(first.is_registered(&records), Ok(true));
+        assert_eq!(first.assigned_id(&records.roster), Ok(5));
+        assert_eq!(second.is_registered(&records), Err(EnrollmentError::InvalidToken));
+    }
+
+    #[test]
+    fn a_token_that_is_revoked_after_its_claim_registers_no_key() {
+        let (mut records, hash) = records_with_token();
+        let request = request(&hash);
+        request.claim(&mut records, 1).unwrap();
+        records.request_rotation();
+        assert_eq!(request.register(&mut records, 2), Err(EnrollmentError::InvalidToken));
+    }
+
+    #[test]
+    fn a_replacement_gets_a_new_id() {
+        let (mut records, hash) = records_with_token();
+        let request = JoinRequest { replace: Some(1), ..request(&hash) };
+        let steps = vec![RemoveMember(1), AddLearner(2), Register(2)];
+        assert_eq!(request.claim(&mut records, 1), Ok(steps));
+        request.register(&mut records, 2).unwrap();
+        assert!(records.roster.members.keys().eq(&[2]));
+    }
+
+    #[test]
+    fn a_member_keeps_its_id() {
+        let (mut records, hash) = records_with_token();
+        let request = JoinRequest { key: records.roster.members[&1].key.clone(), ..request(&hash) };
+        assert_eq!(request.claim(&mut records, 1), Ok(vec![Register(1)]));
+    }
+
+    #[test]
+    fn mistaken_requests_are_rejected() {
+        let (records, hash) = records_with_token();
+        let members = ClusterMembers::from_iter([(1, true), (2, true)]);
+        let check = |url: &str, replace, member, local_id| {
+            let request = JoinRequest { url: url.into(), replace, member, ..request(&hash) };
+            request.check(&records.roster, &members, local_id)
+        };
+        let (used, free, wildcard) = ("https://a:1", "https://b:1", "https://0.0.0.0:1");
+        assert_eq!(check(free, None, None, 2), Ok(None));
+        assert_eq!(check(used, Some(1), None, 2), Ok(Some(1)));
+        for (result, error) in [
+            (check(wildcard, None, None, 2), EnrollmentError::UnusableUrl(wildcard.into())),
+            (check(used, None, None, 2), EnrollmentError::UrlInUse { id: 1, url: used.into() }),
+            (check(free, None, Some(1), 2), EnrollmentError::NotAMember(1)),
+            (check(free, Some(9), None, 2), EnrollmentError::NothingToReplace(9)),
+            (check(free, Some(1), None, 1), EnrollmentError::StillRunning(1)),
+        ] {
+            assert_eq!(result, Err(error));
+        }
+    }
+}
