@@ -19,6 +19,7 @@ mod clients;
 mod commands;
 mod faults;
 mod keepers;
+mod managed;
 mod members;
 mod model;
 mod nodes;
@@ -124,6 +125,9 @@ pub(crate) struct Plan {
     pub(crate) moves: bool,
     /// A client sends batches, transactions, large deletions, compactions and alarms.
     pub(crate) commands: bool,
+    /// The cluster has its own CA, and machines join with tokens. Excludes `members`, whose
+    /// operators reuse IDs.
+    pub(crate) managed: bool,
     /// How much one entry deletes.
     pub(crate) limits: Limits,
 }
@@ -181,11 +185,13 @@ impl Plan {
             set_backs: false,
             moves: false,
             commands: false,
+            managed: false,
             limits: Limits::PRODUCTION,
         };
         plan.set_backs = !plan.upgrades && rng.below(4) > 0;
         plan.moves = rng.below(3) == 0;
         plan.commands = rng.below(4) > 0;
+        plan.managed = !plan.members && !seed.is_multiple_of(4);
         if rng.below(8) > 0 {
             plan.limits = SMALL;
         }
@@ -266,12 +272,14 @@ pub(crate) struct Report {
     pub(crate) reads_in_deletions: u64,
     /// Nodes that started from a checkpoint with a deferred deletion.
     pub(crate) restarts_in_deletions: u64,
+    pub(crate) managed: managed::ManagedReport,
     pub(crate) trace: u64,
 }
 
 impl Report {
     /// Adds what another run did.
     pub(crate) fn add(&mut self, other: &Self) {
+        self.managed.add(&other.managed);
         self.events += other.events;
         self.operations += other.operations;
         self.unknown += other.unknown;
@@ -338,6 +346,8 @@ enum Wait {
     Operator,
     /// An operator who asked for other members, and the node that joins by it.
     Change { joins: Option<usize> },
+    /// A task of `managed.rs`.
+    Task(managed::Wakeup),
 }
 
 enum Happening {
@@ -367,6 +377,7 @@ enum Happening {
     Return { node: usize },
     Crash { node: usize, lifetime: u64 },
     Heal { cut: u64 },
+    Task(managed::Wakeup),
 }
 
 struct Due {
@@ -501,6 +512,7 @@ pub(crate) struct Sim {
     /// Chain, and digest and time, by applied index.
     chains: BTreeMap<u64, u64>,
     digests: BTreeMap<u64, (u128, u64)>,
+    managed: managed::Managed,
     report: Report,
 }
 
@@ -576,6 +588,7 @@ impl Sim {
             wrong: None,
             chains: BTreeMap::new(),
             digests: BTreeMap::new(),
+            managed: managed::Managed::new(plan.seed),
             report: Report::default(),
             plan,
         };
@@ -614,6 +627,7 @@ impl Sim {
         for node in 0..founders {
             self.start(node)?;
         }
+        self.start_managed();
         self.run_until(self.plan.chaos_us)?;
         self.heal_all()?;
         self.run_until(self.now + 1_000_000)?;
@@ -623,6 +637,7 @@ impl Sim {
             self.heal_all()?;
             self.run_until(self.now + timeout)?;
         }
+        self.settle_managed()?;
         // Some elections fail, for example until damage is repaired.
         for _ in 0..10 {
             if self.leader_term().is_some() {
@@ -804,6 +819,7 @@ impl Sim {
             Happening::SetBack => self.set_back(),
             Happening::Return { node } => self.come_back(node),
             Happening::Fault => self.fault(),
+            Happening::Task(wakeup) => self.resume_task(wakeup),
             Happening::Crash { node, lifetime } => {
                 if self.chaos && self.lives(node, lifetime) {
                     self.crash(node)

@@ -110,6 +110,7 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
     assert!(total.moved > seeds, "nodes came back elsewhere");
     assert!(total.set_backs > seeds / 8 && total.noticed > 0, "or set back, which was noticed");
+    total.managed.assert_exercised();
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
 }
@@ -128,7 +129,7 @@ fn a_diverged_state_is_found_and_made_anew() {
     for seed in 1..=6 {
         let mut plan = Plan::of(seed);
         (plan.diverge, plan.rot, plan.set_backs) = (true, false, false);
-        (plan.members, plan.wipes) = (false, false);
+        (plan.members, plan.wipes, plan.managed) = (false, false, false);
         // It must not lead and send its state to others before anybody compares.
         (plan.retain_bytes, plan.segment_bytes, plan.long_downs) = (1 << 20, 256 << 10, false);
         let report = outcome(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
@@ -146,6 +147,7 @@ fn hostile(seed: u64) -> Plan {
     plan.long_downs = false;
     (plan.rot, plan.set_backs) = (false, false);
     (plan.members, plan.wipes, plan.transfers) = (false, false, false);
+    plan.managed = false;
     plan.chaos_us = 10_000_000;
     plan
 }

@@ -1,0 +1,180 @@
+//! A cluster with its own CA, as `mmapd init` creates one. Agents, enrollments and operators execute
+//! the decisions of the crate `credentials`, on records in the replicated catalog.
+//!
+//! Checked throughout: members trust each other, and a join token admits at most one machine.
+//! Checked once the faults have ended: the rotation finishes.
+//!
+//! Trust is checked, but it does not filter Raft's packets. Certificates and join tokens use the
+//! true time, because the nodes' wall clocks are wrong by years.
+
+mod catalog;
+mod enrollment;
+mod pki;
+mod rotation;
+mod tasks;
+
+use std::collections::BTreeMap;
+
+use credentials::pki::{PublicKey, Roster};
+use raft::types::NodeId;
+
+use super::{Sim, Violation};
+use pki::Machine;
+use tasks::Tasks;
+pub(super) use tasks::Wakeup;
+
+const CLUSTER: &str = "sim";
+/// How long a healed cluster may take to finish its enrollments and its rotation.
+const SETTLE_US: u64 = 40_000_000;
+
+/// What the managed cluster of a run did.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ManagedReport {
+    /// Finished rotations.
+    pub(crate) rotations: u64,
+    /// CAs that were replaced before they signed, because a leader lacked their key.
+    pub(crate) abandoned_cas: u64,
+    /// Crashes between two steps of an agent, or between two of its files.
+    pub(crate) agent_crashes: u64,
+    pub(crate) joins: u64,
+    pub(crate) replacements: u64,
+    /// Requests that found their join token claimed by another machine.
+    pub(crate) token_races: u64,
+    /// Requests of machines that an earlier attempt had registered.
+    pub(crate) join_retries: u64,
+}
+
+impl ManagedReport {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.rotations += other.rotations;
+        self.abandoned_cas += other.abandoned_cas;
+        self.agent_crashes += other.agent_crashes;
+        self.joins += other.joins;
+        self.replacements += other.replacements;
+        self.token_races += other.token_races;
+        self.join_retries += other.join_retries;
+    }
+
+    /// Fails if a long run has missed one of the situations.
+    pub(crate) fn assert_exercised(&self) {
+        assert!(self.rotations > 0 && self.abandoned_cas > 0, "CAs were rotated and abandoned");
+        assert!(self.agent_crashes > 0, "agents crashed between their steps");
+        assert!(self.joins > 0 && self.replacements > 0, "machines joined and replaced members");
+        assert!(self.token_races > 0 && self.join_retries > 0, "machines raced and retried");
+    }
+}
+
+pub(super) struct Managed {
+    tasks: Tasks,
+    /// The machines that have credentials, by node.
+    machines: BTreeMap<usize, Machine>,
+    /// The key of the machine that each join token has admitted, by the token's hash.
+    admitted: BTreeMap<String, PublicKey>,
+    /// The newest roster that a linearizable read has returned.
+    newest: Option<Roster>,
+    /// How many operators have work left.
+    operators: u32,
+}
+
+impl Managed {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            tasks: Tasks::new(seed ^ 0xca),
+            machines: BTreeMap::new(),
+            admitted: BTreeMap::new(),
+            newest: None,
+            operators: 0,
+        }
+    }
+}
+
+fn id_of(node: usize) -> NodeId {
+    NodeId(node as u64 + 1)
+}
+
+fn node_of(id: u64) -> usize {
+    usize::try_from(id - 1).expect("a small ID")
+}
+
+impl Sim {
+    /// Gives the initial members their credentials, and starts the agents and the operators.
+    pub(super) fn start_managed(&mut self) {
+        if !self.plan.managed {
+            return;
+        }
+        let (roster, machines) = pki::bootstrap(self.plan.nodes);
+        self.managed.machines = machines;
+        self.managed.operators = 2;
+        self.spawn(None, rotation::supervise);
+        self.spawn(None, async |task| {
+            catalog::store_first_roster(&task, roster).await;
+            task.with(|sim| sim.spawn(None, enrollment::operate)).await;
+            rotation::operate(task).await;
+        });
+    }
+
+    /// Runs the healed cluster until the operators are done and the rotation has finished.
+    pub(super) fn settle_managed(&mut self) -> Result<(), Violation> {
+        let deadline = self.now + SETTLE_US;
+        while self.plan.managed
+            && let Err(why) = self.check_managed_settled()
+        {
+            if self.now >= deadline {
+                return Err(Violation(why));
+            }
+            self.run_until(self.now + 200_000)?;
+        }
+        Ok(())
+    }
+
+    fn check_managed_settled(&mut self) -> Result<(), String> {
+        let members = self.ruling().members();
+        let leader = self.leader().filter(|leader| members.contains(&id_of(*leader)));
+        let state = leader.and_then(|leader| self.local_state(leader));
+        let roster = state.and_then(|state| state.roster());
+        let roster = roster.ok_or("a healed cluster has no leader with a roster")?;
+        self.observe(&roster);
+        if roster.rotation.is_some() {
+            return Err(format!(
+                "a rotation does not finish: it waits for {:?}",
+                roster.waits_for()
+            ));
+        }
+        if self.managed.operators > 0 {
+            return Err("an operator's request does not finish in a healed cluster".into());
+        }
+        if !roster.members.keys().eq(members.iter().map(|id| &id.0)) {
+            return Err(format!("the roster lists {:?}, not {members:?}", roster.members.keys()));
+        }
+        for id in members {
+            let machine = self.managed.machines.get(&node_of(id.0));
+            if !machine.is_some_and(|it| it.is_current(&roster, self.now)) {
+                return Err(format!("{id} has not saved the roster and a valid certificate"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the progress of rotations in a committed roster.
+    fn observe(&mut self, roster: &Roster) {
+        if let Some(known) = &self.managed.newest {
+            if roster.version <= known.version {
+                return;
+            }
+            let report = &mut self.report.managed;
+            report.rotations += u64::from(known.rotation.is_some() && roster.rotation.is_none());
+            let next = known.newest_ca();
+            report.abandoned_cas += u64::from(*next != known.ca && next != roster.newest_ca());
+        }
+        self.managed.newest = Some(roster.clone());
+    }
+
+    fn is_running(&self, node: usize) -> bool {
+        self.nodes[node].core.is_some() && !self.nodes[node].paused
+    }
+
+    /// Whether a request from `from` reaches a process on `to`.
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        self.is_running(to) && !self.cut[from][to] && !self.cut[to][from]
+    }
+}

@@ -1,0 +1,143 @@
+//! How a task on a node reads and changes the enrollment records and the membership.
+//! Each function returns `None` if it failed or if its outcome is unknown.
+
+use credentials::agent::ClusterMembers;
+use credentials::enrollment::{EnrollmentError, Records};
+use credentials::pki::Roster;
+use engine::{Answer, Event, MemberChange, MembershipError};
+use raft::types::Rules;
+use state::{Applied, Catalog, Command, Request, Table, View, rules};
+
+use super::pki::wall_ms;
+use super::tasks::{POLL_US, Task};
+use super::{CLUSTER, node_of};
+use crate::sim::{Sim, Wait};
+
+/// A copy of what tasks read from one view.
+pub(super) struct LocalState {
+    catalog: Catalog,
+    pub(super) members: Option<ClusterMembers>,
+    pub(super) highest_id: u64,
+    pub(super) rules: Rules,
+}
+
+impl LocalState {
+    pub(super) fn roster(&self) -> Option<Roster> {
+        Records::roster_in(&self.catalog.rows)
+    }
+
+    pub(super) fn records(&self, now_us: u64) -> Option<Records> {
+        Records::decode(&self.catalog.rows, CLUSTER, wall_ms(now_us)).ok()
+    }
+}
+
+pub(super) fn members_in(view: &View) -> Option<ClusterMembers> {
+    let membership = view.membership()?;
+    Some(membership.members().into_iter().map(|id| (id.0, membership.is_voter(id))).collect())
+}
+
+impl Sim {
+    /// The state of a node, which may be empty or outdated. `None` while it is being rebuilt.
+    pub(super) fn local_view(&self, node: usize) -> Option<View> {
+        let published = self.nodes[node].core.as_ref()?.published();
+        (!published.is_withheld()).then(|| View::new(published.snapshot()))
+    }
+
+    /// `None` if the node is down, or if a page is corrupt.
+    pub(super) fn local_state(&self, node: usize) -> Option<LocalState> {
+        let view = self.local_view(node)?;
+        Some(LocalState {
+            catalog: view.catalog(Table::Enrollment).ok()?,
+            members: members_in(&view),
+            highest_id: view.highest_member_id().ok()?,
+            rules: view.rules(),
+        })
+    }
+}
+
+/// Reads linearizably.
+pub(super) async fn read(task: &Task, node: usize) -> Option<LocalState> {
+    let state = task.ask(node, |wait| Event::Read(vec![wait])).await?.state?;
+    if let Some(roster) = state.roster() {
+        task.with(move |sim| sim.observe(&roster)).await;
+    }
+    Some(state)
+}
+
+/// Forwards a request to the leader that `node` knows.
+async fn ask_leader(
+    task: &Task,
+    node: usize,
+    request: impl FnOnce(Wait) -> Event<Wait> + 'static,
+) -> Option<Answer> {
+    task.delay().await;
+    let leader = task.with(move |sim| {
+        let leader = node_of(sim.nodes[node].core.as_ref()?.raft().leader()?.0);
+        sim.reaches(node, leader).then_some(leader)
+    });
+    let reply = task.ask(leader.await?, request).await?;
+    task.delay().await;
+    (!task.fails(10)).then_some(reply.answer)
+}
+
+/// Commits the rows if the table still has their version. Returns whether it had.
+async fn commit(task: &Task, node: usize, catalog: Catalog) -> Option<bool> {
+    let changes = catalog.rows.into_iter().map(|(name, row)| (name, Some(row))).collect();
+    let command = Command::Catalog { table: Table::Enrollment, version: catalog.version, changes };
+    let payload = Request::from(command).encode();
+    match ask_leader(task, node, |wait| Event::Propose(vec![(wait, payload)])).await? {
+        Answer::Write(Ok(Applied::Cataloged { .. })) => Some(true),
+        Answer::Write(Ok(Applied::ConditionFailed { .. })) => Some(false),
+        _ => None,
+    }
+}
+
+/// Changes the records atomically. `change` runs again after a concurrent change.
+pub(super) async fn update<T>(
+    task: &Task,
+    node: usize,
+    mut change: impl FnMut(&mut Records) -> Result<T, EnrollmentError>,
+) -> Option<Result<T, EnrollmentError>> {
+    loop {
+        let before = read(task, node).await?.catalog;
+        let mut after = before.clone();
+        let result = Records::modify(&mut after.rows, CLUSTER, wall_ms(task.now_us()), &mut change);
+        if after == before {
+            return Some(result);
+        }
+        if commit(task, node, after).await? {
+            // The server waits until its node has applied the change.
+            read(task, node).await;
+            return Some(result);
+        }
+    }
+}
+
+/// Succeeds if the membership is as requested, whoever has changed it.
+pub(super) async fn change_members(task: &Task, node: usize, change: MemberChange) -> Option<()> {
+    match ask_leader(task, node, |wait| Event::ChangeMembers(wait, change)).await? {
+        Answer::Changed(
+            Ok(_) | Err(MembershipError::Unchanged | MembershipError::NoSuchMember(_)),
+        ) => Some(()),
+        _ => None,
+    }
+}
+
+/// Retries until the catalog has a roster. An upgrade may have to finish first.
+pub(super) async fn store_first_roster(task: &Task, roster: Roster) {
+    loop {
+        let mut records = Records { roster: roster.clone(), tokens: [].into() };
+        let stored = task.call(async move |task, node| {
+            let mut state = read(task, node).await.filter(|it| it.rules >= rules::CATALOG)?;
+            if state.roster().is_some() {
+                return Some(true);
+            }
+            records.overwrite(&mut state.catalog.rows);
+            commit(task, node, state.catalog).await
+        });
+        if stored.await == Some(true) {
+            return;
+        }
+        task.sleep(4 * POLL_US).await;
+    }
+}

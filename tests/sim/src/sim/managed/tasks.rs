@@ -1,0 +1,230 @@
+//! Runs `async` functions in virtual time, so that a procedure of many steps reads like the server's.
+//!
+//! A task suspends with one [`Demand`], and the simulator resumes it. A task on a node stands still
+//! while the node is paused, and is dropped at its current `await` when the process ends.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use engine::{Answer, Event};
+use testing::Rng;
+
+use super::catalog::LocalState;
+use crate::sim::{Happening, Sim, Violation, Wait};
+
+/// How long a task waits for a response.
+const TIMEOUT_US: u64 = 1_000_000;
+/// How often a task looks whether something that it waits for has happened.
+pub(super) const POLL_US: u64 = 30_000;
+
+/// Identifies one suspension of a task, so that a late response or timeout resumes no later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::sim) struct Wakeup(u64);
+
+/// A core's response, with the node's state if the request was a successful read.
+pub(super) struct Reply {
+    pub(super) answer: Answer,
+    pub(super) state: Option<LocalState>,
+}
+
+enum Demand {
+    Run(Box<dyn FnOnce(&mut Sim)>),
+    Sleep(u64),
+    Ask(usize, Box<dyn FnOnce(Wait) -> Event<Wait>>),
+}
+
+/// What the running task and the simulator share.
+struct Shared {
+    rng: RefCell<Rng>,
+    now_us: Cell<u64>,
+    is_chaos: Cell<bool>,
+    demand: Cell<Option<Demand>>,
+    reply: Cell<Option<Reply>>,
+}
+
+struct Suspended {
+    future: Pin<Box<dyn Future<Output = ()>>>,
+    /// The node and its lifetime. `None` for a task outside the cluster.
+    process: Option<(usize, u64)>,
+    reply: Option<Reply>,
+}
+
+pub(super) struct Tasks {
+    shared: Rc<Shared>,
+    suspended: BTreeMap<Wakeup, Suspended>,
+    suspensions: u64,
+}
+
+impl Tasks {
+    pub(super) fn new(seed: u64) -> Self {
+        let shared = Shared {
+            rng: RefCell::new(Rng::new(seed)),
+            now_us: Cell::new(0),
+            is_chaos: Cell::new(true),
+            demand: Cell::new(None),
+            reply: Cell::new(None),
+        };
+        Self { shared: Rc::new(shared), suspended: BTreeMap::new(), suspensions: 0 }
+    }
+}
+
+/// A task's access to the simulator.
+pub(super) struct Task(Rc<Shared>);
+
+impl Task {
+    pub(super) fn below(&self, bound: u64) -> u64 {
+        self.0.rng.borrow_mut().below(bound)
+    }
+
+    pub(super) fn choose<T: Copy>(&self, items: &[T]) -> Option<T> {
+        (!items.is_empty()).then(|| items[self.0.rng.borrow_mut().index(items.len())])
+    }
+
+    pub(super) fn now_us(&self) -> u64 {
+        self.0.now_us.get()
+    }
+
+    pub(super) fn is_chaos(&self) -> bool {
+        self.0.is_chaos.get()
+    }
+
+    /// Whether to inject a fault that occurs once in `times`, until the cluster is healed.
+    pub(super) fn fails(&self, times: u64) -> bool {
+        self.is_chaos() && self.below(times) == 0
+    }
+
+    async fn suspend(&self, demand: Demand) {
+        let mut demand = Some(demand);
+        poll_fn(|_| {
+            let Some(demand) = demand.take() else { return Poll::Ready(()) };
+            self.0.demand.set(Some(demand));
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Runs `action` on the simulator. No time passes, and no other event happens.
+    pub(super) async fn with<T: 'static>(&self, action: impl FnOnce(&mut Sim) -> T + 'static) -> T {
+        let result = Rc::new(Cell::new(None));
+        let sender = Rc::clone(&result);
+        self.suspend(Demand::Run(Box::new(move |sim| sender.set(Some(action(sim)))))).await;
+        result.take().expect("the action has run")
+    }
+
+    pub(super) async fn sleep(&self, micros: u64) {
+        self.suspend(Demand::Sleep(micros)).await;
+    }
+
+    /// The delay of a message, or of a thread that is not scheduled.
+    pub(super) async fn delay(&self) {
+        let most = if self.fails(20) { 400_000 } else { 3_000 };
+        self.sleep(self.below(most)).await;
+    }
+
+    /// Sends a request to the core of `node`. `None` after a timeout.
+    pub(super) async fn ask(
+        &self,
+        node: usize,
+        request: impl FnOnce(Wait) -> Event<Wait> + 'static,
+    ) -> Option<Reply> {
+        self.suspend(Demand::Ask(node, Box::new(request))).await;
+        self.0.reply.take()
+    }
+
+    /// Runs `handler` on any node with credentials, as a client's request would. `None` if the
+    /// response is lost or late, in which case the handler may still be running.
+    pub(super) async fn call<T: 'static>(
+        &self,
+        handler: impl AsyncFnOnce(&Self, usize) -> Option<T> + 'static,
+    ) -> Option<T> {
+        self.delay().await;
+        let running = self.with(|sim| {
+            let nodes = sim.managed.machines.keys().copied();
+            nodes.filter(|node| sim.nodes[*node].core.is_some()).collect::<Vec<_>>()
+        });
+        let node = self.choose(&running.await);
+        let response = Rc::new(Cell::new(None));
+        if let Some(node) = node {
+            let sender = Rc::clone(&response);
+            let serve = async move |task| sender.set(handler(&task, node).await);
+            self.with(move |sim| sim.spawn(Some(node), serve)).await;
+        }
+        for _ in 0..TIMEOUT_US / POLL_US {
+            self.sleep(POLL_US).await;
+            if Rc::strong_count(&response) == 1 {
+                break;
+            }
+        }
+        response.take().filter(|_| !self.fails(4))
+    }
+}
+
+impl Sim {
+    /// Starts a task in the current process of `node`, or outside the cluster.
+    pub(super) fn spawn(&mut self, node: Option<usize>, run: impl AsyncFnOnce(Task) + 'static) {
+        let task = Task(Rc::clone(&self.managed.tasks.shared));
+        let future = Box::pin(async move { run(task).await });
+        let process = node.map(|node| (node, self.nodes[node].lifetime));
+        self.suspend_task(Suspended { future, process, reply: None }, 0);
+    }
+
+    fn suspend_task(&mut self, task: Suspended, micros: u64) -> Wakeup {
+        let tasks = &mut self.managed.tasks;
+        tasks.suspensions += 1;
+        let wakeup = Wakeup(tasks.suspensions);
+        tasks.suspended.insert(wakeup, task);
+        self.later(micros, Happening::Task(wakeup));
+        wakeup
+    }
+
+    pub(in crate::sim) fn resume_task(&mut self, wakeup: Wakeup) -> Result<(), Violation> {
+        let Some(mut task) = self.managed.tasks.suspended.remove(&wakeup) else { return Ok(()) };
+        if let Some((node, lifetime)) = task.process {
+            if !self.lives(node, lifetime) {
+                return Ok(());
+            }
+            if self.nodes[node].paused {
+                self.suspend_task(task, POLL_US);
+                return Ok(());
+            }
+        }
+        let shared = Rc::clone(&self.managed.tasks.shared);
+        shared.now_us.set(self.now);
+        shared.is_chaos.set(self.chaos);
+        shared.reply.set(task.reply.take());
+        while task.future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            match shared.demand.take().expect("a task awaits only its demands") {
+                Demand::Run(action) => {
+                    action(self);
+                    if let Some(why) = self.wrong.take() {
+                        return Err(Violation(why));
+                    }
+                }
+                Demand::Sleep(micros) => {
+                    self.suspend_task(task, micros);
+                    break;
+                }
+                Demand::Ask(node, request) => {
+                    let wakeup = self.suspend_task(task, TIMEOUT_US);
+                    if self.is_running(node) {
+                        self.event(node, request(Wait::Task(wakeup)))?;
+                    }
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::sim) fn task_answered(&mut self, node: usize, wakeup: Wakeup, answer: Answer) {
+        let state = (answer == Answer::Readable).then(|| self.local_state(node)).flatten();
+        if let Some(task) = self.managed.tasks.suspended.get_mut(&wakeup) {
+            task.reply = Some(Reply { answer, state });
+            self.later(0, Happening::Task(wakeup));
+        }
+    }
+}
