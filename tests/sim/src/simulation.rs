@@ -201,18 +201,24 @@ fn an_empty_disk_with_an_old_name_is_caught() {
     });
 }
 
-/// Bugs of `crates/raft/bugs` and `crates/state/bugs` that this simulator notices.
-const BUGS: [&str; 11] = [
+/// Bugs of `crates/*/bugs` that this simulator notices.
+const BUGS: [&str; 17] = [
     "ack_before_sync",
     "ack_damaged",
+    "ca_key_lost_for_good",
+    "confirm_without_ca_key",
     "deletion_hides_newer_keys",
     "deletion_lost_at_restart",
     "forget_vote",
     "index_only_up_to_date",
     "nested_txn_takes_outer_branch",
+    "next_key_deleted_early",
+    "next_key_used_early",
+    "outdated_roster_adopted",
     "quorum_half",
     "read_without_round",
     "set_back_unnoticed",
+    "token_claimed_twice",
     "vote_in_amnesia",
 ];
 
@@ -239,6 +245,17 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
         | "deletion_lost_at_restart"
         | "nested_txn_takes_outer_branch" => {
             (plan.commands, plan.limits, plan.upgrades) = (true, sim::SMALL, false);
+        }
+        // Few other faults, so that rotations and enrollments make progress.
+        "ca_key_lost_for_good"
+        | "confirm_without_ca_key"
+        | "next_key_deleted_early"
+        | "next_key_used_early"
+        | "outdated_roster_adopted"
+        | "token_claimed_twice" => {
+            (plan.managed, plan.upgrades, plan.commands) = (true, false, false);
+            (plan.faults.biased, plan.faults.every_us) = (0, 1_000_000);
+            (plan.clients, plan.chaos_us) = (1, 20_000_000);
         }
         _ => panic!("no plan for {bug}"),
     }
