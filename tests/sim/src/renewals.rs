@@ -89,3 +89,26 @@ fn only_a_confirmed_leader_covers_a_renewal_of_an_existing_lease() {
     write(&mut lab, Command::Revoke { id: LEASE });
     assert!(!is_covered(&mut lab, 1, &ALL));
 }
+
+/// The first leader starts the replicated clock at its wall-clock time, but loses its first entry.
+#[test]
+fn a_ttl_survives_the_return_of_a_first_leader_whose_clock_is_ahead() {
+    for needs_snapshot in [false, true] {
+        let mut lab = Lab::new(3, |_| Files::Tiny);
+        lab.ahead_ms.insert(1, 3_600_000);
+        lab.elect(1, &[2, 3]);
+        lab.elect(2, &[3]);
+        lab.go_on(&[2, 3], 12);
+        if needs_snapshot {
+            lab.write_much(2, &[2, 3]);
+        }
+        lab.net.clear();
+        lab.go_on(&ALL, 40);
+        lab.put_for(2, "key", "value", 60_000);
+        lab.go_on(&ALL, 4);
+        lab.crash(2);
+        lab.elect(1, &[3]);
+        (0..4000).for_each(|_| advance(&mut lab, &[1, 3]));
+        assert_eq!(lab.get(1, "key").as_deref(), Some("value"), "snapshot: {needs_snapshot}");
+    }
+}

@@ -78,6 +78,12 @@ impl ReplicatedClock {
         self.publish();
     }
 
+    /// Forgets the counted time, so that [`Self::hear`] accepts an earlier one.
+    pub(super) fn reset(&mut self) {
+        self.counted_us = 0;
+        self.grace_at_us = None;
+    }
+
     /// Records that this term has a leader, and returns how long it pauses the clock. Followers do
     /// so too, so that each knows the last long pause when it leads.
     pub(super) fn note_leader(&mut self, term: Term) -> u64 {

@@ -145,6 +145,7 @@ impl<W> Core<W> {
             self.log.reset(meta.last, chain)?;
         }
         self.log.end_install()?;
+        self.forget_uncommitted_start_time();
         self.applied = meta.last.index;
         self.health.stateless = false;
         self.commit = self.commit.max(self.applied);

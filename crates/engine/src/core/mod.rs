@@ -699,11 +699,22 @@ impl<W> Core<W> {
             }
             AppendSource::Received => {
                 self.log.stage_frames(append.first, frames)?;
+                self.forget_uncommitted_start_time();
                 self.time_ms = self.time_ms.max(frames.frames().last().map_or(0, |it| it.time_ms));
                 self.clock.hear(self.time_ms);
             }
         }
         Ok(())
+    }
+
+    /// Call before taking the time from a leader's entries or snapshot. Until the first entry is
+    /// committed, each leader may start the clock at its own wall-clock time. A node that kept a
+    /// later start would make the clock jump, and expire all leases, once it leads.
+    fn forget_uncommitted_start_time(&mut self) {
+        if self.applied == Index(0) {
+            self.time_ms = 0;
+            self.clock.reset();
+        }
     }
 
     /// Handles a packet of a peer.
