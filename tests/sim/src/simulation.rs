@@ -115,6 +115,7 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
     assert!(total.moved > seeds, "nodes came back elsewhere");
     assert!(total.set_backs > seeds / 8 && total.noticed > 0, "or set back, which was noticed");
+    total.managed.assert_exercised();
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
 }
@@ -133,7 +134,7 @@ fn a_diverged_state_is_found_and_made_anew() {
     for seed in 1..=6 {
         let mut plan = Plan::of(seed);
         (plan.diverge, plan.rot, plan.set_backs) = (true, false, false);
-        (plan.members, plan.wipes) = (false, false);
+        (plan.members, plan.wipes, plan.managed) = (false, false, false);
         // It must not lead and send its state to others before anybody compares.
         (plan.retain_bytes, plan.segment_bytes, plan.long_downs) = (1 << 20, 256 << 10, false);
         let report = outcome(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
@@ -151,6 +152,7 @@ fn hostile(seed: u64) -> Plan {
     plan.long_downs = false;
     (plan.rot, plan.set_backs) = (false, false);
     (plan.members, plan.wipes, plan.transfers) = (false, false, false);
+    plan.managed = false;
     plan.chaos_us = 10_000_000;
     plan
 }
@@ -208,11 +210,16 @@ fn an_empty_disk_with_an_old_name_is_caught() {
 const BUGS: &[&str] = &[
     "ack_before_sync",
     "ack_damaged",
+    "ca_key_lost_for_good",
+    "confirm_without_ca_key",
     "deletion_hides_newer_keys",
     "deletion_lost_at_restart",
     "forget_vote",
     "index_only_up_to_date",
     "nested_txn_takes_outer_branch",
+    "next_key_deleted_early",
+    "next_key_used_early",
+    "outdated_roster_adopted",
     "quorum_half",
     "read_without_round",
     "retry_without_owner",
@@ -220,6 +227,7 @@ const BUGS: &[&str] = &[
     "revoked_write_retried",
     "rules_from_local_state",
     "set_back_unnoticed",
+    "token_claimed_twice",
     "unknown_write_retried",
     "view_with_old_accounts",
     "vote_in_amnesia",
@@ -260,6 +268,17 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
         }
         "unknown_write_retried" => (plan.named, plan.faults.loss) = (false, 100),
         "rules_from_local_state" => (plan.members, plan.wipes) = (true, true),
+        // Few other faults, so that rotations and enrollments make progress.
+        "ca_key_lost_for_good"
+        | "confirm_without_ca_key"
+        | "next_key_deleted_early"
+        | "next_key_used_early"
+        | "outdated_roster_adopted"
+        | "token_claimed_twice" => {
+            (plan.managed, plan.upgrades, plan.commands) = (true, false, false);
+            (plan.faults.biased, plan.faults.every_us) = (0, 1_000_000);
+            (plan.clients, plan.chaos_us) = (1, 20_000_000);
+        }
         _ => panic!("no plan for {bug}"),
     }
     plan
