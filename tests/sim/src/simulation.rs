@@ -125,6 +125,8 @@ fn the_same_seed_gives_the_same_trace() {
     for seed in [3, 4] {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
+    let managed = || outcome(Plan { managed: true, members: false, ..Plan::of(3) }).unwrap();
+    assert_eq!(managed(), managed());
 }
 
 /// Somebody changed the state of one node: the others outvote it, and it makes its state anew.
