@@ -28,7 +28,7 @@ mod nodes;
 mod requests;
 mod set_back;
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -260,6 +260,8 @@ pub(crate) struct Report {
     /// Writes that were asked for again, and those of them that had happened already.
     pub(crate) retries: u64,
     pub(crate) replays: u64,
+    /// Entries with an idempotency key that changed a key.
+    pub(crate) named_changes: u64,
     /// Writes that were sent on to the leader, and those that newer accounts allowed again.
     pub(crate) forwarded: u64,
     pub(crate) reauthorized: u64,
@@ -328,6 +330,7 @@ impl Report {
         self.transfers += other.transfers;
         self.retries += other.retries;
         self.replays += other.replays;
+        self.named_changes += other.named_changes;
         self.forwarded += other.forwarded;
         self.reauthorized += other.reauthorized;
         self.revocations += other.revocations;
@@ -507,8 +510,8 @@ pub(crate) struct Sim {
     clients: Vec<Client>,
     keepers: Vec<keepers::Keeper>,
     revocations: accounts::Revocations,
-    /// The idempotency keys of the writes that a node has reported as executed.
-    executed: BTreeSet<Bytes>,
+    /// The entry that applied the write with each idempotency key.
+    executed: BTreeMap<Bytes, u64>,
     /// `cut[a][b]`: nothing gets from a to b.
     cut: Vec<Vec<bool>>,
     cuts: u64,
@@ -598,7 +601,7 @@ impl Sim {
                 .collect(),
             keepers: Vec::new(),
             revocations: accounts::Revocations::default(),
-            executed: BTreeSet::new(),
+            executed: BTreeMap::new(),
             cut: vec![vec![false; nodes]; nodes],
             cuts: 0,
             lease: 0,
@@ -698,6 +701,7 @@ impl Sim {
         }
         self.check_settled(term)?;
         self.check_indexes()?;
+        self.check_no_revoked_write()?;
         let verdict = self.history.check();
         if !verdict.is_ok() {
             return Err(Violation(verdict.to_string()));

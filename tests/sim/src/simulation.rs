@@ -97,6 +97,7 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(wipes > seeds / 10 && total.retired > 0, "members lost their disks, and left");
     assert!(transfers > seeds, "leaders handed over");
     assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
+    assert!(total.named_changes > 10 * seeds, "idempotent writes were found in the history");
     assert!(total.forwarded > 10 * seeds, "followers forwarded writes");
     assert!(total.revocations > seeds && total.token_uses > seeds, "tokens were used and revoked");
     assert!(total.revoked_rejections > seeds, "revoked tokens were rejected");

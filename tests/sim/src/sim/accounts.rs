@@ -18,6 +18,9 @@ pub(super) const FILE_TOKEN: &str = "file";
 /// In the replicated accounts from their first version on, and never revoked.
 pub(super) const ACCOUNT_TOKEN: &str = "account";
 
+/// Only revoked tokens write this key, and nobody deletes it.
+const FORBIDDEN_KEY: &[u8] = b"revoked";
+
 pub(super) fn tokens_file() -> AuthStore {
     static PARSED: LazyLock<AuthStore> = LazyLock::new(|| {
         let [operator, file] = [OPERATOR_TOKEN, FILE_TOKEN].map(|it| Hash::of(it.as_bytes()));
@@ -114,14 +117,32 @@ impl Sim {
 
     pub(super) fn use_token(&mut self, token: u64) -> Result<(), Violation> {
         let write = |command: Command| Operation::Write(Box::new(command.into()));
+        let is_revoked = self.revocations.acknowledged_us.contains_key(&token);
+        let key = Bytes::from_static(if is_revoked { FORBIDDEN_KEY } else { b"held" });
+        let content = Content {
+            value: key.clone(),
+            content_type: String::new(),
+            lifetime: Lifetime::Endless,
+        };
+        let put = Write { key, put: Some(content), conditions: Conditions::default() };
         let operation = match self.rng.below(4) {
             0 => Operation::Read(Consistency::Stale),
             1 => Operation::Read(Consistency::Linearizable),
             2 => write(Command::KeepAlive { ids: vec![self.lease] }),
-            _ => write(Command::DeleteRange { range: KeyRange::key(b"held") }),
+            _ => write(Command::Batch(vec![put])),
         };
         let node = self.someone();
         self.request(node, Origin::Holder { token, sent_us: self.now }, &name_of(token), operation)
+    }
+
+    /// Finds a write that succeeded although its client got no response.
+    pub(super) fn check_no_revoked_write(&self) -> Result<(), Violation> {
+        let leader = self.leader().and_then(|leader| self.nodes[leader].core.as_ref());
+        let view = View::new(leader.expect("the cluster has settled").published().snapshot());
+        match view.get(FORBIDDEN_KEY) {
+            Ok(None) => Ok(()),
+            other => Err(Violation(format!("the key that revoked tokens write is {other:?}"))),
+        }
     }
 
     pub(super) fn check_holder(&mut self, token: u64, sent_us: u64, response: &Response) {
@@ -134,7 +155,8 @@ impl Sim {
             }
             Response::Read(_, Consistency::Stale) => return,
             Response::Read(..) => "a linearizable read".into(),
-            Response::Rejected | Response::Write(Ok(Applied::AccountsChanged { .. }) | Err(_)) => {
+            Response::Write(Err(_)) => return,
+            Response::Rejected | Response::Write(Ok(Applied::AccountsChanged { .. })) => {
                 self.report.revoked_rejections += u64::from(is_revoked);
                 return;
             }

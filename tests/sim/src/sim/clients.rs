@@ -1,6 +1,7 @@
 //! Clients with one operation each. They retry idempotent writes through any node.
 
 use state::rules::TIME_AND_OWNER;
+use state::{ChangeBudget, ChangePosition, View};
 
 use super::accounts::{ACCOUNT_TOKEN, FILE_TOKEN, OPERATOR_TOKEN};
 use super::requests::{Consistency, Operation, Origin, Response};
@@ -203,20 +204,31 @@ impl Sim {
         }
     }
 
-    /// Checks a result on the node that proposed the write, so also if the client never gets it.
+    /// Checks the entries that a node is the first to apply. The history shows which of them changed
+    /// a key, so this does not depend on any response.
     pub(super) fn check_applied_once(
         &mut self,
-        payload: &Bytes,
-        applied: &Applied,
+        view: &View,
+        entries: &[store::Entry],
     ) -> Result<(), Violation> {
-        let (Applied::Put(_) | Applied::Deleted { .. }) = applied else { return Ok(()) };
-        let request = Request::decode(payload).expect("we encoded it");
-        match request.idempotency {
-            Some(Idempotency { key, .. }) if !self.executed.insert(key.clone()) => {
-                Err(Violation(format!("the write with idempotency key {key:?} is applied twice")))
+        let named = entries.iter().filter(|it| it.kind == EntryKind::Command).filter_map(|entry| {
+            Some((entry.id.index.0, Request::decode(&entry.payload)?.idempotency?.key))
+        });
+        for (index, key) in named {
+            let budget = ChangeBudget { between: (1, usize::MAX), within: (1, usize::MAX) };
+            // A page may be corrupt.
+            let changes = view.changes_of(&ChangePosition::after(index - 1), |_| true, budget);
+            if !changes.is_ok_and(|(all, _)| all.iter().any(|it| it.revision == index)) {
+                continue;
             }
-            _ => Ok(()),
+            self.report.named_changes += 1;
+            if let Some(first) = self.executed.insert(key.clone(), index) {
+                return Err(Violation(format!(
+                    "entries {first} and {index} both apply the write with idempotency key {key:?}"
+                )));
+            }
         }
+        Ok(())
     }
 
     pub(super) fn client_answered(&mut self, client: usize, attempt: u64, response: Response) {
@@ -293,6 +305,7 @@ impl Sim {
             return self.later(pause, Happening::Again { client, attempt });
         }
         self.history.end(op.id, outcome, self.now);
+        // Nearly every write is committed, so shorter pauses would mostly make a seed slower.
         let pause = 500 + self.rng.below(120_000);
         self.later(pause, Happening::Client { client });
     }

@@ -205,10 +205,14 @@ impl Sim {
         let (applied, is_deleting) =
             (snapshot.state().applied.index.0, snapshot.state().deletions > 0);
         let reader = core.log().reader();
-        while self.model.applied < applied {
-            // If this node's entry is corrupt, the next node supplies it.
-            let Some(entry) = reader.entry(Index(self.model.applied + 1)) else { return Ok(()) };
-            self.model.apply(&entry);
+        // If this node's entry is corrupt, the next node supplies it.
+        let entries: Vec<_> =
+            (self.model.applied + 1..=applied).map_while(|it| reader.entry(Index(it))).collect();
+        entries.iter().for_each(|entry| self.model.apply(entry));
+        let view = View::new(snapshot);
+        self.check_applied_once(&view, &entries)?;
+        if self.model.applied < applied {
+            return Ok(());
         }
         // A comparison costs more than an event, so most states are left out.
         if !self.plan.commands || self.rng.below(if is_deleting { 3 } else { 16 }) > 0 {
@@ -216,7 +220,7 @@ impl Sim {
         }
         self.report.reads_in_deletions += u64::from(is_deleting);
         let query = Draw { rng: &mut self.rng, state: self.model.at(applied) }.query();
-        let why = match self.model.compare(&View::new(snapshot), &query, self.rng.below(20)) {
+        let why = match self.model.compare(&view, &query, self.rng.below(20)) {
             Ok(None) => return Ok(()),
             Err(Stopped::Store(StoreError::Corrupt { .. })) if self.plan.rot => return Ok(()),
             Ok(Some(difference)) => difference,

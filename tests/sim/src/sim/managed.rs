@@ -5,7 +5,8 @@
 //! Checked once the faults have ended: the rotation finishes.
 //!
 //! Trust is checked, but it does not filter Raft's packets. Certificates and join tokens use the
-//! true time, because the nodes' wall clocks are wrong by years.
+//! true time, because the nodes' wall clocks are wrong by years. Trust ignores the expiry of a
+//! certificate, which is checked only at the end.
 
 mod catalog;
 mod enrollment;

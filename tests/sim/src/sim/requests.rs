@@ -320,9 +320,6 @@ impl Sim {
         mut write: PendingWrite,
         result: WriteResult,
     ) -> Result<(), Violation> {
-        if let Ok(applied) = &result {
-            self.check_applied_once(write.payload(), applied)?;
-        }
         let attempt = result.map(|it| (it, LeaderPosition::of(&self.stale_view(call.node))));
         if let Origin::Follower { node, ticket } = call.origin {
             let reply = self.travels(call.node, node).then(|| encode_reply(&attempt));
