@@ -197,7 +197,8 @@ impl Plan {
         plan.set_backs = !plan.upgrades && rng.below(4) > 0;
         plan.moves = rng.below(3) == 0;
         plan.commands = rng.below(4) > 0;
-        plan.managed = plan.members && seed % 4 == 1;
+        // Wipes, and rollbacks under a stable membership, are too rare to give up their seeds.
+        plan.managed = plan.members && !plan.wipes && seed % 2 == 1;
         plan.members &= !plan.managed;
         if rng.below(8) > 0 {
             plan.limits = SMALL;

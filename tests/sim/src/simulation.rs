@@ -92,9 +92,9 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(checkpoints > seeds, "checkpoints were taken");
     assert!(cut_tails > 0 && failed_syncs > 0, "disks misbehaved");
     let Report { changes, changes_refused, configs, joint, wipes, transfers, .. } = total;
-    assert!(changes > seeds && configs > changes, "members changed");
-    assert!(joint > seeds / 20 && changes_refused > seeds, "in two steps, and not always");
-    assert!(wipes > seeds / 10 && total.retired > 0, "members lost their disks, and left");
+    assert!(changes > seeds / 2 && configs > changes, "members changed");
+    assert!(joint > seeds / 40 && changes_refused > seeds, "in two steps, and not always");
+    assert!(wipes > seeds / 20 && total.retired > 0, "members lost their disks, and left");
     assert!(transfers > seeds, "leaders handed over");
     assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
     assert!(total.named_changes > 10 * seeds, "idempotent writes were found in the history");
