@@ -6,7 +6,7 @@ use axum::http::Method;
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::UtoipaMethodRouter;
 
-use super::shared_answers;
+use super::shared_answers::Rejections;
 use mmapd_http::request::RouterState;
 use mmapd_http::request::layer::layered;
 use mmapd_http::request::policy::{Audience, PeerPort, Policy};
@@ -20,22 +20,34 @@ const NAMES: [&str; 2] = ["{key}", "{name}"];
 pub struct Declared {
     routes: UtoipaMethodRouter<RouterState>,
     policy: Policy,
+    rejections: Option<Rejections>,
 }
 
 impl Declared {
     /// A path of the data API. Each of its requests needs an in-flight permit.
     pub(crate) fn data(routes: UtoipaMethodRouter<RouterState>) -> Self {
-        Self { routes, policy: Policy { is_data: true, ..Policy::default() } }
+        let policy = Policy { is_data: true, ..Policy::default() };
+        Self { routes, policy, rejections: Some(Rejections::Data) }
     }
 
     /// Any other path.
     pub(crate) fn other(routes: UtoipaMethodRouter<RouterState>) -> Self {
-        Self { routes, policy: Policy::default() }
+        Self { routes, policy: Policy::default(), rejections: None }
+    }
+
+    /// A path below `/v1/auth`.
+    pub(crate) fn accounts(routes: UtoipaMethodRouter<RouterState>) -> Self {
+        Self { rejections: Some(Rejections::Accounts), ..Self::other(routes) }
     }
 
     /// A path below `/v1/cluster`. Members relay such requests to each other.
     pub(crate) fn cluster(routes: UtoipaMethodRouter<RouterState>) -> Self {
         Self::other(routes).on_peer_port(PeerPort::All)
+    }
+
+    /// Documents the responses of a request that needs the leader.
+    pub(crate) fn needing_leader(self) -> Self {
+        Self { rejections: Some(Rejections::Leader), ..self }
     }
 
     /// See [`Policy::liveness`].
@@ -74,8 +86,8 @@ impl Declared {
     /// Adds the path to the description.
     pub(crate) fn describe(self, document: &mut OpenApi) {
         let (schemas, mut paths, _) = self.routes;
-        if self.policy.is_data {
-            paths.paths.values_mut().for_each(shared_answers::add_those_of_data);
+        if let Some(rejections) = self.rejections {
+            paths.paths.values_mut().for_each(|item| rejections.add_to(item));
         }
         document.paths.paths.extend(paths.paths);
         document.components.get_or_insert_default().schemas.extend(schemas);

@@ -24,12 +24,17 @@ const OF_PARAMETERS: [(&str, &str, &str); 5] = [
     ("consistency", "422", "`unprocessable`: lease reads are not enabled"),
 ];
 
-/// Operations that never answer with these statuses. The bodies of the first two are streams without
-/// a limit, and each line of a batch has its own result. The last one ignores its query.
-const NEVER: [(&str, &[&str]); 3] = [
+/// Operations that never respond with these statuses.
+const NEVER: [(&str, &[&str]); 5] = [
+    // These two bodies are streams without a limit, and each line of a batch has its own result.
     ("raftAppend", &["408", "413"]),
     ("batch", &["412", "413", "504"]),
+    // It ignores its query.
     ("legacyStatus", &["400"]),
+    // It reads the node's own accounts.
+    ("getAuth", &["429", "503"]),
+    // It changes nothing.
+    ("raftCredentials", &["504"]),
 ];
 
 /// The operations that a storage quota can reject as a whole.
@@ -54,15 +59,34 @@ fn is_read(method: &str) -> bool {
     matches!(method, "get" | "head")
 }
 
-/// Adds the rejections of the data API.
-pub(super) fn add_those_of_data(item: &mut PathItem) {
-    for (method, operation) in operations(item) {
-        add(operation, "429", "`overloaded`, `rate-limited`");
-        if is_read(method) {
-            add(operation, "503", "`no-leader`, `draining`, `rebuilding`, `out-of-time`");
-        } else {
-            add(operation, "503", "`no-leader`, `draining`");
-            add(operation, "504", "`outcome-unknown`");
+/// The groups of routes that share their responses 429, 503 and 504.
+#[derive(Clone, Copy)]
+pub(super) enum Rejections {
+    Data,
+    Accounts,
+    /// Other routes that need the leader.
+    Leader,
+}
+
+impl Rejections {
+    pub(super) fn add_to(self, item: &mut PathItem) {
+        for (method, operation) in operations(item) {
+            match self {
+                Self::Data => add(operation, "429", "`overloaded`, `rate-limited`"),
+                Self::Accounts => add(operation, "429", "`overloaded`"),
+                Self::Leader => {}
+            }
+            let unavailable = match self {
+                Self::Data if is_read(method) => {
+                    "`no-leader`, `draining`, `rebuilding`, `out-of-time`"
+                }
+                Self::Data => "`no-leader`, `draining`",
+                Self::Accounts | Self::Leader => "`no-leader`",
+            };
+            add(operation, "503", unavailable);
+            if !is_read(method) {
+                add(operation, "504", "`outcome-unknown`");
+            }
         }
     }
 }

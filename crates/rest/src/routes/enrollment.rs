@@ -25,12 +25,12 @@ const ENROLLMENT_MAX: u64 = 16 << 10;
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
-        Declared::cluster(routes!(list_tokens, create_token)),
-        Declared::cluster(routes!(revoke_token)),
-        Declared::cluster(routes!(enroll)).serving(Audience::Everyone),
-        Declared::cluster(routes!(ca)),
-        Declared::cluster(routes!(rotate)),
-        Declared::other(routes!(peer_credentials)).serving(Audience::Peers),
+        Declared::cluster(routes!(list_tokens, create_token)).needing_leader(),
+        Declared::cluster(routes!(revoke_token)).needing_leader(),
+        Declared::cluster(routes!(enroll)).needing_leader().serving(Audience::Everyone),
+        Declared::cluster(routes!(ca)).needing_leader(),
+        Declared::cluster(routes!(rotate)).needing_leader(),
+        Declared::other(routes!(peer_credentials)).needing_leader().serving(Audience::Peers),
     ]
 }
 
@@ -54,8 +54,6 @@ fn token_body(hash: &str, expires_ms: u64, token: Option<String>) -> JoinTokenBo
         (status = 201, body = JoinTokenBody, description = "the new token"),
         (status = 409, description = "`conflict`: the CA is being rotated"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn create_token(
@@ -79,7 +77,6 @@ async fn create_token(
     responses(
         (status = 200, body = JoinTokenList, description = "the valid tokens, without secrets"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
-        (status = 503, description = "`no-leader`"),
     ),
 )]
 async fn list_tokens(
@@ -101,8 +98,6 @@ async fn list_tokens(
         (status = 204, description = "revoked"),
         (status = 404, description = "`not-found`: no valid token has this ID"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn revoke_token(
@@ -127,8 +122,6 @@ async fn revoke_token(
         (status = 404, description = "`not-found`: the member to replace never existed"),
         (status = 409, description = "`conflict`: the URL is in use, or the member to replace is running"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enrolled>, HttpError> {
@@ -146,7 +139,6 @@ async fn enroll(context: RequestContext, request: Request) -> Result<Json<Enroll
     responses(
         (status = 200, body = ClusterCa, description = "the CA"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
-        (status = 503, description = "`no-leader`"),
     ),
 )]
 async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>, HttpError> {
@@ -165,8 +157,6 @@ async fn ca(context: RequestContext, request: Request) -> Result<Json<ClusterCa>
     responses(
         (status = 202, body = ClusterCa, description = "the rotation is in progress"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn rotate(
@@ -183,7 +173,6 @@ async fn rotate(
     responses(
         (status = 200, body = Object, description = "the roster, a new certificate and, for a voter, the CA's keys"),
         (status = 422, description = "`unprocessable`: the cluster has no CA of its own"),
-        (status = 503, description = "`no-leader`"),
     ),
 )]
 async fn peer_credentials(context: RequestContext) -> Result<Json<PeerCredentials>, HttpError> {

@@ -17,7 +17,10 @@ use replica::node::{MemberChange, NodeId};
 use service::{ApiError, RequestContext, members};
 
 pub(crate) fn routes() -> Vec<Declared> {
-    vec![Declared::cluster(routes!(add, replace)), Declared::cluster(routes!(set, remove))]
+    vec![
+        Declared::cluster(routes!(add, replace)).needing_leader(),
+        Declared::cluster(routes!(set, remove)).needing_leader(),
+    ]
 }
 
 /// Add a member
@@ -34,8 +37,6 @@ pub(crate) fn routes() -> Vec<Declared> {
         (status = 201, body = ClusterBody, description = "the member was added"),
         (status = 409, description = "`conflict`: the id or the URL already belongs to a member, or another change is in progress"),
         (status = 422, description = "`unprocessable`: the cluster would have no quorum afterwards"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 pub(crate) async fn add(context: RequestContext, request: Request) -> Result<Response, HttpError> {
@@ -69,8 +70,6 @@ pub(crate) async fn add(context: RequestContext, request: Request) -> Result<Res
         (status = 404, description = "`not-found`: there is no such member"),
         (status = 409, description = "`conflict`: another change is in progress"),
         (status = 422, description = "`unprocessable`: the member is not caught up or does not respond at its new address, or the cluster would have no quorum afterwards"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 pub(crate) async fn set(
@@ -104,8 +103,6 @@ pub(crate) async fn set(
         (status = 404, description = "`not-found`: there is no such member"),
         (status = 409, description = "`conflict`: another change is in progress"),
         (status = 422, description = "`unprocessable`: the cluster would have no quorum afterwards"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 pub(crate) async fn remove(
@@ -131,8 +128,6 @@ pub(crate) async fn remove(
         (status = 200, body = ClusterBody, description = "the members were replaced"),
         (status = 409, description = "`conflict`: another change is in progress"),
         (status = 422, description = "`unprocessable`: a voter is not caught up or does not respond at its new address, or the cluster would have no quorum afterwards"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 pub(crate) async fn replace(

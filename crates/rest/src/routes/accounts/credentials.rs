@@ -20,10 +20,10 @@ use service::{ApiError, RequestContext};
 
 pub(super) fn routes() -> Vec<Declared> {
     vec![
-        Declared::other(routes!(list_tokens, create_token)),
-        Declared::other(routes!(change_token, revoke_token)),
-        Declared::other(routes!(list_users, create_user)),
-        Declared::other(routes!(change_user, delete_user)),
+        Declared::accounts(routes!(list_tokens, create_token)),
+        Declared::accounts(routes!(change_token, revoke_token)),
+        Declared::accounts(routes!(list_users, create_user)),
+        Declared::accounts(routes!(change_user, delete_user)),
     ]
 }
 
@@ -39,9 +39,6 @@ pub(super) fn routes() -> Vec<Declared> {
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 409, description = "`conflict`: the name is taken"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn create_token(
@@ -67,8 +64,6 @@ async fn create_token(
     params(Waiting),
     responses(
         (status = 200, body = TokenList, description = "the replicated tokens"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
     ),
 )]
 async fn list_tokens(
@@ -90,9 +85,6 @@ async fn list_tokens(
         (status = 200, body = AccountInfo, description = "the token"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn change_token(
@@ -112,9 +104,6 @@ async fn change_token(
         (status = 204, description = "revoked"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn revoke_token(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
@@ -131,9 +120,6 @@ async fn revoke_token(context: RequestContext, request: Request) -> Result<Statu
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 409, description = "`conflict`: the name is taken"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn create_user(
@@ -159,8 +145,6 @@ async fn create_user(
     params(Waiting),
     responses(
         (status = 200, body = UserList, description = "the replicated users"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
     ),
 )]
 async fn list_users(
@@ -182,9 +166,6 @@ async fn list_users(
         (status = 200, body = AccountInfo, description = "the user"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn change_user(
@@ -204,9 +185,6 @@ async fn change_user(
         (status = 204, description = "deleted"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn delete_user(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {

@@ -29,8 +29,8 @@ const LOGIN_MAX: u64 = 4 << 10;
 
 pub(crate) fn routes() -> Vec<Declared> {
     let own = [
-        Declared::other(routes!(status, switch)).on_peer_port(PeerPort::Reads),
-        Declared::other(routes!(log_in)).serving(Audience::Logins),
+        Declared::accounts(routes!(status, switch)).on_peer_port(PeerPort::Reads),
+        Declared::accounts(routes!(log_in)).serving(Audience::Logins),
     ];
     own.into_iter().chain(roles::routes()).chain(credentials::routes()).collect()
 }
@@ -59,9 +59,6 @@ async fn status(context: RequestContext, request: Request) -> Result<Json<AuthSt
     responses(
         (status = 200, body = AuthStatus, description = "the new state"),
         (status = 422, description = "`unprocessable`: there is no administrator, the members do not authenticate each other, or the settings require authentication"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn switch(context: RequestContext, request: Request) -> Result<Json<AuthStatus>, HttpError> {
@@ -90,9 +87,6 @@ async fn switch(context: RequestContext, request: Request) -> Result<Json<AuthSt
     responses(
         (status = 200, body = IssuedToken, description = "the token"),
         (status = 422, description = "`unprocessable`: authentication is not enabled"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn log_in(context: RequestContext, request: Request) -> Result<Json<IssuedToken>, HttpError> {

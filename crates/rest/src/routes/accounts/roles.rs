@@ -14,7 +14,7 @@ use mmapd_http::request::problem::HttpError;
 use service::{ApiError, RequestContext};
 
 pub(super) fn routes() -> Vec<Declared> {
-    vec![Declared::other(routes!(list)), Declared::other(routes!(set, change, delete))]
+    vec![Declared::accounts(routes!(list)), Declared::accounts(routes!(set, change, delete))]
 }
 
 /// List the roles
@@ -23,8 +23,6 @@ pub(super) fn routes() -> Vec<Declared> {
     params(Waiting),
     responses(
         (status = 200, body = RoleList, description = "the replicated roles"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
     ),
 )]
 async fn list(context: RequestContext, request: Request) -> Result<Json<RoleList>, HttpError> {
@@ -41,9 +39,6 @@ async fn list(context: RequestContext, request: Request) -> Result<Json<RoleList
     responses(
         (status = 200, body = RoleInfo, description = "the role"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn set(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, HttpError> {
@@ -72,9 +67,6 @@ async fn set(context: RequestContext, request: Request) -> Result<Json<RoleInfo>
         (status = 200, body = RoleInfo, description = "the role"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn change(context: RequestContext, request: Request) -> Result<Json<RoleInfo>, HttpError> {
@@ -102,9 +94,6 @@ async fn change(context: RequestContext, request: Request) -> Result<Json<RoleIn
         (status = 204, description = "deleted"),
         (status = 404, description = "`not-found`: there is no such user, role, token or permission"),
         (status = 422, description = "`unprocessable`: no administrator would remain, or the upgrade is not finished"),
-        (status = 429, description = "`overloaded`"),
-        (status = 503, description = "`no-leader`"),
-        (status = 504, description = "`outcome-unknown`"),
     ),
 )]
 async fn delete(context: RequestContext, request: Request) -> Result<StatusCode, HttpError> {
