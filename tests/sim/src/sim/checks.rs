@@ -4,6 +4,12 @@ use std::ops::Bound::Unbounded;
 
 use super::*;
 
+/// Whether an acknowledged entry is still there. A newer leader may replace it.
+pub(super) fn is_in_log(core: &Core<Wait>, (index, chain): (u64, u64)) -> bool {
+    index <= core.log().written().index.0
+        && core.log().chain_at(Index(index)).is_none_or(|now| now == chain)
+}
+
 impl Sim {
     pub(super) fn check(&mut self, node: usize) -> Result<(), Violation> {
         let it = &mut self.nodes[node];
@@ -49,14 +55,7 @@ impl Sim {
         }
         let has_advanced = it.applied != applied || it.term == 0;
         it.applied = applied;
-        if let Some((index, chain)) = it.acked
-            && core.log().chain_at(Index(index)).is_some_and(|now| now != chain)
-        {
-            it.acked = None; // a newer leader replaced it, which it may
-        }
-        if it.acked.is_some_and(|(index, _)| index > core.log().written().index.0) {
-            it.acked = None;
-        }
+        it.acked = it.acked.filter(|acked| is_in_log(core, *acked));
         let newly_leads = raft.is_leader() && it.term != term;
         it.term = term;
         self.look_at_older(node);

@@ -47,7 +47,10 @@ impl Sim {
                 self.report.cut_tails += u64::from(recovered.cut.is_some());
                 self.report.rebuilt += u64::from(parts.lost.is_some());
                 // A disk that keeps its promises damages nothing.
-                let damage = (&parts.lost, &recovered.damaged, parts.log.amnesia());
+                // A leader may tell a new disk what the previous one had acknowledged.
+                let replaced = it.before.map_or(0, |(_, durable)| durable);
+                let amnesia = parts.log.amnesia().filter(|lost| lost.index.0 > replaced);
+                let damage = (&parts.lost, &recovered.damaged, amnesia);
                 let is_older = self.older.is_some_and(|older| older.node == node);
                 if !self.plan.rot
                     && !is_older
@@ -151,6 +154,8 @@ impl Sim {
         let it = &mut self.nodes[node];
         if let Some(core) = &it.core {
             it.lasting = Some(members::lasting(core));
+            // The turn in which a disk fails is not checked.
+            it.acked = it.acked.filter(|acked| checks::is_in_log(core, *acked));
         }
         it.disk.stop_after(u64::MAX);
         it.disk.fail_at(u64::MAX);
