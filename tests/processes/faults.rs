@@ -637,12 +637,15 @@ fn with_keys(root: &Path) -> Node {
     node.start();
     let mut client = node.client();
     for number in 0..400 {
-        assert!(client.put(&format!("k{number}"), "v".repeat(900)).unwrap().status < 300);
+        let value = if number == 399 { "z" } else { "v" }.repeat(900);
+        assert!(client.put(&format!("k{number}"), value).unwrap().status < 300);
     }
     let path = node.dir.join("db.mmapd");
+    // Freed pages hold copies of earlier values, so only the last value proves this. A node that
+    // replayed entries would read pages before the tests cut the file.
     wait("a checkpoint holds all of it", || {
         let bytes = fs::read(&path).ok()?;
-        (bytes.iter().filter(|byte| **byte == b'v').count() >= 400 * 900).then_some(())
+        bytes.windows(900).any(|window| window == [b'z'; 900]).then_some(())
     });
     node.signal(rustix::process::Signal::TERM);
     assert_eq!(node.exit_code(), Some(0));
