@@ -882,6 +882,11 @@ impl Sim {
         }
     }
 
+    /// Whether the node has a process that is not paused.
+    fn is_running(&self, node: usize) -> bool {
+        self.nodes[node].core.is_some() && !self.nodes[node].paused
+    }
+
     fn lives(&self, node: usize, lifetime: u64) -> bool {
         self.nodes[node].lifetime == lifetime && self.nodes[node].core.is_some()
     }

@@ -133,7 +133,7 @@ impl Sim {
             }
         };
         let node = self.someone();
-        if self.nodes[node].core.is_none() || self.nodes[node].paused {
+        if !self.is_running(node) {
             return Ok(());
         }
         let request = Request::from(command);

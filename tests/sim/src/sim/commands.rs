@@ -166,7 +166,7 @@ impl Sim {
         let pause = self.rng.below(longest);
         self.later(pause, Happening::Command);
         let node = self.leader().unwrap_or_else(|| self.someone());
-        if self.nodes[node].core.is_none() || self.nodes[node].paused {
+        if !self.is_running(node) {
             return Ok(());
         }
         let nth = self.sent.len();

@@ -170,10 +170,6 @@ impl Sim {
         self.managed.newest = Some(roster.clone());
     }
 
-    fn is_running(&self, node: usize) -> bool {
-        self.nodes[node].core.is_some() && !self.nodes[node].paused
-    }
-
     /// Whether a request from `from` reaches a process on `to`.
     fn reaches(&self, from: usize, to: usize) -> bool {
         self.is_running(to) && !self.cut[from][to] && !self.cut[to][from]

@@ -241,7 +241,7 @@ impl Sim {
     fn retire_one(&mut self) {
         let ruling = self.ruling().members();
         let out: Vec<usize> = (0..SLOTS)
-            .filter(|slot| self.nodes[*slot].core.is_some() && !self.nodes[*slot].paused)
+            .filter(|slot| self.is_running(*slot))
             .filter(|slot| !ruling.contains(&self.nodes[*slot].id))
             .collect();
         if !out.is_empty() {

@@ -159,7 +159,7 @@ impl Sim {
         token: &str,
         operation: Operation,
     ) -> Result<(), Violation> {
-        if self.nodes[node].core.is_none() || self.nodes[node].paused {
+        if !self.is_running(node) {
             return Ok(());
         }
         let call = self.call(node, origin, DEADLINE_US);
