@@ -16,9 +16,20 @@ pub enum Table {
     Logins = 3,
     /// The names and client URLs of members.
     Members = 4,
+    /// The settings that must agree on all members. It needs `rules::CLUSTER_SETTINGS`.
+    Settings = 5,
+    /// The record of the cluster's archive. It needs `rules::ARCHIVE_RECORD`.
+    Archive = 6,
 }
 
 impl Table {
-    pub const ALL: [Self; 5] =
-        [Self::Accounts, Self::Enrollment, Self::RateQuotas, Self::Logins, Self::Members];
+    pub const ALL: [Self; 7] = [
+        Self::Accounts,
+        Self::Enrollment,
+        Self::RateQuotas,
+        Self::Logins,
+        Self::Members,
+        Self::Settings,
+        Self::Archive,
+    ];
 }
