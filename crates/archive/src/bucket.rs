@@ -19,6 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::destination::{Destination, Service};
 use crate::error::Error;
+use crate::inventory::Listed;
 use crate::layout;
 use crate::s3;
 use files::Draft;
@@ -49,14 +50,6 @@ pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     prefix: Path,
     directory: Option<PathBuf>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Listed {
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
-    /// When the object was stored, by the destination's clock.
-    pub(crate) stored_ms: u64,
 }
 
 impl Bucket {

@@ -1,5 +1,6 @@
 //! Why an operation on an archive failed.
 
+use ::archiver::Fault;
 use replica::node::offline::restore::RestoreError;
 use store::StoreError;
 
@@ -39,5 +40,18 @@ impl Error {
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
         Self::Local(error.into())
+    }
+}
+
+impl From<Fault> for Error {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Config(why) => Self::Config(why),
+            Fault::Missing(object) => Self::missing(&object),
+            Fault::Corrupt { object, why } => Self::Corrupt { object, why },
+            Fault::Unavailable(_) | Fault::Denied(_) | Fault::Interrupted => {
+                Self::unavailable(fault)
+            }
+        }
     }
 }

@@ -17,12 +17,11 @@ mod bucket;
 mod destination;
 mod encryption;
 mod error;
-mod inventory;
-pub mod layout;
 mod replay;
 mod restore;
 mod s3;
 
+pub use ::archiver::{inventory, layout};
 pub use archiver::{Archiver, Prepared};
 pub use destination::Destination;
 pub use error::Error;

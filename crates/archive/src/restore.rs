@@ -10,7 +10,7 @@ use crate::destination::Destination;
 use crate::encryption::Identities;
 use crate::error::Error;
 use crate::inventory::{Full, Inventory, Span};
-use crate::layout::Segment;
+use crate::layout::{Manifest, Segment, index_in};
 use crate::replay::{Point, Replay, Target};
 use api::answers::BackupsBody;
 use api::moment;
@@ -46,7 +46,7 @@ impl Archive {
         let own = children.iter().any(|name| name == "full").then(|| root.clone());
         let mut archives = Vec::new();
         for bucket in children.iter().filter(is_id).map(|id| root.below(id)).chain(own) {
-            let inventory = Inventory::load(&bucket, &Default::default())?;
+            let inventory = load_inventory(&bucket)?;
             archives.push(Self { bucket, inventory, identities: Identities::default() });
         }
         if archives.is_empty() {
@@ -181,7 +181,7 @@ impl Archive {
             }
             if segment.last > index {
                 let frames = self.read(&segment.name, report);
-                match frames.and_then(|frames| segment.entries_after(&frames, index, chain)) {
+                match frames.and_then(|frames| Ok(segment.entries_after(&frames, index, chain)?)) {
                     // An overlapping segment may have the same entries.
                     Err(Error::Corrupt { object, why }) => {
                         corrupt.push((segment.last, object, why))
@@ -205,6 +205,18 @@ impl Archive {
         }
         Ok(replay.finish()?)
     }
+}
+
+pub(crate) fn load_inventory(bucket: &Bucket) -> Result<Inventory, Error> {
+    let listed = bucket.list()?;
+    let mut manifests = std::collections::BTreeMap::new();
+    for name in listed.iter().map(|it| &it.name).filter(|name| index_in("full", name).is_some()) {
+        match bucket.get(name).and_then(|content| Ok(Manifest::decode(name, &content)?)) {
+            Err(Error::Corrupt { .. }) => {}
+            manifest => drop(manifests.insert(name.clone(), manifest?)),
+        }
+    }
+    Ok(Inventory::new(listed, manifests, &Default::default()))
 }
 
 type Fetch<'a> = &'a dyn Fn(&str) -> Result<Bytes, Error>;

@@ -17,6 +17,12 @@ use serde::{Deserialize, Serialize};
 pub struct BackupsBody {
     /// This cluster's archive, for `restore --from`. `null` if continuous backups are disabled.
     pub url: Option<String>,
+    /// The URL of the S3-compatible service, if the settings name one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// The bucket's region, if the settings name one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
     /// The restorable ranges, oldest first. There is a gap between any two.
     pub ranges: Vec<BackupRange>,
     /// The full backups, oldest first.
@@ -25,6 +31,10 @@ pub struct BackupsBody {
     pub log_bytes: u64,
     /// Objects that failed verification. `ranges` does not rely on them.
     pub corrupt: Vec<String>,
+    /// Set if two clusters have written to this archive: the last revision that both have. Later
+    /// points cannot be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork_revision: Option<u64>,
     /// The maximum age of a write that cannot be restored yet.
     pub lag_ms: Option<u64>,
     /// The leader's last successful verification.

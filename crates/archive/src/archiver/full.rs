@@ -8,8 +8,9 @@ use super::{Job, Phase, Shared};
 use crate::bucket::runtime;
 use crate::error::Error;
 use crate::inventory::{Full, Inventory};
-use crate::layout::{self, FORMAT, Manifest, OBJECT_BYTES};
+use crate::layout::{self, Manifest, OBJECT_BYTES, PLAIN_FORMAT};
 use crate::restore::read_full;
+use ::archiver::retention;
 use replica::node::{Alarm, Consistency, wall_ms};
 
 const POLL: Duration = Duration::from_secs(1);
@@ -51,7 +52,6 @@ impl Leader<'_> {
             self.list()?;
             (self.listed_at, self.is_verified) = (Some(Instant::now()), false);
         }
-        // Pruning comes first, in case the destination is full. Its failure must not stop backups.
         let pruned = self.prune();
         if self.is_full_due() {
             self.listed_at = None;
@@ -76,8 +76,7 @@ impl Leader<'_> {
     fn list(&self) -> Result<(), Error> {
         let Shared { node, bucket, .. } = self.shared;
         self.shared.state().unlisted.clear();
-        let corrupt = self.shared.state().inventory.corrupt.clone();
-        let mut inventory = Inventory::load(bucket, &corrupt)?;
+        let mut inventory = crate::restore::load_inventory(bucket)?;
         let view = runtime().block_on(node.view(Consistency::Linearizable, QUORUM_TIMEOUT));
         let applied = view.map_err(Error::unavailable)?.applied().0;
         if let Some((index, chain)) = inventory.newest()
@@ -116,8 +115,15 @@ impl Leader<'_> {
             .map_err(|why| Error::unavailable(format!("no checkpoint is available: {why:?}")))?;
         let (began, time_ms) = (Instant::now(), wall_ms());
         let (index, chain) = (backup.description().applied.index.0, backup.description().chain);
-        let mut manifest =
-            Manifest { format: FORMAT, index, chain, time_ms, bytes: 0, parts: Vec::new() };
+        let mut manifest = Manifest {
+            format: PLAIN_FORMAT,
+            index,
+            chain,
+            time_ms,
+            stamp_ms: 0,
+            bytes: 0,
+            parts: Vec::new(),
+        };
         let mut upload = |part: Vec<u8>| {
             self.check_leadership()?;
             if began.elapsed() > PIN_GRACE + Duration::from_secs(manifest.bytes >> 20) {
@@ -192,22 +198,17 @@ impl Leader<'_> {
     fn prune(&self) -> Result<(), Error> {
         let retention_ms =
             self.shared.settings.retention.as_millis().try_into().unwrap_or(u64::MAX);
-        let state = self.shared.state();
-        let base = state.inventory.retention_base(wall_ms(), retention_ms).cloned();
-        let [manifests, data] =
-            state.inventory.before(base.as_ref().map_or(0, |it| it.manifest.index));
-        let data = [data, state.inventory.orphans()].concat();
-        drop(state);
-        if manifests.is_empty() && data.is_empty() {
+        let inventory = self.shared.state().inventory.clone();
+        let base = retention::base(&inventory, u64::MAX, wall_ms(), retention_ms);
+        let Some(base) = base else { return Ok(()) };
+        let expired = retention::expired(&inventory, base.manifest.index);
+        if expired.is_empty() {
             return Ok(());
         }
-        if let Some(base) = base.filter(|_| !manifests.is_empty()) {
-            self.verify(&base)?;
-        }
+        self.verify(base)?;
         self.check_leadership()?;
-        // Manifests go first, so that an interruption leaves no listed backup without its parts.
-        self.shared.bucket.delete(&manifests)?;
-        self.shared.bucket.delete(&data)?;
+        self.shared.bucket.delete(&expired.manifests)?;
+        self.shared.bucket.delete(&expired.data)?;
         self.list()
     }
 }

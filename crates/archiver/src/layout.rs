@@ -7,33 +7,42 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::error::Error;
+use crate::Fault;
 use store::Entry;
 use store::log::frame::Frames;
 
 /// An object is closed once it has this many bytes.
-pub(crate) const OBJECT_BYTES: usize = 8 << 20;
+pub const OBJECT_BYTES: usize = 8 << 20;
 /// [`OBJECT_BYTES`] plus the largest log entry and the overhead of encryption, rounded up.
-pub(crate) const OBJECT_MAX: u64 = 32 << 20;
-pub(crate) const ENCRYPTED: &str = ".age";
-pub(crate) const FORMAT: u32 = 1;
+pub const OBJECT_MAX: u64 = 32 << 20;
+pub const ENCRYPTED: &str = ".age";
+/// Precedes [`ENCRYPTED`] in a name.
+pub const COMPRESSED: &str = ".zst";
+const EXTENSIONS: [&str; 5] = ["", ".json", ENCRYPTED, COMPRESSED, ".zst.age"];
+/// The format of a manifest that 0.3.0 reads.
+pub const PLAIN_FORMAT: u32 = 1;
+/// The objects are compressed. 0.3.0 would skip their names, so this makes it reject the archive.
+pub const COMPACT_FORMAT: u32 = 2;
 
-pub(crate) fn name(stem: &str, content: &[u8], extension: &str) -> String {
+#[must_use]
+pub fn name(stem: &str, content: &[u8], extension: &str) -> String {
     format!("{stem}-{:032x}{extension}", xxh3_128(content))
 }
 
 fn hash(name: &str) -> Option<u128> {
     let (_, last) = name.rsplit_once('-')?;
     let (hash, extension) = last.split_at_checked(32)?;
-    u128::from_str_radix(hash, 16).ok().filter(|_| ["", ".json", ENCRYPTED].contains(&extension))
+    u128::from_str_radix(hash, 16).ok().filter(|_| EXTENSIONS.contains(&extension))
 }
 
-pub(crate) fn matches_hash(name: &str, content: &[u8]) -> bool {
+#[must_use]
+pub fn matches_hash(name: &str, content: &[u8]) -> bool {
     hash(name) == Some(xxh3_128(content))
 }
 
 /// The log index with which the name of an object in `directory` begins.
-pub(crate) fn index_in(directory: &str, name: &str) -> Option<u64> {
+#[must_use]
+pub fn index_in(directory: &str, name: &str) -> Option<u64> {
     let file = name.strip_prefix(directory)?.strip_prefix('/')?;
     let is_plain = file.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c));
     hash(file).filter(|_| is_plain)?;
@@ -50,26 +59,31 @@ pub struct Manifest {
     pub chain: u64,
     /// When the backup began, by the leader's clock.
     pub time_ms: u64,
+    /// The newest wall-clock stamp of a change in the backup; 0 if unknown.
+    #[serde(default)]
+    pub stamp_ms: u64,
+    /// The stored size of all parts.
     pub bytes: u64,
     /// The objects whose plaintexts, concatenated, are a backup file.
     pub parts: Vec<String>,
 }
 
 impl Manifest {
-    pub fn decode(name: &str, content: &[u8]) -> Result<Self, Error> {
-        let it: Self = serde_json::from_slice(content).map_err(|why| Error::corrupt(name, why))?;
-        if it.format != FORMAT {
+    pub fn decode(name: &str, content: &[u8]) -> Result<Self, Fault> {
+        let it: Self = serde_json::from_slice(content).map_err(|why| Fault::corrupt(name, why))?;
+        if !(PLAIN_FORMAT..=COMPACT_FORMAT).contains(&it.format) {
             let why = format!("object {name} has format {}, which needs a newer mmapd", it.format);
-            return Err(Error::Config(why));
+            return Err(Fault::Config(why));
         }
         let is_own = |directory, name| index_in(directory, name) == Some(it.index);
         if !is_own("full", name) || !it.parts.iter().all(|part| is_own("parts", part)) {
-            return Err(Error::corrupt(name, "it describes another backup"));
+            return Err(Fault::corrupt(name, "it describes another backup"));
         }
         Ok(it)
     }
 
-    pub(crate) fn is_encrypted(&self) -> bool {
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
         self.parts.iter().any(|part| part.ends_with(ENCRYPTED))
     }
 }
@@ -116,15 +130,15 @@ impl Segment {
         frames: &Bytes,
         index: u64,
         chain: u64,
-    ) -> Result<Vec<Entry>, Error> {
+    ) -> Result<Vec<Entry>, Fault> {
         let mut entries = Vec::new();
         for frame in Frames::new(frames) {
-            let frame = frame.map_err(|why| Error::corrupt(&self.name, why))?;
+            let frame = frame.map_err(|why| Fault::corrupt(&self.name, why))?;
             if frame.id.index.0 <= index {
                 continue;
             }
             if entries.is_empty() && !(frame.id.index.0 - 1 == index && frame.continues(chain)) {
-                return Err(Error::corrupt(
+                return Err(Fault::corrupt(
                     &self.name,
                     format!("it does not follow entry {index}"),
                 ));
@@ -133,16 +147,70 @@ impl Segment {
             entries.push(Entry { id, kind, time_ms: frame.time_ms, chain: frame.chain, payload });
         }
         if entries.last().map(|entry| entry.id.index.0) != Some(self.last) {
-            return Err(Error::corrupt(&self.name, "its entries do not match its name"));
+            return Err(Fault::corrupt(&self.name, "its entries do not match its name"));
         }
         Ok(entries)
     }
+}
+
+/// An object with which a leader announces that it writes to the archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// The newest entry in the archive at that time. The leader's cluster has it too.
+    pub position: u64,
+    /// How many claims the cluster had committed before this one.
+    pub sequence: u64,
+    pub id: u64,
+}
+
+impl Claim {
+    const CONTENT: &[u8] = b"{}\n";
+
+    /// The object's name and content.
+    #[must_use]
+    pub fn encode(&self) -> (String, Vec<u8>) {
+        let stem = format!("claims/{:020}-{}-{:016x}", self.position, self.sequence, self.id);
+        (name(&stem, Self::CONTENT, ".json"), Self::CONTENT.to_vec())
+    }
+
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        let position = index_in("claims", name)?;
+        let [_, sequence, id, _] = name.split('-').collect::<Vec<_>>().try_into().ok()?;
+        Some(Self {
+            position,
+            sequence: sequence.parse().ok()?,
+            id: u64::from_str_radix(id, 16).ok()?,
+        })
+    }
+}
+
+/// The name and content of the note that two clusters have written entries after `position`.
+#[must_use]
+pub fn fork_note(position: u64) -> (String, Vec<u8>) {
+    let content = format!("{{\"last_shared_revision\": {position}}}\n").into_bytes();
+    (name(&format!("claims/{position:020}-fork"), &content, ".json"), content)
+}
+
+/// The position in the name of a [`fork_note`].
+#[must_use]
+pub fn fork_in(name: &str) -> Option<u64> {
+    index_in("claims", name).filter(|_| name.split('-').nth(1) == Some("fork"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use raft::types::{EntryKind, Index, LogId, Term};
+
+    #[test]
+    fn claims_and_notes_are_told_apart_by_name() {
+        let claim = Claim { position: 9, sequence: 2, id: u64::MAX };
+        let (claim_name, _) = claim.encode();
+        let (note_name, _) = fork_note(9);
+        assert_eq!((Claim::parse(&claim_name), fork_in(&claim_name)), (Some(claim), None));
+        assert_eq!((Claim::parse(&note_name), fork_in(&note_name)), (None, Some(9)));
+    }
 
     #[test]
     fn a_segment_must_be_complete_and_continue_the_chain() {

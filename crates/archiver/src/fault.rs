@@ -1,0 +1,28 @@
+//! Why a step of the archiver failed.
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Fault {
+    /// An operator has to change something.
+    #[error("{0}")]
+    Config(String),
+    /// A retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The destination refuses the request.
+    #[error("{0}")]
+    Denied(String),
+    #[error("object {0} is missing")]
+    Missing(String),
+    /// An object exists, but cannot be used.
+    #[error("object {object} {why}")]
+    Corrupt { object: String, why: String },
+    /// The node has lost its leadership or is stopping, or the destination has changed.
+    #[error("the work was interrupted")]
+    Interrupted,
+}
+
+impl Fault {
+    pub fn corrupt(object: &str, why: impl std::fmt::Display) -> Self {
+        Self::Corrupt { object: object.to_owned(), why: format!("is corrupt: {why}") }
+    }
+}

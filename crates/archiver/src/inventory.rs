@@ -1,0 +1,222 @@
+//! The objects of one cluster's archive, and what they can restore.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::layout::{Claim, Manifest, Segment, fork_in, index_in};
+use api::answers::{BackupRange, BackupsBody, FullBackup};
+use api::moment;
+
+/// An object in a listing.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    pub name: String,
+    pub bytes: u64,
+    /// When the object was stored, by the destination's clock.
+    pub stored_ms: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct Full {
+    pub name: String,
+    pub manifest: Manifest,
+    pub stored_ms: u64,
+    /// All its parts are listed with their size, and none is known to be damaged.
+    pub is_usable: bool,
+}
+
+/// Every log index from `first` to `last` can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    pub first: u64,
+    pub last: u64,
+    pub from_ms: u64,
+    pub to_ms: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Inventory {
+    /// The full backups with a readable manifest, oldest first.
+    pub fulls: Vec<Full>,
+    pub segments: BTreeSet<Segment>,
+    /// Manifests and segments that are damaged or unreadable.
+    pub corrupt: BTreeSet<String>,
+    /// The last entry before two clusters wrote different histories to the archive.
+    pub fork: Option<u64>,
+    pub claims: BTreeMap<String, Claim>,
+    /// The size of each part of a full backup.
+    pub(crate) parts: BTreeMap<String, u64>,
+    /// When the newest object was stored.
+    pub(crate) stored_ms: u64,
+}
+
+impl Inventory {
+    /// Ignores objects with foreign names. A listed manifest that is not in `manifests` counts as
+    /// corrupt, like the names in `damaged`.
+    #[must_use]
+    pub fn new(
+        listed: impl IntoIterator<Item = Listed>,
+        mut manifests: BTreeMap<String, Manifest>,
+        damaged: &BTreeSet<String>,
+    ) -> Self {
+        let mut found = Self::default();
+        for Listed { name, bytes, stored_ms } in listed {
+            found.stored_ms = found.stored_ms.max(stored_ms);
+            if index_in("parts", &name).is_some() {
+                found.parts.insert(name, bytes);
+            } else if let Some(manifest) = manifests.remove(&name) {
+                found.fulls.push(Full { name, manifest, stored_ms, is_usable: false });
+            } else if index_in("full", &name).is_some() {
+                found.corrupt.insert(name);
+            } else if let Some(claim) = Claim::parse(&name) {
+                found.claims.insert(name, claim);
+            } else if let Some(position) = fork_in(&name) {
+                found.fork = Some(position.min(found.fork.unwrap_or(position)));
+            } else {
+                found.segments.extend(Segment::parse(&name, bytes));
+            }
+        }
+        for full in &mut found.fulls {
+            let add = |sum: u64, part| sum.checked_add(*found.parts.get(part)?);
+            full.is_usable =
+                full.manifest.parts.iter().try_fold(0, add) == Some(full.manifest.bytes);
+        }
+        found.fulls.sort_by_key(|full| (full.manifest.index, full.stored_ms));
+        found.exclude(damaged);
+        found
+    }
+
+    /// Stops relying on the manifests and segments with these names.
+    pub(crate) fn exclude(&mut self, damaged: &BTreeSet<String>) {
+        for full in self.fulls.iter_mut().filter(|full| damaged.contains(&full.name)) {
+            full.is_usable = false;
+            self.corrupt.insert(full.name.clone());
+        }
+        let segments = self.segments.extract_if(.., |segment| damaged.contains(&segment.name));
+        self.corrupt.extend(segments.map(|segment| segment.name));
+    }
+
+    /// The full backups that a restore can begin with, oldest first.
+    pub fn usable_fulls(&self) -> impl DoubleEndedIterator<Item = &Full> {
+        let end = self.fork.unwrap_or(u64::MAX);
+        self.fulls.iter().filter(move |full| full.is_usable && full.manifest.index <= end)
+    }
+
+    /// The restorable ranges, oldest first. There is a gap between any two.
+    #[must_use]
+    pub fn spans(&self) -> Vec<Span> {
+        let end = self.fork.unwrap_or(u64::MAX);
+        let mut segments = self.segments.iter().filter(|segment| segment.last <= end).peekable();
+        let mut spans = Vec::<Span>::new();
+        for &Full { manifest: Manifest { index, time_ms, .. }, .. } in self.usable_fulls() {
+            if let Some(span) = spans.last_mut().filter(|span| index <= span.last) {
+                span.to_ms = span.to_ms.max(time_ms);
+                continue;
+            }
+            let mut span = Span { first: index, last: index, from_ms: time_ms, to_ms: time_ms };
+            while let Some(segment) = segments.next_if(|it| it.first <= span.last + 1) {
+                if segment.last > span.last {
+                    span.last = segment.last;
+                    span.to_ms = span.to_ms.max(segment.time_ms);
+                }
+            }
+            spans.push(span);
+        }
+        spans
+    }
+
+    /// The index and chain hash of the newest entry, even if a gap or a fork precedes it.
+    #[must_use]
+    pub fn newest(&self) -> Option<(u64, u64)> {
+        let fulls = self.fulls.iter().map(|full| (full.manifest.index, full.manifest.chain));
+        self.segments.iter().map(|segment| (segment.last, segment.chain)).chain(fulls).max()
+    }
+
+    #[must_use]
+    pub fn describe(&self, url: &str) -> BackupsBody {
+        let range = |span: Span| BackupRange {
+            from_revision: span.first,
+            to_revision: span.last,
+            from: moment::utc(span.from_ms),
+            to: moment::utc(span.to_ms),
+        };
+        let full = |Full { manifest, .. }: &Full| FullBackup {
+            revision: manifest.index,
+            at: moment::utc(manifest.time_ms),
+            bytes: manifest.bytes,
+            encrypted: manifest.is_encrypted(),
+        };
+        BackupsBody {
+            url: Some(url.to_owned()),
+            ranges: self.spans().into_iter().map(range).collect(),
+            full: self.usable_fulls().map(full).collect(),
+            log_bytes: self.segments.iter().map(|segment| segment.bytes).sum(),
+            corrupt: self.corrupt.iter().cloned().collect(),
+            fork_revision: self.fork,
+            ..BackupsBody::default()
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::layout::{fork_note, name};
+
+    pub(crate) fn full_name(index: u64) -> String {
+        name(&format!("full/{index:020}"), b"", ".json")
+    }
+
+    pub(crate) fn segment_name(first: u64, last: u64) -> String {
+        name(&format!("log/{first:020}-{last:020}-{last}-0"), b"", "")
+    }
+
+    fn part_name(index: u64) -> String {
+        name(&format!("parts/{index:020}-0"), b"", "")
+    }
+
+    /// Entry N was written and stored at time N. The objects in `without` are missing.
+    pub(crate) fn example(without: &[String], with: &[String]) -> Inventory {
+        let mut objects: Vec<_> = with.iter().map(|name| (name.clone(), 0)).collect();
+        let mut manifests = BTreeMap::new();
+        for index in [5, 15, 40] {
+            let parts = vec![part_name(index)];
+            let manifest = Manifest {
+                format: 1,
+                index,
+                chain: 0,
+                time_ms: index,
+                stamp_ms: 0,
+                bytes: 1,
+                parts,
+            };
+            manifests.insert(full_name(index), manifest);
+            objects.extend([(full_name(index), index), (part_name(index), index)]);
+        }
+        let segments = [(3, 10), (11, 20), (12, 14), (13, 25), (27, 30), (38, 50)];
+        objects.extend(segments.map(|(first, last)| (segment_name(first, last), last)));
+        objects.retain(|(name, _)| !without.contains(name));
+        let listed =
+            objects.into_iter().map(|(name, stored_ms)| Listed { name, bytes: 1, stored_ms });
+        Inventory::new(listed, manifests, &BTreeSet::new())
+    }
+
+    pub(crate) fn points(inventory: &Inventory) -> BTreeSet<u64> {
+        inventory.spans().iter().flat_map(|span| span.first..=span.last).collect()
+    }
+
+    #[test]
+    fn overlaps_join_and_a_gap_lasts_until_the_next_full_backup() {
+        assert_eq!(points(&example(&[], &[])), (5..=25).chain(40..=50).collect());
+    }
+
+    #[test]
+    fn a_full_backup_without_its_parts_restores_nothing() {
+        assert_eq!(points(&example(&[part_name(5), part_name(40)], &[])), (15..=25).collect());
+    }
+
+    #[test]
+    fn nothing_after_a_fork_is_restorable() {
+        let notes = [fork_note(30).0, fork_note(20).0];
+        assert_eq!(points(&example(&[], &notes)), (5..=20).collect());
+    }
+}
