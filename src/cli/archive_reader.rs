@@ -32,12 +32,12 @@ async fn access<T: Send + 'static>(
     url: &str,
     read: impl FnOnce(Destination) -> Result<T, archive::Error> + Send + 'static,
 ) -> Result<T, Failure> {
-    use archive::Error::{Config, Corrupt, Local, NotCovered, Unavailable};
+    use archive::Error::{Config, Corrupt, Denied, Local, NotCovered, Unavailable};
     let destination = Destination::new(url, &Default::default());
     let done = tokio::task::spawn_blocking(|| read(destination?)).await;
     done.map_err(|error| Failure::other(error.to_string()))?.map_err(|error| match error {
         Config(why) => Failure::usage(why),
-        Unavailable(why) => Failure::unavailable(why),
+        Unavailable(why) | Denied(why) => Failure::unavailable(why),
         Corrupt { .. } | Local(_) | NotCovered(_) => Failure::other(error.to_string()),
     })
 }

@@ -201,7 +201,7 @@ impl From<Error> for Fatal {
             Error::Local(RestoreError::Place(error)) => return error.into(),
             Error::Config(_) | Error::Local(RestoreError::Unfit(_)) => Exit::Config,
             Error::Corrupt { .. } | Error::Local(RestoreError::Backup(_)) => Exit::Corrupt,
-            Error::Unavailable(_) => Exit::Io,
+            Error::Unavailable(_) | Error::Denied(_) => Exit::Io,
             Error::NotCovered(_) => Exit::Failure,
         };
         Self { exit, message: error.to_string() }

@@ -16,18 +16,18 @@ use crate::error::Error;
 pub struct Destination {
     pub(crate) url: String,
     pub(crate) service: Service,
-    pub(crate) prefix: Path,
 }
 
 #[derive(Debug)]
 pub(crate) enum Service {
     Directory(PathBuf),
-    S3(S3),
+    S3(Box<S3>),
 }
 
 #[derive(Debug)]
 pub(crate) struct S3 {
     pub(crate) bucket: String,
+    pub(crate) prefix: Path,
     pub(crate) endpoint: Option<String>,
     pub(crate) region: Option<String>,
     pub(crate) credentials: Credentials,
@@ -62,7 +62,7 @@ impl Destination {
 
     /// No error quotes the URL, because it may contain a password.
     fn parse(url: &str, settings: &settings::Backup, env: Lookup<'_>) -> Result<Self, Error> {
-        let (service, prefix) = match url.split_once("://") {
+        let service = match url.split_once("://") {
             None => directory(url)?,
             Some(("file", path)) if path.starts_with('/') => directory(path)?,
             Some(("s3", rest)) => {
@@ -78,13 +78,14 @@ impl Destination {
                 let s3 = S3 {
                     credentials: credentials(settings, env)?,
                     bucket: bucket.to_owned(),
+                    prefix,
                     endpoint: endpoint(settings, env)?,
                     region: nonempty(&settings.region).or_else(|| env("AWS_REGION")),
                 };
                 if s3.region.as_ref().is_some_and(|region| !region.chars().all(is_name)) {
                     return Err(invalid("invalid S3 region: use a name such as eu-west-1"));
                 }
-                (Service::S3(s3), prefix)
+                Service::S3(Box::new(s3))
             }
             Some(_) => {
                 return Err(invalid(
@@ -92,11 +93,11 @@ impl Destination {
                 ));
             }
         };
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), service, prefix })
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), service })
     }
 }
 
-fn directory(text: &str) -> Result<(Service, Path), Error> {
+fn directory(text: &str) -> Result<Service, Error> {
     if text.starts_with(['~', '$']) || text.starts_with("s3:") {
         return Err(invalid(
             "invalid archive URL: use s3://BUCKET/PREFIX or a directory's full path",
@@ -108,9 +109,7 @@ fn directory(text: &str) -> Result<(Service, Path), Error> {
         let real = |above: &std::path::Path| {
             Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?))
         };
-        let path = path.ancestors().find_map(real)?;
-        let prefix = Path::from_absolute_path(&path).ok()?;
-        Some((Service::Directory(path), prefix))
+        path.ancestors().find_map(real).map(Service::Directory)
     };
     resolve().ok_or_else(|| invalid("the archive's directory is not a valid path"))
 }

@@ -12,7 +12,11 @@ pub enum Error {
     /// A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// An object is missing, truncated or corrupt.
+    /// The destination rejects the request until someone intervenes: a permission or the bucket is
+    /// missing, the region is wrong, or the certificate is not trusted.
+    #[error("{0}")]
+    Denied(String),
+    /// An object is missing, truncated, corrupt or in cold storage.
     #[error("object {object} {why}")]
     Corrupt { object: String, why: String },
     /// The archive does not cover the requested point.

@@ -2,7 +2,7 @@
 //!
 //! | module | role |
 //! |---|---|
-//! | `destination`, `s3`, `bucket` | validate a location, and read and write its objects |
+//! | `destination`, `bucket`, `directory`, `s3` | validate a location, and read and write its objects |
 //! | `layout`, `encryption` | the names and contents of objects |
 //! | `inventory` | what an archive can restore, and what retention may delete |
 //! | `archiver` | uploads, verifies and prunes on a running node |
@@ -15,6 +15,7 @@
 mod archiver;
 mod bucket;
 mod destination;
+mod directory;
 mod encryption;
 mod error;
 mod replay;

@@ -75,6 +75,9 @@ impl Leader<'_> {
     /// Reads the inventory, and checks that the cluster's log continues the archive.
     fn list(&self) -> Result<(), Error> {
         let Shared { node, bucket, .. } = self.shared;
+        if bucket.is_directory() {
+            bucket.create()?;
+        }
         self.shared.state().unlisted.clear();
         let mut inventory = crate::restore::load_inventory(bucket)?;
         let view = runtime().block_on(node.view(Consistency::Linearizable, QUORUM_TIMEOUT));

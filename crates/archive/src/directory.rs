@@ -1,0 +1,250 @@
+//! Stores objects as files, on a local or a network file system.
+//!
+//! Files are private to their owner, unless the directory that they are created in is shared with
+//! its group. So nodes can have different user IDs, and the operator decides who reads the archive.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use rustix::io::Errno;
+
+use crate::bucket::{Listed, STALL, buffer_for, time_to_drain};
+use crate::error::Error;
+use files::Draft;
+use replica::tasks;
+
+/// A directory may share its disk with a node, so this much stays free, or a tenth of a small disk.
+const FREE_BYTES: u64 = 1 << 30;
+/// Reads report their progress in steps of this size.
+const READ_BYTES: u64 = 256 << 10;
+/// Writes are synced, and report their progress, in steps of this size.
+const SYNC_BYTES: usize = 4 << 20;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Directory(pub(crate) PathBuf);
+
+/// Set by blocking work whenever it has completed a step.
+#[derive(Default)]
+struct Progress(AtomicBool);
+
+impl Progress {
+    fn report(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Directory {
+    pub(crate) async fn create(&self) -> Result<(), Error> {
+        self.run("create", STALL, |root, _| {
+            let missing: Vec<_> = root.ancestors().take_while(|it| !it.is_dir()).collect();
+            missing.into_iter().rev().try_for_each(create_directory)
+        })
+        .await
+    }
+
+    pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Error> {
+        let patience = STALL + time_to_drain(content.len().min(SYNC_BYTES));
+        let name = name.to_owned();
+        let content = content.clone();
+        self.run("write to", patience, move |root, progress| {
+            write(root, &name, &content, progress).map_err(|error| match root.try_exists() {
+                Ok(false) => io::Error::other("the directory does not exist; is it mounted?"),
+                Ok(true) | Err(_) => error,
+            })
+        })
+        .await
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
+        let object = Self(self.0.join(name));
+        let opened = object.run("read", STALL, |path, _| {
+            let Some(file) = existing(File::open(path))? else { return Ok(None) };
+            let metadata = file.metadata()?;
+            Ok(metadata.is_file().then(|| file.take(metadata.len())))
+        });
+        let mut file = opened.await?.ok_or_else(|| Error::missing(name))?;
+        let mut content = buffer_for(name, file.limit())?;
+        let read = object.run("read", STALL, move |_, progress| {
+            while file.by_ref().take(READ_BYTES).read_to_end(&mut content)? > 0 {
+                progress.report();
+            }
+            Ok(content)
+        });
+        read.await
+    }
+
+    pub(crate) async fn list(
+        &self,
+        directory: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<Listed>, Error> {
+        let mut pending = vec![PathBuf::from(directory)];
+        let after = after.unwrap_or_default().to_owned();
+        self.run("list", STALL, move |root, progress| {
+            let mut listed = Vec::new();
+            while let Some(directory) = pending.pop() {
+                for entry in existing(fs::read_dir(root.join(&directory)))?.into_iter().flatten() {
+                    progress.report();
+                    let entry = entry?;
+                    let path = directory.join(entry.file_name());
+                    let Some(name) = path.to_str() else { continue };
+                    let is_wanted = *name > *after;
+                    if !is_wanted && entry.file_type().is_ok_and(|it| it.is_file()) {
+                        continue;
+                    }
+                    let Some(metadata) = existing(fs::metadata(entry.path()))? else { continue };
+                    if metadata.is_dir() {
+                        pending.push(path);
+                    } else if is_wanted && metadata.is_file() {
+                        let age = metadata.modified()?.duration_since(UNIX_EPOCH);
+                        let stored_ms = age.unwrap_or_default().as_millis().try_into().unwrap_or(0);
+                        listed.push(Listed { name: name.into(), bytes: metadata.len(), stored_ms });
+                    }
+                }
+            }
+            Ok(listed)
+        })
+        .await
+    }
+
+    pub(crate) async fn children(&self) -> Result<Vec<String>, Error> {
+        self.run("list", STALL, |root, progress| {
+            let mut names = Vec::new();
+            for entry in existing(fs::read_dir(root))?.into_iter().flatten() {
+                progress.report();
+                let entry = entry?;
+                names
+                    .extend(entry.file_name().into_string().ok().filter(|_| entry.path().is_dir()));
+            }
+            names.sort_unstable();
+            Ok(names)
+        })
+        .await
+    }
+
+    pub(crate) async fn delete(&self, names: &[String]) -> Result<(), Error> {
+        let names = names.to_vec();
+        self.run("delete from", STALL, move |root, progress| {
+            let paths: Vec<_> = names.iter().map(|name| root.join(name)).collect();
+            for path in &paths {
+                existing(fs::remove_file(path))?;
+                progress.report();
+            }
+            // A manifest must not reappear after a crash, once its parts are deleted.
+            let mut parents: Vec<_> = paths.iter().filter_map(|path| path.parent()).collect();
+            parents.dedup();
+            for parent in parents {
+                existing(File::open(parent).and_then(|it| it.sync_all()))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Runs `work` on another thread, and abandons it if it reports no progress for `patience`.
+    async fn run<T: Send + 'static>(
+        &self,
+        verb: &str,
+        patience: Duration,
+        work: impl FnOnce(&Path, &Progress) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let progress = Arc::new(Progress::default());
+        let reported = Arc::clone(&progress);
+        let path = self.0.clone();
+        let mut done = std::pin::pin!(tasks::spawn_blocking(move || work(&path, &reported)));
+        let result = loop {
+            match tokio::time::timeout(patience, &mut done).await {
+                Ok(result) => break result.map_err(Error::unavailable)?,
+                Err(_) if progress.0.swap(false, Ordering::Relaxed) => {}
+                Err(_) => {
+                    let seconds = patience.as_secs();
+                    break Err(io::Error::other(format!("it did not respond in {seconds}s")));
+                }
+            }
+        };
+        result.map_err(|error| {
+            let why = format!("cannot {verb} {}: {error}", self.0.display());
+            match Errno::from_io_error(&error) {
+                Some(Errno::ACCESS | Errno::PERM) => Error::Denied(format!(
+                    "{why}; users with different IDs need a common group that owns the archive, \
+                     and mode 2770 on its directories"
+                )),
+                Some(Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::ROFS) => {
+                    Error::Denied(why)
+                }
+                Some(_) | None => Error::Unavailable(why),
+            }
+        })
+    }
+}
+
+fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Result<()> {
+    check_space(root, content.len() as u64)?;
+    for (end, _) in name.match_indices('/') {
+        create_directory(&root.join(&name[..end]))?;
+    }
+    let path = root.join(name);
+    // A temporary name that began with the object's name would be listed as that object.
+    let (draft, mut file) = Draft::create_as(&path.with_file_name("incomplete"), &path)?;
+    share(draft.path(), &file, 0o640)?;
+    for step in content.chunks(SYNC_BYTES) {
+        file.write_all(step)?;
+        file.sync_all()?;
+        progress.report();
+    }
+    draft.replace()
+}
+
+/// Creates a directory durably, if it is missing. Its parent must exist.
+fn create_directory(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    match DirBuilder::new().mode(0o700).create(path) {
+        // Another node has just created it.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => return Ok(()),
+        created => created?,
+    }
+    share(path, &File::open(path)?, 0o2770)?;
+    File::open(parent)?.sync_all()
+}
+
+/// Gives the new `file` at `path` its directory's group and `mode`, if that directory is shared.
+fn share(path: &Path, file: &File, mode: u32) -> io::Result<()> {
+    let directory = fs::metadata(path.parent().unwrap_or(path))?;
+    // The file stays private if this user is not in the group. Some file systems have no modes.
+    if is_shared(directory.mode())
+        && (file.metadata()?.gid() == directory.gid()
+            || std::os::unix::fs::fchown(file, None, Some(directory.gid())).is_ok())
+    {
+        drop(file.set_permissions(Permissions::from_mode(mode)));
+    }
+    Ok(())
+}
+
+/// Whether a directory's mode shows that it was set up for its group. The 775 of a common umask and
+/// the 1777 of `/tmp` do not.
+fn is_shared(mode: u32) -> bool {
+    const SET_GROUP_ID: u32 = 0o2000;
+    mode & 0o070 == 0o070 && (mode & SET_GROUP_ID != 0 || mode & 0o007 == 0)
+}
+
+fn check_space(directory: &Path, bytes: u64) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(directory)?;
+    let [size, free] = [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
+    if size > 0 && free < bytes + FREE_BYTES.min(size / 10) {
+        return Err(io::Error::other("the disk is almost full"));
+    }
+    Ok(())
+}

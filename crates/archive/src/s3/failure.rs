@@ -1,0 +1,138 @@
+//! Why a request to S3 failed, and whether a retry may help.
+
+use std::error::Error as StdError;
+use std::io;
+
+use object_store::client::{HttpError, HttpErrorKind};
+use reqwest::StatusCode;
+use serde::Deserialize;
+
+/// The most characters that are quoted from a response.
+const QUOTED_MAX: usize = 500;
+/// These come with a status of 4xx, or inside a successful response to a bulk delete.
+const TRANSIENT_CODES: [&str; 11] = [
+    "BadDigest",
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "InternalError",
+    "KMS.ThrottlingException",
+    "OperationAborted",
+    "RequestTimeout",
+    "ServiceUnavailable",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Transient,
+    Permanent,
+    Missing,
+    ColdStorage,
+}
+
+/// Travels through `object_store` as the source of its error.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub(super) struct Failure {
+    pub(super) kind: Kind,
+    pub(super) text: String,
+}
+
+/// The root of a response: an error, or for STS and bulk deletes a list of errors.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Document {
+    code: String,
+    message: String,
+    error: Vec<Reason>,
+}
+
+/// The other fields of an error are ignored, because they quote the signed request.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Reason {
+    code: String,
+    message: String,
+}
+
+impl Failure {
+    pub(super) fn transient(text: impl Into<String>) -> Self {
+        Self { kind: Kind::Transient, text: text.into() }
+    }
+
+    /// The failure that a response reports, if any. Its text omits the request's `secrets`.
+    pub(super) fn of_response(status: StatusCode, body: &[u8], secrets: &[String]) -> Option<Self> {
+        let Document { code, message, error } =
+            quick_xml::de::from_reader(body).unwrap_or_default();
+        let reasons = error.into_iter().chain([Reason { code, message }]);
+        let reason =
+            reasons.filter(|it| !it.code.is_empty()).min_by_key(|it| it.code == "NoSuchKey");
+        if reason.is_none() && status.is_success() {
+            return None;
+        }
+        let Reason { code, message } = reason.unwrap_or_default();
+        let kind = match (status.as_u16(), code.as_str()) {
+            (_, "NoSuchKey") => Kind::Missing,
+            (404, _) if body.is_empty() => Kind::Missing,
+            (_, "InvalidObjectState") => Kind::ColdStorage,
+            (408 | 429 | 500 | 502.., _) => Kind::Transient,
+            (_, code) if TRANSIENT_CODES.contains(&code) => Kind::Transient,
+            _ => Kind::Permanent,
+        };
+        let status = if status.is_success() { String::new() } else { status.to_string() };
+        let mut parts = vec![status, code, message];
+        parts.retain(|part| !part.is_empty());
+        Some(Self { kind, text: quote(&parts.join(": "), secrets) })
+    }
+
+    /// A failure below HTTP.
+    pub(super) fn of_connection(error: reqwest::Error) -> Self {
+        let error = error.without_url();
+        let cause = causes(&error).last().map(ToString::to_string).unwrap_or_default();
+        let cause = quote(&cause, &[]);
+        let permanent = |text| Self { kind: Kind::Permanent, text };
+        match causes(&error).find_map(|it| it.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(_)) => permanent(format!(
+                "TLS verification failed: {cause}; for a private CA, set AWS_CA_BUNDLE or \
+                 backup.ca_bundle"
+            )),
+            Some(_) if error.is_connect() => permanent(format!("TLS handshake failed: {cause}")),
+            // The type of a proxy's error is private.
+            _ if cause.contains("proxy authentication required") => permanent(cause),
+            _ => Self::transient(cause),
+        }
+    }
+}
+
+/// Every request is idempotent, because an object's name determines its content.
+impl From<Failure> for HttpError {
+    fn from(failure: Failure) -> Self {
+        let is_retried = failure.kind == Kind::Transient;
+        Self::new(if is_retried { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, failure)
+    }
+}
+
+/// `error` and its sources, including those that an `io::Error` wraps.
+pub(super) fn causes<'a>(
+    error: &'a (dyn StdError + 'static),
+) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |&it| match it.downcast_ref::<io::Error>() {
+        Some(wrapper) => wrapper.get_ref().map(|inner| inner as &dyn StdError),
+        None => it.source(),
+    })
+}
+
+/// Makes a service's text safe to log: one short line, without any word that has part of a secret.
+pub(super) fn quote(text: &str, secrets: &[String]) -> String {
+    // These parts survive if the service truncates or escapes a secret.
+    let runs = secrets.iter().flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric()));
+    let whole = secrets.iter().map(String::as_str).filter(|it| !it.is_empty());
+    let parts: Vec<_> = runs.filter_map(|run| run.get(..12)).chain(whole).collect();
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
+    let words = words.filter(|word| !word.is_empty()).take(QUOTED_MAX);
+    let redact = |word| if parts.iter().any(|it| str::contains(word, it)) { "***" } else { word };
+    let line = words.map(redact).collect::<Vec<_>>().join(" ");
+    line.chars().take(QUOTED_MAX).collect()
+}

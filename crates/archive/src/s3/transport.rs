@@ -1,0 +1,160 @@
+//! Sends the requests of `object_store`. Its own HTTP connector is not used, because it would
+//! enable HTTP/2 in every `reqwest` client of the binary, and limits a request's total time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
+use reqwest::{Method, StatusCode};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::failure::{Failure, Kind, quote};
+use crate::bucket::{STALL, time_to_drain};
+use crate::destination::S3;
+use crate::error::Error;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Linux's default limit for a socket's send buffer.
+const SEND_BUFFER: usize = 4 << 20;
+/// Enough for the response to a bulk delete of 1,000 objects.
+const DOCUMENT_MAX: usize = 2 << 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct Transport(reqwest::Client);
+
+impl Transport {
+    pub(super) fn new(s3: &S3) -> Result<Self, Error> {
+        let failed = |error: &dyn std::fmt::Debug| {
+            Error::Config(format!("cannot create the S3 client: {error:?}"))
+        };
+        let mut http = reqwest::Client::builder()
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .dns_resolver(Arc::new(client::Names::shared()))
+            .connect_timeout(CONNECT_TIMEOUT);
+        if s3.endpoint.as_ref().is_some_and(|url| url.starts_with("http:")) {
+            // Plain HTTP must work on a machine without CA certificates.
+            http =
+                http.tls_backend_preconfigured(client::tls_config(&[]).map_err(|it| failed(&it))?);
+        } else {
+            // This fails only if the provider is already installed.
+            drop(rustls::crypto::ring::default_provider().install_default());
+        }
+        http.build().map(Self).map_err(|it| failed(&it))
+    }
+
+    /// Waits for the response's headers for as long as the request's body makes progress.
+    async fn send(&self, mut request: HttpRequest) -> Result<reqwest::Response, Failure> {
+        let length = request.body().content_length();
+        if length > 0 {
+            request.headers_mut().insert(CONTENT_LENGTH, length.into());
+        }
+        let (extend, deadline) = watch::channel(Instant::now() + STALL);
+        let observe = move |frame: Frame<Bytes>| {
+            let bytes = frame.data_ref().map_or(0, Bytes::len);
+            extend.send_modify(|deadline| *deadline = extended(*deadline, Instant::now(), bytes));
+            frame
+        };
+        let request = request.map(|body| reqwest::Body::wrap(body.map_frame(observe)));
+        let request = request.try_into().map_err(Failure::of_connection)?;
+        let mut response = std::pin::pin!(self.0.execute(request));
+        loop {
+            let until = *deadline.borrow();
+            match timeout_at(until, &mut response).await {
+                Ok(response) => return response.map_err(Failure::of_connection),
+                Err(_) if *deadline.borrow() > until => {}
+                Err(_) => return Err(stalled()),
+            }
+        }
+    }
+}
+
+/// The deadline after another `bytes` were handed to the socket, where they may wait behind others.
+fn extended(deadline: Instant, now: Instant, bytes: usize) -> Instant {
+    let drained = deadline.max(now + STALL) + time_to_drain(bytes);
+    drained.min(now + STALL + time_to_drain(SEND_BUFFER))
+}
+
+fn stalled() -> Failure {
+    Failure::transient(format!("the service did not respond in {STALL:?}"))
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let secrets = secrets(&request);
+        // It reports the errors of single objects with status 200.
+        let is_bulk_delete =
+            request.method() == Method::POST && request.uri().query() == Some("delete");
+        let wants_token = request.headers().contains_key("x-aws-ec2-metadata-token-ttl-seconds");
+        let mut received = self.send(request).await?;
+        let status = received.status();
+        let headers = std::mem::take(received.headers_mut());
+        // On this status `object_store` falls back to IMDSv1, if AWS_IMDSV1_FALLBACK allows it.
+        let body = if wants_token && status == StatusCode::FORBIDDEN {
+            Bytes::new().into()
+        } else if status.is_success() && !is_bulk_delete {
+            let frames = chunks(received).map_ok(Frame::data).map_err(HttpError::from);
+            HttpResponseBody::new(StreamBody::new(frames))
+        } else {
+            let document = document(received).await?;
+            if let Some(mut failure) = Failure::of_response(status, &document, &secrets) {
+                let region = headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
+                let is_misdirected = failure.kind == Kind::Permanent && status.as_u16() <= 400;
+                if let Some(region) = region.filter(|_| is_misdirected) {
+                    failure.text += &format!(" (the bucket is in {})", quote(region, &secrets));
+                }
+                return Err(failure.into());
+            }
+            document.into()
+        };
+        let mut response = HttpResponse::new(body);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        Ok(response)
+    }
+}
+
+/// The request's signature and tokens.
+fn secrets(request: &HttpRequest) -> Vec<String> {
+    let header = |name: &str| request.headers().get(name)?.to_str().ok();
+    let signature = header(AUTHORIZATION.as_str()).and_then(|it| it.rsplit("Signature=").next());
+    let mut parameters = request.uri().query().unwrap_or_default().split('&');
+    let identity = parameters.find_map(|it| it.strip_prefix("WebIdentityToken="));
+    let all =
+        [signature, identity, header("x-amz-security-token"), header("x-amz-s3session-token")];
+    all.into_iter().flatten().map(str::to_owned).collect()
+}
+
+fn chunks(response: reqwest::Response) -> impl Stream<Item = Result<Bytes, Failure>> {
+    stream::try_unfold(response, |mut response| async move {
+        let chunk = timeout(STALL, response.chunk()).await.map_err(|_| stalled())?;
+        Ok(chunk.map_err(Failure::of_connection)?.map(|chunk| (chunk, response)))
+    })
+}
+
+async fn document(response: reqwest::Response) -> Result<Vec<u8>, Failure> {
+    let mut chunks = std::pin::pin!(chunks(response));
+    let mut document = Vec::new();
+    while document.len() < DOCUMENT_MAX
+        && let Some(chunk) = chunks.try_next().await?
+    {
+        document.extend_from_slice(&chunk);
+    }
+    Ok(document)
+}
