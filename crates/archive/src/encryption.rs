@@ -1,4 +1,5 @@
-//! Encrypts each object as an `age` file. Nodes have only public keys.
+//! Compresses each object as a `zstd` frame, then encrypts it as an `age` file. Both steps are
+//! optional, and the object's name records them. Nodes have only public keys.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -7,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::layout::{self, ENCRYPTED};
+use crate::layout::{self, COMPRESSED, ENCRYPTED, OBJECT_MAX};
 
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
 
@@ -21,18 +22,31 @@ impl Recipients {
             Error::Config("backup.encrypt_to needs public age keys, which begin with age1".into())
         })?;
         // age rejects a mix of classic and post-quantum keys.
-        recipients.seal("", Vec::new())?;
+        recipients.seal("", Vec::new(), false)?;
         Ok(recipients)
     }
 
     /// Returns an object's name and the bytes to store.
-    pub(crate) fn seal(&self, stem: &str, plain: Vec<u8>) -> Result<(String, Vec<u8>), Error> {
-        if self.0.is_empty() {
-            return Ok((layout::name(stem, &plain, ""), plain));
+    pub(crate) fn seal(
+        &self,
+        stem: &str,
+        plain: Vec<u8>,
+        compress: bool,
+    ) -> Result<(String, Vec<u8>), Error> {
+        let mut content = plain;
+        let mut extension = String::new();
+        if compress {
+            content = zstd::bulk::compress(&content, zstd::DEFAULT_COMPRESSION_LEVEL)
+                .map_err(|why| Error::unavailable(format!("cannot compress {stem}: {why}")))?;
+            extension.push_str(COMPRESSED);
         }
-        let sealed = self.encrypt(&plain);
-        let sealed = sealed.map_err(|why| Error::Config(format!("backup.encrypt_to: {why}")))?;
-        Ok((layout::name(stem, &sealed, ENCRYPTED), sealed))
+        if !self.0.is_empty() {
+            content = self
+                .encrypt(&content)
+                .map_err(|why| Error::Config(format!("backup.encrypt_to: {why}")))?;
+            extension.push_str(ENCRYPTED);
+        }
+        Ok((layout::name(stem, &content, &extension), content))
     }
 
     fn encrypt(&self, plain: &[u8]) -> io::Result<Vec<u8>> {
@@ -68,23 +82,37 @@ impl Identities {
 
     /// Returns an object's plaintext.
     pub(crate) fn open(&self, name: &str, stored: Bytes) -> Result<Bytes, Error> {
-        if !name.ends_with(ENCRYPTED) {
-            return Ok(stored);
-        }
+        let (inner, content) = match name.strip_suffix(ENCRYPTED) {
+            Some(inner) => (inner, self.decrypt(name, &stored)?),
+            None => (name, stored),
+        };
+        if inner.ends_with(COMPRESSED) { decompress(name, &content) } else { Ok(content) }
+    }
+
+    fn decrypt(&self, name: &str, stored: &[u8]) -> Result<Bytes, Error> {
         let keys = self.0.iter().map(|it| &**it as _);
-        let mut reader =
-            match age::Decryptor::new_buffered(&stored[..]).and_then(|it| it.decrypt(keys)) {
-                Err(age::DecryptError::NoMatchingKeys) => {
-                    return Err(Error::Config(format!(
-                        "object {name} is encrypted: pass the matching private key with --identity"
-                    )));
-                }
-                reader => reader.map_err(|why| Error::corrupt(name, why))?,
-            };
+        let mut reader = match age::Decryptor::new_buffered(stored).and_then(|it| it.decrypt(keys))
+        {
+            Err(age::DecryptError::NoMatchingKeys) => {
+                return Err(Error::Config(format!(
+                    "object {name} is encrypted: pass the matching private key with --identity"
+                )));
+            }
+            reader => reader.map_err(|why| Error::corrupt(name, why))?,
+        };
         let mut plain = Vec::with_capacity(stored.len());
         reader.read_to_end(&mut plain).map_err(|why| Error::corrupt(name, why))?;
         Ok(plain.into())
     }
+}
+
+/// Allocates only the size that the frame declares, and fails if the content is larger.
+fn decompress(name: &str, frame: &[u8]) -> Result<Bytes, Error> {
+    let size = zstd::zstd_safe::get_frame_content_size(frame).ok().flatten();
+    let size = size.filter(|size| *size <= OBJECT_MAX).and_then(|size| size.try_into().ok());
+    let size =
+        size.ok_or_else(|| Error::corrupt(name, "it is not a zstd frame of a valid size"))?;
+    zstd::bulk::decompress(frame, size).map(Bytes::from).map_err(|why| Error::corrupt(name, why))
 }
 
 impl fmt::Debug for Recipients {
@@ -96,5 +124,32 @@ impl fmt::Debug for Recipients {
 impl fmt::Debug for Identities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} identities", self.0.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seal(plain: Vec<u8>) -> (String, Bytes) {
+        let (name, stored) = Recipients(Vec::new()).seal("log/1", plain, true).unwrap();
+        (name, stored.into())
+    }
+
+    #[test]
+    fn a_truncated_frame_is_corrupt() {
+        let plain = b"value".repeat(1000);
+        let (name, stored) = seal(plain.clone());
+        assert_eq!(Identities::default().open(&name, stored.clone()).unwrap(), plain);
+        for len in 0..stored.len() {
+            let opened = Identities::default().open(&name, stored.slice(..len));
+            assert!(matches!(opened, Err(Error::Corrupt { .. })), "{len}");
+        }
+    }
+
+    #[test]
+    fn an_object_cannot_expand_beyond_the_limit() {
+        let (name, stored) = seal(vec![0; usize::try_from(OBJECT_MAX).unwrap() + 1]);
+        assert!(matches!(Identities::default().open(&name, stored), Err(Error::Corrupt { .. })));
     }
 }

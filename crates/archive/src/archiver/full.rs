@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{Job, Phase, Shared};
 use crate::bucket::runtime;
+use crate::encryption::Identities;
 use crate::error::Error;
 use crate::inventory::{Full, Inventory};
 use crate::layout::{self, Manifest, OBJECT_BYTES, PLAIN_FORMAT};
@@ -170,11 +171,15 @@ impl Leader<'_> {
         let result = if full.manifest.is_encrypted() {
             full.manifest.parts.iter().try_for_each(|name| self.get(name).map(drop))
         } else {
-            read_full(full, &|name| self.get(name), &mut |reader| {
-                let mut chunk = Vec::new();
-                while reader.next(&mut chunk)? {}
-                Ok(())
-            })
+            read_full(
+                full,
+                &|name| Identities::default().open(name, self.get(name)?),
+                &mut |reader| {
+                    let mut chunk = Vec::new();
+                    while reader.next(&mut chunk)? {}
+                    Ok(())
+                },
+            )
         };
         self.exclude_if_corrupt(&full.name, result)
     }

@@ -164,7 +164,8 @@ impl Shared {
 
     /// Encrypts and stores an object. Returns its name and size.
     fn upload(&self, stem: &str, plain: Vec<u8>) -> Result<(String, u64), Error> {
-        let (name, content) = self.recipients.seal(stem, plain)?;
+        let compress = self.node.status().rules >= state::rules::COMPACT_BACKUPS.0;
+        let (name, content) = self.recipients.seal(stem, plain, compress)?;
         let bytes = content.len() as u64;
         self.bucket.put(&name, content)?;
         telemetry::metrics::install().backup.uploaded_bytes.increment(bytes);
