@@ -1,5 +1,5 @@
 //! The reader of archives: names, manifests, log segments and points in time. A full backup's
-//! chunks are covered by `snapshot`, and the commands in a segment by `command`.
+//! chunks are covered by `backup` and `snapshot`, and the commands in a segment by `command`.
 
 use api::moment;
 use archive::layout::{Manifest, Segment};

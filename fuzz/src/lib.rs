@@ -4,6 +4,7 @@
 //! out of bounds, and may say anything.
 
 pub mod archive;
+pub mod backup;
 pub mod command;
 pub mod etcd;
 pub mod exported;
@@ -85,6 +86,7 @@ fn disk_of(files: &Files) -> SimDisk {
 pub fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
     vec![
         ("archive", archive::seeds()),
+        ("backup", backup::seeds()),
         ("frame", frame::seeds()),
         ("page", page::seeds()),
         ("segment", segment::seeds()),

@@ -29,15 +29,18 @@ pub(super) fn path() -> PathBuf {
     PathBuf::from("/data/mmapd.db")
 }
 
-pub(super) fn open(disk: &SimDisk) -> Result<Db, StoreError> {
-    let options = DbOptions {
+pub(super) fn options() -> DbOptions {
+    DbOptions {
         path: path(),
         map_max: MAP_MAX,
         patch_from: 0,
         grow_step: 4096,
         shrink: Shrink::default(),
-    };
-    Db::open(Arc::new(disk.clone()), options, IDENTITY)
+    }
+}
+
+pub(super) fn open(disk: &SimDisk) -> Result<Db, StoreError> {
+    Db::open(Arc::new(disk.clone()), options(), IDENTITY)
 }
 
 fn change(db: &mut Db, model: &mut Model, applied: u64) {

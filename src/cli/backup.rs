@@ -73,11 +73,11 @@ fn copy_beside(part: &Path) -> PathBuf {
 
 /// Writes the whole backup and makes it durable.
 fn write(mut backup: Backup, file: File, failed: impl Fn(io::Error) -> Fatal) -> Result<(), Fatal> {
-    let progress = bar(backup.pieces(), "writing the backup");
+    let progress = bar(backup.estimated_bytes(), "writing the backup");
     let mut out = BufWriter::new(file);
     while let Some(piece) = backup.piece()? {
         out.write_all(&piece).map_err(&failed)?;
-        progress.inc(1);
+        progress.inc(piece.len() as u64);
     }
     let file = out.into_inner().map_err(|error| failed(error.into_error()))?;
     file.sync_all().map_err(&failed)?;

@@ -113,7 +113,11 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
     );
     let warning = "warning: users, tokens and permissions stored in the cluster are restored too; \
                    repeat any later revocations";
-    for line in hint.as_deref().into_iter().chain([warning]) {
+    let dropped = done.dropped_backup_url.then_some(
+        "the stored backup.url was removed, so that this cluster does not write to the original's \
+         archive; to resume continuous backups, run `mmapctl backups enable URL`",
+    );
+    for line in hint.as_deref().into_iter().chain(dropped).chain([warning]) {
         let _ = writeln!(io::stderr(), "mmapd: {line}");
     }
     Ok(Exit::Normal)

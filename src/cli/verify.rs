@@ -18,7 +18,7 @@ pub(crate) struct Verified {
     pub(crate) bytes: u64,
     pub(crate) revision: u64,
     pub(crate) cluster: u128,
-    /// The digest of the state. A restore compares it with the restored state.
+    /// The digest of the state that was backed up.
     pub(crate) digest: u128,
 }
 
@@ -34,11 +34,9 @@ pub(crate) fn verify(path: &Path) -> Result<Verified, Fatal> {
             Err(error) => error.to_string(),
             Ok((scratch, _)) => {
                 let check = |reader: &mut Reader, bytes: u64| {
-                    restore::verify(
-                        reader,
-                        scratch.path(),
-                        Storage::default().map_max.max(4 * bytes),
-                    )
+                    // Long keys and values are padded to whole pages.
+                    let map_max = Storage::default().map_max.max(16 * bytes);
+                    restore::verify(reader, scratch.path(), map_max)
                 };
                 match read(path, check) {
                     Err(RestoreError::Place(error)) => error.to_string(),

@@ -172,6 +172,97 @@ fn three_nodes_restored_from_a_follower_are_one_cluster() {
     assert_eq!(read.text(), "2");
 }
 
+#[test]
+fn the_size_of_a_backup_does_not_depend_on_the_history() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut old = alone(&dir.path().join("old"));
+    old.start();
+    let mut client = old.client();
+    fill(&mut client, 10);
+    let before = backup(&mut client).body.len();
+    for n in (0..10).cycle().take(30) {
+        assert_eq!(client.put(&format!("key/{n:03}"), value(n)).expect("a response").status, 200);
+        assert_eq!(client.put(&format!("gone/{n}"), value(n)).expect("a response").status, 201);
+        let deleted = client.ask("DELETE", &format!("/v1/keys/gone/{n}"), &[], b"");
+        assert!(deleted.expect("a response").status < 300);
+    }
+    let after = backup(&mut client).body;
+    assert_eq!(after.len(), before);
+    assert!(before < (1 << 20) + 8192, "{before} bytes for a value of 1 MiB and nine short ones");
+
+    let mut new = alone(&dir.path().join("new"));
+    fs::write(new.dir.join("b"), after).expect("a file");
+    ends(&restore(&new.dir, &["b", "--db", "db", "--log", "log"]), 0, "restored 10 keys");
+    ends(&run(&new.dir, "check", &["db", "log"]), 0, "");
+    new.start();
+    holds(&mut new.client(), 10);
+}
+
+/// The manifests in an archive, oldest first.
+fn manifests(archive: &Path) -> Vec<PathBuf> {
+    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+    let mut found: Vec<_> = list(archive).flat_map(|cluster| list(&cluster.join("full"))).collect();
+    found.retain(|path| path.extension().is_some_and(|it| it == "json"));
+    found.sort();
+    found
+}
+
+/// Writes a key and waits for a full backup that contains the write. Returns its revision.
+fn write_and_archive(node: &Node, value: &str) -> u64 {
+    let reply = node.client().put("long", value.repeat(2000)).expect("a response");
+    let revision = reply.revision().expect("a revision");
+    wait("a full backup and the log before it", || {
+        let status = node.client().get("/v1/backups").ok()?.json();
+        let has_full =
+            status["full"].as_array()?.iter().any(|it| it["revision"].as_u64() >= Some(revision));
+        (has_full && status["ranges"][0]["to_revision"].as_u64()? >= revision).then_some(revision)
+    })
+}
+
+#[test]
+fn nodes_restored_from_full_backups_with_and_without_the_history_are_one_cluster() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = dir.path().display().to_string();
+    let settings = format!("[backup]\nurl = '{url}'\ninterval = '100ms'\nfull_interval = '100ms'");
+    let mut old = Cluster::new(1, &settings);
+    let node = &mut old.nodes[0];
+    node.env.push(("MMAPD_CLUSTER__HOLD_UPGRADE".into(), "true".into()));
+    node.start();
+    write_and_archive(node, "a");
+    write_and_archive(node, "b");
+    let with_history = manifests(dir.path()).len();
+    node.kill();
+    node.env.pop();
+    node.start();
+    wait("the upgrade", || node.number("rules").filter(|version| *version >= 7));
+    write_and_archive(node, "c");
+    let without_history = manifests(dir.path()).len();
+    let deleted = node.client().ask("DELETE", "/v1/keys/long", &[], b"");
+    assert!(deleted.expect("a response").status < 300);
+    let revision = write_and_archive(node, "d").to_string();
+    node.kill();
+
+    let mut new = Cluster::new(3, "");
+    let mut digests = Vec::new();
+    for (node, kept) in new.nodes.iter().zip([usize::MAX, without_history, with_history]) {
+        for newer in manifests(dir.path()).into_iter().skip(kept) {
+            fs::remove_file(newer).expect("a file");
+        }
+        let args = ["--config", "node.toml", "--from", &url, "--revision", &revision];
+        ends(&restore(&node.dir, &args), 0, "restored 1 keys");
+        let check = run(&node.dir, "check", &["--config", "node.toml"]);
+        ends(&check, 0, "");
+        let report = String::from_utf8_lossy(&check.stdout).into_owned();
+        let (_, digest) = report.split_once("digest of the keys: ").expect("a digest");
+        digests.push(digest[..32].to_owned());
+    }
+    assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
+    new.start_all();
+    for node in &new.nodes {
+        assert_eq!(node.client().read("long").expect("a response").text(), "d".repeat(2000));
+    }
+}
+
 /// Where each chunk of a backup begins, the end too.
 fn borders(bytes: &[u8]) -> Vec<usize> {
     let number = |at: usize| {
@@ -452,9 +543,9 @@ fn overwrites_in_a_large_store_survive_a_kill_and_a_restore() {
     fs::write(homes[1].join("b"), backup(&mut old.client()).body).expect("a file");
     old.kill();
     ends(&restore(&homes[1], &["b", "--db", "db", "--log", "log"]), 0, "restored 200000 keys");
+    let file = fs::read(homes[0].join("db")).expect("a database");
+    assert_eq!(file[8].max(file[16 * 4096 + 8]), 4, "the format with patches");
     for (node, home) in [&mut old, &mut new].into_iter().zip(&homes) {
-        let file = fs::read(home.join("db")).expect("a database");
-        assert_eq!(file[8].max(file[16 * 4096 + 8]), 4, "the format with patches");
         ends(&run(home, "check", &["--db", "db", "--log", "log"]), 0, "");
         node.start();
         let mut client = node.client();

@@ -31,17 +31,17 @@ pub(super) async fn snapshot(
 ) -> Result<()> {
     let reader = backups::authorize(&call)?;
     let mut file = send_database(&call, &reader, replies).await?;
-    let (_, count, mut pieces) =
-        backups::begin(&call, &reader, ReadOptions::new(Consistency::Stale, call.timeout)).await?;
-    for left in (1..=count).rev() {
-        let piece =
-            pieces.recv().await.unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()));
-        // After Unavailable the client retries, and then learns of corruption before the first byte.
-        let piece = piece.map_err(|why| {
-            Error::from(ApiError::Draining(why.to_string())).with_code(Code::Unavailable)
-        })?;
-        file.send(piece, left * CHUNK_MAX as u64).await;
+    let options = ReadOptions::new(Consistency::Stale, call.timeout);
+    let mut backup = backups::begin(&call, &reader, options).await?;
+    let end = file.len + backup.estimated_bytes;
+    // After Unavailable the client retries, and then learns of corruption before the first byte.
+    let failed = |why: String| Error::from(ApiError::Draining(why)).with_code(Code::Unavailable);
+    while let Some(piece) = backup.pieces.recv().await {
+        let piece = piece.map_err(|why| failed(why.to_string()))?;
+        let left = end.saturating_sub(file.len + piece.len() as u64);
+        file.send(piece, left.max(1)).await;
     }
+    backup.sender.await.map_err(|why| failed(why.to_string()))?;
     let zeros = padding(file.len);
     let hash = file.hash.clone().chain_update(&zeros).finalize();
     file.send([&zeros[..], &hash].concat().into(), 0).await;

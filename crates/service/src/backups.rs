@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
 use super::audit;
 use super::context::RequestContext;
@@ -53,12 +54,23 @@ pub async fn freeze(context: &RequestContext, reader: &Reader) -> Result<Frozen,
     Ok(frozen)
 }
 
-/// Starts a backup after [`authorize`]. Returns its description, the number of pieces, and the pieces.
+/// A backup that is being sent.
+#[derive(Debug)]
+pub struct Download {
+    pub description: Description,
+    /// See [`Backup::estimated_bytes`].
+    pub estimated_bytes: u64,
+    pub pieces: mpsc::Receiver<Piece>,
+    /// The task that sends the pieces. If it is cancelled, they end early without an error.
+    pub sender: JoinHandle<()>,
+}
+
+/// Starts a backup after [`authorize`].
 pub async fn begin(
     context: &RequestContext,
     reader: &Reader,
     options: ReadOptions,
-) -> Result<(Description, u64, mpsc::Receiver<Piece>), ApiError> {
+) -> Result<Download, ApiError> {
     drop(reader.view(context, options).await?);
     let mut backup = context.handle.backup().await?;
     // The checkpoint is newer than that view, and may contain the caller's revocation.
@@ -66,10 +78,12 @@ pub async fn begin(
     // Verify first: once the body has begun, an error can only abort it.
     let verified = tasks::spawn_blocking(move || backup.verify_if_suspect().map(|()| backup));
     let backup = verified.await.map_err(|_| BackupUnavailable::Stopping)??;
-    let (description, count) = (backup.description().clone(), backup.pieces());
+    let description = backup.description().clone();
+    let estimated_bytes = backup.estimated_bytes();
     let (sender, pieces) = mpsc::channel(READ_AHEAD);
-    tasks::spawn(send(backup, sender, context.handle.clone(), reader.until_revoked(context)));
-    Ok((description, count, pieces))
+    let sender =
+        tasks::spawn(send(backup, sender, context.handle.clone(), reader.until_revoked(context)));
+    Ok(Download { description, estimated_bytes, pieces, sender })
 }
 
 /// Sends the backup until it is complete, the client stalls or loses its permission, or the node

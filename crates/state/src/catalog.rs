@@ -59,6 +59,26 @@ impl State<'_, '_> {
         }
         Ok(Applied::Cataloged { version: self.revision })
     }
+
+    /// Removes a table's rows and its version.
+    pub(super) fn drop_table(&mut self, table: Table) -> Result<(), StoreError> {
+        for (key, old) in self.collect_prefix(Tree::Meta, &table.key(), usize::MAX)? {
+            self.unset(Tree::Meta, &key, &old)?;
+        }
+        Ok(())
+    }
+
+    /// Removes and returns a row. The table keeps its version.
+    pub(super) fn drop_row(
+        &mut self,
+        table: Table,
+        name: &[u8],
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let key = tree_key(&[&table.key(), name]);
+        let Some(old) = self.txn.get(Tree::Meta, &key)? else { return Ok(None) };
+        self.unset(Tree::Meta, &key, &old)?;
+        Ok(Some(old))
+    }
 }
 
 impl View {

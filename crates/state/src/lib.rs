@@ -17,6 +17,7 @@
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
 
 mod alarms;
+pub mod backup;
 mod catalog;
 mod command;
 mod deletions;

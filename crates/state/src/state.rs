@@ -31,7 +31,7 @@ use super::quotas::QuotaCache;
 use super::record::{OwnedRecord, Record, decode};
 use super::rules;
 use super::trees::{as_slices, corrupt, prefix_bounds, tree_key};
-use store::{Pairs, StoreError, Tree, Txn, VALUE_INLINE};
+use store::{Pairs, Steps, StoreError, Tree, Txn, VALUE_INLINE};
 
 /// The state while one entry is applied.
 pub(super) struct State<'t, 'd> {
@@ -121,6 +121,21 @@ impl<'t, 'd> State<'t, 'd> {
     /// The revision of the last change of any key.
     pub(super) fn store_revision(&self) -> u64 {
         self.txn.state().revision
+    }
+
+    /// Runs a lookup outside the entry's budget of steps, so that it cannot make the entry fail.
+    pub(super) fn unmetered<T>(&mut self, lookup: impl FnOnce(&mut Self) -> T) -> T {
+        let steps = std::mem::replace(self.txn.steps(), Steps::UNLIMITED);
+        let result = lookup(self);
+        *self.txn.steps() = steps;
+        result
+    }
+
+    /// Runs a lookup that depends on what the history contains. A replay on a backup has another
+    /// history, so the lookup must not count towards the budget. A change needs at most three.
+    fn history_lookup<T>(&mut self, lookup: impl FnOnce(&mut Self) -> T) -> T {
+        let is_free = self.txn.state().rules >= rules::COMPACT_BACKUPS;
+        if is_free { self.unmetered(lookup) } else { lookup(self) }
     }
 
     /// Stores a pair. `old` is the value that it replaces, if there is one.
@@ -249,7 +264,8 @@ impl<'t, 'd> State<'t, 'd> {
             None => {
                 self.exclude(key)?;
                 self.set(Tree::Kv, key, &bytes, None)?;
-                self.undelete(key)?.map_or(Before::Nothing, Before::Deleted)
+                self.history_lookup(|state| state.undelete(key))?
+                    .map_or(Before::Nothing, Before::Deleted)
             }
         };
         // A put's timestamp is in its record, not its event.
@@ -296,7 +312,7 @@ impl<'t, 'd> State<'t, 'd> {
         self.detach(key, old.lease, old.expiry_ms)?;
         self.account(key, Usage::of(key, current.len), Usage::NONE)?;
         if !self.is_kept(at) {
-            return self.discard(Tree::Kv, key);
+            return self.history_lookup(|state| state.discard(Tree::Kv, key));
         }
         let before = if current.is_long() {
             self.move_to_history(at, key, current)?
@@ -389,7 +405,8 @@ impl<'t, 'd> State<'t, 'd> {
         key: &[u8],
         before: Before<'_>,
     ) -> Result<(), StoreError> {
-        let link = self.link_after(before.written_by()?)?;
+        let back = before.written_by()?;
+        let link = self.history_lookup(|state| state.link_after(back))?;
         let event = Event { kind, reason, wall_ms, key, link, before };
         self.set(Tree::History, &history::event_key(at), &event.encode(), None)?;
         let state = self.txn.state_mut();

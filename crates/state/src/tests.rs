@@ -1,5 +1,6 @@
 //! Tests of the state machine without a log or a cluster.
 
+mod backup;
 mod bounded_work;
 mod catalog;
 mod deletions;
@@ -36,16 +37,20 @@ struct Machine {
     steps: u64,
 }
 
-fn open(disk: &Arc<SimDisk>) -> Db {
-    let options = DbOptions {
+const IDENTITY: Identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
+
+fn options() -> DbOptions {
+    DbOptions {
         path: Path::new("/d/db").to_owned(),
         map_max: 1 << 30,
         patch_from: 0,
         grow_step: 1 << 20,
         shrink: Shrink::default(),
-    };
-    let identity = Identity { cluster: 7, node: NodeId(1), incarnation: 1 };
-    Db::open(Arc::<SimDisk>::clone(disk), options, identity).unwrap()
+    }
+}
+
+fn open(disk: &Arc<SimDisk>) -> Db {
+    Db::open(Arc::<SimDisk>::clone(disk), options(), IDENTITY).unwrap()
 }
 
 impl Machine {

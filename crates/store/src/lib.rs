@@ -29,6 +29,7 @@ pub use db::checkpoint::{CheckpointDone, CheckpointJob};
 pub use db::defrag::DefragCopy;
 pub use db::frozen::Frozen;
 pub use db::page_check::PageCheck;
+pub use db::pair_stream::{PairHeader, PairReceiver, PairStream, Selection};
 pub use db::pinned::PinnedValue;
 pub use db::prefetch::PREFETCH_KEYS;
 pub use db::scan::Scan;

@@ -9,10 +9,14 @@
 //! | 4 | length | of the description |
 //! | | description | cluster u128, term u64, index u64, revision u64, digest u128, chain u64; the rest is the membership |
 //! | 4 | crc | CRC-32C of everything before it |
-//! | 4, n | chunk | its length, then a chunk of `store::snapshot`; repeated |
+//! | 4, n | chunk | its length, then the chunk; repeated |
 //! | 4 | end | 0, in place of a length |
 //! | 8 | chunks | the number of chunks |
 //! | 4 | crc | CRC-32C of everything before it |
+//!
+//! From feature version 7 on, the chunks are a [`PairStream`] without the history. Before that they
+//! are the pages of `store::db::snapshot`. The first chunk tells them apart. The file's version is
+//! the same for both, so that an older `mmapctl backup` can still verify its download.
 //!
 //! A backup from etcd's `Snapshot` is preceded by an etcd database, and followed by [`padding`] and
 //! the SHA-256 of everything before that.
@@ -24,8 +28,10 @@ use sha2::{Digest as _, Sha256};
 
 use etcd::bolt;
 use raft::types::{Index, LogId, Term};
+use state::View;
+use state::backup::WITHOUT_HISTORY;
 use store::db::snapshot::CHUNK_MAX;
-use store::{DbState, PageCheck, PinnedCheckpoint, StoreError};
+use store::{DbState, PageCheck, PairStream, PinnedCheckpoint, StoreError};
 
 const MAGIC: [u8; 4] = *b"MMBK";
 const VERSION: u16 = 1;
@@ -46,7 +52,7 @@ pub struct Description {
     /// The last entry in the backup.
     pub applied: LogId,
     pub revision: u64,
-    /// The digest over all keys.
+    /// The digest of the state that was backed up, including any history that the backup omits.
     pub digest: u128,
     /// The checksum chain of the log up to the last entry.
     pub chain: u64,
@@ -116,9 +122,16 @@ impl Fields<'_> {
 pub struct Backup {
     description: Description,
     pinned: PinnedCheckpoint,
-    check: PageCheck,
+    content: Content,
+    newest_stamp_ms: u64,
     crc: u32,
     next: Section,
+}
+
+#[derive(Debug)]
+enum Content {
+    Pages(PageCheck),
+    Pairs(PairStream),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -129,20 +142,33 @@ enum Section {
 }
 
 impl Backup {
-    pub(super) fn new(cluster: u128, pinned: PinnedCheckpoint) -> Self {
+    /// `view` is at least as new as the checkpoint.
+    pub(super) fn new(cluster: u128, pinned: PinnedCheckpoint, view: &View) -> Self {
         let description = Description::of(cluster, pinned.state());
-        let check = pinned.begin_check();
-        Self { description, pinned, check, crc: 0, next: Section::Head }
+        let content = state::backup::stream(&pinned)
+            .map_or_else(|| Content::Pages(pinned.begin_check()), Content::Pairs);
+        // A corrupt history must not prevent a backup that omits it.
+        let newest_stamp_ms = view.newest_stamp_ms(description.revision).unwrap_or(0);
+        Self { description, pinned, content, newest_stamp_ms, crc: 0, next: Section::Head }
     }
 
-    /// Verifies all pages now if the database is known to have a corrupt one, which may or may not
-    /// be in this checkpoint. Blocks on the disk.
+    /// Verifies the backup's pages now if the database is known to have a corrupt one, which may or
+    /// may not be among them. Blocks on the disk.
     ///
     /// # Errors
     /// As [`Backup::piece`].
     pub fn verify_if_suspect(&mut self) -> Result<(), StoreError> {
-        let pages = if self.pinned.is_suspect() { u64::MAX } else { 0 };
-        self.pinned.check_some(&mut self.check, pages)
+        if !self.pinned.is_suspect() {
+            return Ok(());
+        }
+        match &mut self.content {
+            Content::Pages(check) => self.pinned.check_some(check, u64::MAX),
+            Content::Pairs(stream) => {
+                let mut dry_run = stream.clone();
+                while dry_run.next(&self.pinned)?.is_some() {}
+                Ok(())
+            }
+        }
     }
 
     #[must_use]
@@ -150,11 +176,34 @@ impl Backup {
         &self.description
     }
 
-    /// How many pieces [`Backup::piece`] returns in total.
+    /// The latest wall-clock stamp of the backup's last changes, as far as the node's history has
+    /// them; 0 if there is none. See [`View::newest_stamp_ms`].
     #[must_use]
-    pub fn pieces(&self) -> u64 {
-        // The description and the end are pieces of their own.
-        self.pinned.chunks() + 2
+    pub fn newest_stamp_ms(&self) -> u64 {
+        self.newest_stamp_ms
+    }
+
+    /// The size of the pages that the backup is made from, for progress reports.
+    #[must_use]
+    pub fn estimated_bytes(&self) -> u64 {
+        match self.content {
+            Content::Pages(_) => self.pinned.chunks() * CHUNK_MAX as u64,
+            Content::Pairs(_) => {
+                WITHOUT_HISTORY.trees.iter().map(|tree| self.pinned.tree_bytes(*tree)).sum()
+            }
+        }
+    }
+
+    /// Reads chunk `n`, which must be the next one.
+    fn chunk(&mut self, n: u64) -> Result<Option<Bytes>, StoreError> {
+        match &mut self.content {
+            Content::Pages(check) => {
+                let chunk = self.pinned.chunk(n)?;
+                let pages = if chunk.is_some() { CHECKED_PAGES } else { u64::MAX };
+                self.pinned.check_some(check, pages).map(|()| chunk)
+            }
+            Content::Pairs(stream) => stream.next(&self.pinned),
+        }
     }
 
     /// The next bytes of the file; `None` after the last ones. Blocks on the disk.
@@ -174,16 +223,14 @@ impl Backup {
                 out.put_u32_le(crc32c::crc32c(&out));
                 Section::Chunk(0)
             }
-            Section::Chunk(n) => match self.pinned.chunk(n)? {
+            Section::Chunk(n) => match self.chunk(n)? {
                 Some(chunk) => {
-                    self.pinned.check_some(&mut self.check, CHECKED_PAGES)?;
                     out.reserve(4 + chunk.len());
                     out.put_u32_le(length(chunk.len()));
                     out.extend_from_slice(&chunk);
                     Section::Chunk(n + 1)
                 }
                 None => {
-                    self.pinned.check_some(&mut self.check, u64::MAX)?;
                     out.put_u32_le(0);
                     out.put_u64_le(n);
                     out.put_u32_le(crc32c::crc32c_append(self.crc, &out));

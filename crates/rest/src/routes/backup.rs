@@ -73,7 +73,7 @@ pub(crate) async fn backup(
     let BackupParameters { consistency, timeout } = query(request.uri())?;
     let reader = backups::authorize(&context)?;
     let options = ReadOptions::new(consistency.unwrap_or_default(), context.timeout(timeout)?);
-    let (Description { revision, digest, .. }, _, pieces) =
+    let backups::Download { description: Description { revision, digest, .. }, pieces, .. } =
         backups::begin(&context, &reader, options).await?;
     let headers = [
         (HeaderName::from_static("mmapd-revision"), revision.to_string()),

@@ -61,6 +61,36 @@ impl View {
         }
     }
 
+    /// The latest stamp of the history's last 256 revisions up to and including `revision`; 0 if
+    /// none has one. Earlier revisions do not count, so a wrong stamp soon ceases to matter.
+    pub fn newest_stamp_ms(&self, revision: u64) -> Result<u64, StoreError> {
+        const REVISIONS: usize = 256;
+        let history = History::new(&self.snapshot)?;
+        let start = event_key(end_of(self.compact_revision()));
+        let mut stamps = BTreeMap::new();
+        let mut end = end_of(revision);
+        // All changes of a revision have the same stamp, and there can be millions of them.
+        while stamps.len() < REVISIONS {
+            let high = event_key(end);
+            let mut events = self.snapshot.scan(
+                Tree::History,
+                Bound::Excluded(&start),
+                Bound::Excluded(&high),
+                true,
+            );
+            let Some((id, stored)) = events.next()? else { break };
+            let ((at, _), event) = history::decode(id, stored)?;
+            let written = history.at(event.key, at)?;
+            stamps.insert(at, written.map_or(event.wall_ms, |record| record.wall_ms));
+            end = (at, 0);
+        }
+        let deletions = history.deletions();
+        let unfinished = deletions.after(self.compact_revision()).map(|(at, _)| at);
+        stamps
+            .extend(unfinished.filter(|at| *at <= revision).map(|at| (at, deletions.wall_ms(at))));
+        Ok(stamps.into_values().rev().take(REVISIONS).max().unwrap_or(0))
+    }
+
     /// The number of keys in each range after `revision`. The ranges are in order and do not
     /// overlap. The caller has checked the revision with [`View::kept`].
     pub fn counts_at(&self, ranges: &[KeyRange], revision: u64) -> Result<Vec<u64>, StoreError> {

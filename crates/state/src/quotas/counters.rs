@@ -11,17 +11,9 @@ use crate::keys::range::Range;
 use crate::state::State;
 use crate::trees::{Budgeted, corrupt};
 use crate::view::View;
-use store::{Steps, StoreError, Tree};
+use store::{StoreError, Tree};
 
 impl State<'_, '_> {
-    /// Runs a lookup outside the entry's budget of steps, so that no quota makes a deletion fail.
-    fn unmetered<T>(&mut self, lookup: impl FnOnce(&mut Self) -> T) -> T {
-        let steps = std::mem::replace(self.txn.steps(), Steps::UNLIMITED);
-        let result = lookup(self);
-        *self.txn.steps() = steps;
-        result
-    }
-
     pub(crate) fn has_quotas(&mut self) -> Result<bool, StoreError> {
         if let Some(exist) = self.quotas.exist {
             return Ok(exist);

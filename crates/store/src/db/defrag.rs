@@ -219,6 +219,11 @@ impl NewTree {
         Self { has_counts, ..Self::default() }
     }
 
+    /// The key that was added last.
+    pub(super) fn last_key(&self) -> &[u8] {
+        &self.last
+    }
+
     /// Appends a key that is greater than all previous ones.
     pub(super) fn add(
         &mut self,

@@ -24,6 +24,10 @@ const MAGIC: u64 = u64::from_le_bytes(*b"mmapd-db");
 /// all later rules (`promise.rs`) and adds key counts to branches (`count.rs`). Version 4 is
 /// version 3 with patches (`patch.rs`), and is used only while there are any.
 const FORMATS: std::ops::RangeInclusive<u32> = 2..=4;
+/// The version in the first chunk of a stream of pairs (`pair_stream.rs`). No file may use it.
+const PAIRS_FORMAT: u32 = 5;
+/// The version whose layout that chunk has.
+const PAIRS_LAYOUT: u32 = 3;
 /// Page numbers of the two slots.
 pub(crate) const SLOTS: [u64; 2] = [0, 16];
 /// Number of tree roots in a meta page. The last two are those of the patches.
@@ -160,6 +164,25 @@ impl Meta {
         put(bytes, MEMBERSHIP_AT, &state.membership)?;
         let crc = Self::crc(bytes)?;
         put(bytes, 12, &crc.to_le_bytes())
+    }
+
+    /// Encodes the page that begins a stream of pairs.
+    pub(crate) fn encode_for_pairs(&self) -> Vec<u8> {
+        Self::with_version(&self.encode(Rules::FIRST), PAIRS_FORMAT).expect("a whole page")
+    }
+
+    /// The reverse of [`Meta::encode_for_pairs`].
+    pub(crate) fn decode_for_pairs(bytes: &[u8]) -> Option<Self> {
+        Self::version(bytes).filter(|version| *version == PAIRS_FORMAT)?;
+        Self::decode(&Self::with_version(bytes, PAIRS_LAYOUT)?)
+    }
+
+    fn with_version(page: &[u8], version: u32) -> Option<Vec<u8>> {
+        let mut bytes = page.to_vec();
+        put(&mut bytes, 8, &version.to_le_bytes())?;
+        let crc = Self::crc(&bytes)?;
+        put(&mut bytes, 12, &crc.to_le_bytes())?;
+        Some(bytes)
     }
 
     fn crc(bytes: &[u8]) -> Option<u32> {

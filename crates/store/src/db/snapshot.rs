@@ -120,22 +120,38 @@ impl PinnedCheckpoint {
         Ok(Some(sealed(chunk)))
     }
 
-    /// Encodes a chunk header, with capacity reserved for the pages. The checksum is added later.
     fn head(&self, n: u64, ranges: &[(u64, u32)]) -> Vec<u8> {
-        let count = u32::try_from(ranges.len()).expect("at most one range a page");
-        let mut chunk = Vec::with_capacity(CHUNK_MAX);
-        chunk.extend([0; 4]);
-        chunk.extend(MAGIC.to_le_bytes());
-        chunk.extend(self.meta.seq.to_le_bytes());
-        chunk.extend(n.to_le_bytes());
-        chunk.extend(self.chunks().to_le_bytes());
-        chunk.extend(count.to_le_bytes());
-        for (first, pages) in ranges {
-            chunk.extend(first.to_le_bytes());
-            chunk.extend(pages.to_le_bytes());
-        }
-        chunk
+        head(self.meta.seq, n, self.chunks(), ranges)
     }
+}
+
+/// Encodes a chunk header, with capacity reserved for the pages. The checksum is added later.
+fn head(seq: u64, n: u64, chunks: u64, ranges: &[(u64, u32)]) -> Vec<u8> {
+    let count = u32::try_from(ranges.len()).expect("at most one range a page");
+    let mut chunk = Vec::with_capacity(CHUNK_MAX);
+    chunk.extend([0; 4]);
+    chunk.extend(MAGIC.to_le_bytes());
+    chunk.extend(seq.to_le_bytes());
+    chunk.extend(n.to_le_bytes());
+    chunk.extend(chunks.to_le_bytes());
+    chunk.extend(count.to_le_bytes());
+    for (first, pages) in ranges {
+        chunk.extend(first.to_le_bytes());
+        chunk.extend(pages.to_le_bytes());
+    }
+    chunk
+}
+
+/// A chunk 0 with this meta page, which no chunks of pages follow.
+pub(super) fn lone_chunk(meta: &[u8]) -> Bytes {
+    let mut chunk = head(0, 0, 1, &[(SLOTS[0], 1)]);
+    chunk.extend_from_slice(meta);
+    sealed(chunk)
+}
+
+/// The pages of a chunk; `None` if it is corrupt.
+pub(super) fn payload(chunk: &[u8]) -> Option<&[u8]> {
+    decode(chunk).map(|chunk| chunk.payload)
 }
 
 /// Writes the checksum of a complete chunk.

@@ -89,7 +89,9 @@ impl Handle {
             let sent = self.shared.inbox.send(Task::Backup(upto, reply)).await;
             sent.map_err(|_| BackupUnavailable::Stopping)?;
             match answer.await {
-                Ok(Some(pinned)) => return Ok(Backup::new(self.shared.us.cluster, pinned)),
+                Ok(Some(pinned)) => {
+                    return Ok(Backup::new(self.shared.us.cluster, pinned, &self.stale_view()));
+                }
                 Ok(None) if Instant::now() >= deadline => return Err(BackupUnavailable::TooSlow),
                 Ok(None) => tokio::time::sleep(CHECKPOINT_POLL).await,
                 Err(_) => return Err(BackupUnavailable::Stopping),

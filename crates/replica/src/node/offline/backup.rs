@@ -101,7 +101,8 @@ impl Files {
         let (state, keys) = (pinned.state().clone(), state::keys(&db.published().snapshot()));
         let (revision, last) = (state.revision, state.applied);
         let saved = Saved { keys, revision, last, committed, node: identity.node, voters };
-        Ok((saved, Backup::new(identity.cluster, pinned)))
+        let view = state::View::new(db.published().snapshot());
+        Ok((saved, Backup::new(identity.cluster, pinned, &view)))
     }
 
     /// Rejects files with corruption that affects the backup. Corrupt entries that the database has

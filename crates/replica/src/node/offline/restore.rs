@@ -29,9 +29,11 @@ use engine::OpenOptions;
 use raft::message::IoToken;
 use raft::types::{HardState, Index, LogId, Membership, NodeId, Term};
 use settings::Config;
+use state::backup::{WITHOUT_HISTORY, drop_archive, drop_history};
 use store::disk::LinuxDisk;
 use store::{
-    Db, DbOptions, DbState, Disk, Identity, Log, LogOptions, PendingInstall, Receiver, StoreError,
+    Db, DbOptions, DbState, Disk, Identity, Log, LogOptions, PairHeader, PairReceiver,
+    PendingInstall, Receiver, StoreError,
 };
 
 /// The name of the files until they are complete.
@@ -49,6 +51,8 @@ pub struct Restored {
     pub cluster: u128,
     /// How many members were named.
     pub members: usize,
+    /// Whether the backup had a stored `backup.url`, which the new cluster does not have.
+    pub dropped_backup_url: bool,
 }
 
 /// Why nothing was restored.
@@ -168,7 +172,12 @@ fn begin(config: &Config) -> Result<Draft, RestoreError> {
 }
 
 fn publish(config: &Config, draft: Draft, bump: u64) -> Result<Restored, RestoreError> {
-    let reached = Description::of(draft.source, draft.open()?.state());
+    let mut db = draft.open()?;
+    drop_history(&mut db)?;
+    let dropped_backup_url = drop_archive(&mut db)?;
+    checkpoint(&mut db)?;
+    let reached = Description::of(draft.source, db.state());
+    drop(db);
     let Draft { disk, options: db, identity, .. } = draft;
     let files = DraftFiles::of(config, DRAFT);
     let OpenOptions { mut log, members, .. } = open_options(config)?;
@@ -187,6 +196,7 @@ fn publish(config: &Config, draft: Draft, bump: u64) -> Result<Restored, Restore
         was: reached.revision,
         cluster: beginning.identity.cluster,
         members: membership.members().len(),
+        dropped_backup_url,
     })
 }
 
@@ -269,22 +279,42 @@ fn receive(
     options: &DbOptions,
     identity: Identity,
 ) -> Result<(), RestoreError> {
-    let receiver = Receiver::create(disk.clone(), &options.path, identity, options.map_max)?;
-    let mut receiver = receiver.from_cluster(reader.description().cluster);
-    let mut chunk = Vec::new();
-    loop {
-        let at = reader.at();
-        if !reader.next(&mut chunk)? {
-            break;
-        }
-        receiver.push(&chunk).map_err(|error| its_fault(at, error))?;
-    }
-    let state = receiver.finish().map_err(|error| its_fault(reader.at(), error))?;
-    if !reader.description().fits(&state) {
+    let description = reader.description().clone();
+    let start = reader.at();
+    let mut first = Vec::new();
+    reader.next(&mut first)?;
+    let fits = if let Some(header) = PairHeader::decode(&first) {
+        let fits = description.fits(header.state()) && description.cluster == header.cluster();
+        let mut receiver = PairReceiver::create(&**disk, options, WITHOUT_HISTORY, header)?;
+        push_rest(reader, |chunk| receiver.push(chunk))?;
+        receiver.finish(identity).map_err(|error| its_fault(reader.at(), error))?;
+        fits
+    } else {
+        let receiver = Receiver::create(disk.clone(), &options.path, identity, options.map_max)?;
+        let mut receiver = receiver.from_cluster(description.cluster);
+        receiver.push(&first).map_err(|error| its_fault(start, error))?;
+        push_rest(reader, |chunk| receiver.push(chunk))?;
+        description.fits(&receiver.finish().map_err(|error| its_fault(reader.at(), error))?)
+    };
+    if !fits {
         let why = "the backup's database does not match its header".to_owned();
         return Err(BackupError::Damaged { at: 0, why }.into());
     }
     Ok(())
+}
+
+fn push_rest(
+    reader: &mut BackupReader<impl Read>,
+    mut push: impl FnMut(&[u8]) -> Result<(), StoreError>,
+) -> Result<(), RestoreError> {
+    let mut chunk = Vec::new();
+    loop {
+        let at = reader.at();
+        if !reader.next(&mut chunk)? {
+            return Ok(());
+        }
+        push(&chunk).map_err(|error| its_fault(at, error))?;
+    }
 }
 
 /// Reports corruption found during the restore as an error in the backup.
@@ -324,11 +354,16 @@ pub(crate) fn rebase(
         let mut txn = db.begin();
         *txn.state_mut() = state;
         txn.commit()?;
-        if let Some(job) = db.begin_checkpoint()? {
-            drop(db.finish_checkpoint(job.run()?)?);
-        }
+        checkpoint(&mut db)?;
     }
     Ok(state::keys(&db.published().snapshot()))
+}
+
+fn checkpoint(db: &mut Db) -> Result<(), StoreError> {
+    if let Some(job) = db.begin_checkpoint()? {
+        drop(db.finish_checkpoint(job.run()?)?);
+    }
+    Ok(())
 }
 
 /// Makes a log that begins where the database ends.

@@ -1,0 +1,74 @@
+//! The state without its history, as backups and restored clusters have it.
+//!
+//! From [`rules::COMPACT_BACKUPS`] on, an entry has the same outcome and the same effect on the trees
+//! of [`WITHOUT_HISTORY`], whatever the history contains. So a log can be replayed on a backup:
+//!
+//! * No command reads a past revision.
+//! * A write reads the history only to link its event, and those reads cost no steps.
+//! * A link never leads to the compact revision or before it, and a deferred deletion writes no
+//!   events there. The compact revision of a backup is its revision.
+//! * Only a sweep's `more` depends on the history. Sweeps have no idempotency key, so that outcome
+//!   is never stored.
+
+use std::ops::Bound;
+
+use super::digest::digest;
+use super::rules;
+use super::state::State;
+use super::{Command, Limits, Table};
+use store::{Db, DbState, PairStream, PinnedCheckpoint, Selection, StoreError, Tree};
+
+/// The trees in a backup. Without `Session`, a replay would apply retried requests twice.
+pub const WITHOUT_HISTORY: Selection =
+    Selection { trees: &[Tree::Kv, Tree::Ttl, Tree::Session, Tree::Meta], digest };
+
+/// The row of [`Table::Settings`] with the destination of continuous backups.
+const URL_SETTING: &[u8] = b"backup.url";
+
+/// Streams a checkpoint without its history. Returns `None` if its rules need the history.
+#[must_use]
+pub fn stream(pinned: &PinnedCheckpoint) -> Option<PairStream> {
+    let state = pinned.state();
+    (state.rules >= rules::COMPACT_BACKUPS)
+        .then(|| pinned.stream_pairs(WITHOUT_HISTORY, compacted(state)))
+}
+
+fn compacted(state: &DbState) -> DbState {
+    DbState { compact_revision: state.revision, history_bytes: 0, ..state.clone() }
+}
+
+/// Removes the history that a backup contained or a replay has written. The state is then the same
+/// whichever full backup the replay began with.
+///
+/// Under older rules all backups have the history. It stays, because other nodes may be restored by
+/// the previous release.
+pub fn drop_history(db: &mut Db) -> Result<(), StoreError> {
+    if db.state().rules < rules::COMPACT_BACKUPS {
+        return Ok(());
+    }
+    let snapshot = db.published().snapshot();
+    let mut state = compacted(db.state());
+    let mut txn = db.begin();
+    for tree in Tree::ALL.into_iter().filter(|tree| !WITHOUT_HISTORY.trees.contains(tree)) {
+        let mut scan = snapshot.scan(tree, Bound::Unbounded, Bound::Unbounded, false);
+        while let Some((key, value)) = scan.next()? {
+            state.digest = state.digest.wrapping_sub(digest(tree, key, value));
+            txn.delete(tree, key)?;
+        }
+    }
+    *txn.state_mut() = state;
+    txn.commit().map(drop)
+}
+
+/// Removes the archive's record and the stored destination, so that a restored cluster does not write
+/// to the original's archive. Returns whether a destination was stored.
+pub fn drop_archive(db: &mut Db) -> Result<bool, StoreError> {
+    let request = Command::Batch(Vec::new()).into();
+    let revision = db.state().revision;
+    let mut txn = db.begin();
+    let mut state = State::new(&mut txn, revision, &request, &Limits::PRODUCTION)?;
+    state.drop_table(Table::Archive)?;
+    let url = state.drop_row(Table::Settings, URL_SETTING)?;
+    txn.commit()?;
+    Ok(url.is_some_and(|url| !url.is_empty()))
+}
