@@ -13,6 +13,7 @@
 
 mod address;
 mod check;
+pub mod cluster;
 pub mod etcd;
 mod listeners;
 mod load;
