@@ -202,8 +202,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} is near its quota at {{ $value | humanize1024 }}B"
           description: >-
-            Writes fail with 507 at storage.quota. Delete keys, which frees quota immediately, or raise it on
-            all nodes.
+            Writes fail with 507 at storage.quota. Delete keys, which frees quota immediately, or raise it with
+            mmapctl settings set.
           runbook: docs/runbook.md#mmapdquotanear
 
       - alert: MmapdTenantQuotaNear
@@ -360,6 +360,16 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} could not reload its configuration"
           description: The old configuration remains active, but a restart would fail. Run mmapd --check-config.
           runbook: docs/runbook.md#mmapdreloadfailed
+
+      # The members' files differ briefly during a rolling restart.
+      - alert: MmapdSettingsDiffer
+        expr: max by (cluster) (mmapd_alarm{job="mmapd", alarm="settings-differ"}) == 1
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The members of {{ $labels.cluster }} disagree about a cluster setting"
+          description: Behaviour depends on which node leads. `mmapctl settings list` shows each member's value.
+          runbook: docs/runbook.md#mmapdsettingsdiffer
 
       # Keep this threshold below the remaining lifetime at which you renew certificates.
       - alert: MmapdCertificateEnds

@@ -654,6 +654,22 @@ tests:
       - expr: *firing
         eval_time: 14m
 
+  - name: MmapdSettingsDiffer
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="1", alarm="settings-differ"}', values: '1x35 0x10'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="2", alarm="settings-differ"}', values: '1x35 0x10'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 29m
+      - expr: *firing
+        eval_time: 31m
+        exp_samples:
+          - {labels: '{alertname="MmapdSettingsDiffer", cluster="a"}', value: 1}
+      - expr: *firing
+        eval_time: 40m
+
   # A tenth is live on 1, half on 2; 3 is small.
   - name: MmapdFragmented
     interval: 1m

@@ -138,6 +138,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "cluster",
             "leader",
             "member",
+            "settings",
             "bootstrap",
             "save",
             "verify",

@@ -62,6 +62,8 @@ impl CredentialFiles {
 #[derive(Debug)]
 pub(super) struct Reloader {
     look: Interval,
+    /// The settings at startup, before the node adjusted any.
+    started_with: Config,
     resources: Resources,
     files: CredentialFiles,
     /// The files that were inconsistent at the last poll, perhaps because they were being replaced.
@@ -70,11 +72,17 @@ pub(super) struct Reloader {
 
 impl Reloader {
     /// For a node that has just read `config`. Call it inside a tokio runtime.
-    pub(super) fn new(config: &Config, resources: Resources) -> Self {
+    pub(super) fn new(config: Config, resources: Resources) -> Self {
         let mut look = interval(LOOK);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         export_expiry(&resources.credentials);
-        Self { look, resources, files: CredentialFiles::of(config), unfit: None }
+        Self {
+            look,
+            resources,
+            files: CredentialFiles::of(&config),
+            started_with: config,
+            unfit: None,
+        }
     }
 
     /// Waits until it is time for [`Reloader::look`].
@@ -117,6 +125,9 @@ impl Reloader {
                 let level = next.config.log.level;
                 self.resources.log_filter.configure(level.filter());
                 self.apply(&next);
+                for setting in self.started_with.changes_needing_restart(&next.config) {
+                    tracing::warn!(%setting, "a changed setting takes effect only after a restart");
+                }
                 reloads.done.increment(1);
                 tracing::info!(
                     level = level.as_str(),

@@ -11,7 +11,7 @@
 //! On SIGHUP, the settings are loaded again (`reload.rs`). `log.level`, tokens, peer secrets and
 //! certificates take effect, and a log filter that an operator had set is dropped. If the new
 //! settings would turn TLS on or off, or let other machines connect without credentials, nothing
-//! changes.
+//! changes. Other changed settings are named in the log, because they need a restart.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -56,8 +56,10 @@ const NODE_WORKERS: usize = 2;
 
 /// Runs a node until a signal stops it.
 pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
+    let origins = loaded.cluster_origins();
     let Loaded { mut config, credentials, warnings, .. } = loaded;
-    let resources = Resources::new(&config, credentials);
+    let as_loaded = config.clone();
+    let resources = Resources { origins, ..Resources::new(&config, credentials) };
     super::audit::start(&config, &resources.audit)?;
     super::logs::init(&config, &resources.log_filter);
     warn_of_settings(&warnings);
@@ -68,7 +70,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     };
     let runtime = start_threads("clients", workers)?;
     let nodes = start_threads("nodes", NODE_WORKERS)?;
-    let outcome = runtime.block_on(run(config, &resources, sources, nodes.handle()));
+    let outcome = runtime.block_on(run(config, as_loaded, &resources, sources, nodes.handle()));
     // All other tasks had time to finish.
     runtime.shutdown_timeout(Duration::from_millis(100));
     nodes.shutdown_timeout(Duration::from_millis(100));
@@ -94,12 +96,13 @@ pub(super) fn start_threads(name: &str, workers: usize) -> Result<Runtime, Fatal
 /// Runs a node. Its traffic with other nodes is on the runtime `nodes`.
 async fn run(
     mut config: Config,
+    as_loaded: Config,
     resources: &Resources,
     sources: &Sources,
     nodes: &Handle,
 ) -> Result<(), Fatal> {
     let credentials = &resources.credentials;
-    let mut signals = Signals::new(&config, resources)?;
+    let mut signals = Signals::new(as_loaded, resources)?;
     let backups = archive::Prepared::new(&config.backup)?;
     let bound = bind(&mut config, credentials)?;
     let numbers = metrics::install();
@@ -343,7 +346,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn new(config: &Config, resources: &Resources) -> Result<Self, Fatal> {
+    fn new(config: Config, resources: &Resources) -> Result<Self, Fatal> {
         let listen = |kind| {
             signal(kind)
                 .map_err(|error| Fatal::failure(format!("cannot install signal handlers: {error}")))

@@ -59,12 +59,14 @@ pub async fn serve_apart(
     admission.availability = handle.availability();
     let refresh_task = tasks::spawn(admission.members.clone().refresh_forever(handle.clone()));
     let compare_task = tasks::spawn(service::accounts::compare_tokens_files(context.clone()));
+    let settings_task = tasks::spawn(service::cluster_settings::compare_members(context.clone()));
     let publish_task = tasks::spawn(service::member_names::publish(context.clone()));
     let graceful =
         accept(listeners, &context.config, &resources.credentials, &admission, stopping, clients)
             .await;
     refresh_task.abort();
     compare_task.abort();
+    settings_task.abort();
     publish_task.abort();
     // Streams from peers never end by themselves, and requests in flight may wait for what they
     // deliver. So they are closed once the requests are finished.

@@ -6,6 +6,7 @@ mod input;
 mod permissions;
 mod quotas;
 mod revert;
+mod settings;
 mod standby;
 
 use crate::support;

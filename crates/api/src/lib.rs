@@ -11,6 +11,7 @@ pub mod exported;
 pub mod moment;
 pub mod quotas;
 pub mod requests;
+pub mod settings;
 pub mod text;
 pub mod units;
 mod url;

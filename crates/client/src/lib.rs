@@ -50,6 +50,7 @@ mod quotas;
 mod ranges;
 mod releases;
 mod session;
+mod settings;
 mod show;
 mod transport;
 mod txn;
@@ -61,6 +62,7 @@ pub use api::answers::{
     CallerBody, CallerRight, ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role,
 };
 pub use api::quotas::{QuotaChanged, Quotas, RateLimits, RateQuota, StorageLimits, StorageQuota};
+pub use api::settings::{MemberSetting, Setting, SettingChanges, SettingSource, Settings};
 pub use api::usage::{FolderUsage, TopOrder, TopReport, TopRow, UsageReport};
 pub use batch::{Batch, BatchResult, Done, If};
 pub use cluster::{Backup, LogFilter, Member, Members, Scrub, Status};

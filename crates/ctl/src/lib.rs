@@ -25,6 +25,7 @@ mod plan;
 mod playground;
 mod quota;
 mod revert;
+mod settings;
 pub mod show;
 pub mod signals;
 mod status;
@@ -283,6 +284,9 @@ pub enum Command {
     Member(cluster::Member),
     /// Show the leader, or transfer leadership.
     Leader(cluster::Leader),
+    /// List and change the settings that all members share.
+    #[command(subcommand)]
+    Settings(settings::Settings),
     /// Set, remove and list quotas.
     #[command(subcommand)]
     Quota(quota::Quota),
@@ -315,6 +319,7 @@ impl Command {
             | Self::Del(_)
             | Self::Ls(_)
             | Self::Du(_)
+            | Self::Settings(_)
             | Self::Quota(_)
             | Self::Top(_)
             | Self::Watch(_)
@@ -367,6 +372,7 @@ impl Command {
             Self::Del(it) => it.run(any).await,
             Self::Ls(it) => it.run(any).await,
             Self::Du(it) => it.run(any).await,
+            Self::Settings(it) => it.run(any).await,
             Self::Quota(it) => it.run(any).await,
             Self::Top(it) => it.run(any).await,
             Self::Watch(it) => it.run(any).await,

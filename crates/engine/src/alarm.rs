@@ -37,6 +37,7 @@ alarms! {
     Quota "quota",
     Audit "audit",
     TokensDiffer "tokens-differ",
+    SettingsDiffer "settings-differ",
     LogDamaged "log-damaged",
     LogLost "log-lost",
     DatabaseDamaged "database-damaged",

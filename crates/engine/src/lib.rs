@@ -22,6 +22,7 @@ mod retries;
 mod write;
 
 pub use self::core::defrag_job::{APPLY_BATCH, DefragDone, DefragError, DefragJob, Defragmented};
+pub use self::core::sweep::HistoryLimits;
 pub use self::core::{Core, CoreOptions};
 pub use accounts::AccountsMirror;
 pub use alarm::Alarm;

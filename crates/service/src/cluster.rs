@@ -49,6 +49,7 @@ pub fn alarms(context: &RequestContext) -> Vec<Alarm> {
     let own = [
         (Alarm::Quota, context.handle.within_quota().is_err()),
         (Alarm::TokensDiffer, context.tokens_differ.load(Ordering::Relaxed)),
+        (Alarm::SettingsDiffer, super::cluster_settings::differ(context)),
         (Alarm::Audit, context.audit.problem().is_some()),
         (Alarm::Backup, context.archiver.is_failing()),
     ];

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
+use super::cluster_settings::Disagreements;
 use super::error::ApiError;
 use super::pending_logins::PendingLogins;
 use super::rates::RateLimiter;
@@ -21,6 +22,7 @@ use credentials::auth::{Caller, SharedAuthStore};
 use credentials::tls::Tls;
 use replica::node::Handle;
 use settings::Config;
+use settings::cluster::Origins;
 use state::KeyRange;
 use telemetry::logs::{Audit, Switch, Trace};
 use telemetry::metrics::load::Load;
@@ -43,6 +45,8 @@ pub struct Shared {
     pub(super) logins: PendingLogins,
     /// Another member's tokens file differs from this node's.
     pub(crate) tokens_differ: AtomicBool,
+    pub(crate) origins: Origins,
+    pub(crate) disagreements: Disagreements,
     pub certificates: Tls,
     pub log_filter: Switch,
     pub audit: Audit,
@@ -71,11 +75,14 @@ impl RequestContext {
             log_filter,
             audit,
             archiver,
+            origins,
         } = resources;
         let shared = Shared {
             access,
             logins: PendingLogins::default(),
             tokens_differ: AtomicBool::new(false),
+            origins,
+            disagreements: Disagreements::default(),
             certificates,
             log_filter,
             audit,

@@ -9,6 +9,7 @@ use super::context::RequestContext;
 use api::accounts::AuthStatus;
 use api::answers::{BackupsBody, ClusterBody, LoadBody, StatusBody};
 use api::quotas::Quotas;
+use api::settings::Settings;
 use api::usage::{TopOrder, TopReport};
 use replica::node::NodeId;
 
@@ -144,6 +145,22 @@ impl PeerRequest for BackupsRequest {
 
     fn path(&self) -> String {
         "/v1/backups".into()
+    }
+}
+
+/// The values of the cluster settings that a member was started with, regardless of stored ones.
+#[derive(Debug)]
+pub struct OwnSettingsRequest;
+
+impl PeerRequest for OwnSettingsRequest {
+    type Response = Settings;
+
+    fn path(&self) -> String {
+        "/v1/settings".into()
+    }
+
+    fn is_from(response: &Settings, id: u64, _: &str) -> bool {
+        response.node == id
     }
 }
 

@@ -2,6 +2,7 @@
 
 use credentials::Credentials;
 use settings::Config;
+use settings::cluster::Origins;
 use telemetry::logs::{Audit, Switch};
 
 /// What can change while the process runs. Clones share their state, so a reload affects all.
@@ -13,6 +14,8 @@ pub struct Resources {
     /// Does nothing until it is started.
     pub audit: Audit,
     pub archiver: archive::Archiver,
+    /// Empty unless the settings were loaded from files.
+    pub origins: Origins,
 }
 
 impl Resources {
@@ -23,6 +26,7 @@ impl Resources {
             log_filter: Switch::new(config.log.level.filter()),
             audit: Audit::default(),
             archiver: archive::Archiver::default(),
+            origins: Origins::new(),
         }
     }
 }

@@ -62,7 +62,7 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
 }
 
 /// Rejects secrets, which `--print-config` would show. The crate `archive` checks the destination.
-fn check_backup(loaded: &Loaded) -> Result<(), ConfigError> {
+pub(super) fn check_backup(loaded: &Loaded) -> Result<(), ConfigError> {
     let backup = &loaded.config.backup;
     for (key, url) in [("backup.url", &backup.url), ("backup.endpoint", &backup.endpoint)] {
         rule(loaded, !(url.contains("://") && url.contains(['@', '?'])), &[key], || {
@@ -378,7 +378,7 @@ fn is_unspecified(url: &str) -> bool {
         .any(|prefix| url.starts_with(prefix))
 }
 
-fn check_storage(loaded: &Loaded) -> Result<(), ConfigError> {
+pub(super) fn check_storage(loaded: &Loaded) -> Result<(), ConfigError> {
     let storage = &loaded.config.storage;
     let (db, log) = (plain(&storage.db), plain(&storage.log));
     let paths = ["storage.db", "storage.log"];

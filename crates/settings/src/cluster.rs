@@ -8,14 +8,24 @@ use std::collections::BTreeMap;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::Config;
+use super::check::{check_backup, check_storage};
 use super::spelling::bare;
+use super::{Config, ConfigError, Loaded};
+use api::settings::{SettingChanges, SettingSource};
+use credentials::auth::is_secret;
 
 /// The stored values, by the name of their setting.
 pub type Stored = BTreeMap<String, String>;
 
+/// Where a node's own value of each cluster setting comes from.
+pub type Origins = BTreeMap<String, SettingSource>;
+
+/// How similar a name must be to a misspelt one to be suggested, from 0 to 1.
+const SIMILARITY_MIN: f64 = 0.6;
+
 /// Whether a setting is a cluster setting. A path never is, because it describes one machine.
-fn is_declared(name: &str) -> bool {
+pub(super) fn is_declared(name: &str) -> bool {
+    let is_path = || Config::default().paths().iter().any(|(path, _)| *path == name);
     match name {
         "backup.instance_credentials" => false,
         "storage.quota"
@@ -23,9 +33,7 @@ fn is_declared(name: &str) -> bool {
         | "storage.history_bytes"
         | "storage.history_age"
         | "storage.auto_compaction" => true,
-        _ => {
-            name.starts_with("backup.") && !Config::default().paths().iter().any(|it| it.0 == name)
-        }
+        _ => name.starts_with("backup.") && !is_path(),
     }
 }
 
@@ -34,6 +42,22 @@ fn is_declared(name: &str) -> bool {
 pub fn decode<B: AsRef<[u8]>>(rows: &BTreeMap<B, B>) -> Stored {
     let text = |bytes: &B| str::from_utf8(bytes.as_ref()).ok().map(str::to_owned);
     rows.iter().filter_map(|(name, value)| Some((text(name)?, text(value)?))).collect()
+}
+
+/// Whether this binary knows a stored setting and can parse its value.
+#[must_use]
+pub fn is_usable(name: &str, text: &str) -> bool {
+    is_declared(name) && Config::default().with(name, text).is_ok()
+}
+
+/// Whether a value has a private key, a token, or a URL with credentials.
+#[must_use]
+pub fn has_secret(text: &str) -> bool {
+    let has_password = text.split_once('@').is_some_and(|(before, _)| before.contains(':'));
+    has_password
+        || text.contains("://") && text.contains('?')
+        || text.to_uppercase().contains("AGE-SECRET-KEY")
+        || is_secret(&text.replace(['\n', '\r'], " "))
 }
 
 impl Config {
@@ -45,11 +69,74 @@ impl Config {
         known.fold(self.clone(), |config, (name, text)| config.with(name, text).unwrap_or(config))
     }
 
-    /// These settings with one value replaced.
+    /// The value of each cluster setting. Equal values have equal text.
+    #[must_use]
+    pub fn cluster_values(&self) -> BTreeMap<String, String> {
+        let mut values = self.values();
+        values.retain(|name, _| is_declared(name));
+        values
+    }
+
+    /// Validates `changes` like the settings in a file, and returns `stored` with them applied.
+    ///
+    /// # Errors
+    /// The first mistake. The message never quotes a secret.
+    pub fn change_stored(
+        &self,
+        stored: &Stored,
+        changes: &SettingChanges,
+    ) -> Result<Stored, ConfigError> {
+        let mut next = stored.clone();
+        for (name, text) in changes {
+            match text {
+                Some(text) => {
+                    self.check_value(name, text)?;
+                    next.insert(name.clone(), text.clone());
+                }
+                // A setting that only a newer release knows can be removed too.
+                None if next.remove(name).is_some() => {}
+                None => check_name(name)?,
+            }
+        }
+        // A value that does not suit this node must not block changes to another section.
+        let is_changed = |section: &str| changes.keys().any(|name| name.starts_with(section));
+        let loaded = Loaded::with_changes(self.with_stored(&next), changes.keys());
+        if is_changed("storage.") {
+            check_storage(&loaded).map_err(without_origin)?;
+        }
+        if is_changed("backup.") {
+            check_backup(&loaded).map_err(without_origin)?;
+        }
+        Ok(next)
+    }
+
+    fn check_value(&self, name: &str, text: &str) -> Result<(), ConfigError> {
+        check_name(name)?;
+        let problem = if has_secret(text) {
+            "the value looks like a private key or has credentials, and secrets are never stored; \
+             use the public key that `age-keygen -y` prints, and backup.credentials on each node"
+                .to_owned()
+        } else if bare(text).contains(char::is_control) {
+            "the value has a control character, such as a line break; remove it".to_owned()
+        } else if let Err(error) = self.with(name, text) {
+            error.to_string()
+        } else {
+            return Ok(());
+        };
+        Err(ConfigError(format!("{name}: {problem}")))
+    }
+
+    /// These settings with one cluster setting replaced.
     fn with(&self, name: &str, text: &str) -> Result<Self, serde_json::Error> {
-        let mut tree = self.tree();
+        let mut portable =
+            Self { storage: self.storage.clone(), backup: self.backup.clone(), ..Self::default() };
+        // A path need not be UTF-8.
+        for (_, path) in portable.paths_mut() {
+            path.clear();
+        }
+        let mut tree = serde_json::to_value(portable)?;
         let (section, key) = name.split_once('.').unwrap_or((name, ""));
-        tree[section][key] = bare(text).into();
+        tree[section][key] = Value::from(bare(text));
         let Self { storage, backup, .. } = Self::deserialize(tree)?;
         let mut changed = Self { storage, backup, ..self.clone() };
         for ((_, path), (_, own)) in changed.paths_mut().into_iter().zip(self.paths()) {
@@ -57,13 +144,91 @@ impl Config {
         }
         Ok(changed)
     }
+}
 
-    /// The sections that have cluster settings, without the paths, which need not be UTF-8.
-    fn tree(&self) -> Value {
-        let mut config = self.clone();
-        for (_, path) in config.paths_mut() {
-            path.clear();
-        }
-        serde_json::json!({ "storage": config.storage, "backup": config.backup })
+impl Loaded {
+    /// Where the value of each cluster setting comes from.
+    #[must_use]
+    pub fn cluster_origins(&self) -> Origins {
+        let source = |name: &str| match self.origin(name) {
+            "default" => SettingSource::Default,
+            origin if origin.starts_with("MMAPD_") => SettingSource::Environment,
+            origin if origin.starts_with("--") => SettingSource::Flag,
+            _ => SettingSource::File,
+        };
+        self.config.cluster_values().keys().map(|name| (name.clone(), source(name))).collect()
+    }
+}
+
+fn without_origin(ConfigError(message): ConfigError) -> ConfigError {
+    ConfigError(message.split_once(": ").map_or(&*message, |(_, rest)| rest).to_owned())
+}
+
+fn check_name(name: &str) -> Result<(), ConfigError> {
+    let all = Config::default().values();
+    if all.contains_key(name) {
+        let why = "is not a cluster setting; set it in each node's config file";
+        return if is_declared(name) { Ok(()) } else { Err(ConfigError(format!("{name} {why}"))) };
+    }
+    let is_name = name.len() <= 64
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    // Other text may be a misplaced value.
+    if !is_name || has_secret(name) {
+        return Err(ConfigError("a setting's name has the form section.key".into()));
+    }
+    let similarity = |known: &str| {
+        let key = known.split_once('.').map_or(known, |(_, key)| key);
+        let to = |text| strsim::normalized_damerau_levenshtein(&name.to_lowercase(), text);
+        to(known).max(to(key))
+    };
+    let scored = all.keys().map(|known| (similarity(known), is_declared(known), known));
+    let best = scored.max_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+    let remedy = match best {
+        Some((score, _, known)) if score >= SIMILARITY_MIN => format!("did you mean {known}?"),
+        Some(_) | None => "see `mmapctl settings list`".to_owned(),
+    };
+    Err(ConfigError(format!("there is no setting {name:?}; {remedy}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(rows: &[(&str, &str)]) -> Stored {
+        rows.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect()
+    }
+
+    #[test]
+    fn every_cluster_setting_can_be_stored_as_it_is_listed() {
+        let config = Config::default();
+        let values = config.cluster_values();
+        let changes = values.iter().map(|(name, text)| (name.clone(), Some(text.clone())));
+        assert_eq!(config.change_stored(&Stored::new(), &changes.collect()).as_ref(), Ok(&values));
+        assert_eq!(config.with_stored(&values), config);
+    }
+
+    #[test]
+    fn only_usable_values_replace_those_of_the_node() {
+        let mut own = Config::default();
+        own.backup.url = "/archive".into();
+        own.backup.credentials = "keys".into();
+        let rows = stored(&[
+            ("backup.url", ""),
+            ("storage.history", "7"),
+            ("storage.auto_compaction", "off"),
+            ("storage.quota", "plenty"),
+            ("backup.future", "1"),
+            ("backup.credentials", "other"),
+            ("storage.segment", "1MiB"),
+        ]);
+        let mut expected = own.clone();
+        expected.backup.url.clear();
+        expected.storage.history = 7;
+        expected.storage.auto_compaction = false;
+        assert_eq!(own.with_stored(&rows), expected);
+        assert_eq!(rows.iter().filter(|(name, text)| is_usable(name, text)).count(), 3);
+
+        let removal = SettingChanges::from([("backup.future".into(), None)]);
+        assert_eq!(own.change_stored(&rows, &removal).map(|next| next.len()), Ok(rows.len() - 1));
     }
 }

@@ -7,14 +7,17 @@
 //! mistake becomes one [`ConfigError`] that names the file, variable or flag, the key, and the
 //! remedy.
 //!
-//! To change settings while the process runs, `cli` loads them again.
+//! To change settings while the process runs, `cli` loads them again. [`cluster`] declares the
+//! settings that the cluster can store, and overlays their values.
 
 #![forbid(unsafe_code)]
 
 mod address;
+mod changes;
 mod check;
 pub mod cluster;
 pub mod etcd;
+pub mod includes;
 mod listeners;
 mod load;
 #[cfg(test)]

@@ -13,7 +13,7 @@ use toml::{Table, Value};
 use super::check::{check, check_change, check_paths, complete};
 use super::paths::{Settled, settle};
 use super::spelling::{bare, bare_word, flag, with_small_flags};
-use super::{Auth, Config, ConfigError, Peer};
+use super::{Auth, Config, ConfigError, Peer, includes};
 use api::text::read_text;
 use credentials::Credentials;
 use credentials::auth::{
@@ -111,8 +111,8 @@ fn load_once(
     prepare: &mut dyn FnMut(&Config) -> bool,
 ) -> Result<Loaded, ConfigError> {
     let mut layers = Layers::new();
-    for path in &sources.files {
-        layers.add_file(path)?;
+    for (path, text) in read_files(&sources.files)? {
+        layers.add_file(&path, &text)?;
     }
     layers.add_environment(&sources.env)?;
     layers.warnings.extend(super::etcd::flags::ignored_variables(&sources.env));
@@ -173,6 +173,31 @@ fn load_once(
     loaded.credentials.access =
         SharedAuthStore::new(access.with_hosts(hosts, loaded.config.auth.open));
     Ok(loaded)
+}
+
+/// The config files with their text. Included files come first, unless they are given themselves.
+fn read_files(paths: &[PathBuf]) -> Result<Vec<(PathBuf, String)>, ConfigError> {
+    let read = |path: &Path, remedy: &str| {
+        let name = path.display();
+        let bytes = std::fs::read(path)
+            .map_err(|error| ConfigError(format!("{name}: cannot be read: {error}; {remedy}")))?;
+        let text = read_text(&bytes).map_err(|why| ConfigError(format!("{name}: {why}")))?;
+        Ok((path.to_owned(), text.into_owned()))
+    };
+    let given = paths.iter().map(|path| read(path, "correct --config or the file's permissions"));
+    let given = given.collect::<Result<Vec<_>, ConfigError>>()?;
+    let real_paths: Vec<_> = paths.iter().filter_map(|path| path.canonicalize().ok()).collect();
+    let is_given = |path: &Path| path.canonicalize().is_ok_and(|real| real_paths.contains(&real));
+    let mut files = Vec::new();
+    for (path, text) in &given {
+        for included in includes::list(text).iter().filter(|included| !is_given(included)) {
+            let line = includes::MARKER.trim_end();
+            let remedy = format!("restore it, or correct the `{line}` line in {}", path.display());
+            files.push(read(included, &remedy)?);
+        }
+    }
+    files.extend(given);
+    Ok(files)
 }
 
 /// Checks that other nodes with the same settings would accept this certificate as a node's.
@@ -270,6 +295,15 @@ fn read_certificates(loaded: &Loaded) -> Result<Option<TlsIdentity>, ConfigError
 }
 
 impl Loaded {
+    /// Unchecked settings, whose mistakes are blamed on the `changed` ones.
+    pub(super) fn with_changes<'a>(
+        config: Config,
+        changed: impl Iterator<Item = &'a String>,
+    ) -> Self {
+        let origins = changed.map(|name| (name.clone(), "cluster".to_owned())).collect();
+        Self { config, credentials: Credentials::default(), warnings: Vec::new(), origins }
+    }
+
     /// Checks that a running process with the settings `running` can switch to these.
     ///
     /// # Errors
@@ -368,15 +402,9 @@ impl Layers {
         self.builder = builder.add_source(source);
     }
 
-    fn add_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+    fn add_file(&mut self, path: &Path, text: &str) -> Result<(), ConfigError> {
         let name = path.display();
-        let bytes = std::fs::read(path).map_err(|error| {
-            ConfigError(format!(
-                "{name}: cannot be read: {error}; correct --config or the file's permissions"
-            ))
-        })?;
-        let text = read_text(&bytes).map_err(|why| ConfigError(format!("{name}: {why}")))?;
-        let text = with_small_flags(&text);
+        let text = with_small_flags(text);
         // The strict parser reports the line, the column and an excerpt.
         toml::from_str::<Config>(&text).map_err(|error| {
             let start = error.span().map(|span| span.start);

@@ -113,7 +113,11 @@ fn manual(old: &str) -> String {
         };
         while lines.next_if(|next| is_row(next, section)).is_some() {}
         for (key, default) in settings.lines().filter_map(|line| line.split_once(" = ")) {
-            let about = comments[&format!("{section}.{key}")].join(" ");
+            let name = format!("{section}.{key}");
+            let mut about = comments[&name].join(" ");
+            if super::cluster::is_declared(&name) {
+                about += " [Cluster setting](#cluster-settings).";
+            }
             let default = match default.trim_matches('"') {
                 "" => String::new(),
                 default => format!("`{default}` "),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::files;
 use crate::cli::exit::{Exit, Fatal};
-use crate::config::{Config, Loaded, Sources, load_with};
+use crate::config::{Config, Loaded, Sources, includes, load_with};
 use crate::node::node_ids;
 use crate::node::offline::{Checked, Files, Repair};
 use crate::service::enrollment::stored_roster;
@@ -19,6 +19,17 @@ const CHECKSUM_LINE: &str = "# checksum ";
 pub(super) fn with_checksum(text: &str) -> String {
     let checksum = crc32c::crc32c(text.as_bytes());
     format!("{text}{CHECKSUM_LINE}{checksum:08x} of the lines above; delete it if you edit them\n")
+}
+
+/// Makes a generated config file include exactly these files. Only a valid checksum is updated.
+pub(super) fn with_includes(text: &str, paths: &[PathBuf]) -> String {
+    let above = text.split_once(CHECKSUM_LINE).map_or(text, |(above, _)| above);
+    match text.strip_prefix(&with_checksum(above)) {
+        Some(below) => {
+            with_checksum(&includes::replace(above, paths)) + &includes::replace(below, &[])
+        }
+        None => includes::replace(text, paths),
+    }
 }
 
 /// Operators may edit the generated config file, so a mismatch is only a warning.

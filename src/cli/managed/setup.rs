@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use toml::{Table, Value};
 
 use super::files::{self, io_failure};
-use super::integrity::{CONFIG_FILE, with_checksum};
+use super::integrity::{CONFIG_FILE, with_checksum, with_includes};
 use crate::auth::without_quotes;
 use crate::cli::exit::{Exit, Fatal};
 use crate::cli::{environment, print};
-use crate::config::{Config, Flag, Sources, TlsFiles, load, url_problem};
+use crate::config::{Config, Flag, Sources, TlsFiles, includes, load, url_problem};
 use ::files::shell_word;
 use credentials::pki::{host_of, is_certifiable};
 
@@ -33,7 +33,7 @@ pub(super) struct SetupArgs {
     /// The directory for the node's data, certificates and config file
     #[arg(long, value_name = "DIR", default_value = "data")]
     dir: String,
-    /// A file with further settings; the generated config file takes precedence
+    /// A file with further settings; the generated config file includes it, and takes precedence
     #[arg(long, value_name = "FILE")]
     config: Vec<PathBuf>,
     /// Write the files without starting the node
@@ -198,7 +198,24 @@ impl<'a> Setup<'a> {
                 section.insert(key.into(), value);
             }
         }
-        files::write(&self.config_path(), &with_checksum(&file.to_string()))
+        self.write_with_includes(&with_checksum(&file.to_string()))
+    }
+
+    /// Writes the config file so that it includes those of `--config`, or else the same as before.
+    fn write_with_includes(&self, text: &str) -> Result<(), Fatal> {
+        let mut paths = Vec::new();
+        // A pipe cannot be read again.
+        for path in self.args.config.iter().filter(|path| path.is_file()) {
+            paths.push(std::path::absolute(path).map_err(io_failure(path))?);
+        }
+        paths.retain(|path| *path != self.config_path());
+        if paths.iter().any(|path| path.to_str().is_none()) {
+            return Err(conflict("the path of --config is not UTF-8; rename the file"));
+        }
+        if paths.is_empty() {
+            paths = includes::list(&files::read(&self.config_path())?);
+        }
+        files::write(&self.config_path(), &with_includes(text, &paths))
     }
 
     /// Finishes a repeated command, which must not silently ignore a new address.
@@ -211,6 +228,8 @@ impl<'a> Setup<'a> {
         }
         if self.listen() != existing.node.listen {
             self.write_config(existing)?;
+        } else if !self.args.config.is_empty() {
+            self.write_with_includes(&files::read(&self.config_path())?)?;
         }
         print(&format!("Node {id} is already set up in {}.\n", shell_word(&self.dir)))?;
         Ok(self.sources())

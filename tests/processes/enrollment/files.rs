@@ -144,6 +144,36 @@ fn outputs_are_private_and_may_be_links_or_pipes() {
 }
 
 #[test]
+fn a_restart_keeps_the_settings_that_init_and_join_were_given() {
+    let mut site = Site::new();
+    site.ok(r#"printf '[storage]\nquota = "3GiB"' >extra.toml"#);
+    site = site.bootstrap(1, "--config ../extra.toml");
+    let join = format!("mmapd join {} --no-start --dir 1/data --advertise $M1", site.join_token());
+    site.ok(&format!("{join} --config extra.toml"));
+    let quota = |site: &Site, options: &str| {
+        site.ok(&format!("mmapd {options} --print-config | grep ^quota | cut -d '\"' -f 2"))
+    };
+    assert_eq!(quota(&site, "--config 1/data/mmapd.toml"), "3GiB");
+
+    // The file is included, not copied, so that later edits apply.
+    stop(&mut site, 0);
+    site.ok("sed -i s/3GiB/4GiB/ extra.toml");
+    site.start(0, "init");
+    assert_eq!(site.ok("mmapctl settings list | grep -c 'storage.quota  *file  *4GiB'"), "1");
+
+    site.ok(r#"printf '[storage]\nquota = "5GiB"' >other.toml"#);
+    assert_eq!(quota(&site, "--config other.toml --config 1/data/mmapd.toml"), "5GiB");
+    site.ok("rm extra.toml");
+    site.fails("mmapd --config 1/data/mmapd.toml", "`# mmapd:include` line in 1/data/mmapd.toml");
+    site.ok(&format!("{join} --config other.toml"));
+    assert_eq!(quota(&site, "--config 1/data/mmapd.toml"), "5GiB");
+
+    stop(&mut site, 0);
+    site.start(0, "init --config ../other.toml");
+    assert!(!site.output(0).contains("was edited"), "the checksum covers the includes");
+}
+
+#[test]
 fn readable_secret_files_are_named() {
     let mut site = Site::new().bootstrap(1, "");
     assert!(!site.ok("mmapctl put a 1 2>&1").contains("warning"));

@@ -341,6 +341,7 @@ impl<'a> Case<'a> {
             (_, "/v1/locks/{name}") => json!({"lease": self.lease}),
             (_, "/v1/quotas/storage") => json!({"keys": 9}),
             (_, "/v1/quotas/rates") => json!({"requests": 9}),
+            (_, "/v1/settings") => json!({"storage.history_age": "1h"}),
             (_, "/v1/auth") => json!({"enabled": true}),
             (_, "/v1/auth/login") => json!({"name": "nobody", "password": self.caller.token}),
             (_, "/v1/auth/users") => json!({"name": self.name, "password": "p"}),

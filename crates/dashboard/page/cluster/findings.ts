@@ -14,7 +14,7 @@ const REPAIRS =
 /** Commands and settings stand between backticks. */
 const ALARMS: Record<string, string> = {
   quota:
-    "The database has reached its quota, and writes are rejected. Delete keys, or raise `storage.quota` on all nodes.",
+    "The database has reached its quota, and writes are rejected. Delete keys, or raise `storage.quota` with `mmapctl settings set`.",
   audit: "The audit log cannot be written. Fix the cause shown in the node's log; no restart is needed.",
   "no-space": "The disk is full. Free disk space or grow the volume. In the data directory, remove only `quarantine/`.",
   "log-damaged": `Log entries are corrupt. ${REPAIRS}`,
@@ -39,6 +39,8 @@ const ALARMS: Record<string, string> = {
   "clock-differs":
     "The node's clock differs from the leader's, which affects token and certificate expiry. Check NTP on both machines.",
   "tokens-differ": "Another member has a different tokens file, or none. Copy one file to all nodes and reload them.",
+  "settings-differ":
+    "The members disagree about a cluster setting. `mmapctl settings list` shows their values; store one with `settings set`.",
   backup:
     "Continuous backups are failing or late, so recent writes cannot be restored. `mmapctl backups` shows the cause.",
   "history-short":

@@ -49,7 +49,23 @@ impl Ages {
     }
 }
 
+/// How much history the leader keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryLimits {
+    pub events: u64,
+    pub bytes: u64,
+    /// Changes younger than this are exempt from `events`.
+    pub age_us: u64,
+}
+
 impl<W> Core<W> {
+    /// Replaces the limits that the core was created with.
+    pub fn limit_history(&mut self, limits: HistoryLimits) {
+        self.options.sweep.history_events = limits.events;
+        self.options.sweep.history_bytes = limits.bytes;
+        self.options.history_age_us = limits.age_us;
+    }
+
     /// Has this node, as the leader, dropped changes that are younger than `storage.history_age`?
     #[must_use]
     pub fn is_history_short(&self) -> bool {

@@ -64,6 +64,7 @@ use handle::snapshot_receiver::SnapshotReceiver;
 use options::{Locks, core_options, db_options, grow_step_within, lock, open_options};
 use runtime::executor::Inbox;
 use runtime::foreign_clusters::ForeignClusters;
+use runtime::settings_mirror::SettingsMirror;
 use runtime::status::{FileObserver, MetricsRecorder, PeerObserver};
 use runtime::task::Task;
 use runtime::{scrub, threads, throttle};
@@ -149,6 +150,7 @@ impl Node {
         };
         let recent = config.watch.recent;
         let accounts = Arc::new(AccountsMirror::new(core.published(), credentials.access.clone()));
+        let settings = Arc::new(SettingsMirror::new(config, core.published(), metrics));
         let changes =
             Changes::new(&core, Arc::clone(&accounts), applied.clone(), &metrics.watch, recent);
         tasks::spawn_on(&runtime, Arc::clone(&changes).run());
@@ -172,7 +174,7 @@ impl Node {
                     .filter(|initial_member| initial_member.bootstrapped),
                 draining: sync::watch::Sender::new(false),
                 released: sync::watch::Sender::new(false),
-                quota: config.storage.quota,
+                settings: Arc::clone(&settings),
                 disk,
                 snapshots: SnapshotReceiver::new(
                     unfinished(&config.storage.db),
@@ -206,6 +208,7 @@ impl Node {
             unavailable: unavailable_sender,
             applied: applied_sender,
             accounts,
+            settings,
             peers,
             runtime,
             recorder,

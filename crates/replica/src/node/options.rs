@@ -10,6 +10,7 @@ use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
 use super::bootstrap::markers;
 use super::random::{draw_cluster, random_u64};
+use super::runtime::settings_mirror::history_limits;
 use engine::{CoreOptions, OpenOptions, node_ids};
 use settings::Config;
 
@@ -89,7 +90,7 @@ pub(super) fn grow_step_within(reserve: &Reserve) -> u64 {
 pub(super) fn core_options(config: &Config) -> CoreOptions {
     let tick = config.raft.tick.as_millis().max(1);
     let interval = config.storage.checkpoint_interval.as_millis() / tick;
-    let trims = config.storage.auto_compaction;
+    let history = history_limits(&config.storage);
     CoreOptions {
         batch_bytes: usize::try_from(config.raft.max_batch).unwrap_or(usize::MAX),
         inflight_bytes: usize::try_from(config.raft.max_inflight_bytes).unwrap_or(usize::MAX),
@@ -102,13 +103,13 @@ pub(super) fn core_options(config: &Config) -> CoreOptions {
         mark_ticks: u64::try_from(50_u128.div_ceil(tick)).map_or(2, |ticks| ticks.max(2)),
         log_retain_bytes: config.storage.log_retain,
         digest_entries: DIGEST_ENTRIES,
-        history_age_us: u64::try_from(config.storage.history_age.as_micros()).unwrap_or(u64::MAX),
+        history_age_us: history.age_us,
         limits: Limits::PRODUCTION,
         sweep: Sweep {
             young: None,
             expire: true,
-            history_events: if trims { config.storage.history } else { u64::MAX },
-            history_bytes: if trims { config.storage.history_bytes } else { u64::MAX },
+            history_events: history.events,
+            history_bytes: history.bytes,
             idempotency_ms: u64::try_from(config.storage.idempotency_window.as_millis())
                 .unwrap_or(u64::MAX),
             idempotency_count: u64::MAX,

@@ -26,6 +26,7 @@ mod pieces;
 mod quotas;
 pub mod raft;
 mod redirect;
+mod settings;
 mod top;
 pub(crate) mod txn;
 mod upgrade;
@@ -54,6 +55,7 @@ pub fn all() -> impl Iterator<Item = Declared> {
         top::routes(),
         usage::routes(),
         quotas::routes(),
+        settings::routes(),
         bootstrap::routes(),
         members::routes(),
         enrollment::routes(),

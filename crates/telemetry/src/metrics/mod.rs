@@ -60,10 +60,11 @@ const REQUEST_DURATION: &str = "mmapd_http_request_duration_seconds";
 const REQUESTS: &str = "mmapd_http_requests_total";
 
 /// All values that `alarms` of `/v1/status` can have. Each has a series from the first scrape on.
-pub const ALARMS: [&str; 20] = [
+pub const ALARMS: [&str; 21] = [
     "quota",
     "audit",
     "tokens-differ",
+    "settings-differ",
     "no-space",
     "log-damaged",
     "log-lost",

@@ -33,6 +33,7 @@ use super::bootstrap::InitialMember;
 use super::runtime::executor::Inbox;
 use super::runtime::foreign_clusters::ForeignClusters;
 use super::runtime::scrub::ScrubRequest;
+use super::runtime::settings_mirror::SettingsMirror;
 use super::runtime::status::Status;
 use super::runtime::task::Task;
 use super::runtime::throttle::DiskThrottle;
@@ -80,7 +81,7 @@ pub(super) struct Shared {
     pub(super) draining: watch::Sender<bool>,
     /// Becomes `true` when client streams must end.
     pub(super) released: watch::Sender<bool>,
-    pub(super) quota: u64,
+    pub(super) settings: Arc<SettingsMirror>,
     /// Where received snapshots are written.
     pub(super) disk: Arc<dyn Disk>,
     pub(super) snapshots: SnapshotReceiver,

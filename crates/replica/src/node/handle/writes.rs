@@ -201,7 +201,12 @@ impl Handle {
         let view = self.stale_view();
         let actual = self.shared.status.borrow().db_live_bytes.saturating_sub(view.past_bytes());
         let is_stopped = view.alarms().is_ok_and(|raised| !raised.is_empty());
-        let limit = if is_stopped { 0 } else { self.shared.quota };
+        let settings = &self.shared.settings;
+        if actual >= settings.quota() {
+            // The quota may have been raised since the last tick.
+            settings.refresh();
+        }
+        let limit = if is_stopped { 0 } else { settings.quota() };
         if actual >= limit { Err(WriteError::Full { limit, actual }) } else { Ok(()) }
     }
 

@@ -4,6 +4,7 @@
 pub(super) mod executor;
 pub(super) mod foreign_clusters;
 pub(super) mod scrub;
+pub(super) mod settings_mirror;
 pub(super) mod status;
 pub(super) mod task;
 pub(super) mod threads;

@@ -201,7 +201,6 @@ impl MetricsRecorder {
         metrics.process_start.set(metrics::lossy(wall_ms() / 1000));
         metrics.idempotency_limit.set(metrics::lossy(config.storage.idempotency_bytes));
         let settings = &metrics.settings;
-        settings.quota.set(metrics::lossy(config.storage.quota));
         settings.watches.set(config.limits.watches);
         settings.scrub_interval.set(config.storage.scrub_interval.as_secs_f64());
         metrics.name_node(config.node.id);

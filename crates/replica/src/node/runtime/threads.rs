@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, watch};
 use super::executor::{COMMANDS, Inbox, READS, Remaining, Runnable, Runner};
 use super::foreign_clusters::ForeignClusters;
 use super::scrub::{ScrubRequest, Scrubber};
+use super::settings_mirror::SettingsMirror;
 use super::status::{MetricsRecorder, Status, role_name};
 use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
@@ -105,6 +106,7 @@ pub(crate) struct Context {
     /// The last applied index that is visible to readers.
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) accounts: Arc<AccountsMirror>,
+    pub(crate) settings: Arc<SettingsMirror>,
     pub(crate) peers: Peers,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) recorder: MetricsRecorder,
@@ -360,6 +362,10 @@ impl NodeLoop {
         tasks.iter().for_each(|task| self.ticks.note_task(task));
         self.core.set_now(self.clock.now());
         self.core.set_full(self.context.throttle.no_space());
+        if ticks > 0 {
+            // Before the tick, which may trim the history.
+            self.core.limit_history(self.context.settings.refresh());
+        }
         if self.handle_tasks(ticks, &mut tasks, &mut actions)? {
             self.stopping = true;
             self.context.throttle.end();

@@ -1,0 +1,20 @@
+//! Cluster settings.
+
+use reqwest::Method;
+
+use super::error::Error;
+use super::transport::{Call, Client, Kind};
+use api::settings::{SettingChanges, Settings};
+
+impl Client {
+    /// Lists the settings that must agree on all members, and where each value comes from.
+    pub async fn settings(&self) -> Result<Settings, Error> {
+        self.json(Call::new(Method::GET, "/v1/settings", Kind::Read)).await
+    }
+
+    /// Stores or removes the values of cluster settings, all or none. Returns the new listing.
+    pub async fn change_settings(&self, changes: &SettingChanges) -> Result<Settings, Error> {
+        let call = Call::new(Method::PATCH, "/v1/settings", Kind::Repeatable);
+        self.json(Call { fenced: false, ..call }.json(changes)).await
+    }
+}

@@ -1,0 +1,222 @@
+//! Lists and changes the cluster settings, and compares the members' own values.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::catalog::{self, Rows};
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::operation::Operation;
+use super::peer_requests::{OwnSettingsRequest, ask_others};
+use super::reads::{ReadOptions, Reader};
+use super::writes::wait_for_rules;
+use super::{audit, backup_probe};
+use api::settings::{MemberSetting, Setting, SettingChanges, SettingSource, Settings};
+use credentials::auth::Permission;
+use replica::node::Consistency;
+use settings::Backup;
+use settings::cluster::{Stored, decode, has_secret, is_usable};
+use state::{Table, rules};
+
+/// The members of a cluster that is starting need a moment to respond.
+const FIRST_COMPARISON: Duration = Duration::from_secs(2);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The settings about which the members' own values disagreed at the last comparison.
+#[derive(Debug, Default)]
+pub(crate) struct Disagreements(Mutex<Compared>);
+
+#[derive(Debug, Default)]
+struct Compared {
+    differing: BTreeSet<String>,
+    /// Those without a stored value, which the log has named.
+    logged: BTreeSet<String>,
+}
+
+impl Disagreements {
+    fn lock(&self) -> MutexGuard<'_, Compared> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record(&self, listing: &[Setting]) {
+        let mut compared = self.lock();
+        let differing = listing.iter().filter(|setting| !setting.members.is_empty());
+        compared.differing = differing.map(|setting| setting.name.clone()).collect();
+        let logged = std::mem::take(&mut compared.logged);
+        for Setting { name, members, .. } in listing.iter().filter(|setting| setting.differs()) {
+            compared.logged.insert(name.clone());
+            if !logged.contains(name) {
+                let values: Vec<_> = members.iter().map(|it| (it.id, &it.value)).collect();
+                telemetry::log!(
+                    WARN,
+                    setting = %name,
+                    members = ?values,
+                    "members disagree about a cluster setting; store it with `mmapctl settings set`"
+                );
+            }
+        }
+    }
+}
+
+/// Whether to raise the alarm `settings-differ`. Storing a value clears it at once.
+pub(crate) fn differ(context: &RequestContext) -> bool {
+    let is_unset = |name: &String| {
+        let view = context.handle.stale_view();
+        view.catalog_row(Table::Settings, name.as_bytes()).is_ok_and(|row| row.is_none())
+    };
+    context.disagreements.lock().differing.iter().any(is_unset)
+}
+
+/// Compares the members' own values periodically.
+pub async fn compare_members(context: RequestContext) {
+    sleep(FIRST_COMPARISON).await;
+    loop {
+        if context.handle.is_initialized()
+            && let Ok(stored) = stored_locally(&context)
+        {
+            compare(&context, &stored).await;
+        }
+        sleep(COMPARE_INTERVAL).await;
+    }
+}
+
+fn stored_locally(context: &RequestContext) -> Result<Stored, ApiError> {
+    Ok(decode(&context.handle.local_view()?.catalog(Table::Settings)?.rows))
+}
+
+/// The values that this node was started with, regardless of what the cluster stores.
+pub fn own(context: &RequestContext) -> Settings {
+    let setting = |(name, value): (String, String)| Setting {
+        source: context.origins.get(&name).copied().unwrap_or_default(),
+        name,
+        value: if has_secret(&value) { "(a secret)".into() } else { value },
+        members: Vec::new(),
+    };
+    let settings = context.config.cluster_values().into_iter().map(setting).collect();
+    Settings { node: context.handle.id(), settings, missing: Vec::new(), ignored: Vec::new() }
+}
+
+pub async fn list(
+    context: &RequestContext,
+    reader: &Reader,
+    options: ReadOptions,
+) -> Result<Settings, ApiError> {
+    let stored = decode(&reader.view(context, options).await?.catalog(Table::Settings)?.rows);
+    Ok(compare(context, &stored).await)
+}
+
+/// Combines the stored values with every member's own, and updates the alarm.
+async fn compare(context: &RequestContext, stored: &Stored) -> Settings {
+    let mut listing = own(context);
+    let others = ask_others(context, OwnSettingsRequest).await;
+    listing.missing = others.missing();
+    let mut members = others.responses;
+    members.push(listing.clone());
+    members.sort_by_key(|member| member.node);
+
+    let ignored = stored.iter().filter(|(name, text)| !is_usable(name, text));
+    listing.ignored = ignored.map(|(name, _)| name.clone()).collect();
+    let effective = context.config.with_stored(stored).cluster_values();
+    for setting in &mut listing.settings {
+        let own_value = |member: &Settings| {
+            let Setting { value, source, .. } = member.get(&setting.name)?;
+            Some(MemberSetting { id: member.node, value: value.clone(), source: *source })
+        };
+        let values: Vec<_> = members.iter().filter_map(own_value).collect();
+        if values.iter().any(|it| it.value != setting.value) {
+            setting.members = values;
+        }
+        if stored.contains_key(&setting.name) && !listing.ignored.contains(&setting.name) {
+            setting.value.clone_from(&effective[&setting.name]);
+            setting.source = SettingSource::Cluster;
+        }
+    }
+    context.disagreements.record(&listing.settings);
+    listing
+}
+
+/// Stores and removes values atomically. Returns the new listing.
+pub async fn change(
+    operation: &Operation<'_>,
+    changes: &SettingChanges,
+) -> Result<Settings, ApiError> {
+    let context = operation.context;
+    let handle = &context.handle;
+    audit::describe(context, "change", || "settings".into());
+    wait_for_rules(handle, rules::CLUSTER_SETTINGS, operation.time_left()).await?;
+    let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
+    let rows = operation.reader().view(context, options).await?.catalog(Table::Settings)?.rows;
+    let checked = plan(operation, &rows, changes)?;
+    // Checking the destination does not count against the request's timeout.
+    let timeout = operation.time_left();
+    let changes_backups = changes.keys().any(|name| name.starts_with("backup."));
+    if changes_backups {
+        backup_probe::check_change(context, &checked.backup, &checked.next_backup).await?;
+    }
+    let stored = catalog::update(handle, Table::Settings, timeout, |rows| {
+        let Plan { stored, next_backup, .. } = plan(operation, rows, changes)?;
+        if changes_backups && next_backup != checked.next_backup {
+            let why =
+                "another request changed the backup settings meanwhile; review them and retry";
+            return Err(ApiError::Conflict(why.into()));
+        }
+        for (name, text) in changes {
+            rows.remove(name.as_bytes());
+            rows.extend(text.clone().map(|text| (Bytes::from(name.clone()), Bytes::from(text))));
+        }
+        Ok(stored)
+    })
+    .await?;
+    Ok(compare(context, &stored).await)
+}
+
+/// The result of a valid and authorized change.
+struct Plan {
+    stored: Stored,
+    backup: Backup,
+    next_backup: Backup,
+}
+
+fn plan(
+    operation: &Operation<'_>,
+    rows: &Rows,
+    changes: &SettingChanges,
+) -> Result<Plan, ApiError> {
+    let context = operation.context;
+    operation.reader().check(context)?;
+    let current = decode(rows);
+    let stored = context.config.change_stored(&current, changes);
+    let stored = stored.map_err(|error| ApiError::Unprocessable(error.to_string()))?;
+    // Only valid changes are known to have no secret.
+    audit::describe(context, "change", || describe(changes));
+    let backup = context.config.with_stored(&current).backup;
+    let next_backup = context.config.with_stored(&stored).backup;
+    let exposes_backups = |(name, text): &(&String, &Option<String>)| match name.as_str() {
+        "backup.interval"
+        | "backup.full_interval"
+        | "backup.verify_interval"
+        | "backup.log_retain" => false,
+        // Without a stored value, another member's shorter one may apply.
+        "backup.retention" => text.is_none() || next_backup.retention < backup.retention,
+        name => name.starts_with("backup."),
+    };
+    if let Some((name, _)) = changes.iter().find(exposes_backups) {
+        context.precheck(&Permission::administer()).map_err(|error| {
+            let ApiError::Forbidden(why) = error else { return error };
+            ApiError::Forbidden(format!("{why}; this change to {name} needs all permissions"))
+        })?;
+    }
+    Ok(Plan { stored, backup, next_backup })
+}
+
+fn describe(changes: &SettingChanges) -> String {
+    let change = |(name, text): (&String, &Option<String>)| match text {
+        Some(text) => format!("{name} = {text:?}"),
+        None => format!("{name} unset"),
+    };
+    format!("settings {}", changes.iter().map(change).collect::<Vec<_>>().join(", "))
+}
