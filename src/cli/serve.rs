@@ -5,7 +5,7 @@
 //!
 //! On SIGTERM or SIGINT, `/readyz` begins to fail, leadership is transferred, no more connections
 //! are accepted, and requests in flight finish. All of this takes at most `http.drain_timeout`.
-//! Then the files are synced. A second signal ends the process at once, which is as safe as any
+//! Then the rest of the log is archived, and the files are synced. A second signal ends the process at once, which is as safe as any
 //! crash.
 //!
 //! On SIGHUP, the settings are loaded again (`reload.rs`). `log.level`, tokens, peer secrets and
@@ -31,7 +31,6 @@ use super::{open_files, private, trim};
 use crate::auth::Port;
 use crate::config::{Config, Loaded, Sources};
 use crate::http::{Listeners, Probes, serve_apart};
-use crate::logs::Audit;
 use crate::metrics::{self, Metrics};
 use crate::node::bootstrap::{StartupAction, Waiting, settle, startup_action};
 use crate::node::{Node, offline};
@@ -103,7 +102,7 @@ async fn run(
 ) -> Result<(), Fatal> {
     let credentials = &resources.credentials;
     let mut signals = Signals::new(as_loaded, resources)?;
-    let backups = archive::Prepared::new(&config.backup)?;
+    archive::check_settings(&config.backup)?;
     let bound = bind(&mut config, credentials)?;
     let numbers = metrics::install();
     let probes = start_probes(&config)?;
@@ -111,7 +110,7 @@ async fn run(
     offline::repair_markers(&config)?;
     private::warn_of_readable(&config);
     private::close_folders(&config);
-    tasks::spawn(run_upkeep(resources.audit.clone()));
+    tasks::spawn(run_upkeep(resources.clone()));
     let action = startup_action(&config)?;
     let is_new = !matches!(action, StartupAction::Nothing);
     tokio::select! {
@@ -130,10 +129,8 @@ async fn run(
         () = signals.stop(sources, &config) => return Ok(()),
     };
     let handle = node.handle();
-    if let Some(backups) = backups {
-        let started = resources.archiver.start(backups, handle.clone());
-        started.map_err(|error| Fatal::failure(format!("cannot start backups: {error}")))?;
-    }
+    let started = resources.archiver.start(&config, handle.clone());
+    started.map_err(|error| Fatal::failure(format!("cannot start backups: {error}")))?;
     let runtimes = [Handle::current(), nodes.clone()];
     tasks::spawn(trim::when_idle(metrics::UPKEEP_INTERVAL, handle.clone(), runtimes));
     if let Some(probes) = &probes {
@@ -177,6 +174,7 @@ async fn run(
     tracing::info!(timeout = ?config.http.drain_timeout, "draining");
     notify("STOPPING=1");
     let shutdown = async {
+        resources.archiver.prepare_stop().await;
         let drained = tokio::time::timeout(config.http.drain_timeout, async {
             handle.drain().await;
             // This fails only if the HTTP server has already ended.
@@ -323,12 +321,13 @@ fn cannot_listen(address: SocketAddr, error: &std::io::Error, setting: &str) -> 
     Fatal::failure(format!("cannot listen on {address}: {error}; {remedy}"))
 }
 
-async fn run_upkeep(audit: Audit) {
+async fn run_upkeep(resources: Resources) {
     let mut ticks = tokio::time::interval(metrics::UPKEEP_INTERVAL);
     loop {
         ticks.tick().await;
         metrics::upkeep();
-        audit.upkeep();
+        resources.audit.upkeep();
+        resources.archiver.publish_metrics();
     }
 }
 

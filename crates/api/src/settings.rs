@@ -100,3 +100,18 @@ impl SettingSource {
         }
     }
 }
+
+/// Asks a member to test the backup destination that these settings name.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
+    "settings": {"backup.url": "s3://backups/mmapd"}, "node": 1,
+    "object": "probes/7-5f0c1e7a9b3d4c2e8a6f0b1d2c3e4f50"
+})))]
+pub struct BackupProbe {
+    /// All stored settings, as they would be after the change.
+    pub settings: BTreeMap<String, String>,
+    /// The member that asks.
+    pub node: u64,
+    /// The object that it has written.
+    pub object: String,
+}

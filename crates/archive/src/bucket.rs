@@ -134,6 +134,14 @@ impl Bucket {
         }
     }
 
+    /// Removes a subdirectory and then the bucket's own directory, if they are empty.
+    pub(crate) fn remove_empty(&self, directory: &str) {
+        if let Store::Directory(Directory(path)) = &self.store {
+            drop(std::fs::remove_dir(path.join(directory)));
+            drop(std::fs::remove_dir(path));
+        }
+    }
+
     /// Deletes the objects that exist.
     pub(crate) fn delete(&self, names: &[String]) -> Result<(), Error> {
         match &self.store {

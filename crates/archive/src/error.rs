@@ -1,8 +1,11 @@
 //! Why an operation on an archive failed.
 
-use ::archiver::Fault;
+use archiver::Fault;
 use replica::node::offline::restore::RestoreError;
 use store::StoreError;
+
+/// The reason in [`Error::Corrupt`] for an object that does not exist.
+pub(crate) const MISSING: &str = "is missing";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -33,7 +36,7 @@ impl Error {
     }
 
     pub(crate) fn missing(object: &str) -> Self {
-        Self::Corrupt { object: object.to_owned(), why: "is missing".into() }
+        Self::Corrupt { object: object.to_owned(), why: MISSING.into() }
     }
 
     pub(crate) fn unavailable(why: impl std::fmt::Display) -> Self {
@@ -53,9 +56,8 @@ impl From<Fault> for Error {
             Fault::Config(why) => Self::Config(why),
             Fault::Missing(object) => Self::missing(&object),
             Fault::Corrupt { object, why } => Self::Corrupt { object, why },
-            Fault::Unavailable(_) | Fault::Denied(_) | Fault::Interrupted => {
-                Self::unavailable(fault)
-            }
+            Fault::Denied(why) => Self::Denied(why),
+            Fault::Unavailable(_) | Fault::Interrupted => Self::unavailable(fault),
         }
     }
 }

@@ -12,19 +12,19 @@
 
 #![forbid(unsafe_code)]
 
-mod archiver;
 mod bucket;
 mod destination;
 mod directory;
 mod encryption;
 mod error;
+mod node;
 mod replay;
 mod restore;
 mod s3;
 
-pub use ::archiver::{inventory, layout};
-pub use archiver::{Archiver, Prepared};
+pub use archiver::{Record, inventory, layout};
 pub use destination::Destination;
 pub use error::Error;
+pub use node::{Archiver, Probe, check_settings, is_location};
 pub use replay::{Point, Target};
 pub use restore::{Archive, Progress};

@@ -95,6 +95,15 @@ impl Inventory {
         self.corrupt.extend(segments.map(|segment| segment.name));
     }
 
+    /// Forgets objects that were deleted.
+    pub(crate) fn remove(&mut self, names: &BTreeSet<String>) {
+        self.fulls.retain(|full| !names.contains(&full.name));
+        self.segments.retain(|segment| !names.contains(&segment.name));
+        self.corrupt.retain(|name| !names.contains(name));
+        self.claims.retain(|name, _| !names.contains(name));
+        self.parts.retain(|name, _| !names.contains(name));
+    }
+
     /// The full backups that a restore can begin with, oldest first.
     pub fn usable_fulls(&self) -> impl DoubleEndedIterator<Item = &Full> {
         let end = self.fork.unwrap_or(u64::MAX);

@@ -7,8 +7,12 @@ use crate::layout::index_in;
 ///
 /// The node's and the destination's clocks must agree on its age, so one wrong clock deletes
 /// nothing. It is never newer than `recorded`, the full backup that the members look for.
-#[must_use]
-pub fn base(inventory: &Inventory, recorded: u64, now_ms: u64, retention_ms: u64) -> Option<&Full> {
+pub(crate) fn base(
+    inventory: &Inventory,
+    recorded: u64,
+    now_ms: u64,
+    retention_ms: u64,
+) -> Option<&Full> {
     inventory.usable_fulls().rfind(|full| {
         full.manifest.index <= recorded
             && now_ms.saturating_sub(full.manifest.time_ms) >= retention_ms
@@ -18,21 +22,19 @@ pub fn base(inventory: &Inventory, recorded: u64, now_ms: u64, retention_ms: u64
 
 /// Objects to delete. Manifests go first, so that an interruption leaves none without its parts.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Expired {
-    pub manifests: Vec<String>,
-    pub data: Vec<String>,
+pub(crate) struct Expired {
+    pub(crate) manifests: Vec<String>,
+    pub(crate) data: Vec<String>,
 }
 
 impl Expired {
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.manifests.is_empty() && self.data.is_empty()
     }
 }
 
 /// The objects that only the points before entry `base` need.
-#[must_use]
-pub fn expired(inventory: &Inventory, base: u64) -> Expired {
+pub(crate) fn expired(inventory: &Inventory, base: u64) -> Expired {
     let is_older = |directory, name: &str| index_in(directory, name).is_some_and(|it| it < base);
     let intact = inventory.fulls.iter().map(|full| &full.name);
     let manifests =

@@ -57,7 +57,7 @@ mod txn;
 mod types;
 mod watch;
 
-pub use api::answers::{BackupRange, BackupVerification, BackupsBody, FullBackup};
+pub use api::answers::{BackupRange, BackupRequested, BackupVerification, BackupsBody, FullBackup};
 pub use api::answers::{
     CallerBody, CallerRight, ChangeKind, Compaction, Finding, Leader, Reason, Replaced, Role,
 };

@@ -1,10 +1,15 @@
 //! Cluster settings.
 
+use std::time::Duration;
+
 use reqwest::Method;
 
 use super::error::Error;
 use super::transport::{Call, Client, Kind};
 use api::settings::{SettingChanges, Settings};
+
+/// How long the members may take to test a new backup destination.
+const DESTINATION_TEST: Duration = Duration::from_secs(45);
 
 impl Client {
     /// Lists the settings that must agree on all members, and where each value comes from.
@@ -15,6 +20,6 @@ impl Client {
     /// Stores or removes the values of cluster settings, all or none. Returns the new listing.
     pub async fn change_settings(&self, changes: &SettingChanges) -> Result<Settings, Error> {
         let call = Call::new(Method::PATCH, "/v1/settings", Kind::Repeatable);
-        self.json(Call { fenced: false, ..call }.json(changes)).await
+        self.json(Call { fenced: false, wait: DESTINATION_TEST, ..call }.json(changes)).await
     }
 }

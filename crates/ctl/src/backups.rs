@@ -1,8 +1,10 @@
 //! `mmapctl backups`: the status of continuous backups.
 
+mod manage;
+
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
 use super::{ArchiveReader, Common, Failure, Output, show};
 use client::BackupsBody;
@@ -13,6 +15,18 @@ pub struct Backups {
     /// List this archive directly, without a running cluster or a private key.
     #[arg(long, value_name = "URL")]
     from: Option<String>,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Test a destination from every voter, then back up to it continuously.
+    Enable(manage::Enable),
+    /// End continuous backups. The archive stays as it is.
+    Disable,
+    /// Upload a full backup to the archive, and wait for it.
+    Now,
 }
 
 impl Backups {
@@ -25,6 +39,15 @@ impl Backups {
         common: &Common,
         reader: &dyn ArchiveReader,
     ) -> Result<(), Failure> {
+        match &self.action {
+            Some(_) if self.from.is_some() => {
+                return Err(Failure::usage("--from only lists or verifies an archive"));
+            }
+            Some(Action::Enable(enable)) => return enable.run(common).await,
+            Some(Action::Disable) => return manage::disable(common).await,
+            Some(Action::Now) => return manage::now(common).await,
+            None => {}
+        }
         if let Some(url) = &self.from {
             let archives = reader.describe(url).await?;
             return archives.iter().try_for_each(|it| print(common.output, it));
@@ -32,7 +55,9 @@ impl Backups {
         let status = common.client()?.backups().await.map_err(Failure::of_read)?;
         print(common.output, &status)?;
         match (status.url, status.error) {
-            (None, _) => Err(Failure::other("continuous backups are disabled: set backup.url")),
+            (None, _) => Err(Failure::other(
+                "continuous backups are disabled: run `mmapctl backups enable URL`",
+            )),
             (_, Some(why)) => {
                 Err(Failure::other(format!("backups are failing: {}", show::text(why.as_bytes()))))
             }
@@ -49,6 +74,7 @@ fn print(output: Output, status: &BackupsBody) -> Result<(), Failure> {
     let row =
         |name: &str, text: &str| show::line(&format!("{name:<12}{}", show::text(text.as_bytes())));
     row("archive", url)?;
+    status.encrypt_to.iter().try_for_each(|key| row("encrypt to", key))?;
     let mut previous = None;
     for range in &status.ranges {
         if let Some(end) = previous.replace(&range.to) {
@@ -58,7 +84,7 @@ fn print(output: Output, status: &BackupsBody) -> Result<(), Failure> {
         row("restorable", &format!("{} to {}, {revisions}", range.from, range.to))?;
     }
     if previous.is_none() {
-        row("restorable", "nothing yet")?;
+        row("restorable", if status.error.is_some() { "nothing" } else { "nothing yet" })?;
     }
     for full in &status.full {
         let (size, note) =
@@ -69,6 +95,8 @@ fn print(output: Output, status: &BackupsBody) -> Result<(), Failure> {
     status.corrupt.iter().try_for_each(|name| row("corrupt", name))?;
     let Some(lag_ms) = status.lag_ms else { return Ok(()) };
     row("lag", &api::show_duration(Duration::from_millis(lag_ms)))?;
+    row("checked", status.checked_at.as_deref().unwrap_or("not yet"))?;
+    status.warning.iter().try_for_each(|warning| row("warning", warning))?;
     match &status.verified {
         Some(it) if it.hash_only => {
             row("verified", &format!("{} (hashes only: nodes cannot decrypt)", it.at))

@@ -14,24 +14,25 @@ const LOOKUP_BYTES: usize = 32 << 10;
 pub struct ArchiveLog {
     reader: LogReader,
     released: Arc<AtomicU64>,
-    retain_bytes: u64,
+    retain_bytes: Arc<AtomicU64>,
 }
 
 impl ArchiveLog {
-    pub(super) fn new(reader: LogReader, retain_bytes: u64) -> Self {
-        Self { reader, released: Arc::default(), retain_bytes }
+    pub(super) fn new(reader: LogReader) -> Self {
+        Self { reader, released: Arc::new(u64::MAX.into()), retain_bytes: Arc::default() }
     }
 
-    /// Allows the log to drop the entries up to `index`.
-    pub fn release(&self, index: u64) {
-        self.released.store(index, Ordering::Relaxed);
+    /// Retains the entries after `position` while the log has at most `bytes`. `None` retains none.
+    pub fn retain(&self, position: Option<u64>, bytes: u64) {
+        self.retain_bytes.store(bytes, Ordering::Relaxed);
+        self.released.store(position.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// The last entry that may be dropped. `None` if the log has grown too large to retain any.
     pub(super) fn droppable(&self, log: &Log) -> Option<Index> {
         let size = log.size_bytes();
-        let fits =
-            size <= self.retain_bytes && log.free_bytes().is_none_or(|free| size <= free / 2);
+        let fits = size <= self.retain_bytes.load(Ordering::Relaxed)
+            && log.free_bytes().is_none_or(|free| size <= free / 2);
         fits.then(|| Index(self.released.load(Ordering::Relaxed)))
     }
 

@@ -1,20 +1,99 @@
-//! Validates new backup settings before the cluster stores them.
+//! Tests new backup settings from every voter, before the cluster stores them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 
 use super::context::RequestContext;
 use super::error::ApiError;
-use settings::Backup;
+use super::operation::leader_error;
+use api::settings::{BackupProbe, SettingChanges};
+use archive::{Error, Probe};
+use replica::node::NodeId;
+use replica::tasks;
+use settings::cluster::Stored;
 
-/// Rejects `next` unless its destination and recipients are valid on this node.
+/// How long each node has for its test.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Added for a request to another node, so that its own explanation arrives first.
+const RELAY_MARGIN: Duration = Duration::from_secs(2);
+
+/// Rejects the settings `next` unless they are valid, and all voters can use a changed destination.
 pub(crate) async fn check_change(
-    _context: &RequestContext,
-    current: &Backup,
-    next: &Backup,
+    context: &RequestContext,
+    changes: &SettingChanges,
+    next: &Stored,
 ) -> Result<(), ApiError> {
-    let mut checked = next.clone();
-    // Recipients are parsed only together with a destination, which is not accessed.
-    if next.url.is_empty() && next.encrypt_to != current.encrypt_to {
-        checked.url = "/archive".into();
+    let is_moved = changes.keys().any(|name| archive::is_location(name));
+    // A node without credentials can still change an interval.
+    if !is_moved && !changes.contains_key("backup.encrypt_to") {
+        return Ok(());
     }
-    let prepared = archive::Prepared::new(&checked);
-    prepared.map(drop).map_err(|error| ApiError::Unprocessable(error.to_string()))
+    let own = context.handle.id();
+    let failed = |problems: String| {
+        ApiError::Unprocessable(format!("the backup settings were not changed: {problems}"))
+    };
+    let probe = open(context, next).await.map_err(|why| failed(format!("node {own}: {why}")))?;
+    let Some(probe) = probe.filter(|_| is_moved) else { return Ok(()) };
+    let began = run(&probe, Probe::begin).await;
+    let first = began.map_err(|why| failed(format!("node {own}: {why}")))?;
+
+    let request = BackupProbe { settings: next.clone(), node: own, object: first.clone() };
+    let status = context.handle.status();
+    let others = status.members.iter().filter(|member| member.voter && !member.is_self);
+    let problems = join_all(others.map(|member| ask(context, member.id, &request))).await;
+    let problems: Vec<_> = problems.into_iter().filter_map(Result::err).collect();
+    let ended = run(&probe, |probe| {
+        probe.end(first);
+        Ok(())
+    });
+    drop(ended.await);
+    if problems.is_empty() { Ok(()) } else { Err(failed(problems.join("; "))) }
+}
+
+async fn ask(context: &RequestContext, id: u64, request: &BackupProbe) -> Result<(), String> {
+    let body = serde_json::to_vec(request).expect("plain data").into();
+    let path = "/v1/raft/backup-probe";
+    let response = context.handle.relay(NodeId(id), "POST", path, body, TIMEOUT + RELAY_MARGIN);
+    let response = response.await.map_err(|_| format!("node {id} is unreachable"))?;
+    if response.status == 204 {
+        return Ok(());
+    }
+    Err(format!("node {id}: {}", leader_error(&response.body)))
+}
+
+/// This node's part of a test that another node has begun.
+pub async fn join(context: &RequestContext, request: BackupProbe) -> Result<(), ApiError> {
+    let BackupProbe { settings, node, object } = request;
+    let probe = open(context, &settings).await.map_err(ApiError::Unprocessable)?;
+    let probe = probe.ok_or_else(|| ApiError::Unprocessable("it has no backup.url".into()))?;
+    let found = run(&probe, move |probe| probe.join(&object)).await;
+    found.map_err(ApiError::Unprocessable)?.ok_or_else(|| {
+        ApiError::Unprocessable(format!(
+            "it does not find the object that node {node} wrote, so they do not share the destination"
+        ))
+    })
+}
+
+async fn open(context: &RequestContext, settings: &Stored) -> Result<Option<Arc<Probe>>, String> {
+    let archiver = context.archiver.clone();
+    let settings = settings.clone();
+    Ok(blocking(move || archiver.probe(&settings)).await?.map(Arc::new))
+}
+
+async fn run<T: Send + 'static>(
+    probe: &Arc<Probe>,
+    step: impl FnOnce(&Probe) -> Result<T, Error> + Send + 'static,
+) -> Result<T, String> {
+    let probe = Arc::clone(probe);
+    blocking(move || step(&probe)).await
+}
+
+async fn blocking<T: Send + 'static>(
+    step: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::time::timeout(TIMEOUT, tasks::spawn_blocking(step)).await;
+    let done = done.map_err(|_| format!("the destination did not respond in {TIMEOUT:?}"))?;
+    done.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Streams a backup of this node.
+//! Streams a backup of this node, or requests one for the archive.
 //!
 //! A backup pins the pages of a checkpoint, so that the database cannot reuse them. Therefore a
 //! client that stops reading is cut off. After any failure the connection is closed before the end
@@ -11,15 +11,19 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::audit;
 use super::context::RequestContext;
 use super::error::ApiError;
+use super::operation::Operation;
 use super::reads::{ReadOptions, Reader};
+use super::writes::wait_for_rules;
+use super::{audit, catalog};
 use crate::log_late;
+use archive::Record;
 use credentials::auth::{Permission, Verb};
 use replica::node::backup::{Backup, Description};
-use replica::node::{BackupUnavailable, Handle};
+use replica::node::{BackupUnavailable, Consistency, Handle};
 use replica::tasks;
+use state::{Table, rules};
 use store::Frozen;
 
 /// Pieces that are read ahead of the connection. Each has up to 256 KiB.
@@ -127,6 +131,31 @@ async fn send(
         // The backup is dropped by now and pins nothing, so this may wait for the client.
         drop(sender.send(Err(io::Error::other(why))).await);
     }
+}
+
+/// Makes the leader take a full backup. Returns the revision that the backup will exceed.
+pub async fn request_full(operation: &Operation<'_>) -> Result<u64, ApiError> {
+    let context = operation.context;
+    let handle = &context.handle;
+    audit::describe(context, "backup", || "to the archive".into());
+    wait_for_rules(handle, rules::ARCHIVE_RECORD, operation.time_left()).await?;
+    let options = ReadOptions::new(Consistency::Linearizable, operation.time_left());
+    let after = operation.reader().view(context, options).await?.applied().0;
+    if context.archiver.status().url.is_none() {
+        let why = "continuous backups are disabled: run `mmapctl backups enable URL`";
+        return Err(ApiError::Conflict(why.into()));
+    }
+    let request = |rows: &mut catalog::Rows| {
+        let record = rows.get(Record::ROW).map(|row| Record::decode(row)).transpose();
+        let mut record =
+            record.map_err(|why| ApiError::Conflict(why.to_string()))?.unwrap_or_default();
+        record.requested_after = record.requested_after.max(Some(after));
+        rows.insert(Bytes::from_static(Record::ROW), record.encode().into());
+        Ok(())
+    };
+    catalog::update(handle, Table::Archive, operation.time_left(), request).await?;
+    context.archiver.wake();
+    Ok(after)
 }
 
 impl From<BackupUnavailable> for ApiError {

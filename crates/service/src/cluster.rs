@@ -51,7 +51,7 @@ pub fn alarms(context: &RequestContext) -> Vec<Alarm> {
         (Alarm::TokensDiffer, context.tokens_differ.load(Ordering::Relaxed)),
         (Alarm::SettingsDiffer, super::cluster_settings::differ(context)),
         (Alarm::Audit, context.audit.problem().is_some()),
-        (Alarm::Backup, context.archiver.is_failing()),
+        (Alarm::Backup, context.archiver.problem().is_some()),
     ];
     let raised = own.into_iter().filter(|(_, raised)| *raised).map(|(alarm, _)| alarm);
     raised.chain(status.alarms.iter().copied()).collect()

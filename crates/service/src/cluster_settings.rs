@@ -155,10 +155,10 @@ pub async fn change(
     let timeout = operation.time_left();
     let changes_backups = changes.keys().any(|name| name.starts_with("backup."));
     if changes_backups {
-        backup_probe::check_change(context, &checked.backup, &checked.next_backup).await?;
+        backup_probe::check_change(context, changes, &checked.stored).await?;
     }
     let stored = catalog::update(handle, Table::Settings, timeout, |rows| {
-        let Plan { stored, next_backup, .. } = plan(operation, rows, changes)?;
+        let Plan { stored, next_backup } = plan(operation, rows, changes)?;
         if changes_backups && next_backup != checked.next_backup {
             let why =
                 "another request changed the backup settings meanwhile; review them and retry";
@@ -171,13 +171,13 @@ pub async fn change(
         Ok(stored)
     })
     .await?;
+    context.archiver.wake();
     Ok(compare(context, &stored).await)
 }
 
 /// The result of a valid and authorized change.
 struct Plan {
     stored: Stored,
-    backup: Backup,
     next_backup: Backup,
 }
 
@@ -210,7 +210,7 @@ fn plan(
             ApiError::Forbidden(format!("{why}; this change to {name} needs all permissions"))
         })?;
     }
-    Ok(Plan { stored, backup, next_backup })
+    Ok(Plan { stored, next_backup })
 }
 
 fn describe(changes: &SettingChanges) -> String {

@@ -10,7 +10,7 @@ pub mod activity;
 pub mod admission;
 pub mod audit;
 pub mod auth;
-mod backup_probe;
+pub mod backup_probe;
 pub mod backups;
 pub(crate) mod catalog;
 pub mod cluster;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
     }],
     "full": [{"revision": 4, "at": "2026-12-26T08:00:00.000Z", "bytes": 20480, "encrypted": false}],
     "log_bytes": 9200, "corrupt": [], "lag_ms": 0, "error": null,
+    "uploaded_revision": 90, "checked_at": "2026-12-26T14:05:10.000Z",
     "verified": {"at": "2026-12-26T14:00:00.000Z", "hash_only": false}
 })))]
 pub struct BackupsBody {
@@ -23,6 +24,9 @@ pub struct BackupsBody {
     /// The bucket's region, if the settings name one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
+    /// The public keys that new objects are encrypted to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub encrypt_to: Vec<String>,
     /// The restorable ranges, oldest first. There is a gap between any two.
     pub ranges: Vec<BackupRange>,
     /// The full backups, oldest first.
@@ -37,10 +41,48 @@ pub struct BackupsBody {
     pub fork_revision: Option<u64>,
     /// The maximum age of a write that cannot be restored yet.
     pub lag_ms: Option<u64>,
+    /// When the leader last listed the archive, in RFC 3339. `ranges` is what it found then, plus
+    /// what it has uploaded since.
+    #[serde(default)]
+    pub checked_at: Option<String>,
     /// The leader's last successful verification.
     pub verified: Option<BackupVerification>,
     /// Why backups are failing, if they are.
     pub error: Option<String>,
+    /// A problem that endangers no backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Members retain their log after this revision. `null` while the leader cannot upload.
+    #[serde(default)]
+    pub uploaded_revision: Option<u64>,
+    /// The `after_revision` of the last request for a full backup that the leader has acted on. If
+    /// `full` has no later revision, the attempt failed with `error`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempted_after: Option<u64>,
+}
+
+/// One member's own backup settings, and whether it can use the archive.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
+    "node": 2, "url": "s3://backups/mmapd", "encrypt_to": "", "error": null
+})))]
+pub struct NodeBackups {
+    /// The member's ID.
+    pub node: u64,
+    /// `backup.url` in its configuration.
+    pub url: String,
+    /// `backup.encrypt_to` in its configuration.
+    pub encrypt_to: String,
+    /// Why it raises the `backup` alarm, if it does.
+    pub error: Option<String>,
+}
+
+/// A request for a full backup, which the leader now takes.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"after_revision": 90})))]
+pub struct BackupRequested {
+    /// The request is fulfilled once `GET /v1/backups` lists a full backup of a later revision.
+    pub after_revision: u64,
 }
 
 /// A range in which every revision can be restored.

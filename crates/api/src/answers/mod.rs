@@ -17,7 +17,9 @@ mod problem;
 mod txn;
 mod watch;
 
-pub use backups::{BackupRange, BackupVerification, BackupsBody, FullBackup};
+pub use backups::{
+    BackupRange, BackupRequested, BackupVerification, BackupsBody, FullBackup, NodeBackups,
+};
 pub use batch::{BatchAnswer, BatchRefused};
 pub use caller::{CallerBody, CallerRight};
 pub use cluster::{ClusterBody, ClusterStatus, Leader, Member, Replaced, Role, StatusBody};

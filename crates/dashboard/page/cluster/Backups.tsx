@@ -11,16 +11,18 @@ function Archive({ of }: { of: Api["BackupsBody"] }): VNode {
   const spans = ranges.map(({ from, to }) => `from ${clock(from)} to ${clock(to)}`);
   return (
     <>
-      <p>{spans.length ? `Restorable ${spans.join(" and, after a gap, ")}.` : "Nothing can be restored yet."}</p>
+      <p>{spans.length ? `Restorable ${spans.join(" and, after a gap, ")}.` : `Nothing can be restored${of.error ? "" : " yet"}.`}</p>
       {of.error && (
         <p>
           <strong>Backups are failing:</strong> {of.error}
         </p>
       )}
+      {of.warning && <p>Warning: {of.warning}</p>}
       {of.corrupt.length > 0 && <p>Verification excluded {plural(of.corrupt.length, "corrupt object")}.</p>}
       <Facts
         of={{
           Lag: duration(of.lag_ms),
+          Checked: clock(of.checked_at),
           "Last full backup": clock(full.at(-1)?.at),
           [verified?.hash_only ? "Verified (hashes only)" : "Verified"]: clock(verified?.at),
           Size: size(full.reduce((sum, { bytes }) => sum + bytes, of.log_bytes)),
@@ -43,7 +45,7 @@ export function Backups(): VNode {
       ) : (
         data && (
           <p class="muted">
-            Continuous backups are disabled. Set <code>backup.url</code> to enable them.
+            Continuous backups are disabled. Run <code>mmapctl backups enable URL</code> to start them.
           </p>
         )
       )}

@@ -51,12 +51,9 @@ impl<W> Core<W> {
         (!self.is_rebuilding()).then(|| self.db.freeze())
     }
 
-    /// Gives the archiver access to the log. If `is_enabled`, entries are retained until they are
-    /// uploaded, up to `retain_bytes`.
-    pub fn retain_for_archive(&mut self, is_enabled: bool, retain_bytes: u64) -> ArchiveLog {
-        let log = ArchiveLog::new(self.reader.clone(), retain_bytes);
-        self.archive_log = is_enabled.then(|| log.clone());
-        log
+    /// Gives the archiver access to the log.
+    pub fn archive_log(&mut self) -> ArchiveLog {
+        self.archive_log.get_or_insert_with(|| ArchiveLog::new(self.reader.clone())).clone()
     }
 
     /// Drops log segments that are not needed for a restart or, within limits, by a follower or by

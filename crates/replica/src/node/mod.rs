@@ -154,8 +154,13 @@ impl Node {
         let changes =
             Changes::new(&core, Arc::clone(&accounts), applied.clone(), &metrics.watch, recent);
         tasks::spawn_on(&runtime, Arc::clone(&changes).run());
-        let backup = &config.backup;
-        let archive_log = core.retain_for_archive(!backup.url.is_empty(), backup.log_retain);
+        let archive_log = core.archive_log();
+        // Until the archiver knows what is uploaded.
+        let record =
+            state::View::new(core.published().snapshot()).catalog_version(state::Table::Archive);
+        if !config.backup.url.is_empty() || record.is_ok_and(|version| version != 0) {
+            archive_log.retain(Some(0), config.backup.log_retain);
+        }
         let handle = Handle {
             shared: Arc::new(Shared {
                 us,

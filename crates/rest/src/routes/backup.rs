@@ -7,16 +7,16 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderName, header};
+use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tokio::sync::mpsc;
 use utoipa_axum::routes;
 
 use super::keys::RawValue;
 use crate::declared::Declared;
-use api::answers::BackupsBody;
+use api::answers::{BackupRequested, BackupsBody, NodeBackups};
 use credentials::auth::{Permission, Verb};
-use mmapd_http::request::parameters::{parameters, query};
+use mmapd_http::request::parameters::{Waiting, parameters, query};
 use mmapd_http::request::policy::PeerPort;
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::schemas;
@@ -24,12 +24,13 @@ use replica::node::backup::Description;
 use replica::node::{Consistency, RELAYED};
 use service::peer_requests::{BackupsRequest, ask};
 use service::reads::ReadOptions;
-use service::{ApiError, RequestContext, backups};
+use service::{ApiError, Operation, RequestContext, backups};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
         Declared::other(routes!(backup)),
-        Declared::other(routes!(status)).on_peer_port(PeerPort::Reads),
+        Declared::other(routes!(status, request_full)).on_peer_port(PeerPort::Reads),
+        Declared::other(routes!(node_status)).on_peer_port(PeerPort::Reads),
     ]
 }
 
@@ -86,8 +87,8 @@ pub(crate) async fn backup(
 
 /// Status of continuous backups
 ///
-/// Returns the ranges that the archive at `backup.url` can restore, the upload lag and the last
-/// verification. The leader uploads, so a follower returns the leader's response.
+/// Returns the ranges that the last check of the archive found restorable, the upload lag and the
+/// last verification. The leader uploads, so a follower returns the leader's response.
 #[utoipa::path(
     get, path = "/v1/backups", operation_id = "getBackups", tag = "operations",
     responses(
@@ -113,6 +114,49 @@ pub(crate) async fn status(
         .map(Json)
         .map_err(|_| not_reported)
         .map_err(HttpError)
+}
+
+/// Take a full backup now
+///
+/// Makes the leader upload a full backup to the archive. If the archive's directory is missing, it is
+/// created again. Follow the progress with `GET /v1/backups`.
+#[utoipa::path(
+    post, path = "/v1/backups", operation_id = "requestBackup", tag = "operations",
+    params(Waiting),
+    responses(
+        (status = 202, body = BackupRequested, description = "the request is stored"),
+        (status = 409, description = "`conflict`: continuous backups are disabled"),
+        (status = 422, description = "`unprocessable`: an upgrade is held"),
+        (status = 503, description = "`no-leader`"),
+        (status = 504, description = "`outcome-unknown`"),
+    ),
+)]
+pub(crate) async fn request_full(
+    context: RequestContext,
+    request: Request,
+) -> Result<(StatusCode, Json<BackupRequested>), HttpError> {
+    let operation = Operation::authorize(&context)?;
+    let Waiting { timeout } = query(request.uri())?;
+    let after_revision = backups::request_full(&operation.with_timeout(timeout)?).await?;
+    Ok((StatusCode::ACCEPTED, Json(BackupRequested { after_revision })))
+}
+
+/// This node's part in continuous backups
+///
+/// Returns the URL and the recipients in this node's own configuration, and whether it can use the
+/// archive. The leader asks each voter for this.
+#[utoipa::path(
+    get, path = "/v1/backups/node", operation_id = "getNodeBackups", tag = "operations",
+    responses((status = 200, body = NodeBackups, description = "this node's status")),
+)]
+pub(crate) async fn node_status(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<NodeBackups>, HttpError> {
+    context.allow(&[Permission::all(Verb::Observe)])?;
+    query::<()>(request.uri())?;
+    let unused = || NodeBackups { node: context.node().id(), ..NodeBackups::default() };
+    Ok(Json(context.archiver.node_status().unwrap_or_else(unused)))
 }
 
 /// Pieces of a body that a thread reads.

@@ -11,11 +11,12 @@ use super::backup::Pieces;
 use super::bootstrap;
 use super::keys::RawValue;
 use crate::declared::Declared;
+use api::settings::BackupProbe;
 use credentials::auth::{Permission, Verb};
-use mmapd_http::request::extract;
 use mmapd_http::request::parameters::{parameters, query};
 use mmapd_http::request::policy::Audience;
 use mmapd_http::request::problem::HttpError;
+use mmapd_http::request::{extract, json_body};
 use replica::node::{
     CLUSTER, FORWARDED_MAX, PeerError, SENDER_URL, SENDER_VERSION, STRANGER, Sender,
 };
@@ -29,6 +30,7 @@ pub fn routes() -> Vec<Declared> {
         routes!(propose),
         routes!(handover),
         routes!(keys),
+        routes!(backup_probe),
         routes!(bootstrap::initial_member),
     ];
     all.map(|it| Declared::other(it).serving(Audience::Peers)).into()
@@ -104,6 +106,26 @@ pub(crate) async fn vote(context: RequestContext, request: Request) -> Result<Re
         response.headers_mut().insert(STRANGER, HeaderValue::from_static("true"));
     }
     Ok(response)
+}
+
+/// Test a backup destination
+#[utoipa::path(
+    post, path = "/v1/raft/backup-probe", operation_id = "raftBackupProbe", tag = "raft (internal)",
+    request_body(content = BackupProbe, content_type = "application/json"),
+    responses(
+        (status = 204, description = "this node can use the destination"),
+        (status = 422, description = "`unprocessable`: why it cannot"),
+    ),
+)]
+pub(crate) async fn backup_probe(
+    context: RequestContext,
+    request: Request,
+) -> Result<StatusCode, HttpError> {
+    context.allow_peer()?;
+    let (head, body) = request.into_parts();
+    let body = extract::body(&head.headers, body, HEADER_MAX, &context.config.http).await?;
+    service::backup_probe::join(&context, json_body::json(&body)?).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// What a peer says about itself. Its address is ignored if nodes of this cluster cannot have it.

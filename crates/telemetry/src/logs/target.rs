@@ -3,7 +3,8 @@
 
 /// Crates whose modules are not directly below `mmapd`, and the target of their root module. The
 /// names are without [`CRATE_PREFIX`].
-const ROOTS: [(&str, &str); 5] = [
+const ROOTS: [(&str, &str); 6] = [
+    ("archiver", "mmapd::archiver"),
     ("engine", "mmapd::node"),
     ("service", "mmapd::service"),
     ("http", "mmapd::http"),

@@ -1,0 +1,205 @@
+//! Runs the crate `archiver` on a node: its two loops on threads of their own, so that a hung
+//! destination never delays a request.
+
+mod destination;
+mod host;
+mod probe;
+
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::destination::Destination;
+use crate::encryption::Recipients;
+use crate::error::Error;
+use api::answers::{BackupsBody, NodeBackups};
+use archiver::{Host, Maintainer, Uploader};
+use destination::ClusterBucket;
+use host::NodeHost;
+use replica::node::Handle;
+use settings::Config;
+
+pub use probe::{Probe, is_location};
+
+/// How long a shutdown waits for a new leader's claim, and for the last upload.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
+const FINAL_UPLOAD: Duration = Duration::from_secs(10);
+/// The longest sleep of a thread, after which it sees a change of the settings.
+const POLL: Duration = Duration::from_secs(1);
+
+/// Validates `[backup]` without contacting the destination.
+pub fn check_settings(settings: &settings::Backup) -> Result<(), Error> {
+    if !settings.url.is_empty() {
+        crate::bucket::Bucket::open(Destination::new(&settings.url, settings)?)?;
+    }
+    Recipients::parse(&settings.encrypt_to).map(drop)
+}
+
+/// A node's continuous backups. It does nothing until it is started.
+#[derive(Clone, Debug, Default)]
+pub struct Archiver(Arc<OnceLock<Arc<Shared>>>);
+
+#[derive(Debug)]
+struct Shared {
+    host: NodeHost,
+    archiver: archiver::Archiver<ClusterBucket>,
+    /// Counts the calls of [`Shared::wake`].
+    wakeups: Mutex<u64>,
+    woken: Condvar,
+    /// Changes after each round of the maintainer.
+    rounds: watch::Sender<()>,
+    has_finished: watch::Sender<bool>,
+}
+
+impl Archiver {
+    /// Starts the threads. They also run while backups are disabled, which a command can change.
+    pub fn start(&self, config: &Config, node: Handle) -> std::io::Result<()> {
+        let shared = self.0.get_or_init(|| {
+            Arc::new(Shared {
+                host: NodeHost::new(config, node),
+                archiver: archiver::Archiver::default(),
+                wakeups: Mutex::default(),
+                woken: Condvar::new(),
+                rounds: watch::Sender::new(()),
+                has_finished: watch::Sender::new(false),
+            })
+        });
+        let loops =
+            [("backup-log", Shared::upload as fn(&Shared)), ("backup-full", Shared::maintain)];
+        for (name, run) in loops {
+            let shared = Arc::clone(shared);
+            std::thread::Builder::new().name(name.into()).spawn(move || run(&shared))?;
+        }
+        Ok(())
+    }
+
+    /// Makes this node act on a change at once.
+    pub fn wake(&self) {
+        self.0.get().inspect(|shared| shared.wake());
+    }
+
+    /// Lets a new leader claim the archive before it hands over, so that it may upload its last writes.
+    pub async fn prepare_stop(&self) {
+        let Some(shared) = self.0.get() else { return };
+        let is_claiming = || shared.host.observe().is_ok_and(|it| shared.archiver.is_claiming(&it));
+        let mut rounds = shared.rounds.subscribe();
+        let claimed = async {
+            while is_claiming() {
+                shared.wake();
+                // A round that claims the archive may go on with a long job.
+                drop(timeout(CLAIM_TIMEOUT / 20, rounds.changed()).await);
+            }
+        };
+        drop(timeout(CLAIM_TIMEOUT, claimed).await);
+    }
+
+    /// Uploads the rest of the log, unless the destination is too slow.
+    pub async fn stop(&self) {
+        let Some(shared) = self.0.get() else { return };
+        shared.host.stop();
+        shared.wake();
+        let mut has_finished = shared.has_finished.subscribe();
+        if timeout(FINAL_UPLOAD, has_finished.wait_for(|it| *it)).await.is_err() {
+            telemetry::log!(WARN, "the last writes could not be uploaded to the archive in time");
+        }
+    }
+
+    /// The archive's status, which only the leader knows.
+    #[must_use]
+    pub fn status(&self) -> BackupsBody {
+        let describe = |shared: &Shared| {
+            let Shared { host, archiver, .. } = shared;
+            let seen = host.observe().ok()?;
+            let target = archiver.target(&seen)?;
+            let url = format!("{}/{}", target.url, host.node.cluster_id());
+            let mut body = archiver.describe(&seen, &url, host.now_ms());
+            let access = |name| target.access.get(name).filter(|it| !it.is_empty()).cloned();
+            body.encrypt_to = target.recipients.split_terminator(',').map(str::to_owned).collect();
+            body.endpoint = access("backup.endpoint");
+            body.region = access("backup.region");
+            body.warning = body.warning.or_else(|| Destination::warning(&target.url));
+            Some(body)
+        };
+        self.0.get().and_then(|shared| describe(shared)).unwrap_or_default()
+    }
+
+    /// This node's own settings, and why it raises the `backup` alarm.
+    #[must_use]
+    pub fn node_status(&self) -> Option<NodeBackups> {
+        let host = &self.0.get()?.host;
+        let settings::Backup { url, encrypt_to, .. } = host.config.backup.clone();
+        Some(NodeBackups { node: host.node.id(), url, encrypt_to, error: self.problem() })
+    }
+
+    /// Why to raise the `backup` alarm.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let Shared { host, archiver, .. } = &**self.0.get()?;
+        archiver.problem(&host.observe().ok()?, host.now_ms())
+    }
+
+    pub fn publish_metrics(&self) {
+        let Some(Shared { host, archiver, .. }) = self.0.get().map(|it| &**it) else { return };
+        let Ok(seen) = host.observe() else { return };
+        let metrics = &telemetry::metrics::install().backup;
+        let seconds = |ms: Option<u64>| Duration::from_millis(ms.unwrap_or(0));
+        let span = archiver.newest_span(&seen);
+        metrics.lag.set(seconds(seen.leads.map(|_| archiver.lag_ms(&seen, host.now_ms()))));
+        metrics.oldest.set(seconds(span.map(|span| span.from_ms)));
+        metrics.newest.set(seconds(span.map(|span| span.to_ms)));
+        metrics.verified.set(seconds(archiver.verified_ms(&seen)));
+    }
+}
+
+impl Shared {
+    fn wake(&self) {
+        *self.wakeups.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        self.woken.notify_all();
+    }
+
+    /// Sleeps unless there was a wakeup since `known`, which it updates.
+    fn sleep(&self, duration: Duration, known: &mut u64) {
+        let wakeups = self.wakeups.lock().unwrap_or_else(PoisonError::into_inner);
+        let woken = self.woken.wait_timeout_while(wakeups, duration, |count| count == known);
+        *known = *woken.unwrap_or_else(PoisonError::into_inner).0;
+    }
+
+    fn interval(&self) -> Duration {
+        self.host.observe().map_or(POLL, |seen| Duration::from_millis(seen.timing.interval))
+    }
+
+    fn maintain(&self) {
+        let mut maintainer = Maintainer::default();
+        let mut wakeups = 0;
+        while !self.host.is_stopping() {
+            complete(maintainer.round(&self.host, &self.archiver));
+            self.rounds.send_replace(());
+            self.sleep(self.interval().min(POLL), &mut wakeups);
+        }
+    }
+
+    fn upload(&self) {
+        let mut uploader = Uploader::default();
+        let mut wakeups = 0;
+        let mut began = Instant::now();
+        while !self.host.is_stopping() {
+            let rest = self.interval().saturating_sub(began.elapsed());
+            if rest.is_zero() {
+                began = Instant::now();
+                complete(uploader.round(&self.host, &self.archiver));
+            } else {
+                self.sleep(rest.min(POLL), &mut wakeups);
+            }
+        }
+        complete(uploader.finish(&self.host, &self.archiver));
+        self.has_finished.send_replace(true);
+    }
+}
+
+/// The methods of [`NodeHost`] block instead of suspending.
+fn complete(round: impl Future<Output = ()>) {
+    round.now_or_never().expect("a round never suspends on a node");
+}

@@ -1,0 +1,98 @@
+//! Tests a destination before the cluster stores its settings.
+//!
+//! One node writes an object. Every voter then writes, lists and reads one of its own, and must also
+//! find the first one, which shows that all see the same place.
+
+use super::Archiver;
+use crate::bucket::Bucket;
+use crate::encryption::Recipients;
+use crate::error::{Error, MISSING};
+use archiver::layout;
+use replica::node::random_u64;
+use settings::cluster::Stored;
+
+/// The cluster settings that a node needs besides the URL and its credentials.
+pub(super) const ACCESS: [&str; 5] = [
+    "backup.endpoint",
+    "backup.region",
+    "backup.virtual_hosted",
+    "backup.server_side_encryption",
+    "backup.kms_key_id",
+];
+const DIRECTORY: &str = "probes";
+const CONTENT: &[u8] = b"mmapd wrote this object to test the destination. It can be deleted.\n";
+
+/// Whether a change of this setting needs a test of the destination.
+#[must_use]
+pub fn is_location(setting: &str) -> bool {
+    setting == "backup.url" || ACCESS.contains(&setting)
+}
+
+/// One node's access to a proposed destination. Its methods block.
+#[derive(Debug)]
+pub struct Probe {
+    bucket: Bucket,
+}
+
+impl Archiver {
+    /// Validates what the cluster would use with `stored`. `None` if backups would be disabled.
+    pub fn probe(&self, stored: &Stored) -> Result<Option<Probe>, Error> {
+        let host = &self.0.get().ok_or_else(|| Error::unavailable("the node is starting"))?.host;
+        let mut seen = host.observe()?;
+        seen.configured = host.configured(stored).into();
+        let wanted = seen.configured.stored_encrypt_to.as_deref();
+        wanted.map(Recipients::parse).transpose()?;
+        let Some(target) = archiver::choose_locally(&seen) else { return Ok(None) };
+        if wanted.is_some_and(|keys| keys.trim().is_empty()) && !target.recipients.is_empty() {
+            return Err(Error::Config(
+                "the archive is encrypted and never receives clear text: use a new URL for backups \
+                 without encryption"
+                    .into(),
+            ));
+        }
+        Ok(Some(Probe { bucket: host.bucket(&target)? }))
+    }
+}
+
+impl Probe {
+    /// Creates the directory and writes the first object. Returns its name.
+    pub fn begin(&self) -> Result<String, Error> {
+        self.bucket.create()?;
+        self.write().inspect_err(|_| self.bucket.remove_empty(DIRECTORY))
+    }
+
+    /// The test on another voter. `None` if this node does not find the object `first`.
+    pub fn join(&self, first: &str) -> Result<Option<()>, Error> {
+        if layout::index_in(DIRECTORY, first).is_none() {
+            return Err(Error::Config("invalid name of a test object".into()));
+        }
+        match self.bucket.get(first) {
+            Err(Error::Corrupt { why, .. }) if why == MISSING => return Ok(None),
+            found => drop(found?),
+        }
+        self.delete(self.write()?);
+        Ok(Some(()))
+    }
+
+    pub fn end(&self, first: String) {
+        self.delete(first);
+        self.bucket.remove_empty(DIRECTORY);
+    }
+
+    fn write(&self) -> Result<String, Error> {
+        let name = layout::name(&format!("{DIRECTORY}/{}", random_u64() >> 1), CONTENT, "");
+        self.bucket.put(&name, CONTENT.to_vec())?;
+        let read = self.bucket.get(&name).and_then(|_| self.bucket.list_in(DIRECTORY, None));
+        let listed = read.and_then(|listed| {
+            let found = listed.iter().find(|object| object.name == name).map(drop);
+            found.ok_or_else(|| Error::unavailable("a new object is missing from the listing"))
+        });
+        listed.inspect_err(|_| self.delete(name.clone()))?;
+        Ok(name)
+    }
+
+    /// Keys that may not delete are fine.
+    fn delete(&self, name: String) {
+        drop(self.bucket.delete(&[name]));
+    }
+}

@@ -1,0 +1,115 @@
+//! A follower retains its log until the leader has archived it, so a failover leaves no gap. It also
+//! looks for the newest full backup, so a wrong mount or a missing key shows before this node leads.
+
+use crate::Fault;
+use crate::host::{Bucket, Host, Observed};
+use crate::status::{Archiver, Job, Permit, is_current};
+use crate::target::Target;
+
+#[derive(Debug, Default)]
+pub(crate) struct Follower {
+    ask_at: u64,
+    look_at: u64,
+}
+
+impl Follower {
+    pub(crate) async fn round<H: Host>(
+        &mut self,
+        host: &H,
+        archiver: &Archiver<H::Bucket>,
+        seen: &Observed,
+        target: &Target,
+    ) {
+        let now = host.now_ms();
+        if now >= self.ask_at {
+            archiver.report(Job::Follow, follow(host, archiver, seen, target).await);
+            let has_permit = archiver.state().permit.is_some();
+            self.ask_at =
+                now + if has_permit { seen.timing.interval.min(seen.timing.check()) } else { 0 };
+        }
+        if now >= self.look_at {
+            let found = look_for_manifest(host, seen, target).await;
+            let pause = if found.is_ok() { seen.timing.check() } else { seen.timing.check() / 10 };
+            self.look_at = now + pause;
+            archiver.report(Job::Manifest, found);
+        }
+    }
+}
+
+/// Learns from the leader which entries are archived.
+async fn follow<H: Host>(
+    host: &H,
+    archiver: &Archiver<H::Bucket>,
+    seen: &Observed,
+    target: &Target,
+) -> Result<(), Fault> {
+    let now = host.now_ms();
+    let permit = archiver.state().permit.take_if(|permit| !is_current(&permit.target, seen));
+    if permit.is_some() {
+        host.retain_log(Some(0)).await;
+    }
+    let permit = archiver.state().permit.clone();
+    if permit.as_ref().is_some_and(|permit| permit.position >= seen.applied) {
+        archiver.state().current_at = Some(now);
+        return Ok(());
+    }
+    let Some(status) = host.ask_leader().await else { return Err(Fault::Interrupted) };
+    let Some(url) = status.url else {
+        // With a record or a stored URL, this node's state is merely outdated.
+        let is_from_file = seen.record.is_none() && seen.configured.stored_url.is_none();
+        let unset = Fault::Config("backup.url is set on this node, but not on the leader".into());
+        return if is_from_file { Err(unset) } else { Ok(()) };
+    };
+    archiver.state().current_at = Some(now.saturating_sub(status.lag_ms.unwrap_or(0)));
+    // Release 0.3.0 reports only the ranges.
+    let last_range =
+        status.ranges.last().map(|range| range.to_revision).filter(|_| !seen.has_records);
+    let Some(position) = status.uploaded_revision.or(last_range) else { return Ok(()) };
+    // Without a record, this node's own files may lack the recipients.
+    let is_recorded = seen.record.is_some() && is_current(target, seen);
+    let permit = match permit {
+        Some(permit) if permit.target == *target || !is_recorded => Some(permit),
+        _ if is_recorded => {
+            // The look for the manifest reports a failure.
+            let bucket = host.open(target, true).ok();
+            bucket.map(|bucket| Permit { bucket, target: target.clone(), term: None, position })
+        }
+        _ => None,
+    };
+    if is_recorded && !url.starts_with(&target.url) {
+        return Ok(());
+    }
+    archiver.state().permit = permit.map(|permit| Permit { position, ..permit });
+    host.retain_log(Some(position)).await;
+    Ok(())
+}
+
+async fn look_for_manifest<H: Host>(
+    host: &H,
+    seen: &Observed,
+    target: &Target,
+) -> Result<(), Fault> {
+    let newest = |seen: &Observed| {
+        let record = seen.record.as_ref().filter(|_| is_current(target, seen))?;
+        Some(record.full.as_ref()?.name.clone())
+    };
+    let Some(name) = newest(seen) else { return Ok(()) };
+    let bucket = host.open(target, true)?;
+    match bucket.get(&name).await {
+        // The leader deals with a corrupt object.
+        Ok(_) | Err(Fault::Corrupt { .. }) => Ok(()),
+        Err(Fault::Missing(_)) => {
+            // An outdated record may name a backup that has been pruned since.
+            let current = host.read().await.map_err(|_| Fault::Interrupted)?;
+            if newest(&current) != Some(name) {
+                return Err(Fault::Interrupted);
+            }
+            Err(Fault::Config(format!(
+                "the newest full backup is not in {} as this node sees it: all nodes must share \
+                 the destination",
+                bucket.url()
+            )))
+        }
+        Err(fault) => Err(fault),
+    }
+}

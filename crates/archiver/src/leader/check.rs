@@ -1,0 +1,314 @@
+//! The check: lists the archive, judges whose it is, and replaces the evidence with what it found.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Round, Session};
+use crate::Fault;
+use crate::host::{Bucket, Host};
+use crate::inventory::{Inventory, Listed};
+use crate::layout::{Claim, Manifest, Segment, fork_note, index_in};
+use crate::record::{Halt, Record, RecordedFull};
+use crate::schedule::{self, Coverage};
+use crate::status::{Checked, Evidence, Job, Permit};
+use crate::{retention, target, writers};
+
+/// The result of the requests that list the archive.
+struct Listing {
+    found: Inventory,
+    /// The segments before this one were not listed.
+    first_listed: Option<Segment>,
+    is_empty: bool,
+}
+
+impl<H: Host> Round<'_, H> {
+    pub(super) async fn check(&mut self) -> Result<(), Fault> {
+        let voters = self.host.ask_voters().await;
+        self.confirm().await?;
+        let chosen = target::choose(&self.seen, Some(&self.leader.record), &voters);
+        let target = chosen.ok_or(Fault::Interrupted)?;
+        if self.leader.session.as_ref().is_none_or(|session| session.target != target) {
+            self.open(target)?;
+        }
+        let problems = voters
+            .iter()
+            .filter_map(|it| Some(format!("node {}: {}", it.node, it.error.as_ref()?)));
+        self.evidence(|evidence| evidence.voter_problems = problems.collect());
+
+        let checked = Checked { at: self.host.now_ms(), wall_ms: self.host.wall_ms() };
+        let listing = self.list().await;
+        self.evidence(|evidence| evidence.is_unreadable |= listing.is_err());
+        let listing = listing?;
+        self.confirm().await?;
+        let halt = self.judge(&listing.found).await;
+        let is_empty = listing.is_empty;
+        let is_noted = listing.found.fork;
+        self.adopt_unrecorded(&listing.found);
+        self.accept(listing, checked, halt);
+
+        if let Some(halt) = halt {
+            return self.halt(halt, is_noted).await;
+        }
+        if let Err(fault) = self.may_write(is_empty) {
+            self.archiver.state().permit = None;
+            return Err(fault);
+        }
+        if is_empty {
+            self.bucket().create().await?;
+        }
+        self.claim(is_empty).await
+    }
+
+    fn open(&mut self, target: target::Target) -> Result<(), Fault> {
+        self.leader.session = None;
+        self.archiver.forget(&[Job::Full, Job::Prune]);
+        let mut state = self.archiver.state();
+        state.evidence = Some(Evidence {
+            term: self.leader.term,
+            target: target.clone(),
+            ..Evidence::default()
+        });
+        state.permit.take_if(|permit| permit.target != target);
+        drop(state);
+        self.leader.session = Some(Session {
+            bucket: self.host.open(&target, self.leader.has_records)?,
+            target,
+            is_healthy: false,
+            claim: None,
+            listed_whole_at: None,
+            has_lost: false,
+            jobs: super::jobs::Progress::default(),
+            abandoned: BTreeSet::new(),
+        });
+        Ok(())
+    }
+
+    async fn list(&mut self) -> Result<Listing, Fault> {
+        let bucket = self.bucket();
+        let now = self.host.now_ms();
+        let since = self.session().listed_whole_at.map_or(u64::MAX, |at| now - at);
+        let mut first_listed = self.evidence(|evidence| {
+            evidence.unlisted.clear();
+            schedule::first_listed(&evidence.inventory, &self.seen.timing, since).cloned()
+        });
+        let mut listed = Vec::new();
+        if let Some(first) = &first_listed {
+            let after = format!("log/{:020}", first.first);
+            for directory in ["claims", "full", "parts"] {
+                listed.extend(bucket.list_in(directory, None).await?);
+            }
+            listed.extend(bucket.list_in("log", Some(&after)).await?);
+            // Whatever removed these objects may have removed older segments too.
+            let names: BTreeSet<_> = listed.iter().map(|object| &object.name).collect();
+            let has_all = self.evidence(|Evidence { inventory, .. }| {
+                let fulls = inventory.fulls.iter().map(|full| &full.name);
+                let segments = inventory.segments.range(first..).take(1).map(|it| &it.name);
+                fulls.chain(inventory.parts.keys()).chain(segments).all(|name| names.contains(name))
+            });
+            first_listed.take_if(|_| !has_all);
+        }
+        if first_listed.is_none() {
+            listed = bucket.list().await?;
+        }
+        let manifests = self.read_manifests(&listed).await?;
+        let is_empty = !listed.iter().any(|object| {
+            ["claims", "full", "log", "parts"].iter().any(|it| index_in(it, &object.name).is_some())
+        });
+        Ok(Listing {
+            found: Inventory::new(listed, manifests, &BTreeSet::new()),
+            first_listed,
+            is_empty,
+        })
+    }
+
+    /// A name determines its content, so each manifest is read once. Verification reads it again.
+    async fn read_manifests(&self, listed: &[Listed]) -> Result<BTreeMap<String, Manifest>, Fault> {
+        let mut manifests: BTreeMap<_, _> = self.evidence(|evidence| {
+            let fulls = evidence.inventory.fulls.iter();
+            fulls.map(|full| (full.name.clone(), full.manifest.clone())).collect()
+        });
+        let recorded = self.record().full.map(|full| full.name);
+        for Listed { name, .. } in listed.iter().filter(|it| index_in("full", &it.name).is_some()) {
+            if manifests.contains_key(name) {
+                continue;
+            }
+            let content = self.bucket().get(name).await;
+            match content.and_then(|content| Manifest::decode(name, &content)) {
+                Ok(manifest) => drop(manifests.insert(name.clone(), manifest)),
+                Err(Fault::Corrupt { .. } | Fault::Missing(_)) => {}
+                // Keys that can read nothing would cause one full backup after another.
+                Err(Fault::Denied(_)) if recorded.as_ref().is_some_and(|newest| newest != name) => {
+                }
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(manifests)
+    }
+
+    async fn judge(&self, found: &Inventory) -> Option<Halt> {
+        let mut foreign = Vec::new();
+        for extent in writers::newest_extents(found) {
+            let is_ahead = extent.last > self.seen.applied;
+            if is_ahead || self.host.chain(extent.last).await.is_some_and(|own| own != extent.chain)
+            {
+                foreign.push(extent);
+            }
+        }
+        let has_written = self.process.used_url.as_ref() == Some(&self.session().target.url);
+        writers::judge(found, &self.record(), &foreign, has_written)
+    }
+
+    /// Without a record, the newest full backup is the one in the archive.
+    fn adopt_unrecorded(&mut self, found: &Inventory) {
+        let mut record = self.record();
+        if let Some(full) = found.usable_fulls().next_back()
+            && !self.leader.has_records
+            && record.full.is_none()
+        {
+            let recipients =
+                Some(record.target.recipients.clone()).filter(|_| full.manifest.is_encrypted());
+            let (name, index) = (full.name.clone(), full.manifest.index);
+            record.full =
+                Some(RecordedFull { name, index, recipients: recipients.unwrap_or_default() });
+            self.leader.record = record;
+        }
+    }
+
+    /// Replaces the evidence with a listing.
+    fn accept(&mut self, listing: Listing, checked: Checked, halt: Option<Halt>) {
+        let Listing { mut found, first_listed, .. } = listing;
+        if first_listed.is_none() {
+            self.session_mut().listed_whole_at = Some(checked.at);
+        }
+        if let Some(Halt::Fork(position)) = halt {
+            found.fork = Some(position.min(found.fork.unwrap_or(position)));
+        }
+        self.revise(|evidence| {
+            let old = &mut evidence.inventory;
+            if let Some(first) = first_listed {
+                old.segments.retain(|segment| segment.first < first.first);
+                found.segments.append(&mut old.segments);
+                let is_older =
+                    |name: &&String| index_in("log", name).is_some_and(|it| it < first.first);
+                found.corrupt.extend(old.corrupt.iter().filter(is_older).cloned());
+            }
+            found.segments.extend(evidence.unlisted.drain(..));
+            evidence.inventory = found;
+            evidence.checked = Some(checked);
+            evidence.is_unreadable = false;
+        });
+    }
+
+    /// Changes the evidence, excludes the recorded damage, and reports what was lost.
+    pub(super) fn revise(&mut self, change: impl FnOnce(&mut Evidence)) {
+        let record = self.record();
+        let timing = self.seen.timing;
+        let now = self.host.now_ms();
+        let has_lost = self.evidence(|evidence| {
+            let retained =
+                self.retention_base(&evidence.inventory).map_or(0, |it| it.manifest.index);
+            let before = Coverage::of(&evidence.inventory, retained);
+            change(evidence);
+            evidence.inventory.exclude(&record.damaged);
+            for full in &mut evidence.inventory.fulls {
+                full.is_usable &= full.manifest.index >= record.intact_from;
+            }
+            let Some(loss) = before.loss(&evidence.inventory, &record) else { return false };
+            // Later findings are usually consequences of the first one.
+            let first =
+                evidence.loss.take().filter(|(_, until)| now < *until).map(|(loss, _)| loss);
+            if first.is_none() {
+                telemetry::log!(ERROR, loss, "objects in the archive are missing or damaged");
+            }
+            evidence.loss = Some((first.unwrap_or(loss), now + timing.loss_alarm()));
+            true
+        });
+        self.session_mut().has_lost |= has_lost;
+    }
+
+    pub(super) fn retention_base<'i>(
+        &self,
+        inventory: &'i Inventory,
+    ) -> Option<&'i crate::inventory::Full> {
+        let recorded = self.leader.record.full.as_ref()?.index;
+        retention::base(inventory, recorded, self.host.wall_ms(), self.seen.timing.retention)
+    }
+
+    /// Stops writing for good. The note comes first, because it protects a restore.
+    async fn halt(&mut self, halt: Halt, noted: Option<u64>) -> Result<(), Fault> {
+        self.archiver.state().permit = None;
+        let mut written = Ok(());
+        if let Halt::Fork(position) = halt
+            && noted.is_none_or(|noted| position < noted)
+        {
+            let (name, content) = fork_note(position);
+            written = self.bucket().put(&name, content).await;
+        }
+        self.update(|record| record.halt = Some(halt)).await?;
+        // Nothing will be uploaded from this log.
+        self.host.retain_log(None).await;
+        let unwritten =
+            written.err().map(|fault| format!(" (restores do not know it yet: {fault})"));
+        Err(Fault::Config(halt.explain() + &unwritten.unwrap_or_default()))
+    }
+
+    fn may_write(&self, is_empty: bool) -> Result<(), Fault> {
+        let Record { full, requested_after, target, .. } = self.record();
+        let bucket = self.bucket();
+        if is_empty && bucket.is_directory() && full.is_some() && requested_after.is_none() {
+            return Err(Fault::Config(format!(
+                "the archive {} is missing or empty: mount its volume, or start a new archive there \
+                 with `mmapctl backups now`",
+                bucket.url()
+            )));
+        }
+        let is_encrypted = |it: &mut Evidence| {
+            it.inventory.fulls.last().is_some_and(|it| it.manifest.is_encrypted())
+        };
+        if target.recipients.is_empty() && self.evidence(is_encrypted) {
+            return Err(Fault::Config(
+                "the archive is encrypted, but backup.encrypt_to is not set: set it, or use a new \
+                 URL for backups in clear text"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Commits a claim, uploads it, and only then permits other uploads. So a claim that the record
+    /// lacks is another cluster's, and every writer has one.
+    async fn claim(&mut self, is_empty: bool) -> Result<(), Fault> {
+        let applied = self.seen.applied;
+        let (newest, uploaded) = self.evidence(|Evidence { inventory, .. }| {
+            // Resume after the last segment, because a full backup may have overtaken the log.
+            let oldest = inventory.fulls.first().map(|full| full.manifest.index);
+            let uploaded = inventory.segments.iter().map(|segment| segment.last).max().max(oldest);
+            (inventory.newest().map_or(0, |(index, _)| index), uploaded)
+        });
+        if self.session().claim.is_none() {
+            let id = self.host.random();
+            let sequence = self.update(|record| record.add_claim(id)).await?;
+            self.session_mut().claim = Some(Claim { position: newest, sequence, id });
+            let hold = if is_empty { 0 } else { self.seen.timing.prune_hold };
+            self.process.prune_from.get_or_insert(self.host.now_ms() + hold);
+        }
+        if let Some((name, content)) = self.session().claim.as_ref().map(Claim::encode)
+            && self.leader.has_records
+            && !self.evidence(|evidence| evidence.inventory.claims.contains_key(&name))
+        {
+            self.bucket().put(&name, content).await?;
+        }
+        let term = Some(self.leader.term);
+        let Session { target, bucket, .. } = self.leader.session.as_ref().expect("it is open");
+        self.process.has_used(target);
+        let position = {
+            let permit = &mut self.archiver.state().permit;
+            let own = permit.as_ref().filter(|permit| permit.term == term);
+            let position = own.map(|permit| permit.position).or(uploaded).unwrap_or(applied);
+            *permit =
+                Some(Permit { bucket: bucket.clone(), target: target.clone(), term, position });
+            position
+        };
+        self.host.retain_log(Some(position)).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Notices that a copy of the cluster writes to the same archive.
+//!
+//! A copy has the same IDs, so nobody can tell which is the original. Both stop, and a person
+//! decides. The exception is a cluster that starts after the archive has continued without it: it
+//! has written nothing, so it leaves the other one alone.
+
+use crate::inventory::Inventory;
+use crate::record::{Halt, Record};
+
+/// How many of the newest objects of each kind are compared with the log.
+const COMPARED: usize = 16;
+
+/// An object's entries, and the chain hash of the last one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extent {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    pub(crate) chain: u64,
+}
+
+/// The objects to compare with the cluster's log.
+pub(crate) fn newest_extents(inventory: &Inventory) -> Vec<Extent> {
+    let segments = inventory.segments.iter().rev().take(COMPARED);
+    let segments = segments.map(|it| Extent { first: it.first, last: it.last, chain: it.chain });
+    let fulls = inventory.fulls.iter().rev().take(COMPARED).map(|full| &full.manifest);
+    let fulls = fulls.map(|it| Extent { first: it.index, last: it.index, chain: it.chain });
+    segments.chain(fulls).collect()
+}
+
+/// Whether the cluster must stop writing.
+///
+/// `record` comes from a linearizable read that began after the listing, so a deposed leader does not
+/// mistake its successor for a copy. `foreign` are the objects that the cluster's log contradicts.
+/// `has_written` says whether the cluster has used the archive since this process started.
+pub(crate) fn judge(
+    inventory: &Inventory,
+    record: &Record,
+    foreign: &[Extent],
+    has_written: bool,
+) -> Option<Halt> {
+    let claims = inventory.claims.values().filter(|claim| record.is_foreign(claim));
+    let entries = foreign.iter().map(|extent| extent.first.saturating_sub(1));
+    let shared = claims.map(|claim| claim.position).chain(entries).min();
+    match (record.halt, inventory.fork, shared) {
+        (Some(halt), ..) => Some(halt),
+        (None, Some(noted), _) => Some(Halt::Fork(noted.min(shared.unwrap_or(noted)))),
+        (None, None, Some(shared)) if has_written => Some(Halt::Fork(shared)),
+        (None, None, Some(_)) => Some(Halt::Outdated),
+        (None, None, None) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inventory::tests::example;
+    use crate::layout::{Claim, fork_note};
+
+    #[test]
+    fn a_foreign_claim_forks_a_writer_and_outdates_a_cluster_that_has_just_started() {
+        let mut record = Record::default();
+        let sequence = record.add_claim(7);
+        let own = Claim { position: 0, sequence, id: 7 }.encode().0;
+        let other = Claim { position: 20, sequence: 1, id: 8 }.encode().0;
+        let judged =
+            |names: &[String], has_written| judge(&example(&[], names), &record, &[], has_written);
+        assert_eq!(judged(std::slice::from_ref(&own), true), None);
+        assert_eq!(judged(&[own.clone(), other.clone()], true), Some(Halt::Fork(20)));
+        assert_eq!(judged(&[own.clone(), other], false), Some(Halt::Outdated));
+        assert_eq!(judged(&[own, fork_note(10).0], false), Some(Halt::Fork(10)));
+    }
+}

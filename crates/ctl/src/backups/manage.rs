@@ -1,0 +1,107 @@
+//! `mmapctl backups enable`, `disable` and `now`.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::{Common, Failure, Output, show};
+use client::{BackupsBody, Client, SettingChanges};
+
+const POLL: Duration = Duration::from_millis(200);
+/// How many polls in a row may fail, as during an election.
+const FAILED_POLLS_MAX: u32 = 5;
+
+#[derive(Args, Debug)]
+pub(super) struct Enable {
+    /// s3://BUCKET/PREFIX, or the path of a directory that all nodes share.
+    url: String,
+    /// Encrypt to this public age key; repeat it for several. Without it, the current keys stay.
+    #[arg(long, value_name = "KEY")]
+    encrypt_to: Vec<String>,
+    /// Stop encrypting. This needs a new URL.
+    #[arg(long, conflicts_with = "encrypt_to")]
+    no_encryption: bool,
+    /// URL of an S3-compatible service, instead of Amazon S3.
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// The bucket's region.
+    #[arg(long)]
+    region: Option<String>,
+}
+
+impl Enable {
+    pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
+        // An unset shell variable must neither disable backups nor their encryption.
+        if self.encrypt_to.iter().chain([&self.url]).any(|text| text.trim().is_empty()) {
+            return Err(Failure::usage("the URL or a key is empty"));
+        }
+        let has_keys = self.no_encryption || !self.encrypt_to.is_empty();
+        let values = [
+            ("backup.url", Some(self.url.clone())),
+            ("backup.encrypt_to", has_keys.then(|| self.encrypt_to.join(","))),
+            ("backup.endpoint", self.s3_endpoint.clone()),
+            ("backup.region", self.region.clone()),
+        ];
+        let given = values.into_iter().filter(|(_, value)| value.is_some());
+        let changes: SettingChanges = given.map(|(name, value)| (name.into(), value)).collect();
+        let client = common.client()?;
+        client.change_settings(&changes).await?;
+        let status = client.backups().await.map_err(Failure::of_read)?;
+        if common.output == Output::Json {
+            return show::json(&status);
+        }
+        if let Some(warning) = &status.warning {
+            show::aside(&format!("warning: {}", show::text(warning.as_bytes())));
+        }
+        let url = show::text(status.url.as_ref().unwrap_or(&self.url).as_bytes());
+        let how = if status.encrypt_to.is_empty() { "not encrypted" } else { "encrypted" };
+        show::line(&format!("every voter can use the destination; backups go to {url}, {how}"))
+    }
+}
+
+pub(super) async fn disable(common: &Common) -> Result<(), Failure> {
+    let changes = [("backup.url".into(), Some(String::new()))].into();
+    common.client()?.change_settings(&changes).await?;
+    if common.output == Output::Json {
+        return show::json(&BackupsBody::default());
+    }
+    show::line("continuous backups are disabled; the archive is unchanged")
+}
+
+pub(super) async fn now(common: &Common) -> Result<(), Failure> {
+    let client = common.client()?;
+    let after = client.request_backup().await?.after_revision;
+    loop {
+        let status = poll(&client).await?;
+        if let Some(full) = status.full.iter().find(|full| full.revision > after) {
+            if common.output == Output::Json {
+                return show::json(full);
+            }
+            let size = show::size(full.bytes);
+            return show::line(&format!(
+                "full backup uploaded: revision {}, {size}",
+                full.revision
+            ));
+        }
+        if status.url.is_none() {
+            return Err(Failure::other("continuous backups were disabled meanwhile"));
+        }
+        if let Some(why) = status.error.filter(|_| status.attempted_after >= Some(after)) {
+            let why = show::text(why.as_bytes());
+            return Err(Failure::other(format!(
+                "the full backup failed, and stays requested: {why}"
+            )));
+        }
+    }
+}
+
+async fn poll(client: &Client) -> Result<BackupsBody, Failure> {
+    let mut failed = 0;
+    loop {
+        tokio::time::sleep(POLL).await;
+        match client.backups().await {
+            Err(_) if failed < FAILED_POLLS_MAX => failed += 1,
+            result => return result.map_err(Failure::of_read),
+        }
+    }
+}
