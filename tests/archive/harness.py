@@ -13,6 +13,9 @@ from tests.support.nodes import Mmapd, get, wait_for
 WEED = ROOT / "target/tools/seaweedfs/bin/weed"
 ENDPOINT = "http://127.0.0.1:8333"
 KEY_ID, SECRET = "test-id", "test-secret"
+KEYS = {KEY_ID: SECRET, "next-id": "next-secret"}
+# Hosts below it name a bucket.
+DOMAIN = "s3.test"
 
 
 def isolate(module: str) -> None:
@@ -33,14 +36,14 @@ class SeaweedFs:
         self.directory = directory
 
     def __enter__(self) -> Self:
-        keys = {"accessKey": KEY_ID, "secretKey": SECRET}
-        identity = {"name": "test", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}
+        keys = [{"accessKey": key_id, "secretKey": secret} for key_id, secret in KEYS.items()]
+        identity = {"name": "test", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
         (self.directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
         with (self.directory / "weed.log").open("ab") as log:
             self.process = subprocess.Popen(
                 [WEED, "server", "-dir=.", "-ip=127.0.0.1", "-master.telemetry=false", "-master.peers=none",
                  "-master.volumeSizeLimitMB=1024", "-volume.max=64", "-s3", "-s3.config=s3.json",
-                 "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"],
+                 "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", f"-s3.domainName={DOMAIN}"],
                 cwd=self.directory, stdout=log, stderr=log)
         wait_for(lambda: get(f"{ENDPOINT}/healthz") is not None, "SeaweedFS is ready")
         run(WEED, "shell", "-master=127.0.0.1:9333", typed="s3.bucket.create -name backups\n", cwd=self.directory)
