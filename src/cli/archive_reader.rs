@@ -33,13 +33,19 @@ async fn access<T: Send + 'static>(
     read: impl FnOnce(Destination) -> Result<T, archive::Error> + Send + 'static,
 ) -> Result<T, Failure> {
     use archive::Error::{Config, Corrupt, Denied, Local, NotCovered, Unavailable};
-    let destination = Destination::new(url, &Default::default());
+    let destination = Destination::from_environment(url).inspect(|_| warn_if_mistyped(url));
     let done = tokio::task::spawn_blocking(|| read(destination?)).await;
     done.map_err(|error| Failure::other(error.to_string()))?.map_err(|error| match error {
         Config(why) => Failure::usage(why),
         Unavailable(why) | Denied(why) => Failure::unavailable(why),
         Corrupt { .. } | Local(_) | NotCovered(_) => Failure::other(error.to_string()),
     })
+}
+
+pub(super) fn warn_if_mistyped(url: &str) {
+    if let Some(warning) = Destination::warning(url) {
+        show::aside(&format!("warning: {warning}"));
+    }
 }
 
 async fn read_keys(url: &str, query: ArchiveQuery) -> Result<ArchivedKeys, Failure> {

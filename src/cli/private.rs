@@ -18,8 +18,16 @@ const OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
 /// The path settings that name no secret. Any other path setting, also a new one, counts as secret.
-const NOT_SECRET: [&str; 7] =
-    ["storage.db", "storage.log", "log.audit", "tls.cert", "tls.ca", "clients.cert", "clients.ca"];
+const NOT_SECRET: [&str; 8] = [
+    "storage.db",
+    "storage.log",
+    "log.audit",
+    "backup.ca_bundle",
+    "tls.cert",
+    "tls.ca",
+    "clients.cert",
+    "clients.ca",
+];
 
 /// Warns about token, secret and key files that other users can read. The suggested fix keeps them
 /// readable for the node.

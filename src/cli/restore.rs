@@ -160,7 +160,9 @@ fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String
     if let Some(at) = args.at {
         let _ = writeln!(io::stderr(), "mmapd: restoring the state at {}", moment::local(at));
     }
-    let destination = Destination::new(args.from.as_deref().unwrap_or_default(), &config.backup)?;
+    let url = args.from.as_deref().unwrap_or_default();
+    let destination = Destination::new(url, &config.backup)?;
+    super::archive_reader::warn_if_mistyped(url);
     if let Some(identity) = &args.identity {
         show::warn_if_exposed(identity);
     }

@@ -1,15 +1,13 @@
-//! Validates an archive's location and credentials, without any network access.
+//! Validates an archive's location and the settings to access it, without any network access.
 //!
 //! Without credentials, `object_store` would query the cloud's metadata service. An S3 client can
 //! only be built from a [`Destination`], which has keys or the operator's request for that service.
 
-use std::fmt;
-use std::path::PathBuf;
-
-use object_store::path::Path;
-use reqwest::Url;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 
 use crate::error::Error;
+use crate::s3::{Access, Lookup, nonempty};
 
 /// Where an archive is stored.
 #[derive(Debug)]
@@ -21,37 +19,7 @@ pub struct Destination {
 #[derive(Debug)]
 pub(crate) enum Service {
     Directory(PathBuf),
-    S3(Box<S3>),
-}
-
-#[derive(Debug)]
-pub(crate) struct S3 {
-    pub(crate) bucket: String,
-    pub(crate) prefix: Path,
-    pub(crate) endpoint: Option<String>,
-    pub(crate) region: Option<String>,
-    pub(crate) credentials: Credentials,
-}
-
-pub(crate) enum Credentials {
-    Keys { id: String, secret: String, token: Option<String> },
-    Instance,
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Credentials")
-    }
-}
-
-type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
-
-fn invalid(why: impl Into<String>) -> Error {
-    Error::Config(why.into())
-}
-
-fn nonempty(text: &str) -> Option<String> {
-    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+    S3(Box<Access>),
 }
 
 impl Destination {
@@ -60,104 +28,99 @@ impl Destination {
         Self::parse(url.trim(), settings, &|name| nonempty(&std::env::var(name).ok()?))
     }
 
+    /// Like [`Self::new`], for commands without a config file: the settings are the
+    /// `MMAPD_BACKUP__*` environment variables.
+    pub fn from_environment(url: &str) -> Result<Self, Error> {
+        let env = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+            .filter(|(name, _)| name.starts_with("MMAPD_BACKUP__"));
+        let loaded =
+            settings::load(&settings::Sources { env: env.collect(), ..Default::default() });
+        Self::new(url, &loaded.map_err(|why| Error::Config(why.to_string()))?.config.backup)
+    }
+
+    /// The warning for a valid `url` that is accepted only because an archive is already there.
+    #[must_use]
+    pub fn warning(url: &str) -> Option<String> {
+        let path = local_path(url.trim())?;
+        let (mistake, _) = mistake(path)?;
+        Some(format!(
+            "the archive's location {mistake}, but it is the local directory {}: the backups are \
+             on this machine only, unless something is mounted there",
+            resolve(path)?.display()
+        ))
+    }
+
     /// No error quotes the URL, because it may contain a password.
     fn parse(url: &str, settings: &settings::Backup, env: Lookup<'_>) -> Result<Self, Error> {
-        let service = match url.split_once("://") {
-            None => directory(url)?,
-            Some(("file", path)) if path.starts_with('/') => directory(path)?,
-            Some(("s3", rest)) => {
-                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-                let is_valid =
-                    !bucket.is_empty() && bucket.chars().all(is_name) && !rest.contains(['?', '@']);
-                let prefix = Path::parse(prefix).ok().filter(|_| is_valid).ok_or_else(|| {
-                    invalid(
-                        "invalid S3 URL: use s3://BUCKET/PREFIX, without credentials or a query",
-                    )
-                })?;
-                let s3 = S3 {
-                    credentials: credentials(settings, env)?,
-                    bucket: bucket.to_owned(),
-                    prefix,
-                    endpoint: endpoint(settings, env)?,
-                    region: nonempty(&settings.region).or_else(|| env("AWS_REGION")),
-                };
-                if s3.region.as_ref().is_some_and(|region| !region.chars().all(is_name)) {
-                    return Err(invalid("invalid S3 region: use a name such as eu-west-1"));
-                }
-                Service::S3(Box::new(s3))
-            }
-            Some(_) => {
-                return Err(invalid(
-                    "unsupported archive URL: use s3://BUCKET/PREFIX or a directory",
-                ));
-            }
+        let service = if let Some(path) = local_path(url) {
+            Service::Directory(directory(path)?)
+        } else if let Some(location) = url.strip_prefix("s3://") {
+            Service::S3(Box::new(Access::parse(location, settings, env)?))
+        } else {
+            let why = "unsupported archive URL: use s3://BUCKET/PREFIX or a directory";
+            return Err(Error::Config(why.into()));
         };
         Ok(Self { url: url.trim_end_matches('/').to_owned(), service })
     }
 }
 
-fn directory(text: &str) -> Result<Service, Error> {
-    if text.starts_with(['~', '$']) || text.starts_with("s3:") {
-        return Err(invalid(
-            "invalid archive URL: use s3://BUCKET/PREFIX or a directory's full path",
-        ));
+fn local_path(url: &str) -> Option<&str> {
+    match url.split_once("://") {
+        None => Some(url),
+        Some(("file", path)) if path.starts_with('/') => Some(path),
+        Some(_) => None,
     }
-    // The directory may not exist yet, so only its existing ancestor can be resolved.
-    let resolve = || {
-        let path = std::path::absolute(text).ok()?;
-        let real = |above: &std::path::Path| {
-            Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?))
-        };
-        path.ancestors().find_map(real).map(Service::Directory)
-    };
-    resolve().ok_or_else(|| invalid("the archive's directory is not a valid path"))
 }
 
-fn endpoint(settings: &settings::Backup, env: Lookup<'_>) -> Result<Option<String>, Error> {
-    let Some(text) = nonempty(&settings.endpoint).or_else(|| env("AWS_ENDPOINT_URL")) else {
-        return Ok(None);
-    };
-    let url = Url::parse(&text)
-        .ok()
-        .filter(|url| matches!(url.scheme(), "http" | "https") && !text.contains(['@', '?', '#']));
-    let why = "invalid S3 endpoint: use a URL such as https://s3.example.com, without credentials";
-    url.map(|url| Some(url.into())).ok_or_else(|| invalid(why))
-}
-
-fn credentials(settings: &settings::Backup, env: Lookup<'_>) -> Result<Credentials, Error> {
-    if settings.credentials.as_os_str().is_empty() {
-        let instance = settings.instance_credentials.then_some(Credentials::Instance);
-        return keys(env).or(instance).ok_or_else(|| {
-            invalid(
-                "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or on a node \
-                 backup.credentials or backup.instance_credentials",
-            )
-        });
+fn directory(text: &str) -> Result<PathBuf, Error> {
+    let invalid = || Error::Config("the archive's directory is not a valid path".into());
+    let path = resolve(text).ok_or_else(invalid)?;
+    match mistake(text) {
+        // Version 0.3.0 created such directories.
+        Some((mistake, remedy)) if !has_archive(&path) => Err(Error::Config(format!(
+            "invalid archive URL: it {mistake}; {remedy}, or a directory's full path"
+        ))),
+        Some(_) | None => Ok(path),
     }
-    let text = std::fs::read_to_string(&settings.credentials)
-        .map_err(|error| invalid(format!("cannot read the file in backup.credentials: {error}")))?;
-    let in_file = |name: &str| {
-        let pairs = text.trim_start_matches('\u{feff}').lines().filter_map(|it| it.split_once('='));
-        let mut found = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(name));
-        let (_, value) = found.next().filter(|_| found.next().is_none())?;
-        nonempty(value.trim().trim_matches(['"', '\'']))
-    };
-    keys(&in_file).ok_or_else(|| {
-        invalid(
-            "no S3 credentials: the file in backup.credentials needs one line \
-             AWS_ACCESS_KEY_ID=... and one line AWS_SECRET_ACCESS_KEY=...",
-        )
-    })
 }
 
-fn keys(lookup: Lookup<'_>) -> Option<Credentials> {
-    let value = |name| lookup(name).filter(|text| text.chars().all(|c| c.is_ascii_graphic()));
-    Some(Credentials::Keys {
-        id: value("AWS_ACCESS_KEY_ID")?,
-        secret: value("AWS_SECRET_ACCESS_KEY")?,
-        token: value("AWS_SESSION_TOKEN"),
-    })
+/// The directory may not exist yet, so only its existing ancestor can be resolved.
+fn resolve(text: &str) -> Option<PathBuf> {
+    let path = std::path::absolute(text).ok().filter(|_| !text.contains(char::is_control))?;
+    let real = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    path.ancestors().find_map(real)
+}
+
+/// Why `path` was probably not meant as a local directory, and the remedy.
+fn mistake(path: &str) -> Option<(&'static str, &'static str)> {
+    const URL: (&str, &str) = ("looks like a mistyped URL", "use s3://BUCKET/PREFIX");
+    const SHARE: (&str, &str) =
+        ("looks like a network address", "use the share's mount point, s3://BUCKET/PREFIX");
+    const SHELL: (&str, &str) = ("needs a shell to expand or unquote it", URL.1);
+    const SCHEMES: [&str; 8] = ["s3", "s3a", "arn", "file", "gs", "az", "http", "https"];
+
+    let (first, rest) = path.split_once('/').unwrap_or((path, ""));
+    let first = first.to_ascii_lowercase();
+    let is_word = first.starts_with(|c: char| c.is_ascii_alphanumeric());
+    let has_scheme = first.split_once([':', ';']).is_some_and(|(it, _)| SCHEMES.contains(&it));
+    let is_domain = first.starts_with("s3.")
+        || [".com", ".net", ".org", ".io"].iter().any(|end| first.ends_with(end));
+    if path.starts_with(['~', '$', '"', '\'']) {
+        Some(SHELL)
+    } else if has_scheme || is_word && (rest.starts_with('/') || is_domain) {
+        Some(URL)
+    } else if path.starts_with("//") || first.contains([':', '\\']) {
+        Some(SHARE)
+    } else {
+        first.parse::<Ipv4Addr>().is_ok().then_some(SHARE)
+    }
+}
+
+/// Whether `path` is the archive of a cluster, or contains one.
+fn has_archive(path: &Path) -> bool {
+    let children = std::fs::read_dir(path).into_iter().flatten().flatten().map(|it| it.path());
+    children.chain([path.to_owned()]).any(|it| it.join("full").is_dir())
 }
 
 /// These tests only parse. They build no client, so a broken check cannot open a connection.
@@ -165,37 +128,51 @@ fn keys(lookup: Lookup<'_>) -> Option<Credentials> {
 mod tests {
     use super::*;
 
-    fn settings() -> settings::Backup {
-        settings::Backup { endpoint: "http://127.0.0.1:1".into(), ..Default::default() }
-    }
-
-    #[test]
-    fn s3_without_both_keys_is_rejected() {
-        for only in ["", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"] {
-            let env = |name: &str| (name == only).then(|| "x".to_owned());
-            let error = Destination::parse("s3://b/p", &settings(), &env).unwrap_err();
-            assert!(error.to_string().starts_with("no S3 credentials"), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_credentials_file_needs_exactly_one_pair_of_keys() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let settings = settings::Backup { credentials: file.path().into(), ..settings() };
-        let pair = "[default]\r\naws_access_key_id = id\r\nAWS_SECRET_ACCESS_KEY=\"hunter2\"\r\n";
-        for text in [pair, "", &pair.replace("hunter2", ""), &pair.repeat(2)] {
-            std::fs::write(&file, text).unwrap();
-            let parsed = Destination::parse("s3://b", &settings, &|_| Some("x".into()));
-            assert_eq!(parsed.is_ok(), text == pair, "{text}");
-            assert!(!format!("{parsed:?}").contains("hunter2"));
-        }
+    fn parse(url: &str) -> Result<Destination, Error> {
+        let settings =
+            settings::Backup { endpoint: "http://127.0.0.1:1".into(), ..Default::default() };
+        Destination::parse(url, &settings, &|name| name.contains("_ACCESS_KEY").then(|| "x".into()))
     }
 
     #[test]
     fn invalid_urls_are_rejected_without_being_quoted() {
-        for url in ["", "s3://", "s3:/b", "s3://id:hunter2@b", "s3://b/../p", "gs://b", "~/b"] {
-            let error = Destination::parse(url, &settings(), &|_| Some("x".into())).unwrap_err();
-            assert!(!error.to_string().contains("hunter2"));
+        let urls = [
+            "",
+            "s3://",
+            "s3://id:hunter2@b",
+            "s3://b/../p",
+            "gs://b",
+            "S3://b",
+            "s3:/b",
+            "S3:/b",
+            "s3:b",
+            "s3//b",
+            "s3;/b",
+            "https//s3.example.com/b",
+            "file:/mnt/b",
+            "arn:aws:s3:::b",
+            "b.s3.amazonaws.com/p",
+            "nas:/export",
+            "id:hunter2@nas:export",
+            "[fd00::1]:/export",
+            "192.0.2.1/export",
+            "//nas/share",
+            "file:////nas/share",
+            r"\\nas\share",
+            "~/b",
+            "$HOME/b",
+            "\"/mnt/b\"",
+        ];
+        for url in urls {
+            assert!(!parse(url).expect_err(url).to_string().contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn ordinary_locations_are_accepted_without_a_warning() {
+        for url in ["s3://b", "b", "s3/b", "..//b", "./nas:/b", "/mnt//12:00", "file:///mnt/b"] {
+            parse(url).expect(url);
+            assert_eq!(Destination::warning(url), None);
         }
     }
 }

@@ -7,15 +7,18 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use rustix::fs::Mode;
 use rustix::io::Errno;
+use rustix::process::umask;
 
-use crate::bucket::{Listed, STALL, buffer_for, time_to_drain};
+use crate::bucket::{STALL, buffer_for, time_to_drain};
 use crate::error::Error;
+use crate::inventory::Listed;
 use files::Draft;
 use replica::tasks;
 
@@ -25,6 +28,7 @@ const FREE_BYTES: u64 = 1 << 30;
 const READ_BYTES: u64 = 256 << 10;
 /// Writes are synced, and report their progress, in steps of this size.
 const SYNC_BYTES: usize = 4 << 20;
+const SET_GROUP_ID: u32 = 0o2000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Directory(pub(crate) PathBuf);
@@ -211,12 +215,22 @@ fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Re
 /// Creates a directory durably, if it is missing. Its parent must exist.
 fn create_directory(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
-    match DirBuilder::new().mode(0o700).create(path) {
+    let above = fs::metadata(parent)?.mode();
+    let inherits_group = is_shared(above) && above & SET_GROUP_ID != 0;
+    if inherits_group {
+        // The systemd unit forbids a `chmod` that keeps the inherited setgid bit, so the mode must
+        // pass the umask. That exposes nothing else, because mmapd creates all data with mode 0600.
+        static RELAXED: Once = Once::new();
+        RELAXED.call_once(|| _ = umask(umask(Mode::RWXG | Mode::RWXO) - Mode::RWXG));
+    }
+    match DirBuilder::new().mode(if inherits_group { 0o770 } else { 0o700 }).create(path) {
         // Another node has just created it.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => return Ok(()),
         created => created?,
     }
-    share(path, &File::open(path)?, 0o2770)?;
+    if !inherits_group {
+        share(path, &File::open(path)?, 0o770)?;
+    }
     File::open(parent)?.sync_all()
 }
 
@@ -236,7 +250,6 @@ fn share(path: &Path, file: &File, mode: u32) -> io::Result<()> {
 /// Whether a directory's mode shows that it was set up for its group. The 775 of a common umask and
 /// the 1777 of `/tmp` do not.
 fn is_shared(mode: u32) -> bool {
-    const SET_GROUP_ID: u32 = 0o2000;
     mode & 0o070 == 0o070 && (mode & SET_GROUP_ID != 0 || mode & 0o007 == 0)
 }
 

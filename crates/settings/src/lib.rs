@@ -428,10 +428,23 @@ pub struct Backup {
     pub url: String,
     /// URL of an S3-compatible service. Defaults to `AWS_ENDPOINT_URL`, or else to Amazon S3.
     pub endpoint: String,
-    /// The bucket's region. Defaults to `AWS_REGION`, or else to `us-east-1`.
+    /// The bucket's region. Defaults to `AWS_REGION`, `AWS_DEFAULT_REGION` or `us-east-1`.
     pub region: String,
-    /// Path of a file that sets `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If empty, they are
-    /// read from the environment.
+    /// Put the bucket's name in the host name instead of the path. Setting
+    /// `AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true` also enables this.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub virtual_hosted: bool,
+    /// Path of a PEM file with CAs to trust for S3, in addition to the system's. Defaults to
+    /// `AWS_CA_BUNDLE`.
+    pub ca_bundle: PathBuf,
+    /// Server-side encryption to request for uploads: `AES256`, `aws:kms` or `aws:kms:dsse`.
+    /// Defaults to `AWS_SERVER_SIDE_ENCRYPTION`, or else to the bucket's default.
+    pub server_side_encryption: String,
+    /// ID, alias or ARN of the KMS key for server-side encryption. It implies `aws:kms`. Defaults
+    /// to `AWS_SSE_KMS_KEY_ID`.
+    pub kms_key_id: String,
+    /// Path of a file that sets `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Changes to the
+    /// file apply immediately. If empty, the keys are read from the environment.
     pub credentials: PathBuf,
     /// Without keys, request the machine's or pod's credentials from the cloud.
     #[serde(deserialize_with = "spelling::yes_or_no")]
@@ -463,6 +476,10 @@ impl Default for Backup {
             url: String::new(),
             endpoint: String::new(),
             region: String::new(),
+            virtual_hosted: false,
+            ca_bundle: PathBuf::new(),
+            server_side_encryption: String::new(),
+            kms_key_id: String::new(),
             credentials: PathBuf::new(),
             instance_credentials: false,
             encrypt_to: String::new(),
@@ -794,13 +811,14 @@ impl Config {
 
     /// The settings that name a file or a folder, and what they say.
     #[must_use]
-    pub fn paths(&self) -> [(&'static str, &Path); 12] {
+    pub fn paths(&self) -> [(&'static str, &Path); 13] {
         let Self { storage, log, backup, auth, tls, clients, .. } = self;
         [
             ("storage.db", &storage.db),
             ("storage.log", &storage.log),
             ("log.audit", &log.audit),
             ("backup.credentials", &backup.credentials),
+            ("backup.ca_bundle", &backup.ca_bundle),
             ("auth.tokens", &auth.tokens),
             ("auth.peer_secret", &auth.peer_secret),
             ("tls.cert", &tls.cert),
@@ -812,13 +830,14 @@ impl Config {
         ]
     }
 
-    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 12] {
+    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 13] {
         let Self { storage, log, backup, auth, tls, clients, .. } = self;
         [
             ("storage.db", &mut storage.db),
             ("storage.log", &mut storage.log),
             ("log.audit", &mut log.audit),
             ("backup.credentials", &mut backup.credentials),
+            ("backup.ca_bundle", &mut backup.ca_bundle),
             ("auth.tokens", &mut auth.tokens),
             ("auth.peer_secret", &mut auth.peer_secret),
             ("tls.cert", &mut tls.cert),

@@ -90,8 +90,7 @@ impl Failure {
     /// A failure below HTTP.
     pub(super) fn of_connection(error: reqwest::Error) -> Self {
         let error = error.without_url();
-        let cause = causes(&error).last().map(ToString::to_string).unwrap_or_default();
-        let cause = quote(&cause, &[]);
+        let cause = root_cause(&error);
         let permanent = |text| Self { kind: Kind::Permanent, text };
         match causes(&error).find_map(|it| it.downcast_ref()) {
             Some(rustls::Error::InvalidCertificate(_)) => permanent(format!(
@@ -124,6 +123,11 @@ pub(super) fn causes<'a>(
     })
 }
 
+/// The outer errors may quote a URL that contains a token.
+pub(super) fn root_cause(error: &(dyn StdError + 'static)) -> String {
+    quote(&causes(error).last().map(ToString::to_string).unwrap_or_default(), &[])
+}
+
 /// Makes a service's text safe to log: one short line, without any word that has part of a secret.
 pub(super) fn quote(text: &str, secrets: &[String]) -> String {
     // These parts survive if the service truncates or escapes a secret.
@@ -135,4 +139,58 @@ pub(super) fn quote(text: &str, secrets: &[String]) -> String {
     let redact = |word| if parts.iter().any(|it| str::contains(word, it)) { "***" } else { word };
     let line = words.map(redact).collect::<Vec<_>>().join(" ");
     line.chars().take(QUOTED_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(code: &str, message: &str) -> String {
+        format!("<Error><Key>k</Key><Code>{code}</Code><Message>{message}</Message></Error>")
+    }
+
+    fn failure(status: u16, body: &str) -> Option<Failure> {
+        let secrets = ["IQoJb3JpZ2luX2Vj/EXAMPLE+0123456789abcdef==".to_owned()];
+        Failure::of_response(StatusCode::from_u16(status).unwrap(), body.as_bytes(), &secrets)
+    }
+
+    #[test]
+    fn only_failures_that_may_pass_are_transient() {
+        let deleted = |errors: &[&str]| {
+            let items = errors.iter().map(|it| error(it, "") + "<Deleted><Key>k</Key></Deleted>");
+            format!("<DeleteResult>{}</DeleteResult>", items.collect::<String>())
+        };
+        for (status, body, kind) in [
+            (503, error("SlowDown", ""), Some(Kind::Transient)),
+            (502, "<html><p>Bad gateway".into(), Some(Kind::Transient)),
+            (429, String::new(), Some(Kind::Transient)),
+            (400, error("RequestTimeout", ""), Some(Kind::Transient)),
+            (400, error("ExpiredToken", ""), Some(Kind::Permanent)),
+            (301, error("PermanentRedirect", ""), Some(Kind::Permanent)),
+            (501, error("NotImplemented", ""), Some(Kind::Permanent)),
+            (404, error("NoSuchBucket", ""), Some(Kind::Permanent)),
+            (404, "<html>Not found</html>".into(), Some(Kind::Permanent)),
+            (404, error("NoSuchKey", ""), Some(Kind::Missing)),
+            (403, error("InvalidObjectState", ""), Some(Kind::ColdStorage)),
+            (200, deleted(&[]), None),
+            (200, deleted(&["NoSuchKey", "AccessDenied"]), Some(Kind::Permanent)),
+            (200, deleted(&["InternalError"]), Some(Kind::Transient)),
+        ] {
+            assert_eq!(failure(status, &body).map(|it| it.kind), kind, "{status} {body}");
+        }
+    }
+
+    #[test]
+    fn a_message_is_one_short_line_without_secrets() {
+        let text = |message| failure(403, &error("Denied", message)).unwrap().text;
+        assert_eq!(
+            text("no &quot;s3:Put&quot;\n\u{9b}here"),
+            "403 Forbidden: Denied: no \"s3:Put\" here"
+        );
+        assert_eq!(
+            text("'IQoJb3JpZ2luX...' %2B0123456789abcdef%3D"),
+            "403 Forbidden: Denied: *** ***"
+        );
+        assert_eq!(text(&"\u{e9}".repeat(9999)).chars().count(), QUOTED_MAX);
+    }
 }

@@ -1,8 +1,12 @@
 //! Stores objects in an S3 bucket.
 
+mod access;
 mod failure;
+mod keys;
+mod proxy;
 mod transport;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,12 +15,16 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 
-use crate::bucket::{Listed, buffer_for};
-use crate::destination::{Credentials, S3};
+use crate::bucket::buffer_for;
 use crate::error::Error;
-use failure::{Failure, Kind, causes, quote};
+use crate::inventory::Listed;
+pub(crate) use access::{Access, Lookup, nonempty};
+use failure::{Failure, Kind, causes, root_cause};
+use keys::Keys;
 use transport::Transport;
 
+/// Requests are retried only briefly, because callers decide how long an outage may last.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Uploads report their progress in steps of this size.
 const UPLOAD_STEP: usize = 64 << 10;
 
@@ -24,38 +32,47 @@ const UPLOAD_STEP: usize = 64 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Prefix {
     client: AmazonS3,
+    keys: Option<Arc<Keys>>,
     bucket: String,
     prefix: Path,
+    proxy_name: Option<String>,
 }
 
 impl Prefix {
-    pub(crate) fn open(s3: S3) -> Result<Self, Error> {
-        let transport = Transport::new(&s3)?;
-        let mut builder = match s3.credentials {
-            Credentials::Keys { id, secret, token } => {
-                let keys =
-                    AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(secret);
-                token.into_iter().fold(keys, AmazonS3Builder::with_token)
-            }
-            Credentials::Instance => AmazonS3Builder::from_env(),
+    pub(crate) fn open(access: Access) -> Result<Self, Error> {
+        let failed = |why| Error::Config(format!("cannot create the S3 client: {why}"));
+        let transport = Transport::new(&access)?;
+        let keys = access.keys.map(Arc::new);
+        let mut builder = match keys.clone() {
+            Some(keys) => AmazonS3Builder::new().with_credentials(keys),
+            None => AmazonS3Builder::from_env(),
         };
-        if let Some(endpoint) = s3.endpoint {
-            builder = builder.with_endpoint(endpoint);
+        if let Some(endpoint) = access.endpoint {
+            builder = builder.with_endpoint(endpoint.as_str().trim_end_matches('/'));
         }
-        if let Some(region) = s3.region {
-            builder = builder.with_region(region);
+        let encryption =
+            [("server_side_encryption", access.encryption), ("sse_kms_key_id", access.kms_key)];
+        for (key, value) in encryption {
+            if let Some(value) = value {
+                builder = builder.with_config(key.parse().map_err(failed)?, value);
+            }
         }
-        // Callers decide how long an outage may last.
-        let retry_timeout = Duration::from_secs(10);
-        let client = builder
-            .with_bucket_name(&s3.bucket)
+        if access.sends_checksums {
             // A bucket with Object Lock rejects uploads without a checksum.
-            .with_checksum_algorithm(Checksum::SHA256)
-            .with_retry(RetryConfig { max_retries: 3, retry_timeout, ..RetryConfig::default() })
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        let retry =
+            RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..Default::default() };
+        let client = builder
+            .with_bucket_name(&access.bucket)
+            .with_region(access.region)
+            .with_virtual_hosted_style_request(access.is_virtual_hosted)
+            .with_retry(retry)
             .with_http_connector(transport)
             .build()
-            .map_err(|why| Error::Config(format!("cannot create the S3 client: {why}")))?;
-        Ok(Self { client, bucket: s3.bucket, prefix: s3.prefix })
+            .map_err(failed)?;
+        let Access { bucket, prefix, proxy_name, .. } = access;
+        Ok(Self { client, keys, bucket, prefix, proxy_name })
     }
 
     pub(crate) fn below(&self, name: &str) -> Self {
@@ -133,18 +150,22 @@ impl Prefix {
 
     fn failed(&self, verb: &str, error: &object_store::Error) -> Error {
         let (kind, why) = classify(error);
-        let why = format!("cannot {verb} s3://{}/{}: {why}", self.bucket, self.prefix);
-        if kind == Kind::Transient { Error::Unavailable(why) } else { Error::Denied(why) }
+        let proxy = self.proxy_name.as_ref().map(|name| format!(" through the proxy {name}"));
+        let proxy = proxy.unwrap_or_default();
+        let why = format!("cannot {verb} s3://{}/{}{proxy}: {why}", self.bucket, self.prefix);
+        let has_new_keys = self.keys.as_ref().is_some_and(|it| it.were_rotated(RETRY_TIMEOUT));
+        if kind == Kind::Transient || has_new_keys {
+            Error::Unavailable(why)
+        } else {
+            Error::Denied(why)
+        }
     }
 }
 
 fn classify(error: &object_store::Error) -> (Kind, String) {
     match causes(error).find_map(|it| it.downcast_ref::<Failure>()) {
         Some(failure) => (failure.kind, failure.text.clone()),
-        // The response was not what S3 sends. The outer errors may quote a URL with a token.
-        None => {
-            let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
-            (Kind::Permanent, quote(&cause, &[]))
-        }
+        // The response was not what S3 sends.
+        None => (Kind::Permanent, format!("unexpected response: {}", root_cause(error))),
     }
 }

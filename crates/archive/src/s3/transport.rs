@@ -13,13 +13,13 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
-use reqwest::{Method, StatusCode};
+use reqwest::{Certificate, Method, Proxy, StatusCode};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::failure::{Failure, Kind, quote};
+use super::access::Access;
+use super::failure::{Failure, Kind, quote, root_cause};
 use crate::bucket::{STALL, time_to_drain};
-use crate::destination::S3;
 use crate::error::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,24 +32,34 @@ const DOCUMENT_MAX: usize = 2 << 20;
 pub(super) struct Transport(reqwest::Client);
 
 impl Transport {
-    pub(super) fn new(s3: &S3) -> Result<Self, Error> {
-        let failed = |error: &dyn std::fmt::Debug| {
-            Error::Config(format!("cannot create the S3 client: {error:?}"))
+    pub(super) fn new(access: &Access) -> Result<Self, Error> {
+        let builder = || {
+            let proxies = access.proxies.clone();
+            reqwest::Client::builder()
+                .no_proxy()
+                .proxy(Proxy::custom(move |url| proxies.route(url).ok().flatten()))
+                .redirect(reqwest::redirect::Policy::none())
+                .dns_resolver(Arc::new(client::Names::shared()))
+                .connect_timeout(CONNECT_TIMEOUT)
         };
-        let mut http = reqwest::Client::builder()
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .dns_resolver(Arc::new(client::Names::shared()))
-            .connect_timeout(CONNECT_TIMEOUT);
-        if s3.endpoint.as_ref().is_some_and(|url| url.starts_with("http:")) {
-            // Plain HTTP must work on a machine without CA certificates.
-            http =
-                http.tls_backend_preconfigured(client::tls_config(&[]).map_err(|it| failed(&it))?);
-        } else {
-            // This fails only if the provider is already installed.
-            drop(rustls::crypto::ring::default_provider().install_default());
+        // This fails only if the provider is already installed.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let authorities = access.authorities.iter().flat_map(|it| Certificate::from_der(it));
+        let mut built = builder().tls_certs_merge(authorities).build();
+        // Plain HTTP must work on a machine without CA certificates.
+        if built.is_err()
+            && access.is_plain_http()
+            && let Ok(tls) = client::tls_config(&[])
+        {
+            built = builder().tls_backend_preconfigured(tls).build();
         }
-        http.build().map(Self).map_err(|it| failed(&it))
+        built.map(Self).map_err(|error| {
+            Error::Config(format!(
+                "cannot create the S3 client: {}; install the package ca-certificates, or set \
+                 AWS_CA_BUNDLE or backup.ca_bundle",
+                root_cause(&error)
+            ))
+        })
     }
 
     /// Waits for the response's headers for as long as the request's body makes progress.
