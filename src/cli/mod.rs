@@ -20,6 +20,7 @@ pub mod mmapctl;
 mod node_files;
 mod notify;
 mod open_files;
+mod preflight;
 mod private;
 mod reload;
 mod restore;
@@ -280,13 +281,17 @@ fn daemon(args: &Args) -> Result<(), Fatal> {
     if args.print_config {
         return print(&loaded.print());
     }
-    audit::check(&loaded.config)?;
+    print_warnings(&preflight::check_without_starting(&loaded.config)?);
     print(&summary(&loaded))
 }
 
 /// Prints what the operator should correct in the settings.
 fn warn(loaded: &Loaded) {
-    for warning in &loaded.warnings {
+    print_warnings(&loaded.warnings);
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
         // This writer never fails.
         let _ = stderr().write_all(format!("mmapd: warning: {warning}\n").as_bytes());
     }

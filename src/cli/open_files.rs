@@ -22,6 +22,27 @@ const CONNECTIONS_MIN: u64 = 32;
 /// Too few connections would be left to serve clients.
 pub(super) fn limit_connections(config: &mut Config) -> Result<(), Fatal> {
     let files = raise_limit();
+    let most = most_connections(files, config)?;
+    let wanted = config.limits.connections;
+    if u64::from(wanted) > most {
+        config.limits.connections = u32::try_from(most).unwrap_or(wanted);
+        tracing::warn!(
+            files,
+            wanted,
+            connections = most,
+            "limits.connections is lowered to what the limit of open files allows; raise that limit \
+             (`ulimit -Hn`, LimitNOFILE of systemd)"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that the hard limit leaves enough connections.
+pub(super) fn check(config: &Config) -> Result<(), Fatal> {
+    most_connections(getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX), config).map(drop)
+}
+
+fn most_connections(files: u64, config: &Config) -> Result<u64, Fatal> {
     let most = connections(files, reserved(&config.storage), config.limits.in_flight.into());
     let wanted = config.limits.connections;
     if most < CONNECTIONS_MIN.min(wanted.into()) {
@@ -35,17 +56,7 @@ pub(super) fn limit_connections(config: &mut Config) -> Result<(), Fatal> {
         );
         return Err(Fatal { exit: Exit::Config, message });
     }
-    if u64::from(wanted) > most {
-        config.limits.connections = u32::try_from(most).unwrap_or(wanted);
-        tracing::warn!(
-            files,
-            wanted,
-            connections = most,
-            "limits.connections is lowered to what the limit of open files allows; raise that limit \
-             (`ulimit -Hn`, LimitNOFILE of systemd)"
-        );
-    }
-    Ok(())
+    Ok(most)
 }
 
 /// Raises the soft limit to the hard one, and returns the limit that is then in force.

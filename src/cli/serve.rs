@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use super::exit::Fatal;
 use super::notify::notify;
 use super::reload::Reloader;
-use super::{open_files, private, trim};
+use super::{open_files, preflight, private, trim};
 use crate::auth::Port;
 use crate::config::{Config, Loaded, Sources};
 use crate::http::{Listeners, Probes, serve_apart};
@@ -100,11 +100,11 @@ async fn run(
 ) -> Result<(), Fatal> {
     let credentials = &resources.credentials;
     let mut signals = Signals::new(&config, resources)?;
-    let backups = archive::Prepared::new(&config.backup)?;
+    let backups = preflight::check(&config)?;
+    warn_of_settings(&preflight::warnings(&config));
     let bound = bind(&mut config, credentials)?;
     let numbers = metrics::install();
     let probes = start_probes(&config)?;
-    store::refuse_foreign_files(&config.storage.db, &config.storage.log)?;
     offline::repair_markers(&config)?;
     private::warn_of_readable(&config);
     private::close_folders(&config);

@@ -30,6 +30,7 @@ mod names;
 mod openapi;
 mod owners;
 mod pieces;
+mod preflight;
 mod probes;
 mod quotas;
 mod renewed;

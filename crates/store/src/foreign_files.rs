@@ -4,9 +4,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::StoreError;
+use crate::db::meta::Meta;
 use crate::disk::map::PAGE;
 use crate::log::is_log_file;
+use crate::{Identity, StoreError};
 
 /// Offset, magic bytes and description of each foreign database format.
 const SIGNATURES: [(u64, &[u8], &str); 3] = [
@@ -16,6 +17,18 @@ const SIGNATURES: [(u64, &[u8], &str); 3] = [
 ];
 /// The magic bytes and offsets of mmapd's two meta pages.
 const OWN: (&[u8], [u64; 2]) = (b"mmapd-db", [0, 16 * PAGE as u64]);
+
+/// Whose database this is, if that can be read. It takes no lock, so a node may be running.
+#[must_use]
+pub fn peek_identity(db: &Path) -> Option<Identity> {
+    let file = db.is_file().then(|| File::open(db).ok())??;
+    let metas = OWN.1.iter().filter_map(|offset| {
+        let mut page = vec![0; PAGE];
+        file.read_exact_at(&mut page, *offset).ok()?;
+        Meta::decode(&page)
+    });
+    metas.max_by_key(|meta| meta.seq).map(|meta| meta.identity)
+}
 
 /// Rejects paths that contain another program's files. This only reads, so call it before creating
 /// anything there. Unreadable files are skipped; opening them later reports the error.

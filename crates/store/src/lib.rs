@@ -41,7 +41,7 @@ pub use disk::reserve::Reserve;
 pub use disk::resident::resident_bytes;
 pub use disk::throttle::{Throttle, Unthrottled};
 pub use error::{StoreError, is_no_space};
-pub use foreign_files::refuse_foreign_files;
+pub use foreign_files::{peek_identity, refuse_foreign_files};
 pub use identity::Identity;
 pub use inspect::scrub::{Finding, Scrub, ScrubProgress};
 pub use log::hard_state::{NotedMembers, PendingInstall};

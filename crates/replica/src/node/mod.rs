@@ -106,7 +106,7 @@ impl Node {
         options.db.grow_step = grow_step_within(&reserve);
         let place = markers::place(config)?;
         let (parts, recovered) = open(disk.clone(), options)?;
-        check_cluster_id(&parts, config)?;
+        check_cluster_id(parts.us.cluster, config)?;
         if place.is_some() {
             bootstrap::note_start(config)?;
         }
@@ -289,9 +289,9 @@ fn log_hold(is_held: bool) {
 }
 
 /// Checks that the files belong to the cluster that the settings name.
-fn check_cluster_id(parts: &Parts, config: &Config) -> Result<(), StoreError> {
+pub fn check_cluster_id(cluster: u128, config: &Config) -> Result<(), StoreError> {
     let wanted = &config.cluster.id;
-    let found = format!("{:032x}", parts.us.cluster);
+    let found = format!("{cluster:032x}");
     if wanted.is_empty() || *wanted == found {
         return Ok(());
     }
