@@ -1,0 +1,301 @@
+"""Backups to buckets as companies have them:  python3 -m tests.archive.buckets PATH_TO_MMAPD [--slow]
+
+--slow runs the checks that take longer than the timeout for a stalled request, instead of the others.
+"""
+
+import base64
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from tests.archive.harness import (
+    DOMAIN,
+    KEY_ID,
+    KEYS,
+    SeaweedFs,
+    archived,
+    isolate,
+    read,
+    restore_command,
+)
+from tests.archive.proxy import (
+    DISCONNECT,
+    SLOW_DOWN,
+    STALL,
+    Fault,
+    Proxy,
+    Request,
+    Tunnel,
+    create_certificates,
+)
+from tests.support.commands import run
+from tests.support.nodes import Mmapd, free_port, wait_for
+
+KMS_KEY = "arn:aws:kms:eu-west-1:111122223333:key/backups"
+FAST = {"MMAPD_BACKUP__INTERVAL": "100ms"}
+Variables = Mapping[str, str]
+
+
+class Site:
+    """The binary, and a directory with the proxy's certificates."""
+
+    def __init__(self, binary: Path, directory: Path) -> None:
+        self.binary = binary
+        self.directory = directory
+        self.ca = create_certificates(directory)
+
+    def access(self, proxy: Proxy) -> dict[str, str]:
+        return {"AWS_ENDPOINT_URL": proxy.endpoint, "AWS_CA_BUNDLE": str(self.ca)}
+
+    def execute(self, *command: object, env: Variables, code: int = 0) -> str:
+        """Returns all of the command's output."""
+        done = subprocess.run([str(word) for word in command], env={**os.environ, "HOME": str(self.directory), **env},
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=200, check=False)
+        assert done.returncode == code, f"{command} exited with {done.returncode}:\n{done.stdout}"
+        return done.stdout
+
+    def restored(self, url: str, env: Variables) -> dict[str, str]:
+        cluster = Mmapd(self.binary)
+        self.execute(*restore_command(cluster, 0, url), env=env)
+        with cluster:
+            return {item["key"]: item["value"] for item in read(cluster, "/v1/keys")["items"]}
+
+    def failed_restore(self, url: str, env: Variables, code: int) -> str:
+        cluster = Mmapd(self.binary)
+        try:
+            return self.execute(*restore_command(cluster, 0, url), env=env, code=code)
+        finally:
+            shutil.rmtree(cluster.folder)
+
+
+class Production:
+    """Three nodes from `mmapd init` and `mmapd join`, with TLS and authentication."""
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.home = Path(tempfile.mkdtemp(dir=site.directory))
+        self.addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+        self.processes: list[subprocess.Popen[bytes]] = []
+        self.login = {"MMAPD_ENDPOINTS": ",".join(f"https://{address}" for address in self.addresses),
+                      "MMAPD_CACERT": str(self.home / "0/tls/ca.pem")}
+
+    @contextmanager
+    def running(self, settings: Variables) -> Iterator[None]:
+        try:
+            printed = self.add(settings, "init")
+            self.login["MMAPD_TOKEN"] = re.findall(r"--token (\S+)", printed)[0]
+            for token in re.findall(r"mmapd join (\S+)", printed):
+                self.add(settings, "join", token)
+            wait_for(lambda: sum(it["voter"] for it in self.json("cluster")["members"]) == 3, "all nodes vote")
+            yield
+        finally:
+            for process in self.processes:
+                process.kill()
+                process.wait()
+
+    def add(self, settings: Variables, *command: str) -> str:
+        node = len(self.processes)
+        printed = self.site.execute(self.site.binary, *command, f"--advertise={self.addresses[node]}",
+                                    f"--dir={self.home}/{node}", "--no-start", env={})
+        with (self.home / "log").open("ab") as log:
+            self.processes.append(subprocess.Popen([self.site.binary, f"--config={self.home}/{node}/mmapd.toml"],
+                                                   env={**os.environ, **settings}, stdout=log, stderr=log))
+        wait_for(lambda: (self.home / "log").read_text().count("serving") > node, "the node serves")
+        return printed
+
+    def json(self, *arguments: str) -> Any:
+        """Ignores the exit code, which reports the cluster's health."""
+        done = subprocess.run([self.site.binary, *arguments, "-o=json"], capture_output=True, text=True, check=False,
+                              env={**os.environ, "HOME": str(self.home), **self.login})
+        if not done.stdout:
+            raise OSError(done.stderr)
+        return json.loads(done.stdout)
+
+    def archive(self, key: str, value: str) -> int:
+        revision = int(self.json("put", key, value)["revision"])
+
+        def is_archived() -> bool:
+            status = self.json("backups")
+            if status["error"]:
+                raise OSError(status["error"])
+            return any(span["to_revision"] >= revision for span in status["ranges"])
+
+        wait_for(is_archived, f"revision {revision} is archived")
+        return revision
+
+
+def write_keys(file: Path, key_id: str) -> None:
+    file.touch(0o600)
+    file.write_text(f"AWS_ACCESS_KEY_ID={key_id}\nAWS_SECRET_ACCESS_KEY={KEYS[key_id]}\n")
+
+
+def put(cluster: Mmapd, key: str, value: str) -> None:
+    cluster.post("/v3/kv/put", {"key": key.encode(), "value": value.encode()})
+
+
+def first(faults: list[Fault], matches: Callable[[Request], bool]) -> Callable[[Request], Fault | None]:
+    """A rule that uses up `faults`."""
+    return lambda request: faults.pop() if faults and matches(request) else None
+
+
+def a_strict_bucket_works_for_the_cluster_and_every_command(site: Site) -> None:
+    url = "s3://backups/strict"
+    keys = site.directory / "keys.env"
+    write_keys(keys, KEY_ID)
+    cluster = Production(site)
+    with Proxy(site.directory) as proxy, Tunnel(proxy) as tunnel:
+        proxy.latency = 0.01
+        proxy.object_lock = True
+        proxy.virtual_hosts = True
+        proxy.kms_key = KMS_KEY
+        host = f"{DOMAIN}:{proxy.server_port}"
+        named = {"url": url, "endpoint": f"https://{host}", "region": "eu-west-1", "virtual_hosted": "true",
+                 "ca_bundle": site.ca, "kms_key_id": KMS_KEY, "credentials": keys}
+        settings = {f"MMAPD_BACKUP__{name.upper()}": str(value) for name, value in named.items()}
+        with cluster.running(settings | FAST | {"HTTPS_PROXY": tunnel.url}):
+            good = cluster.archive("color", "blue")
+            keys.write_text("AWS_ACCESS_KEY_ID=")
+            cluster.archive("color", "green")
+            write_keys(keys, "next-id")
+            proxy.rule = lambda it: None if it.key_id == "next-id" else Fault(403, "InvalidAccessKeyId")
+            site.execute(site.binary, "leader", "--transfer=2", env=cluster.login)
+            cluster.archive("color", "red")
+            assert set(tunnel.hosts) == {f"backups.{host}"}, tunnel.hosts
+
+            env = {"AWS_ENDPOINT_URL": f"https://{host}", "AWS_DEFAULT_REGION": "eu-west-1",
+                   "AWS_VIRTUAL_HOSTED_STYLE_REQUEST": "true", "AWS_CA_BUNDLE": str(site.ca),
+                   "AWS_SSE_KMS_KEY_ID": KMS_KEY, "MMAPD_BACKUP__CREDENTIALS": str(keys), "https_proxy": tunnel.url}
+            site.execute(site.binary, "revert", "color", f"--from={url}", f"--revision={good}", env=env | cluster.login)
+            assert site.execute(site.binary, "get", "color", env=cluster.login).strip() == "blue"
+            cluster.archive("size", "large")
+        assert site.restored(url, env) == {"color": "blue", "size": "large"}
+        for no_proxy in ("", DOMAIN):
+            tunnel.hosts.clear()
+            assert "restorable" in site.execute(site.binary, "backups", f"--from={url}", env=env | {"NO_PROXY": no_proxy})
+            assert bool(tunnel.hosts) != bool(no_proxy)
+        wrong = site.failed_restore(url, env | {"https_proxy": tunnel.url.replace("user", "other")}, 74)
+        assert "through the proxy http://127.0.0.1" in wrong and "authentication" in wrong, wrong
+        assert "tunnel-password" not in wrong + (cluster.home / "log").read_text()
+        assert all("/eu-west-1/s3/" in it.headers["authorization"] for it in proxy.requests)
+
+
+def errors_are_explained_and_only_transient_ones_are_retried(site: Site) -> None:
+    url = "s3://backups/errors"
+    token = "IQoJb3JpZ2luX2VjEXAMPLE/session+token=="
+    with Proxy(site.directory) as proxy:
+        env = site.access(proxy)
+        faults = [SLOW_DOWN, DISCONNECT, Fault(400, "RequestTimeout")]
+        proxy.rule = first(faults, lambda it: it.action == "PUT")
+        with Mmapd(site.binary, settings=env | FAST | {"MMAPD_BACKUP__URL": url}) as cluster:
+            put(cluster, "color", "blue")
+            archived(cluster)
+        faults += [SLOW_DOWN, DISCONNECT, Fault(429, "TooManyRequests")]
+        proxy.rule = first(faults, lambda it: it.action == "GET")
+        assert site.restored(url, env) == {"color": "blue"} and not faults
+
+        def rejected(fault: Fault | None, location: str = url, **variables: str) -> str:
+            proxy.rule = lambda _: fault
+            proxy.requests.clear()
+            output = site.failed_restore(location, env | variables, 74)
+            assert len(proxy.requests) <= 1, f"it was retried: {output}"
+            return output
+
+        assert "NoSuchBucket" in rejected(None, "s3://missing/mmapd")
+        assert "SignatureDoesNotMatch" in rejected(None, AWS_SECRET_ACCESS_KEY="mistyped")
+        assert "UnknownIssuer; for a private CA, set AWS_CA_BUNDLE" in rejected(None, AWS_CA_BUNDLE="")
+        assert "PermanentRedirect: Use <another> endpoint." in rejected(
+            Fault(301, "PermanentRedirect", "Use <another>\nendpoint."))
+        output = rejected(Fault(400, "ExpiredToken", f"The token {token} has expired." + " Sorry." * 9999),
+                          AWS_SESSION_TOKEN=token)
+        assert "ExpiredToken: The token *** has expired." in output and len(output) < 1000, output
+        assert token not in output and "Signature" not in output, output
+
+        proxy.rule = lambda it: Fault(403, "InvalidObjectState") if it.action == "GET" and "/parts/" in it.key else None
+        assert "is in cold storage" in site.failed_restore(url, env, 65)
+
+
+def backups_continue_with_keys_that_may_not_delete(site: Site) -> None:
+    url = "s3://backups/undeletable"
+    expiry = {"MMAPD_BACKUP__URL": url, "MMAPD_BACKUP__FULL_INTERVAL": "300ms", "MMAPD_BACKUP__RETENTION": "300ms"}
+    with Proxy(site.directory) as proxy:
+        proxy.object_lock = True
+        proxy.rule = lambda it: Fault(200, "AccessDenied", "No s3:DeleteObject.") if it.action == "DELETE" else None
+        with Mmapd(site.binary, settings=site.access(proxy) | FAST | expiry) as cluster:
+            def is_reported() -> bool:
+                put(cluster, "color", "blue")
+                return "AccessDenied: No s3:DeleteObject." in json.dumps(read(cluster, "/v1/backups"))
+
+            wait_for(is_reported, "the failed deletion is reported")
+            put(cluster, "color", "red")
+            revision = read(cluster, "/v1/keys")["revision"]
+            wait_for(lambda: read(cluster, "/v1/backups")["ranges"][-1]["to_revision"] >= revision, "it is archived")
+        assert site.restored(url, site.access(proxy)) == {"color": "red"}
+
+
+def plain_http_needs_no_ca_and_loopback_no_proxy(site: Site) -> None:
+    url = "s3://backups/plain"
+    without_cas = {"SSL_CERT_FILE": "/dev/null", "SSL_CERT_DIR": str(site.directory / "none")}
+    with Proxy() as proxy:
+        env = without_cas | {"HTTP_PROXY": proxy.endpoint}
+        with Mmapd(site.binary, settings=env | FAST | {"MMAPD_BACKUP__URL": url}) as cluster:
+            put(cluster, "color", "blue")
+            archived(cluster)
+        assert not proxy.requests
+        assert site.restored(url, env | {"AWS_ENDPOINT_URL": f"http://{DOMAIN}:{free_port()}"}) == {"color": "blue"}
+        output = site.failed_restore(url, without_cas | {"AWS_ENDPOINT_URL": f"https://127.0.0.1:{free_port()}"}, 78)
+        assert "install the package ca-certificates" in output, output
+
+
+def an_object_may_take_longer_than_the_timeout(site: Site) -> None:
+    url = "s3://backups/slow"
+    value = base64.b64encode(os.urandom(750_000)).decode()
+    with Proxy(site.directory) as proxy:
+        with Mmapd(site.binary, settings=site.access(proxy) | FAST | {"MMAPD_BACKUP__URL": url}) as cluster:
+            archived(cluster)
+            # Even compressed, the value takes 37 s.
+            proxy.rate = 20_000
+            put(cluster, "large", value)
+            archived(cluster)
+        assert site.restored(url, site.access(proxy)) == {"large": value}
+        large = [it.key for it in proxy.requests if int(it.headers.get("content-length", 0)) > 700_000]
+        assert [it.action for it in proxy.requests if it.key == large[0]].count("PUT") == 1
+
+
+def a_stalled_download_is_abandoned(site: Site) -> None:
+    with Proxy(site.directory) as proxy:
+        proxy.rule = first([STALL], lambda it: it.action == "GET" and "/parts/" in it.key)
+        settings = site.access(proxy) | FAST | {"MMAPD_BACKUP__URL": "s3://backups/stalled"}
+        with Mmapd(site.binary, settings=settings) as cluster:
+            wait_for(lambda: "did not respond in 30s" in cluster.log(0).read_text(), "the stall is logged")
+            archived(cluster)
+
+
+def main() -> None:
+    isolate("tests.archive.buckets")
+    checks = [a_strict_bucket_works_for_the_cluster_and_every_command,
+              errors_are_explained_and_only_transient_ones_are_retried,
+              backups_continue_with_keys_that_may_not_delete, plain_http_needs_no_ca_and_loopback_no_proxy]
+    if "--slow" in sys.argv:
+        checks = [an_object_may_take_longer_than_the_timeout, a_stalled_download_is_abandoned]
+    with tempfile.TemporaryDirectory() as directory, SeaweedFs(Path(directory)), ThreadPoolExecutor() as pool:
+        # Only this test's mount namespace sees it.
+        hosts = Path(directory, "hosts")
+        hosts.write_text(f"127.0.0.1 localhost {DOMAIN} backups.{DOMAIN}\n")
+        run("mount", "--bind", hosts, "/etc/hosts")
+        site = Site(Path(sys.argv[1]).resolve(), Path(directory))
+        for check, outcome in [(check, pool.submit(check, site)) for check in checks]:
+            outcome.result()
+            print(check.__name__.replace("_", " "))
+
+
+if __name__ == "__main__":
+    main()
