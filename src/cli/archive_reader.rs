@@ -1,15 +1,24 @@
-//! Reads archives of continuous backups on this machine, for `backups --from` and `revert --from`.
+//! Reads archives of continuous backups on this machine, for `backups --from`, `backups verify` and
+//! `revert --from`.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
 
+use crate::node::offline::check_database;
 use api::moment;
-use archive::{Archive, Destination, Progress, Target};
+use archive::{Archive, Destination, Error, Progress, Reached, Target};
 use client::{BackupsBody, Entry};
-use ctl::{ArchiveQuery, ArchiveReader, ArchivedKeys, Failure, Running, show};
+use ctl::signals::{Signals, apart};
+use ctl::{
+    ArchiveQuery, ArchiveReader, ArchivedKeys, Failure, Running, VerifiedPoint, VerifyQuery, show,
+};
 use state::{Item, Range};
 
 /// Reads an archive in this process, without a cluster.
@@ -18,41 +27,73 @@ pub(super) struct DirectReader;
 impl ArchiveReader for DirectReader {
     fn describe<'a>(&self, url: &'a str) -> Running<'a, Vec<BackupsBody>> {
         Box::pin(async move {
-            let archives = access(url, Archive::all).await?;
-            Ok(archives.iter().map(Archive::describe).collect())
+            let destination = Destination::new(url, &Default::default()).map_err(failure)?;
+            let describe = || {
+                let report = |progress| show_progress(&ProgressBar::hidden(), progress);
+                Archive::all(destination, &report)?.iter().map(Archive::describe).collect()
+            };
+            apart::<Result<_, Error>>(describe).await?.map_err(failure)
         })
     }
 
     fn read_keys<'a>(&self, url: &'a str, query: ArchiveQuery) -> Running<'a, ArchivedKeys> {
         Box::pin(read_keys(url, query))
     }
+
+    fn verify<'a>(&self, url: &'a str, query: VerifyQuery) -> Running<'a, VerifiedPoint> {
+        Box::pin(verify(url, query))
+    }
 }
 
-async fn access<T: Send + 'static>(
-    url: &str,
-    read: impl FnOnce(Destination) -> Result<T, archive::Error> + Send + 'static,
-) -> Result<T, Failure> {
-    use archive::Error::{Config, Corrupt, Denied, Local, NotCovered, Unavailable};
-    let destination = Destination::new(url, &Default::default());
-    let done = tokio::task::spawn_blocking(|| read(destination?)).await;
-    done.map_err(|error| Failure::other(error.to_string()))?.map_err(|error| match error {
-        Config(why) => Failure::usage(why),
-        Unavailable(why) | Denied(why) => Failure::unavailable(why),
-        Corrupt { .. } | Local(_) | NotCovered(_) => Failure::other(error.to_string()),
-    })
+fn failure(error: Error) -> Failure {
+    match error {
+        Error::Config(why) => Failure::usage(why),
+        Error::Unavailable(why) | Error::Denied(why) => Failure::unavailable(why),
+        Error::Corrupt { .. } | Error::Local(_) | Error::NotCovered(_) => {
+            Failure::other(error.to_string())
+        }
+    }
+}
+
+/// Calls `read` with the archive and a path for a temporary database, which is then removed. Also
+/// returns the warnings that were printed.
+async fn with_archive<T: Send + 'static>(
+    destination: Destination,
+    identity: Option<PathBuf>,
+    read: impl FnOnce(&Archive<'_>, &Path) -> Result<T, Error> + Send + 'static,
+) -> Result<(T, Vec<String>), Failure> {
+    if let Some(identity) = &identity {
+        show::warn_if_exposed(identity);
+    }
+    let private = Permissions::from_mode(0o700);
+    let scratch = tempfile::Builder::new().prefix("mmapd-").permissions(private).tempdir();
+    let scratch = scratch.map_err(|why| {
+        Failure::other(format!("cannot create a temporary directory: {why}; set TMPDIR"))
+    })?;
+    let file = scratch.path().join("db");
+    let work = move || {
+        let bar =
+            show::progress(Some(0), "{msg} {wide_bar} {percent}%", "reading the archive".into());
+        let warnings = RefCell::new(Vec::new());
+        let report = |progress| {
+            if let Progress::Warning(text) = &progress {
+                warnings.borrow_mut().push(text.clone());
+            }
+            show_progress(&bar, progress);
+        };
+        let archive = Archive::open(destination, identity.as_deref(), &report);
+        let found = archive.and_then(|archive| read(&archive, &file));
+        bar.finish_and_clear();
+        found.map(|found| (found, warnings.take()))
+    };
+    apart(work).await?.map_err(failure)
 }
 
 async fn read_keys(url: &str, query: ArchiveQuery) -> Result<ArchivedKeys, Failure> {
     let ArchiveQuery { identity, revision, at, range } = query;
-    if let Some(identity) = &identity {
-        show::warn_if_exposed(identity);
-    }
-    let (point, mut keys) = access(url, move |destination| {
-        let bar =
-            show::progress(Some(0), "{msg} {wide_bar} {percent}%", "reading the archive".into());
-        let report = |progress| show_progress(&bar, progress);
-        let archive = Archive::open(destination, identity.as_deref())?;
-        let found = archive.inspect(Target::new(revision, at), &report, |view| {
+    let destination = Destination::new(url, &Default::default()).map_err(failure)?;
+    let read = with_archive(destination, identity, move |archive, file| {
+        archive.inspect(file, Target::new(revision, at), |view| {
             let mut keys = BTreeMap::new();
             view.scan(&Range::of(&range), |item| {
                 let entry = entry(&item, view.time_ms());
@@ -60,17 +101,70 @@ async fn read_keys(url: &str, query: ArchiveQuery) -> Result<ArchivedKeys, Failu
                 true
             })?;
             Ok(keys)
-        });
-        bar.finish_and_clear();
-        found
-    })
-    .await?;
+        })
+    });
+    let ((Reached { point, .. }, mut keys), _) = read.await?;
     let time = at.map(|at| format!(" for {}", moment::local(at))).unwrap_or_default();
     show::aside(&format!("read {point} from the archive{time}"));
     for entry in keys.values_mut() {
         entry.ttl = entry.ttl.map(|ttl| ttl.saturating_sub(point.age()));
     }
     Ok(ArchivedKeys { revision: point.index, keys })
+}
+
+async fn verify(url: &str, query: VerifyQuery) -> Result<VerifiedPoint, Failure> {
+    let VerifyQuery { identity, revision, at, endpoint, region } = query;
+    let env = |name: &str| std::env::var(name).ok().filter(|text| !text.trim().is_empty());
+    let (settings, service) = s3_settings(endpoint, region, &env);
+    let destination = Destination::new(url, &settings).map_err(failure)?;
+    if url.trim().starts_with("s3://") {
+        // The operator's keys will sign requests to it.
+        show::aside(&format!("using {}", show::text(service.as_bytes())));
+    }
+    let mut signals = Signals::new()?;
+    let check = with_archive(destination, identity, move |archive, file| {
+        let (reached, keys) =
+            archive.inspect(file, Target::new(revision, at), |it| Ok(it.keys()))?;
+        Ok((archive.url().to_owned(), reached, keys, check_database(file)?))
+    });
+    let ((url, Reached { point, full, is_latest }, keys, findings), warnings) = tokio::select! {
+        checked = check => checked?,
+        // Dropping the future removes the temporary directory.
+        _ = signals.next() => return Err(Failure::other("interrupted; nothing was verified")),
+    };
+    if let Some(finding) = findings.list.first() {
+        let why = finding.why_without_keys();
+        return Err(Failure::other(format!("{point} is corrupt: {}: {why}", finding.what)));
+    }
+    Ok(VerifiedPoint {
+        url,
+        revision: point.index,
+        time_ms: point.time_ms,
+        age: point.age(),
+        is_latest,
+        keys,
+        full_revision: full,
+        warnings,
+    })
+}
+
+/// Settings in which `env` takes precedence over the `endpoint` and `region` that a cluster
+/// reports, and a description of the resulting endpoint.
+fn s3_settings(
+    endpoint: Option<String>,
+    region: Option<String>,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> (settings::Backup, String) {
+    let own_endpoint = env("AWS_ENDPOINT_URL");
+    let own_region = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION"));
+    let service = match (&own_endpoint, &endpoint) {
+        (Some(own), _) => format!("the S3 endpoint {own} from the environment"),
+        (None, Some(reported)) => format!("the S3 endpoint {reported} that the cluster reports"),
+        (None, None) => "Amazon S3".to_owned(),
+    };
+    let endpoint = own_endpoint.or(endpoint).unwrap_or_default();
+    let region = own_region.or(region).unwrap_or_default();
+    (settings::Backup { endpoint, region, ..Default::default() }, service)
 }
 
 fn entry(Item { key, record }: &Item<'_>, time_ms: u64) -> Entry {
@@ -97,6 +191,26 @@ pub(super) fn show_progress(bar: &ProgressBar, progress: Progress) {
             bar.set_length(bytes);
         }
         Progress::Read(bytes) => bar.inc(bytes),
-        Progress::Warning(text) => bar.suspend(|| show::aside(&format!("warning: {text}"))),
+        Progress::Retrying(text) | Progress::Warning(text) => {
+            bar.suspend(|| show::aside(&format!("warning: {text}")));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cluster_supplies_only_what_the_environment_lacks() {
+        let with = |variable: &'static str| {
+            let env = |name: &str| (name == variable).then(|| "own".to_owned());
+            let (settings, service) = s3_settings(Some("its".into()), Some("its".into()), &env);
+            assert!(service.contains(&format!("endpoint {} ", settings.endpoint)), "{service}");
+            [settings.endpoint, settings.region]
+        };
+        assert_eq!(with("HOME"), ["its", "its"]);
+        assert_eq!(with("AWS_ENDPOINT_URL"), ["own", "its"]);
+        assert_eq!(with("AWS_DEFAULT_REGION"), ["its", "own"]);
     }
 }

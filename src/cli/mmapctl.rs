@@ -214,6 +214,14 @@ pub(super) struct Backup {
 impl Backup {
     /// Downloads the backup to a temporary file, then verifies, syncs and renames it.
     async fn run(&self, common: &Common) -> Result<(), Failure> {
+        let name = self.file.to_str().unwrap_or_default();
+        if ["now", "verify", "enable", "disable"].contains(&name) {
+            show::aside(&format!(
+                "saving a backup file named \"{name}\"; for continuous backups, use `{} backups \
+                 {name}`",
+                ctl::program()
+            ));
+        }
         ctl::check_same_cluster(common).await?;
         if self.file == Path::new("-") {
             fetch(common, &mut io::stdout().lock(), |_| false).await?;

@@ -16,7 +16,7 @@ use crate::node::offline::restore::{
     Draft, RestoreError, Restored, leftovers, restore as restore_node,
 };
 use api::moment;
-use archive::{Archive, Destination, Error, Target};
+use archive::{Archive, Destination, Error, Reached, Target};
 use ctl::show;
 use store::StoreError;
 
@@ -164,17 +164,17 @@ fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String
     if let Some(identity) = &args.identity {
         show::warn_if_exposed(identity);
     }
-    let archive = Archive::open(destination, args.identity.as_deref())?;
     let (progress, target) = (bar(0, "restoring"), Target::new(args.revision, args.at));
     let report = |event| show_progress(&progress, event);
-    let fill = |draft: &mut Draft| archive.restore(draft, target, &report);
+    let archive = Archive::open(destination, args.identity.as_deref(), &report)?;
+    let fill = |draft: &mut Draft| archive.restore(draft, target);
     let outcome = restore_node(config, args.bump, fill);
     progress.finish_and_clear();
     remove_leftovers(
         config,
         if let Err(Error::Local(error)) = &outcome { Some(error) } else { None },
     );
-    let (done, point) = outcome?;
+    let (done, Reached { point, .. }) = outcome?;
     Ok((done, format!("reached {point}; restore the other nodes with --revision {}", point.index)))
 }
 

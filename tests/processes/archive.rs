@@ -13,22 +13,23 @@ use api::moment;
 use mmapd::node::wall_ms;
 
 /// The published test key of the `age` crate.
-const PRIVATE_KEY: &str =
+pub(crate) const PRIVATE_KEY: &str =
     "AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33";
-const PUBLIC_KEY: &str = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
+pub(crate) const PUBLIC_KEY: &str =
+    "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa";
 
 /// Nodes drop their log as early as they may.
 const SHORT_LOG: &str =
     "[storage]\nsegment = '64KiB'\nlog_retain = '64KiB'\ncheckpoint_log = '64KiB'";
 
-struct Fixture {
-    cluster: Cluster,
-    url: String,
-    dir: TempDir,
+pub(crate) struct Fixture {
+    pub(crate) cluster: Cluster,
+    pub(crate) url: String,
+    pub(crate) dir: TempDir,
 }
 
 impl Fixture {
-    fn new(nodes: u64, settings: &str) -> Self {
+    pub(crate) fn new(nodes: u64, settings: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir(dir.path().join("disk")).expect("a directory");
         let url = dir.path().join("disk/archive").display().to_string();
@@ -36,18 +37,18 @@ impl Fixture {
         Self { cluster: Cluster::new(nodes, &settings), url, dir }
     }
 
-    fn start(nodes: u64, settings: &str) -> Self {
+    pub(crate) fn start(nodes: u64, settings: &str) -> Self {
         let mut fixture = Self::new(nodes, settings);
         fixture.cluster.start_all();
         fixture.until("a verified backup", |status| status["verified"].is_object());
         fixture
     }
 
-    fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         self.cluster.nodes.iter().find(|node| node.runs()).expect("a running node")
     }
 
-    fn put(&self, key: &str, value: &str) -> u64 {
+    pub(crate) fn put(&self, key: &str, value: &str) -> u64 {
         wait("a write", || self.node().client().put(key, value).ok()?.revision())
     }
 
@@ -60,11 +61,11 @@ impl Fixture {
         })
     }
 
-    fn until(&self, what: &str, holds: impl Fn(&Json) -> bool) -> Json {
+    pub(crate) fn until(&self, what: &str, holds: impl Fn(&Json) -> bool) -> Json {
         wait(what, || Some(self.node().client().get("/v1/backups").ok()?.json()).filter(&holds))
     }
 
-    fn archived(&self, revision: u64) -> u64 {
+    pub(crate) fn archived(&self, revision: u64) -> u64 {
         self.until("an upload", |status| {
             let last = status["ranges"].as_array().and_then(|ranges| ranges.last());
             status["error"].is_null()
@@ -73,7 +74,7 @@ impl Fixture {
         revision
     }
 
-    fn objects(&self, directory: &str) -> Vec<PathBuf> {
+    pub(crate) fn objects(&self, directory: &str) -> Vec<PathBuf> {
         let list =
             |path: &Path| fs::read_dir(path).into_iter().flatten().flatten().map(|it| it.path());
         let mut found: Vec<_> =
@@ -93,13 +94,13 @@ impl Fixture {
     }
 
     #[track_caller]
-    fn ctl(&self, args: &[&str], code: i32) -> String {
+    pub(crate) fn ctl(&self, args: &[&str], code: i32) -> String {
         let endpoint = format!("--endpoint=http://{}", self.node().addr);
         run(self.dir.path(), &[args, &[&endpoint]].concat(), code)
     }
 
     #[track_caller]
-    fn restore(&self, args: &[&str], code: i32) -> (String, Node) {
+    pub(crate) fn restore(&self, args: &[&str], code: i32) -> (String, Node) {
         let port = free_port();
         let home = self.dir.path().join(port.to_string());
         let node = Node::new(1, port, &home, &["--port", &port.to_string()]);
@@ -110,7 +111,7 @@ impl Fixture {
 
     /// Checks that a restore equals what the cluster held at `revision`.
     #[track_caller]
-    fn restores(&self, args: &[&str], revision: u64) -> String {
+    pub(crate) fn restores(&self, args: &[&str], revision: u64) -> String {
         let (output, mut node) = self.restore(args, 0);
         node.start();
         assert!(keys(&node, "") == keys(self.node(), &format!("?revision={revision}")), "{output}");
@@ -134,7 +135,7 @@ fn keys(node: &Node, query: &str) -> Vec<Json> {
 }
 
 #[track_caller]
-fn has(text: &str, part: &str) {
+pub(crate) fn has(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in: {text}");
 }
 

@@ -17,7 +17,7 @@ const OFFSETS: [[i64; 3]; 4] =
     [[3600, 0, -20], [-86_400, 3600, 0], [315_000_000, -315_000_000, 40], [0, 0, 0]];
 
 /// The library that changes the clocks of a process.
-fn library() -> Option<PathBuf> {
+pub(crate) fn library() -> Option<PathBuf> {
     let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let mut places = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
     let found = places.find(|place| place.exists());
@@ -25,7 +25,7 @@ fn library() -> Option<PathBuf> {
 }
 
 /// Lets the time of day of a process follow a file.
-fn follow_file(node: &mut Node, library: &Path) {
+pub(crate) fn follow_file(node: &mut Node, library: &Path) {
     set_clock(node, 0);
     let file = node.dir.join("offset");
     node.env = [
@@ -38,7 +38,7 @@ fn follow_file(node: &mut Node, library: &Path) {
     .into();
 }
 
-fn set_clock(node: &Node, offset: i64) {
+pub(crate) fn set_clock(node: &Node, offset: i64) {
     let (file, draft) = (node.dir.join("offset"), node.dir.join("offset.new"));
     fs::write(&draft, format!("{offset:+}\n")).expect("a file");
     fs::rename(draft, file).expect("a file");

@@ -6,6 +6,7 @@ mod support;
 mod accounts;
 mod addresses;
 mod archive;
+mod archive_restore;
 mod backup;
 mod batched_reads;
 mod certificate_login;

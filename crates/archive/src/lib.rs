@@ -7,6 +7,8 @@
 //! | `inventory` | what an archive can restore, and what retention may delete |
 //! | `archiver` | uploads, verifies and prunes on a running node |
 //! | `restore`, `replay` | rebuild a database from an archive |
+//! | `source`, `listing` | retries and read-ahead for a restore; what it learns from names alone |
+//! | `clocks`, `forks` | notice wrong clocks and a second history during a restore |
 //!
 //! Functions that access an archive block, so call them outside the async runtime.
 
@@ -14,17 +16,22 @@
 
 mod archiver;
 mod bucket;
+mod clocks;
 mod destination;
 mod directory;
 mod encryption;
 mod error;
+mod forks;
+mod listing;
 mod replay;
 mod restore;
 mod s3;
+mod source;
 
 pub use ::archiver::{inventory, layout};
 pub use archiver::{Archiver, Prepared};
 pub use destination::Destination;
 pub use error::Error;
 pub use replay::{Point, Target};
-pub use restore::{Archive, Progress};
+pub use restore::{Archive, Reached};
+pub use source::Progress;

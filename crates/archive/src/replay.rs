@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::clocks::{Clocks, Reading, Side, Taken, Upload, Window};
 use crate::error::Error;
 use api::moment;
-use state::{Limits, Request, View, is_stamped_after};
+use state::{Limits, Request, is_stamped_after};
 use store::{Db, Entry, StoreError};
 
 const BATCH: usize = 256;
@@ -18,7 +19,7 @@ pub enum Target {
     Latest,
     /// The state after the log entry with this index.
     Revision(u64),
-    /// The state before the first change stamped later than this Unix time in milliseconds.
+    /// The state before the first change that was written after this Unix time in milliseconds.
     Time(u64),
 }
 
@@ -50,32 +51,44 @@ impl fmt::Display for Point {
     }
 }
 
-/// Only applying an entry shows whether it changes a key. So before an entry that is stamped after
+/// Only applying an entry shows whether it changes a key. So before an entry that may be later than
 /// the target time, the replay writes a checkpoint and continues tentatively, in memory. If the
-/// next change is stamped later too, or there is none, that checkpoint is the result.
+/// next change is later too, or there is none, that checkpoint is the result.
 pub(crate) struct Replay {
     db: Db,
     target: Target,
+    clocks: Clocks,
     pub(crate) reached: Point,
-    pub(crate) is_tentative: bool,
+    /// The chain hash of the reached entry.
+    pub(crate) reached_chain: u64,
+    is_tentative: bool,
+    /// The last applied entry is after the target.
+    is_past: bool,
     pub(crate) is_done: bool,
+    /// Describes the first entry that was on the other side of the target time than its stamp.
+    pub(crate) wrong_clock: Option<String>,
+    /// Describes the change at which the replay ended, if it may have been before the target time.
+    pub(crate) undecided: Option<String>,
 }
 
 impl Replay {
-    /// `time_ms` is the time of the full backup in `db`.
-    pub(crate) fn new(db: Db, time_ms: u64, target: Target) -> Result<Self, Error> {
-        check_rules(db.state().rules)?;
-        let reached = Point { index: db.state().applied.index.0, time_ms };
-        if let Target::Time(at) = target
-            && View::new(db.published().snapshot()).changes_around(at, &mut || true)?.1.is_some()
-        {
-            return Err(Error::NotCovered(format!(
-                "the full backup at {reached} has a change stamped after that time, because a \
-                 node's clock was ahead: use a later time, or --revision"
-            )));
-        }
-        let is_done = target == Target::Revision(reached.index);
-        Ok(Self { db, target, reached, is_tentative: false, is_done })
+    /// `db` has the full backup with the times `taken`.
+    pub(crate) fn new(db: Db, taken: Taken, target: Target) -> Result<Self, Error> {
+        let state = db.state();
+        check_rules(state.rules)?;
+        let reached = Point { index: state.applied.index.0, time_ms: taken.time_ms() };
+        Ok(Self {
+            target,
+            clocks: Clocks::after(taken, state.time_ms),
+            reached,
+            reached_chain: state.chain,
+            is_tentative: false,
+            is_past: false,
+            is_done: target == Target::Revision(reached.index),
+            wrong_clock: None,
+            undecided: None,
+            db,
+        })
     }
 
     /// The index and chain hash that the next entry must follow.
@@ -83,44 +96,86 @@ impl Replay {
         (self.db.state().applied.index.0, self.db.state().chain)
     }
 
-    pub(crate) fn apply(&mut self, mut entries: &[Entry]) -> Result<(), Error> {
-        while !self.is_done && !entries.is_empty() {
+    /// Whether the target is reached, even if no more entries can be read.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.is_done || self.is_past || self.target == Target::Time(self.reached.time_ms)
+    }
+
+    /// Applies the entries of one segment, up to the target.
+    pub(crate) fn apply(&mut self, entries: &[Entry], upload: Upload) -> Result<(), Error> {
+        let reading = |it: &Entry| Reading { stamp_ms: stamp(it), replicated_ms: it.time_ms };
+        let readings: Vec<_> = entries.iter().map(reading).collect();
+        let windows = self.clocks.estimate(&readings, upload);
+        let sides: Vec<_> = entries.iter().zip(&windows).map(|it| self.side(it)).collect();
+        let mut next = 0;
+        while !self.is_done && next < entries.len() {
             let most = if self.is_tentative { 1 } else { BATCH };
-            let timely = entries.iter().take(most).take_while(|it| !self.is_beyond(it)).count();
-            if timely == 0 && !self.is_tentative {
+            let timely = sides[next..].iter().take(most).take_while(|it| **it == Side::Before);
+            let batch = next..next + timely.count().max(1);
+            let side = sides[next];
+            if side != Side::Before && !self.is_tentative {
                 self.checkpoint()?;
                 self.is_tentative = true;
             }
-            let (batch, rest) = entries.split_at(timely.max(1));
-            entries = rest;
-            let revision = self.db.state().revision;
-            let mut txn = self.db.begin();
-            state::apply_all(&mut txn, batch, &Limits::PRODUCTION)?;
-            txn.commit()?;
-            check_rules(self.db.state().rules)?;
-            if self.db.state().revision > revision {
-                (self.is_done, self.is_tentative) = (timely == 0, timely == 0);
+            if self.execute(&entries[batch.clone()])? {
+                self.is_tentative = side != Side::Before;
+                self.is_done = self.is_tentative;
+                for at in batch.clone() {
+                    self.note_clock(&entries[at], windows[at]);
+                }
             }
+            self.is_past = self.is_tentative && (self.is_past || side == Side::After);
+            next = batch.end;
             if !self.is_tentative {
-                self.keep(batch)?;
+                self.keep(&windows[batch])?;
             }
         }
         Ok(())
     }
 
-    fn keep(&mut self, applied: &[Entry]) -> Result<(), StoreError> {
-        let time_ms = applied.iter().map(stamp).fold(self.reached.time_ms, u64::max);
-        self.reached = Point { index: self.position().0, time_ms };
-        self.is_done = self.target == Target::Revision(self.reached.index);
+    /// Returns whether a key changed.
+    fn execute(&mut self, entries: &[Entry]) -> Result<bool, Error> {
+        let revision = self.db.state().revision;
+        let mut txn = self.db.begin();
+        state::apply_all(&mut txn, entries, &Limits::PRODUCTION)?;
+        txn.commit()?;
+        check_rules(self.db.state().rules)?;
+        Ok(self.db.state().revision > revision)
+    }
+
+    fn keep(&mut self, applied: &[Window]) -> Result<(), StoreError> {
+        let time_ms = applied.iter().map(|it| it.earliest_ms).fold(self.reached.time_ms, u64::max);
+        let (index, chain) = self.position();
+        self.reached = Point { index, time_ms };
+        self.reached_chain = chain;
+        self.is_done = self.target == Target::Revision(index);
         if self.db.dirty_bytes() >= DIRTY_BYTES { self.checkpoint() } else { Ok(()) }
     }
 
-    fn is_beyond(&self, entry: &Entry) -> bool {
+    fn side(&self, (entry, window): (&Entry, &Window)) -> Side {
         match self.target {
-            Target::Latest => false,
-            Target::Revision(index) => entry.id.index.0 > index,
-            Target::Time(at) => is_stamped_after(stamp(entry), at),
+            Target::Revision(index) if entry.id.index.0 > index => Side::After,
+            Target::Latest | Target::Revision(_) => Side::Before,
+            Target::Time(at) => window.side(at),
         }
+    }
+
+    fn note_clock(&mut self, entry: &Entry, window: Window) {
+        let Target::Time(at) = self.target else { return };
+        let note = match (window.side(at), is_stamped_after(stamp(entry), at)) {
+            (Side::Before, false) | (Side::After, true) => return,
+            (Side::Before, true) | (Side::After, false) => &mut self.wrong_clock,
+            (Side::Unknown, _) => &mut self.undecided,
+        };
+        note.get_or_insert_with(|| {
+            format!(
+                "a clock was wrong: revision {} is stamped {}, but was written between {} and {}",
+                entry.id.index,
+                moment::local(stamp(entry)),
+                moment::local(window.earliest_ms),
+                moment::local(window.latest_ms),
+            )
+        });
     }
 
     fn checkpoint(&mut self) -> Result<(), StoreError> {

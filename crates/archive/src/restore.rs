@@ -1,68 +1,85 @@
 //! Reads an archive: selects a full backup for the target, unpacks it, and replays the log.
 
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::io::{self, Read};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
 
 use crate::bucket::Bucket;
+use crate::clocks::{SKEW_MS, Side, Taken};
 use crate::destination::Destination;
 use crate::encryption::Identities;
 use crate::error::Error;
-use crate::inventory::{Full, Inventory, Span};
-use crate::layout::{Manifest, Segment, index_in};
+use crate::forks::Forks;
+use crate::inventory::{Full, Inventory, Listed, Span};
+use crate::layout::{Manifest, OBJECT_MAX, Segment, index_in};
+use crate::listing::Listing;
 use crate::replay::{Point, Replay, Target};
+use crate::source::{Progress, ReadAhead, Report, Source};
 use api::answers::BackupsBody;
 use api::moment;
 use replica::node::backup::BackupReader;
 use replica::node::offline::restore::{Draft, RestoreError};
 use state::{View, is_stamped_after};
-
-/// What a restore reports while it runs.
-#[derive(Debug)]
-pub enum Progress {
-    /// About this many bytes will be read. It starts again after a corrupt full backup.
-    Started(u64),
-    Read(u64),
-    Warning(String),
-}
-
-type Report<'a> = &'a dyn Fn(Progress);
+use store::{Db, StoreError};
 
 /// One cluster's archive, opened for reading.
-#[derive(Debug)]
-pub struct Archive {
-    bucket: Bucket,
-    inventory: Inventory,
+pub struct Archive<'a> {
+    source: Source<'a>,
+    listing: Listing,
     identities: Identities,
 }
 
-impl Archive {
+impl fmt::Debug for Archive<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Archive").field(&self.url()).finish()
+    }
+}
+
+/// The result of a restore.
+#[derive(Clone, Copy, Debug)]
+pub struct Reached {
+    pub point: Point,
+    /// The last entry in the full backup that the restore began with.
+    pub full: u64,
+    /// The archive has no later entry.
+    pub is_latest: bool,
+}
+
+impl<'a> Archive<'a> {
     /// Opens the archive of each cluster at `destination`, which may end with a cluster's ID.
-    pub fn all(destination: Destination) -> Result<Vec<Self>, Error> {
-        let root = Bucket::open(destination)?;
+    pub fn all(destination: Destination, report: Report<'a>) -> Result<Vec<Self>, Error> {
+        let root = Source::new(Bucket::open(destination)?, report);
         let is_id = |name: &&String| name.len() == 32 && u128::from_str_radix(name, 16).is_ok();
         let children = root.children()?;
-        let own = children.iter().any(|name| name == "full").then(|| root.clone());
+        let own = children.iter().any(|name| name == "full" || name == "log").then(|| root.clone());
         let mut archives = Vec::new();
-        for bucket in children.iter().filter(is_id).map(|id| root.below(id)).chain(own) {
-            let inventory = load_inventory(&bucket)?;
-            archives.push(Self { bucket, inventory, identities: Identities::default() });
+        for source in children.iter().filter(is_id).map(|id| root.below(id)).chain(own) {
+            let listing = Listing::new(source.list()?);
+            if listing.newest().is_some() {
+                archives.push(Self { source, listing, identities: Identities::default() });
+            }
         }
         if archives.is_empty() {
-            return Err(Error::NotCovered(format!("there are no backups at {}", root.url)));
+            return Err(Error::NotCovered(format!("there are no backups at {}", root.bucket.url)));
         }
         Ok(archives)
     }
 
     /// Opens the only archive at `destination`. `identity` is a file with private `age` keys.
-    pub fn open(destination: Destination, identity: Option<&Path>) -> Result<Self, Error> {
+    pub fn open(
+        destination: Destination,
+        identity: Option<&Path>,
+        report: Report<'a>,
+    ) -> Result<Self, Error> {
         let identities = identity.map(Identities::read).transpose()?.unwrap_or_default();
-        match <[Self; 1]>::try_from(Self::all(destination)?) {
+        match <[Self; 1]>::try_from(Self::all(destination, report)?) {
             Ok([only]) => Ok(Self { identities, ..only }),
             Err(all) => {
-                let line =
-                    |it: &Self| format!("\n  --from {} has {}", it.bucket.url, it.coverage());
+                let line = |it: &Self| format!("\n  --from {} has {}", it.url(), it.coverage());
                 let lines: String = all.iter().map(line).collect();
                 Err(Error::Config(format!(
                     "several clusters have backups there; choose one:{lines}"
@@ -72,8 +89,30 @@ impl Archive {
     }
 
     #[must_use]
-    pub fn describe(&self) -> BackupsBody {
-        self.inventory.describe(&self.bucket.url)
+    pub fn url(&self) -> &str {
+        &self.source.bucket.url
+    }
+
+    pub fn describe(&self) -> Result<BackupsBody, Error> {
+        Ok(self.inventory()?.describe(self.url()))
+    }
+
+    /// Reads all manifests.
+    fn inventory(&self) -> Result<Inventory, Error> {
+        let listed = self.listing.manifests();
+        let mut reader = self.read_manifests(&listed, listed.len());
+        let mut manifests = BTreeMap::new();
+        for (_, Listed { name, .. }) in &listed {
+            match read_manifest(&mut reader, name) {
+                Ok(manifest) => drop(manifests.insert(name.clone(), manifest)),
+                Err(error @ (Error::Unavailable(_) | Error::Config(_))) => return Err(error),
+                Err(error) => self.source.warn(error.to_string()),
+            }
+        }
+        let objects = self.listing.objects.iter().cloned();
+        let mut inventory = Inventory::new(objects, manifests, &BTreeSet::new());
+        inventory.fork = Forks::new(&inventory).shared;
+        Ok(inventory)
     }
 
     fn coverage(&self) -> String {
@@ -81,135 +120,287 @@ impl Archive {
             let from = Point { index: span.first, time_ms: span.from_ms };
             format!("{from} to {}", Point { index: span.last, time_ms: span.to_ms })
         };
-        let spans: Vec<_> = self.inventory.spans().iter().map(text).collect();
-        if spans.is_empty() { "no complete backup".into() } else { spans.join(", and ") }
+        match self.inventory().map(|it| it.spans()) {
+            Ok(spans) if spans.is_empty() => "no complete backup".into(),
+            Ok(spans) => spans.iter().map(text).collect::<Vec<_>>().join(", and "),
+            Err(error) => format!("an unknown range ({error})"),
+        }
     }
 
-    /// Writes the database as of `target` to `draft`. If a full backup is corrupt, the one before
-    /// it is used with more of the log.
-    pub fn restore(
-        &self,
-        draft: &mut Draft,
-        target: Target,
-        report: Report<'_>,
-    ) -> Result<Point, Error> {
-        let mut corruption = None;
-        for name in &self.inventory.corrupt {
-            let error = corruption.insert(Error::corrupt(name, "it is not a valid manifest"));
-            report(Progress::Warning(error.to_string()));
+    fn not_covered(&self) -> Error {
+        let coverage = self.coverage();
+        Error::NotCovered(format!("the archive does not cover that point: it has {coverage}"))
+    }
+
+    /// Writes the database as of `target` to `draft`. If a full backup cannot be read, the one
+    /// before it is used with more of the log.
+    pub fn restore(&self, draft: &mut Draft, target: Target) -> Result<Reached, Error> {
+        let newest = self.listing.newest().unwrap_or(0);
+        let mut manifests = self.listing.manifests();
+        if manifests.is_empty() {
+            return Err(Error::NotCovered(format!(
+                "the archive has log up to revision {newest}, but no full backup to apply it to: \
+                 the first one did not finish, or the objects below {}/full/ were deleted",
+                self.url()
+            )));
         }
-        let (base, end) = self.bounds(target).unwrap_or_default();
-        for full in self.inventory.fulls.iter().rev().filter(|it| it.manifest.index <= base) {
-            let is_needed = |it: &&Segment| it.last > full.manifest.index && it.first <= end;
-            let log = self.inventory.segments.iter().filter(is_needed).map(|it| it.bytes);
-            report(Progress::Started(log.fold(full.manifest.bytes, u64::saturating_add)));
-            match read_full(full, &|name| self.read(name, report), &mut |it| draft.unpack(it)) {
-                Err(error @ Error::Corrupt { .. }) => {
-                    report(Progress::Warning(format!("{error}; looking for an older full backup")));
-                    corruption = Some(error);
+        let mut forks = Forks::new(&self.listing.inventory);
+        match target {
+            Target::Latest => self.check_fork(&forks, u64::MAX)?,
+            Target::Revision(index) if index > newest => return Err(self.not_covered()),
+            Target::Revision(index) => self.check_fork(&forks, index)?,
+            Target::Time(_) => {}
+        }
+        let horizon = self.listing.horizon(target);
+        manifests
+            .retain(|(index, _)| *index < horizon && forks.shared.is_none_or(|it| *index <= it));
+        let mut reader = self.read_manifests(&manifests, 1);
+        let mut failure = None;
+        for (number, (_, Listed { name, stored_ms, .. })) in manifests.iter().enumerate() {
+            let unpacked = read_manifest(&mut reader, name).and_then(|manifest| {
+                forks.name(manifest.index, manifest.chain);
+                let full =
+                    Full { name: name.clone(), manifest, stored_ms: *stored_ms, is_usable: true };
+                Ok(self.unpack(&full, draft, target)?.map(|replay| (full, replay)))
+            });
+            match unpacked {
+                Ok(None) => {}
+                Ok(Some((full, replay))) => {
+                    let index = full.manifest.index;
+                    let twins = manifests[number + 1..].iter().take_while(|it| it.0 == index);
+                    for (_, Listed { name, .. }) in twins {
+                        let content = self.source.bucket.get(name).unwrap_or_default();
+                        if let Ok(twin) = Manifest::decode(name, &content) {
+                            forks.name(index, twin.chain);
+                        }
+                    }
+                    let point = self.replay(&full, replay, target, &mut forks)?;
+                    return Ok(Reached { point, full: index, is_latest: point.index == newest });
                 }
-                unpacked => {
-                    unpacked?;
-                    let replay = Replay::new(draft.open()?, full.manifest.time_ms, target)?;
-                    return self.replay(replay, target, report);
+                Err(error @ (Error::Config(_) | Error::Local(_))) => return Err(error),
+                // An older backup is the usual choice for a time that close to this one.
+                Err(doubt @ Error::NotCovered(_)) => drop(failure.get_or_insert(doubt)),
+                Err(error) => {
+                    self.source.warn(format!("{error}; looking for an older full backup"));
+                    failure.get_or_insert(error);
                 }
             }
         }
-        Err(corruption.unwrap_or_else(|| {
-            Error::NotCovered(format!(
-                "the archive does not cover that point: it has {}",
-                self.coverage()
-            ))
-        }))
+        Err(failure.unwrap_or_else(|| self.not_covered()))
     }
 
-    /// Restores `target` into a temporary directory, and calls `read` with its state.
+    /// Restores `target` into the new database `file`, and calls `read` with its state.
     pub fn inspect<T>(
         &self,
+        file: &Path,
         target: Target,
-        report: Report<'_>,
-        read: impl FnOnce(&View) -> Result<T, store::StoreError>,
-    ) -> Result<(Point, T), Error> {
-        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-        let scratch = tempfile::Builder::new().prefix("mmapd-").permissions(private).tempdir();
-        let scratch = scratch.map_err(Error::unavailable)?;
-        let largest = self.inventory.fulls.iter().map(|it| it.manifest.bytes).max().unwrap_or(0);
-        let map_max =
-            settings::Storage::default().map_max.max(largest.saturating_mul(4) & !0xfffff);
-        let mut draft = Draft::scratch(&scratch.path().join("db"), map_max);
-        let point = self.restore(&mut draft, target, report)?;
-        let db = draft.open()?;
-        Ok((point, read(&View::new(db.published().snapshot()))?))
-    }
-
-    /// The last index that is certainly not beyond `target`, and an estimate of the target's index.
-    fn bounds(&self, target: Target) -> Option<(u64, u64)> {
-        let (newest, _) = self.inventory.newest()?;
-        match target {
-            Target::Latest => Some((newest, newest)),
-            Target::Revision(index) => (index <= newest).then_some((index, index)),
-            Target::Time(at) => {
-                let span = self.inventory.spans().into_iter().rfind(|span| span.from_ms <= at)?;
-                let is_later =
-                    |it: &&Segment| it.last > span.first && is_stamped_after(it.time_ms, at);
-                let later = self.inventory.segments.iter().find(is_later);
-                let end = later.map_or(newest + 1, |segment| segment.first);
-                let mut fulls = self.inventory.fulls.iter().map(|full| &full.manifest);
-                let base = fulls.rfind(|it| it.time_ms <= at && it.index < end);
-                Some((base.map_or(0, |it| it.index).max(span.first), end))
-            }
+        read: impl FnOnce(&View) -> Result<T, StoreError>,
+    ) -> Result<(Reached, T), Error> {
+        // Parts may be compressed, so only their number bounds the size of the database.
+        let mut sizes = BTreeMap::new();
+        for index in self.listing.objects.iter().filter_map(|it| index_in("parts", &it.name)) {
+            *sizes.entry(index).or_insert(0) += OBJECT_MAX;
         }
+        let largest = sizes.into_values().max().unwrap_or(0);
+        let mut draft = Draft::scratch(file, settings::Storage::default().map_max.max(largest));
+        let reached = self.restore(&mut draft, target)?;
+        let db = draft.open()?;
+        Ok((reached, read(&View::new(db.published().snapshot()))?))
     }
 
-    fn read(&self, name: &str, report: Report<'_>) -> Result<Bytes, Error> {
-        let stored = self.bucket.get(name)?;
-        report(Progress::Read(stored.len() as u64));
+    fn read_manifests<'s>(&'s self, all: &[(u64, &'s Listed)], expected: usize) -> ReadAhead<'s> {
+        let objects = all.iter().map(|(_, it)| (it.name.as_str(), it.bytes));
+        self.source.read_ahead(objects.collect(), expected)
+    }
+
+    /// The plaintext of an object.
+    fn read(&self, reader: &mut ReadAhead<'_>, name: &str) -> Result<Bytes, Error> {
+        let stored = reader.read(name)?;
+        (self.source.report)(Progress::Read(stored.len() as u64));
         self.identities.open(name, stored)
+    }
+
+    /// Returns `None` if the backup is later than `target`.
+    fn unpack(
+        &self,
+        full: &Full,
+        draft: &mut Draft,
+        target: Target,
+    ) -> Result<Option<Replay>, Error> {
+        let manifest = &full.manifest;
+        let mut taken = self.listing.taken(full);
+        if !is_before(manifest, taken, target)? {
+            return Ok(None);
+        }
+        let horizon = self.listing.horizon(target);
+        let is_needed = |it: &&Segment| it.last > manifest.index && it.first <= horizon;
+        let log = self.listing.inventory.segments.iter().filter(is_needed).map(|it| it.bytes);
+        (self.source.report)(Progress::Started(log.fold(manifest.bytes, u64::saturating_add)));
+
+        let parts = manifest.parts.iter().map(|name| (name.as_str(), self.listing.bytes(name)));
+        let reader = RefCell::new(self.source.read_ahead(parts.collect(), manifest.parts.len()));
+        let fetch = |name: &str| self.read(&mut reader.borrow_mut(), name);
+        read_full(full, &fetch, &mut |it| draft.unpack(it))?;
+        let db = draft.open()?;
+        if let (0, Target::Time(at)) = (manifest.stamp_ms, target) {
+            taken.stamp_ms = taken.stamp_ms.max(late_stamp(&db, taken, at)?);
+            is_before(manifest, taken, target)?;
+        }
+        Replay::new(db, taken, target).map(Some)
     }
 
     fn replay(
         &self,
+        full: &Full,
         mut replay: Replay,
         target: Target,
-        report: Report<'_>,
+        forks: &mut Forks<'_>,
     ) -> Result<Point, Error> {
-        let mut corrupt = Vec::new();
-        for segment in &self.inventory.segments {
-            let (index, chain) = replay.position();
-            if replay.is_done || segment.first > index + 1 {
-                break;
+        let log = self.listing.log_after(full);
+        let end =
+            if let Target::Revision(index) = target { index } else { self.listing.horizon(target) };
+        let objects = log.iter().map(|(it, _)| (it.name.as_str(), it.bytes)).collect();
+        let mut reader =
+            self.source.read_ahead(objects, log.partition_point(|(it, _)| it.first <= end));
+        let mut unreadable = Vec::new();
+        let mut rest = log.iter().peekable();
+        while !replay.is_done
+            && let (index, chain) = replay.position()
+            && let Some((segment, upload)) = rest.next_if(|(it, _)| it.first <= index + 1)
+        {
+            if segment.last <= index {
+                continue;
             }
-            if segment.last > index {
-                let frames = self.read(&segment.name, report);
-                match frames.and_then(|frames| Ok(segment.entries_after(&frames, index, chain)?)) {
-                    // An overlapping segment may have the same entries.
-                    Err(Error::Corrupt { object, why }) => {
-                        corrupt.push((segment.last, object, why))
-                    }
-                    entries => replay.apply(&entries?)?,
+            let entries = self.read(&mut reader, &segment.name).and_then(|frames| {
+                forks.check_segment(&frames, index, chain);
+                Ok(segment.entries_after(&frames, index, chain)?)
+            });
+            match entries {
+                // An overlapping segment may have the same entries.
+                Err(error) => unreadable.push((segment.last, error)),
+                Ok(entries) => {
+                    forks.check_entries(&entries);
+                    replay.apply(&entries, *upload)?;
                 }
             }
+            self.check_fork(forks, replay.reached.index)?;
         }
-        let ((index, _), reached) = (replay.position(), replay.reached);
-        let is_reached =
-            replay.is_done || replay.is_tentative || target == Target::Time(reached.time_ms);
-        if !is_reached && self.inventory.newest().is_some_and(|(newest, _)| index < newest) {
-            let found = corrupt.into_iter().find(|(last, ..)| *last > index);
-            let (_, object, why) = found
-                .unwrap_or_else(|| (0, format!("log/{:020}-*", index + 1), "is missing".into()));
-            let why = format!("{why}; the latest restorable point before it is {reached}");
-            return Err(Error::Corrupt { object, why });
+        drop(reader);
+
+        // The names of these segments say nothing about the entries up to the point.
+        let reached = replay.reached;
+        for (segment, _) in rest.take_while(|(it, _)| it.first <= reached.index) {
+            let name = &segment.name;
+            if segment.last > reached.index
+                && let Ok(stored) = self.source.bucket.get(name)
+                && let Ok(frames) = self.identities.open(name, stored)
+            {
+                forks.check_segment(&frames, reached.index, replay.reached_chain);
+            }
         }
-        if let (false, Target::Time(at)) = (is_reached, target) {
-            report(Progress::Warning(format!("the archive ends before {}", moment::local(at))));
+        self.check_fork(forks, reached.index)?;
+        if let Target::Time(at) = target {
+            self.check_time(&replay, at, forks)?;
+        }
+
+        let (index, _) = replay.position();
+        if !replay.is_reached() && Some(index) < self.listing.newest() {
+            let found = unreadable.into_iter().find(|(last, _)| *last > index);
+            let missing = || Error::missing(&format!("log/{:020}-*", index + 1));
+            let mut error = found.map_or_else(missing, |(_, error)| error);
+            if let Error::Corrupt { why, .. } | Error::Denied(why) | Error::Config(why) = &mut error
+            {
+                *why += &format!("; the latest restorable point before it is {reached}");
+            }
+            return Err(error);
+        }
+        if let Target::Time(at) = target {
+            if self.listing.is_clock_slow(full) {
+                self.source.warn("the destination's clock is behind the nodes'; using theirs");
+            }
+            if !replay.is_reached() {
+                self.source.warn(format!("the archive ends before {}", moment::local(at)));
+            }
         }
         Ok(replay.finish()?)
     }
+
+    /// Fails unless the replay ended at the only point that the time `at` can mean.
+    fn check_time(&self, replay: &Replay, at: u64, forks: &Forks<'_>) -> Result<(), Error> {
+        let index = replay.reached.index;
+        let is_timely = |it: &&Segment| {
+            it.first > index && it.time_ms != 0 && !is_stamped_after(it.time_ms, at)
+        };
+        let timely = self.listing.inventory.segments.iter().rfind(is_timely);
+        if timely.is_some() || !replay.is_reached() {
+            self.check_fork(forks, index + 1)?;
+        }
+        if let Some(why) = &replay.undecided {
+            let later = timely.map(|it| {
+                format!(", or --revision {} for the last log that is stamped earlier", it.last)
+            });
+            return Err(Error::NotCovered(format!(
+                "that time is ambiguous, because {why}. Use --revision {index} for the state \
+                 before that change{}",
+                later.unwrap_or_default()
+            )));
+        }
+        replay.wrong_clock.iter().for_each(|text| self.source.warn(text));
+        Ok(())
+    }
+
+    /// Fails if entry `index` is past a fork.
+    fn check_fork(&self, forks: &Forks<'_>, index: u64) -> Result<(), Error> {
+        let Some(shared) = forks.shared.filter(|shared| index > *shared) else { return Ok(()) };
+        let remedy = if self.listing.manifests().iter().any(|(full, _)| *full <= shared) {
+            format!("--revision {shared} and earlier points can still be restored")
+        } else {
+            "there is no full backup from before the fork".to_owned()
+        };
+        Err(Error::NotCovered(format!(
+            "the archive has a fork after revision {shared}: two clusters with the same ID, such \
+             as a copy of the disks and the original, wrote different histories to it; {remedy}"
+        )))
+    }
+}
+
+fn read_manifest(reader: &mut ReadAhead<'_>, name: &str) -> Result<Manifest, Error> {
+    Ok(Manifest::decode(name, &reader.read(name)?)?)
+}
+
+/// Whether a full backup is not later than `target`. Fails if the clocks disagree about that.
+fn is_before(manifest: &Manifest, taken: Taken, target: Target) -> Result<bool, Error> {
+    let Target::Time(at) = target else { return Ok(true) };
+    let side = taken.side(at);
+    if side != Side::Unknown {
+        return Ok(side == Side::Before);
+    }
+    let backup = Point { index: manifest.index, time_ms: manifest.time_ms };
+    let why = if taken.began_ms > at {
+        "was stored before that time, so the leader's clock was ahead"
+    } else {
+        "has a change stamped after that time, because a node's clock was ahead"
+    };
+    Err(Error::NotCovered(format!(
+        "the full backup at {backup} {why}: use a later time, or --revision"
+    )))
+}
+
+/// For an older manifest, which lacks the newest stamp: a lower bound on it from the backup's
+/// history that is good enough for [`Taken::side`].
+fn late_stamp(db: &Db, taken: Taken, at: u64) -> Result<u64, StoreError> {
+    let view = View::new(db.published().snapshot());
+    for time_ms in [at.max(taken.began_ms.saturating_add(SKEW_MS)), at] {
+        if view.changes_around(time_ms, &mut || true)?.1.is_some() {
+            return Ok(time_ms + 1);
+        }
+    }
+    Ok(0)
 }
 
 pub(crate) fn load_inventory(bucket: &Bucket) -> Result<Inventory, Error> {
     let listed = bucket.list()?;
-    let mut manifests = std::collections::BTreeMap::new();
+    let mut manifests = BTreeMap::new();
     for name in listed.iter().map(|it| &it.name).filter(|name| index_in("full", name).is_some()) {
         match bucket.get(name).and_then(|content| Ok(Manifest::decode(name, &content)?)) {
             Err(Error::Corrupt { .. }) => {}

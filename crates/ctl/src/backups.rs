@@ -1,8 +1,10 @@
 //! `mmapctl backups`: the status of continuous backups.
 
+mod verify;
+
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
 use super::{ArchiveReader, Common, Failure, Output, show};
 use client::BackupsBody;
@@ -13,11 +15,20 @@ pub struct Backups {
     /// List this archive directly, without a running cluster or a private key.
     #[arg(long, value_name = "URL")]
     from: Option<String>,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Restore a point into a temporary directory on this machine, and check the result.
+    Verify(verify::Verify),
 }
 
 impl Backups {
     pub(super) fn asks_a_cluster(&self) -> bool {
-        self.from.is_none()
+        let is_direct = matches!(&self.action, Some(Action::Verify(it)) if !it.asks_a_cluster());
+        self.from.is_none() && !is_direct
     }
 
     pub(super) async fn run(
@@ -25,6 +36,9 @@ impl Backups {
         common: &Common,
         reader: &dyn ArchiveReader,
     ) -> Result<(), Failure> {
+        if let Some(Action::Verify(verify)) = &self.action {
+            return verify.run(common, reader, self.from.as_deref()).await;
+        }
         if let Some(url) = &self.from {
             let archives = reader.describe(url).await?;
             return archives.iter().try_for_each(|it| print(common.output, it));
@@ -59,6 +73,9 @@ fn print(output: Output, status: &BackupsBody) -> Result<(), Failure> {
     }
     if previous.is_none() {
         row("restorable", "nothing yet")?;
+    }
+    if let Some(shared) = status.fork_revision {
+        row("fork", &format!("after revision {shared}: two clusters wrote different histories"))?;
     }
     for full in &status.full {
         let (size, note) =

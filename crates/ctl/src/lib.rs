@@ -40,7 +40,7 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use api::text::read_text;
 use api::{COMMIT, VERSION, node_url};
-pub use archives::{ArchiveQuery, ArchiveReader, ArchivedKeys};
+pub use archives::{ArchiveQuery, ArchiveReader, ArchivedKeys, VerifiedPoint, VerifyQuery};
 use client::{Builder, Client};
 pub use endpoints::check_same_cluster;
 pub use exit::{Failure, HELP, USAGE, program, set_program};

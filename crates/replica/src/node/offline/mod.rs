@@ -53,6 +53,15 @@ pub fn repair_markers(config: &settings::Config) -> Result<(), StoreError> {
     markers::repair(db, place.as_ref()).map(drop)
 }
 
+/// Checks a database without a log, as [`Files::check`] does.
+pub fn check_database(path: &Path) -> Result<Findings, StoreError> {
+    let mut findings = Findings::default();
+    let file = DbInspector::open(&ReadOnlyDisk, path, &mut findings)?;
+    let file = file.ok_or_else(|| absent(path, "the database does not exist"))?;
+    check_db(&file, &mut findings, &mut |_| {});
+    Ok(findings)
+}
+
 /// The files of a node, locked so that no daemon can use them.
 pub struct Files {
     disk: Arc<dyn Disk>,
