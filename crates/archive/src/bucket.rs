@@ -118,12 +118,40 @@ impl Bucket {
         directory: &str,
         after: Option<&str>,
     ) -> Result<Vec<Listed>, Error> {
-        let mut listed = match &self.store {
-            Store::Directory(root) => runtime().block_on(root.list(directory, after))?,
-            Store::S3(prefix) => runtime().block_on(prefix.list(directory, after))?,
-        };
+        let mut listed = Vec::new();
+        self.list_into(directory, after, &mut listed).map(|()| listed)
+    }
+
+    /// Like [`Self::list`]. After an error, `listed` has the first objects, and the next call
+    /// continues after them.
+    pub(crate) fn continue_listing(&self, listed: &mut Vec<Listed>) -> Result<(), Error> {
+        // The directory buckets of Amazon S3 list in no particular order.
+        if !listed.is_sorted_by(|a, b| a.name < b.name) {
+            listed.clear();
+        }
+        let after = listed.last().map(|it| it.name.clone());
+        self.list_into("", after.as_deref(), listed)
+    }
+
+    fn list_into(
+        &self,
+        directory: &str,
+        after: Option<&str>,
+        listed: &mut Vec<Listed>,
+    ) -> Result<(), Error> {
+        match &self.store {
+            Store::Directory(root) => {
+                listed.extend(runtime().block_on(root.list(directory, after))?)
+            }
+            Store::S3(prefix) => runtime().block_on(prefix.list(directory, after, listed))?,
+        }
         listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        Ok(listed)
+        Ok(())
+    }
+
+    /// Whether an S3 service has sent any response, even an error.
+    pub(crate) fn has_responded(&self) -> bool {
+        matches!(&self.store, Store::S3(prefix) if prefix.has_responded())
     }
 
     /// The names of the prefixes directly below this one.

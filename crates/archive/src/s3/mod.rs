@@ -24,6 +24,7 @@ const UPLOAD_STEP: usize = 64 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Prefix {
     client: AmazonS3,
+    transport: Transport,
     bucket: String,
     prefix: Path,
 }
@@ -52,10 +53,10 @@ impl Prefix {
             // A bucket with Object Lock rejects uploads without a checksum.
             .with_checksum_algorithm(Checksum::SHA256)
             .with_retry(RetryConfig { max_retries: 3, retry_timeout, ..RetryConfig::default() })
-            .with_http_connector(transport)
+            .with_http_connector(transport.clone())
             .build()
             .map_err(|why| Error::Config(format!("cannot create the S3 client: {why}")))?;
-        Ok(Self { client, bucket: s3.bucket, prefix: s3.prefix })
+        Ok(Self { client, transport, bucket: s3.bucket, prefix: s3.prefix })
     }
 
     pub(crate) fn below(&self, name: &str) -> Self {
@@ -95,13 +96,13 @@ impl Prefix {
         &self,
         directory: &str,
         after: Option<&str>,
-    ) -> Result<Vec<Listed>, Error> {
+        listed: &mut Vec<Listed>,
+    ) -> Result<(), Error> {
         let directory = self.path(directory);
         let mut objects = match after {
             Some(after) => self.client.list_with_offset(Some(&directory), &self.path(after)),
             None => self.client.list(Some(&directory)),
         };
-        let mut listed = Vec::new();
         while let Some(object) = objects.try_next().await.map_err(|it| self.failed("list", &it))? {
             let name: Path =
                 object.location.prefix_match(&self.prefix).into_iter().flatten().collect();
@@ -111,7 +112,11 @@ impl Prefix {
                 listed.push(Listed { name: name.into(), bytes: object.size, stored_ms });
             }
         }
-        Ok(listed)
+        Ok(())
+    }
+
+    pub(crate) fn has_responded(&self) -> bool {
+        self.transport.has_responded()
     }
 
     pub(crate) async fn children(&self) -> Result<Vec<String>, Error> {

@@ -2,6 +2,7 @@
 //! enable HTTP/2 in every `reqwest` client of the binary, and limits a request's total time.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +30,10 @@ const SEND_BUFFER: usize = 4 << 20;
 const DOCUMENT_MAX: usize = 2 << 20;
 
 #[derive(Clone, Debug)]
-pub(super) struct Transport(reqwest::Client);
+pub(super) struct Transport {
+    http: reqwest::Client,
+    has_responded: Arc<AtomicBool>,
+}
 
 impl Transport {
     pub(super) fn new(s3: &S3) -> Result<Self, Error> {
@@ -49,7 +53,13 @@ impl Transport {
             // This fails only if the provider is already installed.
             drop(rustls::crypto::ring::default_provider().install_default());
         }
-        http.build().map(Self).map_err(|it| failed(&it))
+        http.build()
+            .map(|http| Self { http, has_responded: Arc::default() })
+            .map_err(|it| failed(&it))
+    }
+
+    pub(super) fn has_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
     }
 
     /// Waits for the response's headers for as long as the request's body makes progress.
@@ -66,7 +76,7 @@ impl Transport {
         };
         let request = request.map(|body| reqwest::Body::wrap(body.map_frame(observe)));
         let request = request.try_into().map_err(Failure::of_connection)?;
-        let mut response = std::pin::pin!(self.0.execute(request));
+        let mut response = std::pin::pin!(self.http.execute(request));
         loop {
             let until = *deadline.borrow();
             match timeout_at(until, &mut response).await {
@@ -103,6 +113,7 @@ impl HttpService for Transport {
             request.method() == Method::POST && request.uri().query() == Some("delete");
         let wants_token = request.headers().contains_key("x-aws-ec2-metadata-token-ttl-seconds");
         let mut received = self.send(request).await?;
+        self.has_responded.store(true, Ordering::Relaxed);
         let status = received.status();
         let headers = std::mem::take(received.headers_mut());
         // On this status `object_store` falls back to IMDSv1, if AWS_IMDSV1_FALLBACK allows it.
