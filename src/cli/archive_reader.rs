@@ -27,7 +27,7 @@ pub(super) struct DirectReader;
 impl ArchiveReader for DirectReader {
     fn describe<'a>(&self, url: &'a str) -> Running<'a, Vec<BackupsBody>> {
         Box::pin(async move {
-            let destination = Destination::new(url, &Default::default()).map_err(failure)?;
+            let destination = destination(url)?;
             let describe = || {
                 let report = |progress| show_progress(&ProgressBar::hidden(), progress);
                 Archive::all(destination, &report)?.iter().map(Archive::describe).collect()
@@ -43,6 +43,10 @@ impl ArchiveReader for DirectReader {
     fn verify<'a>(&self, url: &'a str, query: VerifyQuery) -> Running<'a, VerifiedPoint> {
         Box::pin(verify(url, query))
     }
+}
+
+fn destination(url: &str) -> Result<Destination, Failure> {
+    Destination::from_environment(url).inspect(|_| warn_if_mistyped(url)).map_err(failure)
 }
 
 fn failure(error: Error) -> Failure {
@@ -89,9 +93,15 @@ async fn with_archive<T: Send + 'static>(
     apart(work).await?.map_err(failure)
 }
 
+pub(super) fn warn_if_mistyped(url: &str) {
+    if let Some(warning) = Destination::warning(url) {
+        show::aside(&format!("warning: {warning}"));
+    }
+}
+
 async fn read_keys(url: &str, query: ArchiveQuery) -> Result<ArchivedKeys, Failure> {
     let ArchiveQuery { identity, revision, at, range } = query;
-    let destination = Destination::new(url, &Default::default()).map_err(failure)?;
+    let destination = destination(url)?;
     let read = with_archive(destination, identity, move |archive, file| {
         archive.inspect(file, Target::new(revision, at), |view| {
             let mut keys = BTreeMap::new();
@@ -114,9 +124,10 @@ async fn read_keys(url: &str, query: ArchiveQuery) -> Result<ArchivedKeys, Failu
 
 async fn verify(url: &str, query: VerifyQuery) -> Result<VerifiedPoint, Failure> {
     let VerifyQuery { identity, revision, at, endpoint, region } = query;
-    let env = |name: &str| std::env::var(name).ok().filter(|text| !text.trim().is_empty());
-    let (settings, service) = s3_settings(endpoint, region, &env);
+    let mut settings = Destination::settings_in_environment().map_err(failure)?;
+    let service = complete_settings(&mut settings, endpoint, region, &|it| std::env::var(it).ok());
     let destination = Destination::new(url, &settings).map_err(failure)?;
+    warn_if_mistyped(url);
     if url.trim().starts_with("s3://") {
         // The operator's keys will sign requests to it.
         show::aside(&format!("using {}", show::text(service.as_bytes())));
@@ -148,23 +159,28 @@ async fn verify(url: &str, query: VerifyQuery) -> Result<VerifiedPoint, Failure>
     })
 }
 
-/// Settings in which `env` takes precedence over the `endpoint` and `region` that a cluster
-/// reports, and a description of the resulting endpoint.
-fn s3_settings(
+/// Uses the `endpoint` and `region` that a cluster reports where neither `settings` nor `env` has
+/// one. Returns a description of the resulting endpoint.
+fn complete_settings(
+    settings: &mut settings::Backup,
     endpoint: Option<String>,
     region: Option<String>,
     env: &dyn Fn(&str) -> Option<String>,
-) -> (settings::Backup, String) {
-    let own_endpoint = env("AWS_ENDPOINT_URL");
-    let own_region = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION"));
+) -> String {
+    let own = |setting: &str, names: &[&str]| {
+        let values = names.iter().filter_map(|name| env(name));
+        [setting.to_owned()].into_iter().chain(values).find(|it| !it.trim().is_empty())
+    };
+    let own_endpoint = own(&settings.endpoint, &["AWS_ENDPOINT_URL"]);
+    let own_region = own(&settings.region, &["AWS_REGION", "AWS_DEFAULT_REGION"]);
     let service = match (&own_endpoint, &endpoint) {
         (Some(own), _) => format!("the S3 endpoint {own} from the environment"),
         (None, Some(reported)) => format!("the S3 endpoint {reported} that the cluster reports"),
         (None, None) => "Amazon S3".to_owned(),
     };
-    let endpoint = own_endpoint.or(endpoint).unwrap_or_default();
-    let region = own_region.or(region).unwrap_or_default();
-    (settings::Backup { endpoint, region, ..Default::default() }, service)
+    settings.endpoint = own_endpoint.or(endpoint).unwrap_or_default();
+    settings.region = own_region.or(region).unwrap_or_default();
+    service
 }
 
 fn entry(Item { key, record }: &Item<'_>, time_ms: u64) -> Entry {
@@ -205,7 +221,9 @@ mod tests {
     fn the_cluster_supplies_only_what_the_environment_lacks() {
         let with = |variable: &'static str| {
             let env = |name: &str| (name == variable).then(|| "own".to_owned());
-            let (settings, service) = s3_settings(Some("its".into()), Some("its".into()), &env);
+            let mut settings = settings::Backup::default();
+            let its = || Some("its".to_owned());
+            let service = complete_settings(&mut settings, its(), its(), &env);
             assert!(service.contains(&format!("endpoint {} ", settings.endpoint)), "{service}");
             [settings.endpoint, settings.region]
         };
