@@ -31,12 +31,17 @@ impl Destination {
     /// Like [`Self::new`], for commands without a config file: the settings are the
     /// `MMAPD_BACKUP__*` environment variables.
     pub fn from_environment(url: &str) -> Result<Self, Error> {
+        Self::new(url, &Self::settings_in_environment()?)
+    }
+
+    /// The settings that [`Self::from_environment`] uses.
+    pub fn settings_in_environment() -> Result<settings::Backup, Error> {
         let env = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .filter(|(name, _)| name.starts_with("MMAPD_BACKUP__"));
         let loaded =
             settings::load(&settings::Sources { env: env.collect(), ..Default::default() });
-        Self::new(url, &loaded.map_err(|why| Error::Config(why.to_string()))?.config.backup)
+        Ok(loaded.map_err(|why| Error::Config(why.to_string()))?.config.backup)
     }
 
     /// The warning for a valid `url` that is accepted only because an archive is already there.

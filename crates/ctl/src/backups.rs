@@ -1,6 +1,7 @@
 //! `mmapctl backups`: the status of continuous backups.
 
 mod manage;
+mod verify;
 
 use std::time::Duration;
 
@@ -27,11 +28,14 @@ enum Action {
     Disable,
     /// Upload a full backup to the archive, and wait for it.
     Now,
+    /// Restore a point into a temporary directory on this machine, and check the result.
+    Verify(verify::Verify),
 }
 
 impl Backups {
     pub(super) fn asks_a_cluster(&self) -> bool {
-        self.from.is_none()
+        let is_direct = matches!(&self.action, Some(Action::Verify(it)) if !it.asks_a_cluster());
+        self.from.is_none() && !is_direct
     }
 
     pub(super) async fn run(
@@ -40,6 +44,9 @@ impl Backups {
         reader: &dyn ArchiveReader,
     ) -> Result<(), Failure> {
         match &self.action {
+            Some(Action::Verify(verify)) => {
+                return verify.run(common, reader, self.from.as_deref()).await;
+            }
             Some(_) if self.from.is_some() => {
                 return Err(Failure::usage("--from only lists or verifies an archive"));
             }
@@ -85,6 +92,9 @@ fn print(output: Output, status: &BackupsBody) -> Result<(), Failure> {
     }
     if previous.is_none() {
         row("restorable", if status.error.is_some() { "nothing" } else { "nothing yet" })?;
+    }
+    if let Some(shared) = status.fork_revision {
+        row("fork", &format!("after revision {shared}: two clusters wrote different histories"))?;
     }
     for full in &status.full {
         let (size, note) =

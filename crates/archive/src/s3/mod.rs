@@ -32,6 +32,7 @@ const UPLOAD_STEP: usize = 64 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Prefix {
     client: AmazonS3,
+    transport: Transport,
     keys: Option<Arc<Keys>>,
     bucket: String,
     prefix: Path,
@@ -68,11 +69,11 @@ impl Prefix {
             .with_region(access.region)
             .with_virtual_hosted_style_request(access.is_virtual_hosted)
             .with_retry(retry)
-            .with_http_connector(transport)
+            .with_http_connector(transport.clone())
             .build()
             .map_err(failed)?;
         let Access { bucket, prefix, proxy_name, .. } = access;
-        Ok(Self { client, keys, bucket, prefix, proxy_name })
+        Ok(Self { client, transport, keys, bucket, prefix, proxy_name })
     }
 
     pub(crate) fn below(&self, name: &str) -> Self {
@@ -112,13 +113,13 @@ impl Prefix {
         &self,
         directory: &str,
         after: Option<&str>,
-    ) -> Result<Vec<Listed>, Error> {
+        listed: &mut Vec<Listed>,
+    ) -> Result<(), Error> {
         let directory = self.path(directory);
         let mut objects = match after {
             Some(after) => self.client.list_with_offset(Some(&directory), &self.path(after)),
             None => self.client.list(Some(&directory)),
         };
-        let mut listed = Vec::new();
         while let Some(object) = objects.try_next().await.map_err(|it| self.failed("list", &it))? {
             let name: Path =
                 object.location.prefix_match(&self.prefix).into_iter().flatten().collect();
@@ -128,7 +129,11 @@ impl Prefix {
                 listed.push(Listed { name: name.into(), bytes: object.size, stored_ms });
             }
         }
-        Ok(listed)
+        Ok(())
+    }
+
+    pub(crate) fn has_responded(&self) -> bool {
+        self.transport.has_responded()
     }
 
     pub(crate) async fn children(&self) -> Result<Vec<String>, Error> {
