@@ -15,23 +15,30 @@ use crate::{node, tasks};
 
 /// The process is idle if it uses less than 1/`IDLE_PART` of a core.
 const IDLE_PART: u32 = 20;
+/// The number of idle polls after which the heaps are trimmed for the last time.
+const LAST_TRIM: u32 = 32;
 /// How long a worker waits for the others. One that takes longer is not idle.
 const GATHERING: Duration = Duration::from_millis(10);
 
-/// Trims the heaps once after each busy period. Polls every `interval`.
+/// Trims the heaps after each busy period. Polls every `interval`.
+///
+/// One attempt is not enough: on a loaded machine it can miss a worker, and a checkpoint may free its
+/// pages later. So it is repeated with doubling pauses.
 pub(super) async fn when_idle(interval: Duration, node: node::Handle, runtimes: [Handle; 2]) {
-    let (mut before, mut was_busy) = (Duration::ZERO, false);
+    let mut before = Duration::ZERO;
+    let mut idle_polls = LAST_TRIM;
     loop {
         tokio::time::sleep(interval).await;
         let used = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or(before);
         let is_busy = used.saturating_sub(before) > interval / IDLE_PART;
-        if was_busy && !is_busy {
+        idle_polls = if is_busy { 0 } else { idle_polls.saturating_add(1) };
+        if idle_polls.is_power_of_two() && idle_polls <= LAST_TRIM {
             node.run_on_each_thread(store::trim_heap);
             for runtime in &runtimes {
                 run_on_each_worker(runtime, store::trim_heap);
             }
         }
-        (before, was_busy) = (used, is_busy);
+        before = used;
     }
 }
 
