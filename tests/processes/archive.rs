@@ -120,7 +120,7 @@ impl Fixture {
 }
 
 #[track_caller]
-fn run(dir: &Path, args: &[&str], code: i32) -> String {
+pub(crate) fn run(dir: &Path, args: &[&str], code: i32) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
     let output = command.current_dir(dir).env_clear().args(args).output().expect("it runs");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -287,8 +287,16 @@ fn retention_deletes_old_objects_and_an_idle_cluster_uploads_nothing() {
         wait("pruning", || Some(it.put("k", "1")).filter(|_| !first.iter().any(|it| it.exists())));
     it.archived(last);
     it.until("a full backup", |status| {
-        status["full"].as_array().is_some_and(|all| all.iter().any(|it| it["revision"] == last))
+        status["full"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|it| it["revision"].as_u64() >= Some(last)))
     });
+    // Recording that backup takes one more entry.
+    it.archived(wait("its record", || {
+        let newest =
+            it.until("a status", |_| true)["full"].as_array()?.last()?["revision"].as_u64();
+        it.node().number("applied_index").filter(|applied| Some(applied - 1) == newest)
+    }));
     let idle = all();
     stays(Duration::from_millis(700), "no uploads", || all().iter().all(|it| idle.contains(it)));
     it.restores(&[], last);

@@ -7,6 +7,7 @@ mod accounts;
 mod addresses;
 mod archive;
 mod archive_restore;
+mod archive_status;
 mod backup;
 mod batched_reads;
 mod certificate_login;

@@ -5,6 +5,7 @@
 //! `.ci/long upgrades` builds them, in directories below `MMAPD_RELEASED`.
 
 use crate::accounts::{ask, ok, set_secret, set_tokens};
+use crate::archive::Fixture;
 use crate::support;
 
 use std::collections::BTreeMap;
@@ -506,6 +507,44 @@ fn a_held_upgrade_is_rolled_back_and_then_finalized_under_load() {
     wait_for_completion(&cluster);
     torture.judge();
     cluster.settle();
+}
+
+#[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn an_archive_of_the_last_release_is_continued_and_stays_readable_while_the_upgrade_is_held() {
+    let [.., release] = RELEASES;
+    let mut it = Fixture::new(3, "");
+    it.cluster.nodes.iter_mut().for_each(|node| node.program = release.binary());
+    it.cluster.start_all();
+    let mut revisions = vec![it.archived(it.put("k", "released"))];
+    let release_restores = |it: &Fixture| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut restore = Command::new(release.binary());
+        restore
+            .current_dir(&dir)
+            .args(["restore", "--from", &it.url, "--db", "db", "--log", "log"]);
+        let output = restore.output().expect("it runs");
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    for is_new in [true, false, true] {
+        for at in 0..3 {
+            hold(&mut it.cluster.nodes[at], is_new);
+            restart(&mut it.cluster.nodes[at], if is_new { today() } else { release.binary() });
+            revisions.push(it.archived(it.put("k", &format!("{is_new} {at}"))));
+        }
+        let (is_restored, output) = release_restores(&it);
+        let reached = output.rsplit_once("--revision ").and_then(|(_, rest)| rest.lines().next());
+        assert!(is_restored && reached.and_then(|it| it.parse().ok()) >= revisions.last().copied());
+    }
+    assert!(finalize(&it.cluster).status.success());
+    it.until("a compressed full backup", |status| status["full"][1].is_object());
+    revisions.push(it.archived(it.put("k", "finalized")));
+    for revision in revisions {
+        it.restores(&["--revision", &revision.to_string()], revision);
+    }
+    // It would skip the compressed log, so it must not restore at all.
+    let (is_restored, output) = release_restores(&it);
+    assert!(!is_restored && output.contains("newer mmapd"), "{output}");
 }
 
 /// Of five nodes one has said that it knows the new rules, and is off when they begin. It comes back

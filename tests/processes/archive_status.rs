@@ -1,0 +1,252 @@
+//! The status of continuous backups is evidence: archives that vanish, differ between nodes, or have a
+//! second writer. Also the commands that manage them.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::{Value as Json, json};
+
+use crate::archive::{Fixture, PRIVATE_KEY, PUBLIC_KEY, has};
+use crate::support::process::{Cluster, Node, free_port, wait};
+
+/// A second public key, whose private key nobody has.
+const LOST_KEY: &str = "age1ng2g4td9jrcp5vvvzstdvseyzn2fz9hrdxes44wkphzjajd0fvsqc03vq6";
+
+fn has_alarm(node: &Node) -> Option<()> {
+    node.status()?["alarms"].as_array()?.contains(&json!("backup")).then_some(())
+}
+
+fn fails_with(it: &Fixture, reason: &str) -> Json {
+    it.until(reason, |status| status["error"].as_str().is_some_and(|why| why.contains(reason)))
+}
+
+fn ranges(status: &Json) -> Vec<(u64, u64)> {
+    let number = |it: &Json| it.as_u64().expect("a revision");
+    let range = |it: &Json| (number(&it["from_revision"]), number(&it["to_revision"]));
+    status["ranges"].as_array().expect("ranges").iter().map(range).collect()
+}
+
+fn lead(cluster: &Cluster, id: u64) {
+    let body = json!({"to": id}).to_string();
+    wait("a transfer", || {
+        let reply =
+            cluster.nodes[0].client().ask("POST", "/v1/cluster/leader", &[], body.as_bytes());
+        reply.ok().filter(|reply| reply.status == 200)
+    });
+}
+
+fn set(node: &mut Node, key: &str, value: &str) {
+    let name = format!("MMAPD_BACKUP__{key}");
+    node.env.retain(|(other, _)| *other != name);
+    node.env.push((name, value.into()));
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-aT").args([from, to]).status().expect("cp").success());
+}
+
+fn is_all_encrypted(it: &Fixture) -> bool {
+    let objects = [it.objects("parts"), it.objects("log")].concat();
+    let is_object = |path: &&std::path::PathBuf| !path.to_string_lossy().contains("incomplete");
+    objects.iter().filter(is_object).all(|path| path.extension().is_some_and(|it| it == "age"))
+}
+
+#[test]
+fn a_missing_directory_raises_the_alarm_and_only_an_operator_creates_it_again() {
+    let it = Fixture::start(1, "");
+    let first = it.archived(it.put("k", "1"));
+    let elsewhere = it.dir.path().join("elsewhere");
+    fs::rename(&it.url, &elsewhere).expect("a move");
+    assert_eq!(ranges(&fails_with(&it, "missing or empty")), []);
+    wait("the alarm", || has_alarm(it.node()));
+    has(&it.ctl(&["backups"], 1), "restorable  nothing\n");
+
+    // The log is retained, so the archive continues without a gap when it returns.
+    let during = it.put("k", "2");
+    assert!(!Path::new(&it.url).exists());
+    fs::rename(&elsewhere, &it.url).expect("a move");
+    it.archived(during);
+    for revision in [first, during] {
+        it.restores(&["--revision", &revision.to_string()], revision);
+    }
+
+    fs::rename(&it.url, &elsewhere).expect("a move");
+    fails_with(&it, "missing or empty");
+    let last = it.put("k", "3");
+    has(&it.ctl(&["backups", "now"], 0), "full backup uploaded");
+    it.restores(&[], last);
+    assert!(ranges(&it.until("no error", |status| status["error"].is_null()))[0].0 > last);
+}
+
+#[test]
+fn a_deleted_object_shrinks_the_range_and_damage_survives_a_restart() {
+    let mut it = Fixture::start(1, "verify_interval = '200ms'");
+    let [_, deleted, _, corrupt, _] =
+        ["1", "2", "3", "4", "5"].map(|value| it.archived(it.put("k", value)));
+    let ending_at = |revision: u64| {
+        let is_it = |path: &std::path::PathBuf| {
+            path.to_string_lossy().contains(&format!("-{revision:020}-"))
+        };
+        it.objects("log").into_iter().find(is_it).expect("a segment")
+    };
+    let covers =
+        |status: &Json, revision| ranges(status).iter().any(|it| (it.0..=it.1).contains(&revision));
+    fs::remove_file(ending_at(deleted)).expect("a file");
+    assert!(!covers(&fails_with(&it, "can no longer be restored"), deleted));
+    it.until("a new full backup", |status| ranges(status).len() == 2);
+
+    // The latest point no longer needs this object, so only the slow pass reads it.
+    let object = ending_at(corrupt);
+    let intact = fs::read(&object).expect("a file");
+    fs::write(&object, [&[!intact[0]], &intact[1..]].concat()).expect("a file");
+    let found =
+        it.until("the damage", |status| status["corrupt"][0].is_string())["corrupt"].clone();
+    it.cluster.nodes[0].kill();
+    set(&mut it.cluster.nodes[0], "VERIFY_INTERVAL", "1h");
+    it.cluster.start_all();
+    assert_eq!(it.until("a check", |status| status["checked_at"].is_string())["corrupt"], found);
+}
+
+#[test]
+fn nodes_with_other_files_or_mounts_neither_move_nor_expose_the_archive() {
+    let mut it = Fixture::new(3, &format!("encrypt_to = '{PUBLIC_KEY}'"));
+    fs::create_dir(&it.url).expect("a directory");
+    for node in &mut it.cluster.nodes {
+        std::os::unix::fs::symlink(&it.url, node.dir.join("mount")).expect("a link");
+        set(node, "URL", "mount");
+    }
+    it.cluster.start_all();
+    it.archived(it.put("k", "1"));
+
+    // A replaced machine without any backup settings.
+    it.cluster.nodes[2].kill();
+    set(&mut it.cluster.nodes[2], "URL", "");
+    set(&mut it.cluster.nodes[2], "ENCRYPT_TO", "");
+    it.cluster.start_all();
+    lead(&it.cluster, 3);
+    it.archived(it.put("k", "2"));
+    assert!(is_all_encrypted(&it));
+
+    // A follower whose volume is not mounted says so before it leads.
+    let mount = it.cluster.nodes[1].dir.join("mount");
+    it.cluster.nodes[1].kill();
+    fs::remove_file(&mount).and_then(|()| fs::create_dir(&mount)).expect("a directory");
+    it.cluster.start_all();
+    wait("the alarm", || has_alarm(&it.cluster.nodes[1]));
+    fails_with(&it, "node 2: the newest full backup is not in");
+    lead(&it.cluster, 2);
+    let last = it.put("k", "3");
+    fails_with(&it, "missing or empty");
+    assert_eq!(fs::read_dir(&mount).expect("a directory").count(), 0);
+    lead(&it.cluster, 1);
+    let status =
+        it.until("an upload", |status| ranges(status).last().is_some_and(|it| it.1 >= last));
+    assert_eq!(ranges(&status).len(), 1);
+}
+
+#[test]
+fn backups_are_enabled_after_a_test_from_every_voter_and_disabled_again() {
+    let mut it = Fixture::new(3, "");
+    it.cluster.nodes.iter_mut().for_each(|node| set(node, "URL", ""));
+    it.cluster.start_all();
+    has(&it.ctl(&["backups"], 1), "backups enable");
+    has(&it.ctl(&["backups", "now"], 1), "disabled");
+
+    // Each node has its own working directory.
+    let unshared = it.ctl(&["backups", "enable", "local"], 1);
+    has(&unshared, "node 2: it does not find the object that node 1 wrote");
+    has(&unshared, "node 3: ");
+    has(&it.ctl(&["backups", "enable", "nas:/backups"], 1), "node 1: ");
+    assert!(!it.cluster.nodes[0].dir.join("nas:").exists());
+    assert!(
+        !it.ctl(&["backups", "enable", &it.url, "--encrypt-to", PRIVATE_KEY], 1)
+            .contains(PRIVATE_KEY)
+    );
+    it.ctl(&["backups"], 1);
+
+    has(&it.ctl(&["backups", "enable", &it.url, "--encrypt-to", LOST_KEY], 0), ", encrypted");
+    it.archived(it.put("k", "1"));
+    has(
+        &it.ctl(&["backups", "enable", &it.url, "--no-encryption"], 1),
+        "never receives clear text",
+    );
+
+    // New recipients start a full backup, so their key alone restores the latest point.
+    it.ctl(&["settings", "set", "backup.encrypt_to", PUBLIC_KEY], 0);
+    let last = it.archived(it.put("k", "2"));
+    it.until("a new full backup", |status| status["full"][1].is_object());
+    fs::write(it.dir.path().join("key"), PRIVATE_KEY).expect("a file");
+    has(&it.restores(&["--identity=../key"], last), "mmapctl backups enable");
+    assert!(is_all_encrypted(&it));
+
+    it.ctl(&["backups", "disable"], 0);
+    has(&it.ctl(&["backups"], 1), "disabled");
+    let unarchived = it.put("k", "3");
+    for node in &mut it.cluster.nodes {
+        node.signal(Signal::TERM);
+        assert_eq!(node.exit_code(), Some(0));
+    }
+    it.restore(&["--identity=../key", "--revision", &unarchived.to_string()], 1);
+}
+
+#[test]
+fn a_copy_that_writes_to_the_archive_stops_both_writers_and_later_restores() {
+    let mut it = Fixture::start(1, "");
+    let shared = it.archived(it.put("owner", "original"));
+    let port = free_port();
+    let mut twin = Node::new(1, port, &it.dir.path().join("copy"), &["--port", &port.to_string()]);
+    // While the original is paused, it neither writes to its disk nor notices the copy.
+    it.node().signal(Signal::STOP);
+    copy(&it.node().dir.join("data"), &twin.dir.join("data"));
+    set(&mut twin, "INTERVAL", "100ms");
+    twin.start();
+    let status = |node: &Node| Some(node.client().get("/v1/backups").ok()?.json());
+    let written = wait("a write", || twin.client().put("owner", "copy").ok()?.revision());
+    wait("the copy's upload", || {
+        status(&twin).filter(|it| ranges(it).iter().any(|it| it.1 >= written))
+    });
+    it.node().signal(Signal::CONT);
+
+    it.put("owner", "original, later");
+    let forked = fails_with(&it, "forks after revision");
+    wait("the copy stops", || {
+        status(&twin).filter(|it| it["fork_revision"] == forked["fork_revision"])
+    });
+    assert!(ranges(&forked).last().is_some_and(|it| (shared..written).contains(&it.1)));
+    has(&it.restore(&[], 1).0, "fork");
+    it.restores(&["--revision", &shared.to_string()], shared);
+
+    twin.kill();
+    it.cluster.nodes[0].kill();
+    it.cluster.start_all();
+    fails_with(&it, "forks after revision");
+    it.url = it.dir.path().join("new").display().to_string();
+    it.ctl(&["backups", "enable", &it.url], 0);
+    it.restores(&[], it.archived(it.put("owner", "original, at last")));
+}
+
+#[test]
+fn an_orderly_stop_of_all_nodes_leaves_every_write_in_the_archive() {
+    let mut it = Fixture::new(3, "");
+    it.cluster.nodes.iter_mut().for_each(|node| set(node, "INTERVAL", "1h"));
+    for order in ["the leader first", "the leader last", "all at once"] {
+        it.cluster.start_all();
+        it.until("a full backup", |status| status["full"][0].is_object());
+        let last = it.put("k", order);
+        let (leader, _) = it.cluster.leader_after(0);
+        let mut nodes: Vec<_> = it.cluster.nodes.iter_mut().collect();
+        nodes.swap(leader, if order == "the leader last" { 2 } else { 0 });
+        if order == "all at once" {
+            nodes.iter().for_each(|node| node.signal(Signal::TERM));
+        }
+        for node in nodes {
+            if order != "all at once" {
+                node.signal(Signal::TERM);
+            }
+            assert_eq!(node.exit_code(), Some(0));
+        }
+        it.restore(&["--revision", &last.to_string()], 0);
+    }
+}
