@@ -199,7 +199,7 @@ fn a_copy_that_writes_to_the_archive_stops_both_writers_and_later_restores() {
     let mut twin = Node::new(1, port, &it.dir.path().join("copy"), &["--port", &port.to_string()]);
     // While the original is paused, it neither writes to its disk nor notices the copy.
     it.node().signal(Signal::STOP);
-    copy(&it.node().dir.join("data"), &twin.dir.join("data"));
+    copy(&it.node().dir, &twin.dir.join("data"));
     set(&mut twin, "INTERVAL", "100ms");
     twin.start();
     let status = |node: &Node| Some(node.client().get("/v1/backups").ok()?.json());

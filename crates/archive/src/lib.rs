@@ -23,6 +23,7 @@ mod error;
 mod forks;
 mod listing;
 mod node;
+mod parts;
 mod replay;
 mod restore;
 mod s3;

@@ -1,12 +1,10 @@
 //! Reads an archive: selects a full backup for the target, unpacks it, and replays the log.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::io::{self, Read};
 use std::path::Path;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use crate::bucket::Bucket;
 use crate::clocks::{SKEW_MS, Side, Taken};
@@ -17,11 +15,11 @@ use crate::forks::Forks;
 use crate::inventory::{Full, Inventory, Listed, Span};
 use crate::layout::{Manifest, OBJECT_MAX, Segment, index_in};
 use crate::listing::Listing;
+use crate::parts;
 use crate::replay::{Point, Replay, Target};
 use crate::source::{Progress, ReadAhead, Report, Source};
 use api::answers::BackupsBody;
 use api::moment;
-use replica::node::backup::BackupReader;
 use replica::node::offline::restore::{Draft, RestoreError};
 use state::{View, is_stamped_after};
 use store::{Db, StoreError};
@@ -238,9 +236,8 @@ impl<'a> Archive<'a> {
         (self.source.report)(Progress::Started(log.fold(manifest.bytes, u64::saturating_add)));
 
         let parts = manifest.parts.iter().map(|name| (name.as_str(), self.listing.bytes(name)));
-        let reader = RefCell::new(self.source.read_ahead(parts.collect(), manifest.parts.len()));
-        let fetch = |name: &str| self.read(&mut reader.borrow_mut(), name);
-        read_full(full, &fetch, &mut |it| draft.unpack(it))?;
+        let mut reader = self.source.read_ahead(parts.collect(), manifest.parts.len());
+        read_full(full, |name| self.read(&mut reader, name), draft)?;
         let db = draft.open()?;
         if let (0, Target::Time(at)) = (manifest.stamp_ms, target) {
             taken.stamp_ms = taken.stamp_ms.max(late_stamp(&db, taken, at)?);
@@ -398,53 +395,14 @@ fn late_stamp(db: &Db, taken: Taken, at: u64) -> Result<u64, StoreError> {
     Ok(0)
 }
 
-pub(crate) fn load_inventory(bucket: &Bucket) -> Result<Inventory, Error> {
-    let listed = bucket.list()?;
-    let mut manifests = BTreeMap::new();
-    for name in listed.iter().map(|it| &it.name).filter(|name| index_in("full", name).is_some()) {
-        match bucket.get(name).and_then(|content| Ok(Manifest::decode(name, &content)?)) {
-            Err(Error::Corrupt { .. }) => {}
-            manifest => drop(manifests.insert(name.clone(), manifest?)),
-        }
-    }
-    Ok(Inventory::new(listed, manifests, &Default::default()))
-}
-
-type Fetch<'a> = &'a dyn Fn(&str) -> Result<Bytes, Error>;
-type Consume<'a> = &'a mut dyn FnMut(&mut BackupReader<&mut dyn Read>) -> Result<(), RestoreError>;
-
-/// Passes a full backup to `consume`, with one part in memory at a time.
-pub(crate) fn read_full(full: &Full, fetch: Fetch<'_>, consume: Consume<'_>) -> Result<(), Error> {
-    let mut parts =
-        Parts { names: full.manifest.parts.iter(), fetch, rest: Bytes::new(), error: None };
-    let reader = BackupReader::open(&mut parts as &mut dyn Read).map_err(RestoreError::from);
-    let index =
-        reader.and_then(|mut it| consume(&mut it).map(|()| it.description().applied.index.0));
-    match (parts.error, index) {
-        (Some(error), _) => Err(error),
-        (None, Ok(index)) if index == full.manifest.index => Ok(()),
-        (None, Ok(_)) => Err(Error::corrupt(&full.name, "it describes another backup")),
-        (None, Err(RestoreError::Backup(why))) => Err(Error::corrupt(&full.name, why)),
-        (None, Err(error)) => Err(error.into()),
-    }
-}
-
-struct Parts<'a> {
-    names: std::slice::Iter<'a, String>,
-    fetch: Fetch<'a>,
-    rest: Bytes,
-    error: Option<Error>,
-}
-
-impl Read for Parts<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty()
-            && let Some(name) = self.names.next()
-        {
-            let part = (self.fetch)(name);
-            self.rest =
-                part.map_err(|error| io::Error::other(self.error.insert(error).to_string()))?;
-        }
-        (&mut self.rest).reader().read(into)
-    }
+fn read_full(
+    full: &Full,
+    fetch: impl FnMut(&str) -> Result<Bytes, Error>,
+    draft: &mut Draft,
+) -> Result<(), Error> {
+    let mut reader = parts::open(full, fetch)?;
+    draft.unpack(&mut reader).map_err(|error| match error {
+        RestoreError::Backup(error) => parts::explain(&full.name, error),
+        RestoreError::Unfit(_) | RestoreError::Place(_) => error.into(),
+    })
 }

@@ -60,7 +60,7 @@ async fn ask(context: &RequestContext, id: u64, request: &BackupProbe) -> Result
     if response.status == 204 {
         return Ok(());
     }
-    Err(format!("node {id}: {}", leader_error(&response.body)))
+    Err(format!("node {id}: {}", leader_error(&response.body).detail()))
 }
 
 /// This node's part of a test that another node has begun.

@@ -143,12 +143,12 @@ pub async fn request_full(operation: &Operation<'_>) -> Result<u64, ApiError> {
     let after = operation.reader().view(context, options).await?.applied().0;
     if context.archiver.status().url.is_none() {
         let why = "continuous backups are disabled: run `mmapctl backups enable URL`";
-        return Err(ApiError::Conflict(why.into()));
+        return Err(ApiError::Unprocessable(why.into()));
     }
     let request = |rows: &mut catalog::Rows| {
         let record = rows.get(Record::ROW).map(|row| Record::decode(row)).transpose();
         let mut record =
-            record.map_err(|why| ApiError::Conflict(why.to_string()))?.unwrap_or_default();
+            record.map_err(|why| ApiError::Unprocessable(why.to_string()))?.unwrap_or_default();
         record.requested_after = record.requested_after.max(Some(after));
         rows.insert(Bytes::from_static(Record::ROW), record.encode().into());
         Ok(())

@@ -1,17 +1,17 @@
 //! The archiver's access to its destination. The methods block the calling thread.
 
-use std::io::{self, Read};
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use crate::bucket::Bucket;
 use crate::encryption::{Identities, Recipients};
 use crate::error::Error;
+use crate::parts::{self, Parts};
 use archiver::Fault;
 use archiver::inventory::{Full, Listed};
 use archiver::layout::OBJECT_BYTES;
-use replica::node::backup::{BackupError, BackupReader};
+use replica::node::backup::BackupReader;
 
 #[derive(Clone, Debug)]
 pub(super) struct ClusterBucket {
@@ -25,16 +25,11 @@ pub(super) enum Reading {
     Hashes(std::vec::IntoIter<String>),
     File {
         manifest: String,
-        reader: Box<BackupReader<Parts>>,
+        reader: Box<BackupReader<Parts<Fetch>>>,
     },
 }
 
-/// The plaintext of a full backup, with one part in memory at a time.
-pub(super) struct Parts {
-    bucket: Bucket,
-    names: std::vec::IntoIter<String>,
-    rest: Bytes,
-}
+type Fetch = Box<dyn FnMut(&str) -> Result<Bytes, Error>>;
 
 impl ClusterBucket {
     pub(super) fn new(bucket: Bucket, recipients: &str, compresses: bool) -> Result<Self, Error> {
@@ -86,15 +81,13 @@ impl archiver::Bucket for ClusterBucket {
     }
 
     async fn begin_reading(&self, full: &Full) -> Result<Reading, Fault> {
-        let names = full.manifest.parts.clone().into_iter();
         if full.manifest.is_encrypted() {
-            return Ok(Reading::Hashes(names));
+            return Ok(Reading::Hashes(full.manifest.parts.clone().into_iter()));
         }
-        let parts = Parts { bucket: self.bucket.clone(), names, rest: Bytes::new() };
-        let reader = BackupReader::open(parts).map_err(|error| fault_of(&full.name, error))?;
-        if reader.description().applied.index.0 != full.manifest.index {
-            return Err(Fault::corrupt(&full.name, "it describes another backup"));
-        }
+        let bucket = self.bucket.clone();
+        let fetch: Fetch =
+            Box::new(move |name| Identities::default().open(name, bucket.get(name)?));
+        let reader = parts::open(full, fetch)?;
         Ok(Reading::File { manifest: full.name.clone(), reader: Box::new(reader) })
     }
 
@@ -107,34 +100,13 @@ impl archiver::Bucket for ClusterBucket {
                 let until = reader.at() + OBJECT_BYTES as u64;
                 let mut chunk = Vec::new();
                 while reader.at() < until {
-                    if !reader.next(&mut chunk).map_err(|error| fault_of(manifest, error))? {
+                    if !reader.next(&mut chunk).map_err(|error| parts::explain(manifest, error))? {
                         return Ok(false);
                     }
                 }
                 Ok(true)
             }
         }
-    }
-}
-
-impl Read for Parts {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty()
-            && let Some(name) = self.names.next()
-        {
-            let part = self.bucket.get(&name).and_then(|it| Identities::default().open(&name, it));
-            self.rest = part.map_err(|error| io::Error::other(Fault::from(error)))?;
-        }
-        (&mut self.rest).reader().read(into)
-    }
-}
-
-fn fault_of(manifest: &str, error: BackupError) -> Fault {
-    match error {
-        BackupError::Read(error) => {
-            error.downcast().unwrap_or_else(|error| Fault::Unavailable(error.to_string()))
-        }
-        damaged @ BackupError::Damaged { .. } => Fault::corrupt(manifest, damaged),
     }
 }
 

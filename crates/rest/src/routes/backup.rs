@@ -125,8 +125,7 @@ pub(crate) async fn status(
     params(Waiting),
     responses(
         (status = 202, body = BackupRequested, description = "the request is stored"),
-        (status = 409, description = "`conflict`: continuous backups are disabled"),
-        (status = 422, description = "`unprocessable`: an upgrade is held"),
+        (status = 422, description = "`unprocessable`: continuous backups are disabled, or an upgrade is held"),
         (status = 503, description = "`no-leader`"),
         (status = 504, description = "`outcome-unknown`"),
     ),
