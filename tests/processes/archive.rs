@@ -249,7 +249,7 @@ fn a_bad_object_is_named_and_verification_replaces_it() {
     it.cluster.nodes[0].kill();
     it.cluster.start_all();
     it.until("a replacement", |status| {
-        status["full"][1].is_object() && status["corrupt"][0].is_string()
+        status["ranges"][1].is_object() && status["corrupt"][0].is_string()
     });
     it.restores(&[], last);
 

@@ -56,7 +56,7 @@ impl<B: crate::Bucket> Maintainer<B> {
         }
         if let Some(term) = seen.leads {
             archiver.forget(&[Job::Follow, Job::Manifest]);
-            let leader = self.leader.get_or_insert_with(|| Leader::new(term, &seen));
+            let leader = self.leader.get_or_insert_with(|| Leader::new(term, &seen, host.now_ms()));
             Round { host, archiver, leader, process: &mut self.process, seen }.run().await;
         } else {
             self.follower.round(host, archiver, &seen, &target).await;

@@ -62,7 +62,7 @@ impl Backups {
         let status = common.client()?.backups().await.map_err(Failure::of_read)?;
         print(common.output, &status)?;
         match (status.url, status.error) {
-            (None, _) => Err(Failure::other(
+            (None, None) => Err(Failure::other(
                 "continuous backups are disabled: run `mmapctl backups enable URL`",
             )),
             (_, Some(why)) => {

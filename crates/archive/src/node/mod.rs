@@ -112,7 +112,10 @@ impl Archiver {
     pub fn status(&self) -> BackupsBody {
         let describe = |shared: &Shared| {
             let Shared { host, archiver, .. } = shared;
-            let seen = host.observe().ok()?;
+            let seen = match host.observe() {
+                Ok(seen) => seen,
+                Err(why) => return Some(BackupsBody { error: Some(why.to_string()), ..Default::default() }),
+            };
             let target = archiver.target(&seen)?;
             let url = format!("{}/{}", target.url, host.node.cluster_id());
             let mut body = archiver.describe(&seen, &url, host.now_ms());

@@ -170,7 +170,8 @@ impl<H: Host> Round<'_, H> {
         let Some((full, segments)) = needed else { return Ok(()) };
         for name in [&full.name].into_iter().chain(&segments) {
             self.verify(name).await?;
-            if self.leader.record.requested_after.is_some() {
+            // A full backup is more urgent.
+            if self.leader.record.requested_after.is_some() || self.session().has_lost {
                 return Ok(());
             }
         }

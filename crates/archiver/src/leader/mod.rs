@@ -15,6 +15,9 @@ use crate::target::{self, Target};
 
 /// How often a change of the record is retried after a concurrent one.
 const COMMIT_ATTEMPTS: usize = 5;
+/// A new cluster activates its feature version just after its first election. Waiting for that saves
+/// a full backup in the old format.
+const ACTIVATION_MS: u64 = 500;
 
 /// What outlasts a term, but not a restart.
 #[derive(Debug, Default)]
@@ -63,9 +66,10 @@ struct Session<B> {
 }
 
 impl<B> Leader<B> {
-    pub(crate) fn new(term: u64, seen: &Observed) -> Self {
+    pub(crate) fn new(term: u64, seen: &Observed, now: u64) -> Self {
         let record = seen.record.as_deref().cloned().unwrap_or_default();
-        Self { term, has_records: seen.has_records, record, session: None, check_at: 0 }
+        let check_at = if seen.has_records { now } else { now + ACTIVATION_MS };
+        Self { term, has_records: seen.has_records, record, session: None, check_at }
     }
 
     pub(crate) fn continues(&self, seen: &Observed) -> bool {
