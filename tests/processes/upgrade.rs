@@ -388,6 +388,22 @@ fn upgrade_with_a_tokens_file(release: Release) {
     }
 }
 
+#[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn cluster_settings_wait_for_members_of_an_older_release() {
+    let [.., release] = RELEASES;
+    let mut cluster = of_released(release, 3, "");
+    cluster.nodes[0].program = today();
+    cluster.nodes[0].env.push(("MMAPD_STORAGE__QUOTA".into(), "3GiB".into()));
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    assert_eq!(ask(node, "", "GET /v1/settings").json()["missing"], json!([2, 3]));
+    assert!(!ask(node, "", "GET /v1/status").text().contains("settings-differ"));
+    let change = br#"{"storage.quota": "4GiB"}"#;
+    let reply = node.client().ask("PATCH", "/v1/settings?timeout=500ms", &[], change);
+    assert!(reply.expect("a response").text().contains("upgrade and start all members first"));
+}
+
 /// 0.3.0 cannot decode the owner of an operator's lease, and must apply the same entries.
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]

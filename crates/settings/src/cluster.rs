@@ -98,13 +98,12 @@ impl Config {
                 None => check_name(name)?,
             }
         }
-        // A value that does not suit this node must not block changes to another section.
-        let is_changed = |section: &str| changes.keys().any(|name| name.starts_with(section));
         let loaded = Loaded::with_changes(self.with_stored(&next), changes.keys());
-        if is_changed("storage.") {
+        // A stored quota that exceeds this node's memory map must not block other changes.
+        if matches!(changes.get("storage.quota"), Some(Some(_))) {
             check_storage(&loaded).map_err(without_origin)?;
         }
-        if is_changed("backup.") {
+        if changes.keys().any(|name| name.starts_with("backup.")) {
             check_backup(&loaded).map_err(without_origin)?;
         }
         Ok(next)

@@ -27,7 +27,6 @@ pub(crate) fn routes() -> Vec<Declared> {
 /// New values by the name of their setting, written as in an environment variable. `null` removes
 /// the stored value.
 #[derive(utoipa::ToSchema)]
-#[schema(example = json!({"storage.history_age": "30m", "storage.quota": null}))]
 #[expect(dead_code, reason = "it only describes what `changes` accepts")]
 struct SettingsPatch(BTreeMap<String, Option<String>>);
 
@@ -63,7 +62,10 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
 #[utoipa::path(
     patch, path = "/v1/settings", operation_id = "changeSettings", tag = "operations",
     params(Waiting),
-    request_body(content = SettingsPatch, content_type = "application/json"),
+    request_body(
+        content = SettingsPatch, content_type = "application/json",
+        example = json!({"storage.history_age": "30m", "storage.quota": null}),
+    ),
     responses(
         (status = 200, body = Settings, description = "the cluster settings after the change"),
         (status = 409, description = "`conflict`: another request changed the backup settings meanwhile"),
