@@ -393,10 +393,9 @@ fn upgrade_with_a_tokens_file(release: Release) {
 fn cluster_settings_wait_for_members_of_an_older_release() {
     let [.., release] = RELEASES;
     let mut cluster = of_released(release, 3, "");
-    cluster.nodes[0].program = today();
-    cluster.nodes[0].env.push(("MMAPD_STORAGE__QUOTA".into(), "3GiB".into()));
-    cluster.start_all();
-    let node = &cluster.nodes[0];
+    let node = &mut cluster.nodes[0];
+    node.env.push(("MMAPD_STORAGE__QUOTA".into(), "3GiB".into()));
+    restart(node, today());
     assert_eq!(ask(node, "", "GET /v1/settings").json()["missing"], json!([2, 3]));
     assert!(!ask(node, "", "GET /v1/status").text().contains("settings-differ"));
     let change = br#"{"storage.quota": "4GiB"}"#;
