@@ -48,7 +48,7 @@ mod replicate;
 mod rules;
 mod silence;
 mod snapshot_transfers;
-pub(crate) mod sweep;
+pub(super) mod sweep;
 mod window;
 
 use std::collections::{BTreeMap, VecDeque};
