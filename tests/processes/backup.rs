@@ -379,7 +379,8 @@ fn a_damaged_database_gives_no_backup() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut node = alone(dir.path());
     node.start();
-    fill(&mut node.client(), 300);
+    // The newest keys are read before the response begins, so the corrupt one must be older.
+    fill(&mut node.client(), 600);
     // It brings all keys into the database.
     backup(&mut node.client());
     node.signal(Signal::TERM);
