@@ -8,7 +8,7 @@ use store::{DbState, PairHeader, PairReceiver, Pairs, PinnedCheckpoint};
 use testing::{Rng, checkpoint};
 
 /// Many transactions come close to this budget, or exceed it.
-const TIGHT_LIMITS: Limits = Limits { steps: 100, steps_per_part: 40, ..SMALL_LIMITS };
+const TIGHT_LIMITS: Limits = Limits { steps: 20, steps_per_part: 20, ..SMALL_LIMITS };
 
 fn pin(machine: &mut Machine) -> PinnedCheckpoint {
     checkpoint(&mut machine.db);
