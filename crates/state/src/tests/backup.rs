@@ -7,9 +7,6 @@ use crate::backup::{WITHOUT_HISTORY, drop_archive, drop_history, stream};
 use store::{DbState, PairHeader, PairReceiver, Pairs, PinnedCheckpoint};
 use testing::{Rng, checkpoint};
 
-/// Many transactions come close to this budget, or exceed it.
-const TIGHT_LIMITS: Limits = Limits { steps: 20, steps_per_part: 20, ..SMALL_LIMITS };
-
 fn pin(machine: &mut Machine) -> PinnedCheckpoint {
     checkpoint(&mut machine.db);
     machine.db.pin().unwrap()
@@ -26,7 +23,7 @@ fn restore(chunks: &[Bytes]) -> Result<Machine, StoreError> {
     let mut receiver = PairReceiver::create(&*disk, &options(), WITHOUT_HISTORY, header)?;
     chunks[1..].iter().try_for_each(|chunk| receiver.push(chunk))?;
     receiver.finish(IDENTITY)?;
-    Ok(Machine { db: open(&disk), disk, time_ms: 1000, limits: TIGHT_LIMITS, steps: 0 })
+    Ok(Machine { db: open(&disk), disk, time_ms: 1000, limits: SMALL_LIMITS, steps: 0 })
 }
 
 fn row(table: Table, version: u64, name: &'static str, text: &str) -> Command {
@@ -93,7 +90,10 @@ fn a_replay_does_not_depend_on_the_backup_that_it_begins_with() {
     let mut amid_deletions = 0;
     for seed in 0..12 {
         let mut rng = Rng::new(seed);
-        let mut original = Machine { limits: TIGHT_LIMITS, ..Machine::with_rules(PREVIOUS_RULES) };
+        // With the smaller budgets, many transactions are rejected.
+        let limits =
+            Limits { steps: 20 + 10 * seed, steps_per_part: 10 + 5 * seed, ..SMALL_LIMITS };
+        let mut original = Machine { limits, ..Machine::with_rules(PREVIOUS_RULES) };
         let mut model = Model::default();
         model.rules = PREVIOUS_RULES;
         let mut log = Vec::new();
@@ -105,7 +105,7 @@ fn a_replay_does_not_depend_on_the_backup_that_it_begins_with() {
                 model.rules = RULES;
             }
             let deletes = original.db.state().deletions > 0;
-            if nth >= 50 && rng.below(if deletes { 25 } else { 100 }) == 0 {
+            if nth >= 50 && rng.below(if deletes { 12 } else { 100 }) == 0 {
                 amid_deletions += u32::from(deletes);
                 // It is read at the end, when later checkpoints have replaced its pages.
                 backups.push((nth, pin(&mut original)));
@@ -122,7 +122,7 @@ fn a_replay_does_not_depend_on_the_backup_that_it_begins_with() {
         drop_history(&mut original.db).unwrap();
         original.assert_consistent();
         for (from, pinned) in backups {
-            let mut copy = restore(&chunks(&pinned)).unwrap();
+            let mut copy = Machine { limits, ..restore(&chunks(&pinned)).unwrap() };
             copy.assert_consistent();
             for (entry, wanted) in &log[from..] {
                 assert!(effect(&mut copy, entry) == *wanted, "seed {seed}, from {from}: {entry:?}");
