@@ -38,8 +38,8 @@ fn the_check_and_the_start_reject_the_same_settings() {
 #[test]
 fn the_check_finds_conflicting_ports_and_too_few_open_files() {
     let dir = tempfile::tempdir().unwrap();
-    let probes = [("MMAPD_HTTP__PROBE_LISTEN", "127.0.0.1:3001")];
-    expect(&output(dir.path(), &["--check-config"], &probes), 78, &[], &["also listens"]);
+    let twice = [("MMAPD_NODE__ALSO_LISTEN", "127.0.0.1:3001")];
+    expect(&output(dir.path(), &["--check-config"], &twice), 78, &[], &["also listens"]);
     let mut limited = Command::new("sh");
     limited.args([
         "-c",

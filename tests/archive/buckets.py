@@ -182,8 +182,10 @@ def a_strict_bucket_works_for_the_cluster_and_every_command(site: Site) -> None:
             tunnel.hosts.clear()
             assert "restorable" in site.execute(site.binary, "backups", f"--from={url}", env=env | {"NO_PROXY": no_proxy})
             assert bool(tunnel.hosts) != bool(no_proxy)
+        tunnel.hosts.clear()
         wrong = site.failed_restore(url, env | {"https_proxy": tunnel.url.replace("user", "other")}, 74)
-        assert "through the proxy http://127.0.0.1" in wrong and "authentication" in wrong, wrong
+        assert "through the proxy http://127.0.0.1" in wrong and "authorization required" in wrong, wrong
+        assert len(tunnel.hosts) == 1, "it was retried"
         assert "tunnel-password" not in wrong + (cluster.home / "log").read_text()
         assert all("/eu-west-1/s3/" in it.headers["authorization"] for it in proxy.requests)
 

@@ -184,3 +184,44 @@ pub(crate) fn buffer_for(name: &str, size: u64) -> Result<Vec<u8>, Error> {
     let capacity = usize::try_from(size).ok().filter(|_| size <= layout::OBJECT_MAX);
     capacity.map(Vec::with_capacity).ok_or_else(|| Error::corrupt(name, "it is too large"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(path: &std::path::Path) -> Bucket {
+        let destination = Destination::new(path.to_str().unwrap(), &Default::default());
+        Bucket::open(destination.unwrap()).unwrap()
+    }
+
+    #[test]
+    fn only_create_makes_the_buckets_own_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = open(dir.path()).below("mount").below("cluster");
+        let name = layout::name("log/1", b"x", "");
+        let error = bucket.put(&name, b"x".into()).unwrap_err();
+        assert!(error.to_string().ends_with("does not exist; is it mounted?"), "{error}");
+        assert!(open(dir.path()).children().unwrap().is_empty());
+        assert!(matches!(bucket.get(&name), Err(Error::Corrupt { .. })));
+        bucket.create().unwrap();
+        bucket.put(&name, b"x".into()).unwrap();
+        assert_eq!(bucket.get(&name).unwrap(), "x");
+    }
+
+    #[test]
+    fn a_listing_can_be_limited_to_the_end_of_one_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = open(dir.path());
+        for name in ["log/3", "log/1", "log/2", "logs/4", "file"] {
+            bucket.put(name, Vec::new()).unwrap();
+        }
+        let names = |directory, after| -> Vec<_> {
+            bucket.list_in(directory, after).unwrap().into_iter().map(|it| it.name).collect()
+        };
+        assert_eq!(names("log", Some("log/1")), ["log/2", "log/3"]);
+        assert!(names("full", None).is_empty());
+        assert!(matches!(bucket.list_in("file", None), Err(Error::Denied(_))));
+        bucket.delete(&["log/2".into(), "full/1".into()]).unwrap();
+        assert_eq!(names("", None), ["file", "log/1", "log/3", "logs/4"]);
+    }
+}

@@ -99,7 +99,7 @@ impl Failure {
             )),
             Some(_) if error.is_connect() => permanent(format!("TLS handshake failed: {cause}")),
             // The type of a proxy's error is private.
-            _ if cause.contains("proxy authentication required") => permanent(cause),
+            _ if cause.contains("proxy authorization required") => permanent(cause),
             _ => Self::transient(cause),
         }
     }

@@ -70,6 +70,44 @@ impl Transport {
         self.has_responded.load(Ordering::Relaxed)
     }
 
+    /// Turns every error response into a [`Failure`].
+    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
+        let secrets = secrets(&request);
+        // It reports the errors of single objects with status 200.
+        let is_bulk_delete =
+            request.method() == Method::POST && request.uri().query() == Some("delete");
+        let wants_token = request.headers().contains_key("x-aws-ec2-metadata-token-ttl-seconds");
+        let mut received = self.send(request).await?;
+        self.has_responded.store(true, Ordering::Relaxed);
+        let status = received.status();
+        let headers = std::mem::take(received.headers_mut());
+        // On this status `object_store` falls back to IMDSv1, if AWS_IMDSV1_FALLBACK allows it.
+        let body = if wants_token && status == StatusCode::FORBIDDEN {
+            Bytes::new().into()
+        } else if status.is_success() && !is_bulk_delete {
+            let frames = chunks(received).map_ok(Frame::data).map_err(HttpError::from);
+            HttpResponseBody::new(StreamBody::new(frames))
+        } else {
+            let document = document(received).await?;
+            if let Some(mut failure) = Failure::of_response(status, &document, &secrets) {
+                let region = headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
+                let is_misdirected = failure.kind == Kind::Permanent && status.as_u16() <= 400;
+                if let Some(region) = region.filter(|_| is_misdirected) {
+                    failure.text += &format!(" (the bucket is in {})", quote(region, &secrets));
+                }
+                if is_bulk_delete && status == StatusCode::NOT_FOUND {
+                    failure.kind = Kind::Permanent;
+                }
+                return Err(failure);
+            }
+            document.into()
+        };
+        let mut response = HttpResponse::new(body);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        Ok(response)
+    }
+
     /// Waits for the response's headers for as long as the request's body makes progress.
     async fn send(&self, mut request: HttpRequest) -> Result<reqwest::Response, Failure> {
         let length = request.body().content_length();
@@ -115,37 +153,16 @@ impl HttpConnector for Transport {
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let secrets = secrets(&request);
-        // It reports the errors of single objects with status 200.
-        let is_bulk_delete =
-            request.method() == Method::POST && request.uri().query() == Some("delete");
-        let wants_token = request.headers().contains_key("x-aws-ec2-metadata-token-ttl-seconds");
-        let mut received = self.send(request).await?;
-        self.has_responded.store(true, Ordering::Relaxed);
-        let status = received.status();
-        let headers = std::mem::take(received.headers_mut());
-        // On this status `object_store` falls back to IMDSv1, if AWS_IMDSV1_FALLBACK allows it.
-        let body = if wants_token && status == StatusCode::FORBIDDEN {
-            Bytes::new().into()
-        } else if status.is_success() && !is_bulk_delete {
-            let frames = chunks(received).map_ok(Frame::data).map_err(HttpError::from);
-            HttpResponseBody::new(StreamBody::new(frames))
-        } else {
-            let document = document(received).await?;
-            if let Some(mut failure) = Failure::of_response(status, &document, &secrets) {
-                let region = headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
-                let is_misdirected = failure.kind == Kind::Permanent && status.as_u16() <= 400;
-                if let Some(region) = region.filter(|_| is_misdirected) {
-                    failure.text += &format!(" (the bucket is in {})", quote(region, &secrets));
-                }
-                return Err(failure.into());
+        // The other requests go to STS or to the metadata service.
+        let is_for_s3 = request.headers().contains_key("x-amz-content-sha256");
+        let response = self.exchange(request).await.map_err(|Failure { kind, text }| {
+            if is_for_s3 {
+                return Failure { kind, text };
             }
-            document.into()
-        };
-        let mut response = HttpResponse::new(body);
-        *response.status_mut() = status;
-        *response.headers_mut() = headers;
-        Ok(response)
+            let kind = if kind == Kind::Transient { kind } else { Kind::Permanent };
+            Failure { kind, text: format!("cannot get the instance's credentials: {text}") }
+        });
+        Ok(response?)
     }
 }
 
@@ -176,4 +193,17 @@ async fn document(response: reqwest::Response) -> Result<Vec<u8>, Failure> {
         document.extend_from_slice(&chunk);
     }
     Ok(document)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_deadline_allows_for_buffered_bytes_but_not_for_the_whole_object() {
+        let now = Instant::now();
+        let after = |steps| (0..steps).fold(now, |it, _| extended(it, now, 64 << 10)) - now;
+        assert_eq!(after(16), STALL + time_to_drain(1 << 20));
+        assert_eq!(after(512), STALL + time_to_drain(SEND_BUFFER));
+    }
 }
