@@ -10,7 +10,9 @@ from typing import Any, Self
 from tests.support.commands import ROOT, isolated, raise_loopback, run
 from tests.support.nodes import Mmapd, get, wait_for
 
-WEED = ROOT / "target/tools/seaweedfs/bin/weed"
+# Version 4.18 blocks uploads for its first 15 s, and has sockets in /tmp that concurrent runs would share.
+VERSION = "4.09"
+WEED = ROOT / f"target/tools/seaweedfs-{VERSION}/bin/weed"
 ENDPOINT = "http://127.0.0.1:8333"
 KEY_ID, SECRET = "test-id", "test-secret"
 KEYS = {KEY_ID: SECRET, "next-id": "next-secret"}
@@ -22,7 +24,7 @@ def isolate(module: str) -> None:
     """Restarts the module in a network namespace that has only loopback, with the test server's keys."""
     if os.getpid() != 1:
         if not WEED.exists():
-            run("micromamba", "create", "-y", "-p", WEED.parents[1], "-c", "conda-forge", "seaweedfs=4.18")
+            run("micromamba", "create", "-y", "-p", WEED.parents[1], "-c", "conda-forge", f"seaweedfs={VERSION}")
         env = {name: value for name, value in os.environ.items() if name in ("PATH", "TMPDIR")}
         env |= {"AWS_ENDPOINT_URL": ENDPOINT, "AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET}
         sys.exit(subprocess.run(isolated(module, *sys.argv[1:]), env=env, check=False).returncode)
