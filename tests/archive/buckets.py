@@ -178,6 +178,7 @@ def a_strict_bucket_works_for_the_cluster_and_every_command(site: Site) -> None:
             assert site.execute(site.binary, "get", "color", env=cluster.login).strip() == "blue"
             cluster.archive("size", "large")
         assert site.restored(url, env) == {"color": "blue", "size": "large"}
+        site.execute(site.binary, "backups", "verify", f"--from={url}", env=env)
         for no_proxy in ("", DOMAIN):
             tunnel.hosts.clear()
             assert "restorable" in site.execute(site.binary, "backups", f"--from={url}", env=env | {"NO_PROXY": no_proxy})
