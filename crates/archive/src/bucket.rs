@@ -1,11 +1,10 @@
 //! The objects below one prefix, in a directory or in S3. An operation fails once it has made no
-//! progress for [`STALL`], however large its object is.
+//! progress for 30 s, however large its object is.
 //!
 //! The calling thread both allocates and frees the buffer of an object. The allocator is slow to
 //! reuse large blocks that another thread has freed, so memory would grow with the backup.
 
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
@@ -13,19 +12,9 @@ use tokio::runtime::{Builder, Runtime};
 use crate::destination::{Destination, Service};
 use crate::directory::Directory;
 use crate::error::Error;
-use crate::inventory::Listed;
-use crate::layout;
 use crate::s3;
-
-pub(crate) const STALL: Duration = Duration::from_secs(30);
-/// The progress of bytes that wait in the kernel's buffers is invisible. They are assumed to drain
-/// at least this fast.
-const BUFFERED_BYTES_PER_SECOND: f64 = 32_768.0;
-
-/// How long `bytes` may take to leave the kernel's buffers.
-pub(crate) fn time_to_drain(bytes: usize) -> Duration {
-    Duration::from_secs_f64(bytes as f64 / BUFFERED_BYTES_PER_SECOND)
-}
+use archiver::inventory::Listed;
+use archiver::layout;
 
 /// The archive has its own threads, so that a hung destination cannot occupy those of the node.
 pub(crate) fn runtime() -> &'static Runtime {
@@ -177,12 +166,6 @@ impl Bucket {
             Store::S3(prefix) => runtime().block_on(prefix.delete(names)),
         }
     }
-}
-
-/// An empty buffer for the object `name`, which has `size` bytes.
-pub(crate) fn buffer_for(name: &str, size: u64) -> Result<Vec<u8>, Error> {
-    let capacity = usize::try_from(size).ok().filter(|_| size <= layout::OBJECT_MAX);
-    capacity.map(Vec::with_capacity).ok_or_else(|| Error::corrupt(name, "it is too large"))
 }
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use rustix::fs::Mode;
 use rustix::io::Errno;
 use rustix::process::umask;
 
-use crate::bucket::{STALL, buffer_for, time_to_drain};
 use crate::error::Error;
-use crate::inventory::Listed;
+use crate::limits::{STALL, buffer_for, time_to_drain};
+use archiver::inventory::Listed;
 use files::Draft;
 use replica::tasks;
 

@@ -22,6 +22,7 @@ mod encryption;
 mod error;
 mod forks;
 mod listing;
+mod limits;
 mod node;
 mod parts;
 mod replay;

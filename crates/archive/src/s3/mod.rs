@@ -15,10 +15,10 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 
-use crate::bucket::buffer_for;
 use crate::error::Error;
-use crate::inventory::Listed;
+use crate::limits::buffer_for;
 pub(crate) use access::{Access, Lookup, nonempty};
+use archiver::inventory::Listed;
 use failure::{Failure, Kind, causes, root_cause};
 use keys::Keys;
 use transport::Transport;

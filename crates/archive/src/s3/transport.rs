@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::access::Access;
 use super::failure::{Failure, Kind, quote, root_cause};
-use crate::bucket::{STALL, time_to_drain};
 use crate::error::Error;
+use crate::limits::{STALL, time_to_drain};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Linux's default limit for a socket's send buffer.
