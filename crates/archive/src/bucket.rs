@@ -1,11 +1,10 @@
 //! The objects below one prefix, in a directory or in S3. An operation fails once it has made no
-//! progress for [`STALL`], however large its object is.
+//! progress for 30 s, however large its object is.
 //!
 //! The calling thread both allocates and frees the buffer of an object. The allocator is slow to
 //! reuse large blocks that another thread has freed, so memory would grow with the backup.
 
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
@@ -13,19 +12,9 @@ use tokio::runtime::{Builder, Runtime};
 use crate::destination::{Destination, Service};
 use crate::directory::Directory;
 use crate::error::Error;
-use crate::inventory::Listed;
-use crate::layout;
 use crate::s3;
-
-pub(crate) const STALL: Duration = Duration::from_secs(30);
-/// The progress of bytes that wait in the kernel's buffers is invisible. They are assumed to drain
-/// at least this fast.
-const BUFFERED_BYTES_PER_SECOND: f64 = 32_768.0;
-
-/// How long `bytes` may take to leave the kernel's buffers.
-pub(crate) fn time_to_drain(bytes: usize) -> Duration {
-    Duration::from_secs_f64(bytes as f64 / BUFFERED_BYTES_PER_SECOND)
-}
+use archiver::inventory::Listed;
+use archiver::layout;
 
 /// The archive has its own threads, so that a hung destination cannot occupy those of the node.
 pub(crate) fn runtime() -> &'static Runtime {
@@ -179,8 +168,43 @@ impl Bucket {
     }
 }
 
-/// An empty buffer for the object `name`, which has `size` bytes.
-pub(crate) fn buffer_for(name: &str, size: u64) -> Result<Vec<u8>, Error> {
-    let capacity = usize::try_from(size).ok().filter(|_| size <= layout::OBJECT_MAX);
-    capacity.map(Vec::with_capacity).ok_or_else(|| Error::corrupt(name, "it is too large"))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(path: &std::path::Path) -> Bucket {
+        let destination = Destination::new(path.to_str().unwrap(), &Default::default());
+        Bucket::open(destination.unwrap()).unwrap()
+    }
+
+    #[test]
+    fn only_create_makes_the_buckets_own_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = open(dir.path()).below("mount").below("cluster");
+        let name = layout::name("log/1", b"x", "");
+        let error = bucket.put(&name, b"x".into()).unwrap_err();
+        assert!(error.to_string().ends_with("does not exist; is it mounted?"), "{error}");
+        assert!(open(dir.path()).children().unwrap().is_empty());
+        assert!(matches!(bucket.get(&name), Err(Error::Corrupt { .. })));
+        bucket.create().unwrap();
+        bucket.put(&name, b"x".into()).unwrap();
+        assert_eq!(bucket.get(&name).unwrap(), "x");
+    }
+
+    #[test]
+    fn a_listing_can_be_limited_to_the_end_of_one_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = open(dir.path());
+        for name in ["log/3", "log/1", "log/2", "logs/4", "file"] {
+            bucket.put(name, Vec::new()).unwrap();
+        }
+        let names = |directory, after| -> Vec<_> {
+            bucket.list_in(directory, after).unwrap().into_iter().map(|it| it.name).collect()
+        };
+        assert_eq!(names("log", Some("log/1")), ["log/2", "log/3"]);
+        assert!(names("full", None).is_empty());
+        assert!(matches!(bucket.list_in("file", None), Err(Error::Denied(_))));
+        bucket.delete(&["log/2".into(), "full/1".into()]).unwrap();
+        assert_eq!(names("", None), ["file", "log/1", "log/3", "logs/4"]);
+    }
 }
