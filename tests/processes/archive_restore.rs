@@ -46,9 +46,14 @@ impl S3 {
         Self { endpoint, requests }
     }
 
-    fn count(&self, part: &str) -> usize {
-        self.requests.lock().expect("a lock").iter().filter(|it| it.contains(part)).count()
+    fn reads(&self, part: &str) -> usize {
+        self.requests.lock().expect("a lock").iter().filter(|it| reads_object(it, part)).count()
     }
+}
+
+/// Whether a request is for an object whose name has this part.
+fn reads_object(target: &str, part: &str) -> bool {
+    !target.contains('?') && target.contains(part)
 }
 
 fn serve(mut stream: &TcpStream, root: &Path, rule: &Rule, requests: &Mutex<Vec<String>>) {
@@ -189,17 +194,19 @@ fn a_restore_reads_ahead_rides_out_outages_and_ignores_what_it_does_not_need() {
     let broken = last.clone();
     let rule = move |target: &str, seen: &dyn Fn() -> Vec<String>| {
         let count = |part: &str| seen().iter().filter(|it| it.contains(part)).count();
-        if target.contains(&needed[0]) {
-            wait("requests for later objects", || (count(&needed[4]) > 0).then_some(()));
+        let reads = |name: &str| seen().iter().filter(|it| reads_object(it, name)).count();
+        if reads_object(target, &needed[0]) {
+            wait("requests for later objects", || (reads(&needed[4]) > 0).then_some(()));
         }
-        if old.iter().any(|name| !target.contains('?') && target.ends_with(name)) {
+        if old.iter().any(|name| reads_object(target, name)) {
             return Some((403, "<Error><Code>AccessDenied</Code></Error>".into()));
         }
-        let is_busy = ["delimiter=", "continuation-token=", &format!("/{}", needed[2])]
+        let is_busy = ["delimiter=", "continuation-token="]
             .iter()
-            .any(|part| target.contains(part) && count(part) <= 4);
-        (is_busy || target.ends_with(&broken))
-            .then(|| (503, "<Error><Code>SlowDown</Code></Error>".into()))
+            .any(|part| target.contains(part) && count(part) <= 4)
+            || (reads_object(target, &needed[2]) && reads(&needed[2]) <= 4)
+            || reads_object(target, &broken);
+        is_busy.then(|| (503, "<Error><Code>SlowDown</Code></Error>".into()))
     };
     let s3 = S3::start(&it, Box::new(rule));
     let (result, messages) = verify(&it, &s3.endpoint, &[&from, "--at", &time], 0);
@@ -210,19 +217,18 @@ fn a_restore_reads_ahead_rides_out_outages_and_ignores_what_it_does_not_need() {
     assert_eq!(result["warnings"], json!([]));
     has(&messages, "SlowDown; retrying for up to");
     has(&messages, &format!("using the S3 endpoint {} ", s3.endpoint));
-    assert!(s3.count("start-after=") > 0, "the listing began again");
+    let is_resumed =
+        s3.requests.lock().expect("a lock").iter().any(|it| it.contains("start-after="));
+    assert!(is_resumed, "the listing began again");
 
     let s3 = S3::start(&it, Box::new(|_, _| None));
     verify(&it, &s3.endpoint, &[&from, &format!("--revision={}", revisions[4])], 0);
-    let is_get = |it: &&String| !it.contains('?');
-    let read: Vec<_> = s3.requests.lock().expect("a lock").iter().filter(is_get).cloned().collect();
-    assert!(!read.iter().any(|it| it.ends_with(&past) || it.ends_with(&last)), "{read:?}");
-    assert_eq!(read.iter().filter(|it| it.contains("/full/")).count(), 1, "{read:?}");
+    assert_eq!([past.as_str(), &last, "/full/"].map(|part| s3.reads(part)), [0, 0, 1]);
 
     for directory in ["full", "parts"] {
         let newest = format!("/{directory}/{full:020}");
         let denied = move |target: &str, _: &dyn Fn() -> Vec<String>| {
-            (!target.contains('?') && target.contains(&newest)).then(|| (403, String::new()))
+            reads_object(target, &newest).then(|| (403, String::new()))
         };
         let (result, _) = verify(&it, &S3::start(&it, Box::new(denied)).endpoint, &[&from], 0);
         assert!(result["full_revision"].as_u64() < Some(full));
@@ -312,8 +318,12 @@ fn a_restore_past_a_fork_fails_with_or_without_a_note() {
     let forked = it.archived(it.put("k", "original"));
     it.cluster.nodes[0].kill();
     let is_refused = |it: &Fixture| {
-        for args in [&[][..], &[&*format!("--revision={forked}")], &["--at", &now()]] {
-            let (output, _) = it.restore(args, 1);
+        // Both copies may begin their next term with the same entry.
+        let (output, _) = it.restore(&[], 1);
+        let is_named = |index: &u64| output.contains(&format!("fork after revision {index}:"));
+        let last_shared = (last_shared..forked).find(is_named).expect(&output);
+        for point in [format!("--revision={forked}"), format!("--at={}", now())] {
+            let (output, _) = it.restore(&[&point], 1);
             has(&output, &format!("fork after revision {last_shared}"));
             has(&output, &format!("--revision {last_shared} and earlier"));
         }
@@ -382,19 +392,12 @@ fn verify_restores_what_the_cluster_reports_and_leaves_nothing_behind() {
     has(&messages, &format!("but the cluster reports that revision {last} is restorable"));
 
     let down = |target: &str, _: &dyn Fn() -> Vec<String>| {
-        (!target.contains('?') && target.contains("/log/")).then(|| (503, String::new()))
+        reads_object(target, "/log/").then(|| (503, String::new()))
     };
     let s3 = S3::start(&it, Box::new(down));
     let args = ["backups", "verify", "--from", S3_URL, "--identity=key"];
     let mut job = mmapctl(&it, &s3.endpoint, &args).stderr(Stdio::null()).spawn().expect("it runs");
-    let is_replaying = || {
-        s3.requests
-            .lock()
-            .expect("a lock")
-            .last()
-            .is_some_and(|it| !it.contains('?') && it.contains("/log/"))
-    };
-    wait("the replay", || is_replaying().then_some(()));
+    wait("the replay", || (s3.reads("/log/") > 0).then_some(()));
     assert!(!files(&it.dir.path().join("tmp")).is_empty());
     kill_process(Pid::from_child(&job), Signal::TERM).expect("a signal");
     assert_eq!(job.wait().expect("it ends").code(), Some(1));
