@@ -286,7 +286,7 @@ fn a_wrong_clock_is_outvoted_or_named() {
     let full = take_full_backup(&mut it, later);
     let last = it.archived(it.put("last", "v"));
     let end = now();
-    it.archived(it.put("too late", "v"));
+    it.archived(it.put("excluded", "v"));
     it.cluster.nodes[0].kill();
     let (result, _) = verify(&it, &closed_port(), &[&from, "--at", &end], 0);
     assert_eq!((&result["revision"], &result["full_revision"]), (&json!(last), &json!(full)));

@@ -157,7 +157,9 @@ impl<'a> Archive<'a> {
         let mut reader = self.read_manifests(&manifests, 1);
         let mut failure = None;
         for (number, (_, Listed { name, stored_ms, .. })) in manifests.iter().enumerate() {
-            let unpacked = read_manifest(&mut reader, name).and_then(|manifest| {
+            let manifest = read_manifest(&mut reader, name);
+            let has_manifest = manifest.is_ok();
+            let unpacked = manifest.and_then(|manifest| {
                 forks.name(manifest.index, manifest.chain);
                 let full =
                     Full { name: name.clone(), manifest, stored_ms: *stored_ms, is_usable: true };
@@ -177,7 +179,10 @@ impl<'a> Archive<'a> {
                     let point = self.replay(&full, replay, target, &mut forks)?;
                     return Ok(Reached { point, full: index, is_latest: point.index == newest });
                 }
-                Err(error @ (Error::Config(_) | Error::Local(_))) => return Err(error),
+                // A missing key or a full disk would fail an older backup too.
+                Err(error @ (Error::Config(_) | Error::Local(_))) if has_manifest => {
+                    return Err(error);
+                }
                 // An older backup is the usual choice for a time that close to this one.
                 Err(doubt @ Error::NotCovered(_)) => drop(failure.get_or_insert(doubt)),
                 Err(error) => {
