@@ -210,7 +210,7 @@ impl Request {
         let bucket = bucket.clone();
         let name = name.to_owned();
         let task = tasks::spawn_on(runtime().handle(), async move {
-            let content = bucket.fetch(&name).await;
+            let content = bucket.fetch(&name).await.map(|it| Bytes::from_owner(Lent(it)));
             flag.store(matches!(content, Err(Error::Unavailable(_))), Relaxed);
             drop(sender.send(content));
         });
@@ -221,6 +221,23 @@ impl Request {
 impl Drop for Request {
     fn drop(&mut self) {
         self.task.abort();
+    }
+}
+
+/// A buffer that returns to the runtime's thread, which allocated it. The allocator does not reuse
+/// large blocks that another thread has freed, so memory would grow with the backup.
+struct Lent(Bytes);
+
+impl AsRef<[u8]> for Lent {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        let buffer = std::mem::take(&mut self.0);
+        tasks::spawn_on(runtime().handle(), async move { drop(buffer) });
     }
 }
 
