@@ -3,9 +3,8 @@
 //! | module | role |
 //! |---|---|
 //! | `destination`, `bucket`, `directory`, `s3` | validate a location, and read and write its objects |
-//! | `layout`, `encryption` | the names and contents of objects |
-//! | `inventory` | what an archive can restore, and what retention may delete |
-//! | `archiver` | uploads, verifies and prunes on a running node |
+//! | `encryption`, `parts` | the contents of objects |
+//! | `node` | runs the crate `archiver` on a node, and tests new destinations |
 //! | `restore`, `replay` | rebuild a database from an archive |
 //! | `source`, `listing` | retries and read-ahead for a restore; what it learns from names alone |
 //! | `clocks`, `forks` | notice wrong clocks and a second history during a restore |

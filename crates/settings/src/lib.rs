@@ -428,7 +428,7 @@ pub struct Limits {
 #[serde(default, deny_unknown_fields)]
 pub struct Backup {
     /// Where to store continuous backups: `s3://BUCKET/PREFIX`, or a directory that all nodes
-    /// share. If empty, they are disabled.
+    /// share. Once they have begun, only `mmapctl backups disable` ends them.
     pub url: String,
     /// URL of an S3-compatible service. Defaults to `AWS_ENDPOINT_URL`, or else to Amazon S3.
     pub endpoint: String,
@@ -465,7 +465,8 @@ pub struct Backup {
     /// How long each point in time stays restorable. The latest point is always kept.
     #[serde(with = "units::duration")]
     pub retention: Duration,
-    /// How often to read back the newest full backup and the log after it.
+    /// How often to read back the newest full backup and the log after it. Older objects are read a
+    /// quarter as often.
     #[serde(with = "units::duration")]
     pub verify_interval: Duration,
     /// Log size up to which a node retains entries that are not uploaded yet. At most half of the
