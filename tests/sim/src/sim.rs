@@ -16,6 +16,7 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "it picks out the few messages it watches")]
 
 mod accounts;
+mod catalog;
 mod checks;
 mod clients;
 mod commands;
@@ -27,6 +28,7 @@ mod model;
 mod nodes;
 mod requests;
 mod set_back;
+mod tasks;
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::path::PathBuf;
@@ -371,8 +373,8 @@ enum Wait {
     Operator,
     /// An operator who asked for other members, and the node that joins by it.
     Change { joins: Option<usize> },
-    /// A task of `managed.rs`.
-    Task(managed::Wakeup),
+    /// A task of `tasks.rs`.
+    Task(tasks::Wakeup),
 }
 
 enum Happening {
@@ -405,7 +407,7 @@ enum Happening {
     Return { node: usize },
     Crash { node: usize, lifetime: u64 },
     Heal { cut: u64 },
-    Task(managed::Wakeup),
+    Task(tasks::Wakeup),
 }
 
 struct Due {
@@ -546,6 +548,7 @@ pub(crate) struct Sim {
     /// Chain, and digest and time, by applied index.
     chains: BTreeMap<u64, u64>,
     digests: BTreeMap<u64, (u128, u64)>,
+    tasks: tasks::Tasks,
     managed: managed::Managed,
     report: Report,
 }
@@ -625,7 +628,8 @@ impl Sim {
             wrong: None,
             chains: BTreeMap::new(),
             digests: BTreeMap::new(),
-            managed: managed::Managed::new(plan.seed),
+            tasks: tasks::Tasks::new(plan.seed ^ 0xca),
+            managed: managed::Managed::default(),
             report: Report::default(),
             plan,
         };
@@ -890,6 +894,18 @@ impl Sim {
     fn lives(&self, node: usize, lifetime: u64) -> bool {
         self.nodes[node].lifetime == lifetime && self.nodes[node].core.is_some()
     }
+}
+
+fn id_of(node: usize) -> NodeId {
+    NodeId(node as u64 + 1)
+}
+
+fn node_of(id: u64) -> usize {
+    usize::try_from(id - 1).expect("a small ID")
+}
+
+fn true_wall_ms(now_us: u64) -> u64 {
+    1_700_000_000_000 + now_us / 1000
 }
 
 /// By how many milliseconds a time of day is wrong: seconds, days, or years.

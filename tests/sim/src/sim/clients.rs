@@ -178,7 +178,7 @@ impl Sim {
                 let sent = Happening::SnapshotSent { node: sender, lifetime, to, installed };
                 self.later(1_000, sent);
             }
-            Wait::Task(wakeup) => self.task_answered(node, wakeup, answer),
+            Wait::Task(wakeup) => self.task_answered(wakeup, answer),
             Wait::Operator => match answer {
                 Answer::Defragmented(Ok(_)) => self.report.compactions += 1,
                 Answer::Defragmented(Err(DefragError::Busy | DefragError::Superseded)) => {}

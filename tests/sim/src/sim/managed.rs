@@ -12,17 +12,13 @@ mod catalog;
 mod enrollment;
 mod pki;
 mod rotation;
-mod tasks;
 
 use std::collections::BTreeMap;
 
 use credentials::pki::{PublicKey, Roster};
-use raft::types::NodeId;
 
-use super::{Sim, Violation};
+use super::{Sim, Violation, id_of, node_of};
 use pki::Machine;
-use tasks::Tasks;
-pub(super) use tasks::Wakeup;
 
 const CLUSTER: &str = "sim";
 /// How long a healed cluster may take to finish its enrollments and its rotation.
@@ -65,8 +61,8 @@ impl ManagedReport {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Managed {
-    tasks: Tasks,
     /// The machines that have credentials, by node.
     machines: BTreeMap<usize, Machine>,
     /// The key of the machine that each join token has admitted, by the token's hash.
@@ -75,26 +71,6 @@ pub(super) struct Managed {
     newest: Option<Roster>,
     /// How many operators have work left.
     operators: u32,
-}
-
-impl Managed {
-    pub(super) fn new(seed: u64) -> Self {
-        Self {
-            tasks: Tasks::new(seed ^ 0xca),
-            machines: BTreeMap::new(),
-            admitted: BTreeMap::new(),
-            newest: None,
-            operators: 0,
-        }
-    }
-}
-
-fn id_of(node: usize) -> NodeId {
-    NodeId(node as u64 + 1)
-}
-
-fn node_of(id: u64) -> usize {
-    usize::try_from(id - 1).expect("a small ID")
 }
 
 impl Sim {
@@ -170,8 +146,7 @@ impl Sim {
         self.managed.newest = Some(roster.clone());
     }
 
-    /// Whether a request from `from` reaches a process on `to`.
-    fn reaches(&self, from: usize, to: usize) -> bool {
-        self.is_running(to) && !self.cut[from][to] && !self.cut[to][from]
+    pub(super) fn lacks_credentials(&self, node: usize) -> bool {
+        self.plan.managed && !self.managed.machines.contains_key(&node)
     }
 }

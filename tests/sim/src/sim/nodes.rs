@@ -224,8 +224,7 @@ impl Sim {
         half: Half,
     ) -> Result<(), Violation> {
         let mut work = Actions::default();
-        let wall_ms =
-            (1_700_000_000_000 + self.now / 1000).strict_add_signed(self.nodes[node].skew_ms);
+        let wall_ms = true_wall_ms(self.now).strict_add_signed(self.nodes[node].skew_ms);
         let now = Now { wall_ms, mono_us: self.now * TICK_US / self.nodes[node].tick_us };
         let Some(core) = self.nodes[node].core.as_mut() else { return Ok(()) };
         core.set_now(now);

@@ -6,12 +6,12 @@ use credentials::enrollment::{EnrollmentError, Records};
 use credentials::pki::Roster;
 use engine::{Answer, Event, MemberChange, MembershipError};
 use raft::types::Rules;
-use state::{Applied, Catalog, Command, Request, Table, View, rules};
+use state::{Catalog, Table, View, rules};
 
-use super::pki::wall_ms;
-use super::tasks::{POLL_US, Task};
-use super::{CLUSTER, node_of};
-use crate::sim::{Sim, Wait};
+use super::CLUSTER;
+use crate::sim::catalog::{ask_leader, commit};
+use crate::sim::tasks::{POLL_US, Task};
+use crate::sim::{Sim, true_wall_ms};
 
 /// A copy of what tasks read from one view.
 pub(super) struct LocalState {
@@ -27,7 +27,7 @@ impl LocalState {
     }
 
     pub(super) fn records(&self, now_us: u64) -> Option<Records> {
-        Records::decode(&self.catalog.rows, CLUSTER, wall_ms(now_us)).ok()
+        Records::decode(&self.catalog.rows, CLUSTER, true_wall_ms(now_us)).ok()
     }
 }
 
@@ -37,12 +37,6 @@ pub(super) fn members_in(view: &View) -> Option<ClusterMembers> {
 }
 
 impl Sim {
-    /// The state of a node, which may be empty or outdated. `None` while it is being rebuilt.
-    pub(super) fn local_view(&self, node: usize) -> Option<View> {
-        let published = self.nodes[node].core.as_ref()?.published();
-        (!published.is_withheld()).then(|| View::new(published.snapshot()))
-    }
-
     /// `None` if the node is down, or if a page is corrupt.
     pub(super) fn local_state(&self, node: usize) -> Option<LocalState> {
         let view = self.local_view(node)?;
@@ -57,39 +51,11 @@ impl Sim {
 
 /// Reads linearizably.
 pub(super) async fn read(task: &Task, node: usize) -> Option<LocalState> {
-    let state = task.ask(node, |wait| Event::Read(vec![wait])).await?.state?;
+    let state = task.read(node, move |sim| sim.local_state(node)).await?;
     if let Some(roster) = state.roster() {
         task.with(move |sim| sim.observe(&roster)).await;
     }
     Some(state)
-}
-
-/// Forwards a request to the leader that `node` knows.
-async fn ask_leader(
-    task: &Task,
-    node: usize,
-    request: impl FnOnce(Wait) -> Event<Wait> + 'static,
-) -> Option<Answer> {
-    task.delay().await;
-    let leader = task.with(move |sim| {
-        let leader = node_of(sim.nodes[node].core.as_ref()?.raft().leader()?.0);
-        sim.reaches(node, leader).then_some(leader)
-    });
-    let reply = task.ask(leader.await?, request).await?;
-    task.delay().await;
-    (!task.fails(10)).then_some(reply.answer)
-}
-
-/// Commits the rows if the table still has their version. Returns whether it had.
-async fn commit(task: &Task, node: usize, catalog: Catalog) -> Option<bool> {
-    let changes = catalog.rows.into_iter().map(|(name, row)| (name, Some(row))).collect();
-    let command = Command::Catalog { table: Table::Enrollment, version: catalog.version, changes };
-    let payload = Request::from(command).encode();
-    match ask_leader(task, node, |wait| Event::Propose(vec![(wait, payload)])).await? {
-        Answer::Write(Ok(Applied::Cataloged { .. })) => Some(true),
-        Answer::Write(Ok(Applied::ConditionFailed { .. })) => Some(false),
-        _ => None,
-    }
 }
 
 /// Changes the records atomically. `change` runs again after a concurrent change.
@@ -101,11 +67,12 @@ pub(super) async fn update<T>(
     loop {
         let before = read(task, node).await?.catalog;
         let mut after = before.clone();
-        let result = Records::modify(&mut after.rows, CLUSTER, wall_ms(task.now_us()), &mut change);
+        let result =
+            Records::modify(&mut after.rows, CLUSTER, true_wall_ms(task.now_us()), &mut change);
         if after == before {
             return Some(result);
         }
-        if commit(task, node, after).await? {
+        if commit(task, node, Table::Enrollment, after).await? {
             // The server waits until its node has applied the change.
             read(task, node).await;
             return Some(result);
@@ -133,7 +100,7 @@ pub(super) async fn store_first_roster(task: &Task, roster: Roster) {
                 return Some(true);
             }
             records.overwrite(&mut state.catalog.rows);
-            commit(task, node, state.catalog).await
+            commit(task, node, Table::Enrollment, state.catalog).await
         });
         if stored.await == Some(true) {
             return;

@@ -10,11 +10,11 @@ use engine::MemberChange;
 use raft::types::NodeId;
 
 use super::catalog::{self, change_members};
-use super::pki::{Identity, Machine, SimKey, sign, wall_ms};
-use super::tasks::{POLL_US, Task};
+use super::pki::{Identity, Machine, SimKey, sign};
 use super::{id_of, node_of};
 use crate::sim::members::{SLOTS, told_by};
-use crate::sim::{Happening, Sim};
+use crate::sim::tasks::{POLL_US, Task};
+use crate::sim::{Happening, Sim, true_wall_ms};
 
 /// Hands out one join token at a time until the faults end.
 pub(super) async fn operate(task: Task) {
@@ -44,7 +44,7 @@ async fn create_token(task: &Task) -> Option<String> {
     let secret = u128::from(task.below(u64::MAX)).to_le_bytes();
     // Some tokens expire while they are redeemed.
     let ttl_ms = if task.fails(6) { task.below(1_000) } else { 3_600_000 };
-    let expires_ms = wall_ms(task.now_us()) + ttl_ms;
+    let expires_ms = true_wall_ms(task.now_us()) + ttl_ms;
     let token = task.call(async move |task, node| {
         let added = catalog::update(task, node, |records| {
             records.add_token(secret, expires_ms, Creator::Anonymous)

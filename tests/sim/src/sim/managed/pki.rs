@@ -8,16 +8,12 @@ use credentials::agent::{MemberCertificate, MemberCredentials, SigningKey, Signi
 use credentials::pki::{Authority, Member, PublicKey, Roster};
 use credentials::stored::Credential;
 
-use super::tasks::Task;
 use super::{CLUSTER, id_of, node_of};
-use crate::sim::Sim;
+use crate::sim::tasks::Task;
+use crate::sim::{Sim, true_wall_ms};
 
 /// Short enough that every run renews certificates.
 const LIFETIME: Duration = Duration::from_secs(24);
-
-pub(super) fn wall_ms(now_us: u64) -> u64 {
-    1_700_000_000_000 + now_us / 1000
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct SimKey {
@@ -57,7 +53,7 @@ impl SigningKey for SimKey {
 }
 
 pub(super) fn sign(request: SigningRequest<SimKey>, now_us: u64) -> MemberCertificate {
-    let expires_s = wall_ms(now_us) / 1000 + LIFETIME.as_secs();
+    let expires_s = true_wall_ms(now_us) / 1000 + LIFETIME.as_secs();
     MemberCertificate {
         pem: format!("-----BEGIN member {}.{}", request.id, request.signer.root()),
         key: Some(request.key),
@@ -129,7 +125,7 @@ impl Machine {
 
     pub(super) fn is_current(&self, roster: &Roster, now_us: u64) -> bool {
         let expires_ms = u64::from(self.saved.certificate.expires_s) * 1000;
-        self.saved.roster == *roster && wall_ms(now_us) < expires_ms
+        self.saved.roster == *roster && true_wall_ms(now_us) < expires_ms
     }
 }
 

@@ -11,10 +11,10 @@ use credentials::stored::Credential;
 use state::{Table, rules};
 
 use super::catalog::{self, members_in};
-use super::pki::{Identity, SimKey, sign, wall_ms};
-use super::tasks::Task;
+use super::pki::{Identity, SimKey, sign};
 use super::{id_of, node_of};
-use crate::sim::{Happening, Sim};
+use crate::sim::tasks::Task;
+use crate::sim::{Happening, Sim, true_wall_ms};
 
 const ROUND_US: u64 = 200_000;
 
@@ -107,7 +107,7 @@ struct Agent {
 impl Agent {
     fn now(&self) -> AgentTime {
         let now_us = self.task.now_us();
-        AgentTime { wall_ms: wall_ms(now_us), monotonic_ms: now_us / 1000 }
+        AgentTime { wall_ms: true_wall_ms(now_us), monotonic_ms: now_us / 1000 }
     }
 
     async fn run(mut self) {

@@ -13,8 +13,7 @@ use std::task::{Context, Poll, Waker};
 use engine::{Answer, Event};
 use testing::Rng;
 
-use super::catalog::LocalState;
-use crate::sim::{Happening, Sim, Violation, Wait};
+use super::{Happening, Sim, Violation, Wait, true_wall_ms};
 
 /// How long a task waits for a response.
 const TIMEOUT_US: u64 = 1_000_000;
@@ -23,34 +22,34 @@ pub(super) const POLL_US: u64 = 30_000;
 
 /// Identifies one suspension of a task, so that a late response or timeout resumes no later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::sim) struct Wakeup(u64);
+pub(super) struct Wakeup(u64);
 
-/// A core's response, with the node's state if the request was a successful read.
-pub(super) struct Reply {
-    pub(super) answer: Answer,
-    pub(super) state: Option<LocalState>,
-}
+type Action = Box<dyn FnOnce(&mut Sim)>;
+type Request = Box<dyn FnOnce(Wait) -> Event<Wait>>;
 
 enum Demand {
-    Run(Box<dyn FnOnce(&mut Sim)>),
+    Run(Action),
     Sleep(u64),
-    Ask(usize, Box<dyn FnOnce(Wait) -> Event<Wait>>),
+    /// The action runs at the moment when a read succeeds.
+    Ask(usize, Request, Option<Action>),
 }
 
 /// What the running task and the simulator share.
 struct Shared {
     rng: RefCell<Rng>,
     now_us: Cell<u64>,
+    wall_ms: Cell<u64>,
     is_chaos: Cell<bool>,
     demand: Cell<Option<Demand>>,
-    reply: Cell<Option<Reply>>,
+    reply: Cell<Option<Answer>>,
 }
 
 struct Suspended {
     future: Pin<Box<dyn Future<Output = ()>>>,
     /// The node and its lifetime. `None` for a task outside the cluster.
     process: Option<(usize, u64)>,
-    reply: Option<Reply>,
+    on_readable: Option<Action>,
+    reply: Option<Answer>,
 }
 
 pub(super) struct Tasks {
@@ -64,6 +63,7 @@ impl Tasks {
         let shared = Shared {
             rng: RefCell::new(Rng::new(seed)),
             now_us: Cell::new(0),
+            wall_ms: Cell::new(0),
             is_chaos: Cell::new(true),
             demand: Cell::new(None),
             reply: Cell::new(None),
@@ -73,6 +73,7 @@ impl Tasks {
 }
 
 /// A task's access to the simulator.
+#[derive(Clone)]
 pub(super) struct Task(Rc<Shared>);
 
 impl Task {
@@ -86,6 +87,11 @@ impl Task {
 
     pub(super) fn now_us(&self) -> u64 {
         self.0.now_us.get()
+    }
+
+    /// The wall clock of the task's node, which is wrong. Outside the cluster it is right.
+    pub(super) fn wall_ms(&self) -> u64 {
+        self.0.wall_ms.get()
     }
 
     pub(super) fn is_chaos(&self) -> bool {
@@ -130,12 +136,26 @@ impl Task {
         &self,
         node: usize,
         request: impl FnOnce(Wait) -> Event<Wait> + 'static,
-    ) -> Option<Reply> {
-        self.suspend(Demand::Ask(node, Box::new(request))).await;
+    ) -> Option<Answer> {
+        self.suspend(Demand::Ask(node, Box::new(request), None)).await;
         self.0.reply.take()
     }
 
-    /// Runs `handler` on any node with credentials, as a client's request would. `None` if the
+    /// Reads linearizably: `look` runs as soon as the state of `node` is current.
+    pub(super) async fn read<T: 'static>(
+        &self,
+        node: usize,
+        look: impl FnOnce(&mut Sim) -> Option<T> + 'static,
+    ) -> Option<T> {
+        let result = Rc::new(Cell::new(None));
+        let sender = Rc::clone(&result);
+        let request = Box::new(|wait| Event::Read(vec![wait]));
+        let action: Action = Box::new(move |sim| sender.set(look(sim)));
+        self.suspend(Demand::Ask(node, request, Some(action))).await;
+        result.take()
+    }
+
+    /// Runs `handler` on any node, as a client's request would. `None` if the
     /// response is lost or late, in which case the handler may still be running.
     pub(super) async fn call<T: 'static>(
         &self,
@@ -143,7 +163,7 @@ impl Task {
     ) -> Option<T> {
         self.delay().await;
         let running = self.with(|sim| {
-            let nodes = sim.managed.machines.keys().copied();
+            let nodes = (0..sim.nodes.len()).filter(|node| !sim.lacks_credentials(*node));
             nodes.filter(|node| sim.nodes[*node].core.is_some()).collect::<Vec<_>>()
         });
         let node = self.choose(&running.await);
@@ -166,14 +186,14 @@ impl Task {
 impl Sim {
     /// Starts a task in the current process of `node`, or outside the cluster.
     pub(super) fn spawn(&mut self, node: Option<usize>, run: impl AsyncFnOnce(Task) + 'static) {
-        let task = Task(Rc::clone(&self.managed.tasks.shared));
+        let task = Task(Rc::clone(&self.tasks.shared));
         let future = Box::pin(async move { run(task).await });
         let process = node.map(|node| (node, self.nodes[node].lifetime));
-        self.suspend_task(Suspended { future, process, reply: None }, 0);
+        self.suspend_task(Suspended { future, process, on_readable: None, reply: None }, 0);
     }
 
     fn suspend_task(&mut self, task: Suspended, micros: u64) -> Wakeup {
-        let tasks = &mut self.managed.tasks;
+        let tasks = &mut self.tasks;
         tasks.suspensions += 1;
         let wakeup = Wakeup(tasks.suspensions);
         tasks.suspended.insert(wakeup, task);
@@ -181,8 +201,8 @@ impl Sim {
         wakeup
     }
 
-    pub(in crate::sim) fn resume_task(&mut self, wakeup: Wakeup) -> Result<(), Violation> {
-        let Some(mut task) = self.managed.tasks.suspended.remove(&wakeup) else { return Ok(()) };
+    pub(super) fn resume_task(&mut self, wakeup: Wakeup) -> Result<(), Violation> {
+        let Some(mut task) = self.tasks.suspended.remove(&wakeup) else { return Ok(()) };
         if let Some((node, lifetime)) = task.process {
             if !self.lives(node, lifetime) {
                 return Ok(());
@@ -192,8 +212,10 @@ impl Sim {
                 return Ok(());
             }
         }
-        let shared = Rc::clone(&self.managed.tasks.shared);
+        let shared = Rc::clone(&self.tasks.shared);
         shared.now_us.set(self.now);
+        let skew_ms = task.process.map_or(0, |(node, _)| self.nodes[node].skew_ms);
+        shared.wall_ms.set(true_wall_ms(self.now).strict_add_signed(skew_ms));
         shared.is_chaos.set(self.chaos);
         shared.reply.set(task.reply.take());
         while task.future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
@@ -208,7 +230,8 @@ impl Sim {
                     self.suspend_task(task, micros);
                     break;
                 }
-                Demand::Ask(node, request) => {
+                Demand::Ask(node, request, on_readable) => {
+                    task.on_readable = on_readable;
                     let wakeup = self.suspend_task(task, TIMEOUT_US);
                     if self.is_running(node) {
                         self.event(node, request(Wait::Task(wakeup)))?;
@@ -220,11 +243,13 @@ impl Sim {
         Ok(())
     }
 
-    pub(in crate::sim) fn task_answered(&mut self, node: usize, wakeup: Wakeup, answer: Answer) {
-        let state = (answer == Answer::Readable).then(|| self.local_state(node)).flatten();
-        if let Some(task) = self.managed.tasks.suspended.get_mut(&wakeup) {
-            task.reply = Some(Reply { answer, state });
-            self.later(0, Happening::Task(wakeup));
+    pub(super) fn task_answered(&mut self, wakeup: Wakeup, answer: Answer) {
+        let Some(task) = self.tasks.suspended.get_mut(&wakeup) else { return };
+        let action = task.on_readable.take().filter(|_| answer == Answer::Readable);
+        task.reply = Some(answer);
+        if let Some(action) = action {
+            action(self);
         }
+        self.later(0, Happening::Task(wakeup));
     }
 }
