@@ -108,6 +108,8 @@ impl<H: Host> Round<'_, H> {
         if snapshot.term != self.leader.term {
             return Err(Fault::Interrupted);
         }
+        // The backup may have writes from after a change of the URL or the recipients.
+        self.keep_up().await?;
         let index = snapshot.index;
         let mut manifest = Manifest {
             format: if self.leader.has_records { COMPACT_FORMAT } else { PLAIN_FORMAT },
