@@ -236,6 +236,8 @@ impl<H: Host> Round<'_, H> {
     /// Stops writing for good. The note comes first, because it protects a restore.
     async fn halt(&mut self, halt: Halt, noted: Option<u64>) -> Result<(), Fault> {
         self.archiver.state().permit = None;
+        // The evidence may list the other cluster's entries, and the requests below may fail.
+        self.archiver.report(Job::Check, Err(Fault::Config(halt.explain())));
         let mut written = Ok(());
         if let Halt::Fork(position) = halt
             && noted.is_none_or(|noted| position < noted)
