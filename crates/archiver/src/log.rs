@@ -68,6 +68,8 @@ async fn upload<H: Host>(
             archiver.state().wants_check = true;
             return Err(Fault::Interrupted);
         }
+        // The permit may have been replaced during a slow listing.
+        advance(archiver, &permit, None)?;
     }
     while permit.position < seen.applied {
         let frames = host.read_log(permit.position + 1, seen.applied).await;
