@@ -1,7 +1,7 @@
 //! Which points the archive has to keep, and which objects it no longer needs.
 
 use crate::inventory::{Full, Inventory};
-use crate::layout::index_in;
+use crate::layout::{Segment, index_in};
 
 /// The newest full backup from before the retention period, which the period's oldest points need.
 ///
@@ -42,7 +42,9 @@ pub(crate) fn expired(inventory: &Inventory, base: u64) -> Expired {
     let parts = inventory.parts.keys().filter(|name| is_older("parts", name));
     let segments = inventory.segments.iter().take_while(|segment| segment.first <= base);
     let segments = segments.filter(|segment| segment.last <= base).map(|segment| &segment.name);
-    let corrupt = inventory.corrupt.iter().filter(|name| is_older("log", name));
+    // A damaged segment may be repaired, or be readable with other keys.
+    let corrupt = inventory.corrupt.iter();
+    let corrupt = corrupt.filter(|name| Segment::parse(name, 0).is_some_and(|it| it.last <= base));
     // The newest claim stays, because it tells an outdated copy of the cluster what it is.
     let newest = inventory.claims.values().map(|claim| claim.sequence).max();
     let claims = inventory.claims.iter();
