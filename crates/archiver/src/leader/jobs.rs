@@ -142,12 +142,10 @@ impl<H: Host> Round<'_, H> {
             "full backup uploaded"
         );
 
-        let listed = self.evidence(|evidence| evidence.inventory.corrupt.clone());
         self.update(|record| {
             let recipients = record.target.recipients.clone();
             record.full = Some(RecordedFull { name: name.clone(), index, recipients });
             record.requested_after.take_if(|after| *after < index);
-            record.damaged.retain(|name| listed.contains(name));
         })
         .await?;
         let session = self.session_mut();
@@ -304,6 +302,10 @@ impl<H: Host> Round<'_, H> {
             let session = self.session_mut();
             session.abandoned.retain(|name| !names.contains(name));
             session.jobs.verified.retain(|name| !names.contains(name));
+            // A damaged object that is merely not listed may return with its volume.
+            if !self.leader.record.damaged.is_disjoint(&names) {
+                self.update(|record| record.damaged.retain(|name| !names.contains(name))).await?;
+            }
             self.keep_up().await?;
         }
         Ok(())
