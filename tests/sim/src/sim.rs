@@ -16,6 +16,7 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "it picks out the few messages it watches")]
 
 mod accounts;
+mod archive;
 mod catalog;
 mod checks;
 mod clients;
@@ -54,6 +55,7 @@ use store::{
 use testing::{Rng, SimDisk};
 use wire::{Address, WireError};
 
+pub(crate) use archive::ArchivePlan;
 pub(crate) use model::SMALL;
 
 use linear::{Action, Expect, History, OpId, Outcome};
@@ -135,6 +137,8 @@ pub(crate) struct Plan {
     /// The cluster has its own CA, and machines join with tokens. Excludes `members`, whose
     /// operators reuse IDs.
     pub(crate) managed: bool,
+    /// The cluster has continuous backups.
+    pub(crate) archive: Option<ArchivePlan>,
     /// How much one entry deletes.
     pub(crate) limits: Limits,
 }
@@ -194,6 +198,7 @@ impl Plan {
             commands: false,
             revocations: false,
             managed: false,
+            archive: None,
             limits: Limits::PRODUCTION,
         };
         plan.set_backs = !plan.upgrades && rng.below(4) > 0;
@@ -295,6 +300,7 @@ pub(crate) struct Report {
     /// Nodes that started from a checkpoint with a deferred deletion.
     pub(crate) restarts_in_deletions: u64,
     pub(crate) managed: managed::ManagedReport,
+    pub(crate) archive: archive::ArchiveReport,
     pub(crate) trace: u64,
 }
 
@@ -302,6 +308,7 @@ impl Report {
     /// Adds what another run did.
     pub(crate) fn add(&mut self, other: &Self) {
         self.managed.add(&other.managed);
+        self.archive.add(&other.archive);
         self.events += other.events;
         self.operations += other.operations;
         self.unknown += other.unknown;
@@ -550,6 +557,7 @@ pub(crate) struct Sim {
     digests: BTreeMap<u64, (u128, u64)>,
     tasks: tasks::Tasks,
     managed: managed::Managed,
+    archive: archive::Archive,
     report: Report,
 }
 
@@ -630,6 +638,7 @@ impl Sim {
             digests: BTreeMap::new(),
             tasks: tasks::Tasks::new(plan.seed ^ 0xca),
             managed: managed::Managed::default(),
+            archive: archive::Archive::new(&plan),
             report: Report::default(),
             plan,
         };
@@ -672,6 +681,7 @@ impl Sim {
             self.start(node)?;
         }
         self.start_managed();
+        self.start_archive();
         self.run_until(self.plan.chaos_us)?;
         self.heal_all()?;
         self.run_until(self.now + 1_000_000)?;
@@ -707,6 +717,7 @@ impl Sim {
         self.check_settled(term)?;
         self.check_indexes()?;
         self.check_no_revoked_write()?;
+        self.settle_archive()?;
         let verdict = self.history.check();
         if !verdict.is_ok() {
             return Err(Violation(verdict.to_string()));

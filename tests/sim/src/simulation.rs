@@ -3,7 +3,8 @@
 //! it must find, too.
 //!
 //! `SIM_SEED=7 cargo test --release --test sim` runs one seed; `SIM_SECONDS=180` runs
-//! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, 100 seeds run.
+//! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, 100 seeds run, and 60
+//! with continuous backups.
 
 use crate::sim;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -11,10 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use sim::{Lie, Plan, Report, Sim};
+use sim::{ArchivePlan, Lie, Plan, Report, Sim};
 
 /// The fewest seeds of a run. With fewer, some faults may not occur.
 const SEEDS: u64 = 100;
+const ARCHIVE_SEEDS: u64 = 60;
 /// Seeds in which a lie must show.
 const ENOUGH: u64 = 300;
 
@@ -34,9 +36,10 @@ impl Drop for Under {
     }
 }
 
-fn run(seed: u64) -> Report {
+fn run(plan: Plan) -> Report {
+    let seed = plan.seed;
     let _under = Under(seed);
-    match Sim::new(Plan::of(seed)).run() {
+    match Sim::new(plan).run() {
         Ok(report) => report,
         Err(violation) => {
             panic!("SIM_SEED={seed} cargo test --release --test sim no_seed: {}", violation.0)
@@ -45,7 +48,11 @@ fn run(seed: u64) -> Report {
 }
 
 /// Takes seeds on two threads until there have been enough.
-fn run_many(first: u64, enough: impl Fn(u64) -> bool + Sync) -> (u64, Report) {
+fn run_many(
+    plan: fn(u64) -> Plan,
+    first: u64,
+    enough: impl Fn(u64) -> bool + Sync,
+) -> (u64, Report) {
     let next = AtomicU64::new(first);
     let worker = || {
         let (mut seeds, mut total) = (0, Report::default());
@@ -54,7 +61,7 @@ fn run_many(first: u64, enough: impl Fn(u64) -> bool + Sync) -> (u64, Report) {
             if seeds > 0 && enough(seed - first) {
                 return (seeds, total);
             }
-            total.add(&run(seed));
+            total.add(&run(plan(seed)));
             seeds += 1;
         }
     };
@@ -70,18 +77,32 @@ fn run_many(first: u64, enough: impl Fn(u64) -> bool + Sync) -> (u64, Report) {
     (seeds, total)
 }
 
-#[test]
-fn no_seed_loses_an_acknowledged_write() {
+/// Runs the seeds that the environment selects, and at least `least`. Returns `None` after a single
+/// seed, which need not meet every situation.
+fn run_selected(name: &str, plan: fn(u64) -> Plan, least: u64) -> Option<(u64, Report)> {
     if let Some(seed) = number("SIM_SEED") {
-        println!("simulation: seed {seed}, 0 violations, {:?}", run(seed));
-        return;
+        println!("{name}: seed {seed}, 0 violations, {:?}", run(plan(seed)));
+        return None;
     }
     let start = Instant::now();
     let seconds = Duration::from_secs(number("SIM_SECONDS").unwrap_or(0));
     let first = number("SIM_FIRST").unwrap_or(1);
-    let (seeds, total) = run_many(first, |done| done >= SEEDS && start.elapsed() >= seconds);
+    let (seeds, total) = run_many(plan, first, |done| done >= least && start.elapsed() >= seconds);
     let rate = u128::from(seeds) * 1000 / start.elapsed().as_millis().max(1);
-    println!("simulation: {seeds} seeds from {first}, 0 violations, {rate} a second, {total:?}");
+    println!("{name}: {seeds} seeds from {first}, 0 violations, {rate} a second, {total:?}");
+    Some((seeds, total))
+}
+
+#[test]
+fn no_seed_breaks_a_promise_of_the_archive() {
+    if let Some((seeds, total)) = run_selected("archive", Plan::with_archive, ARCHIVE_SEEDS) {
+        total.archive.assert_exercised(seeds);
+    }
+}
+
+#[test]
+fn no_seed_loses_an_acknowledged_write() {
+    let Some((seeds, total)) = run_selected("simulation", Plan::of, SEEDS) else { return };
     let Report { operations, committed, crashes, restarts, installed, .. } = total;
     assert!(total.compactions > seeds, "databases were compacted");
     let Report { checkpoints, cut_tails, failed_syncs, terms, .. } = total;
@@ -124,10 +145,11 @@ fn no_seed_loses_an_acknowledged_write() {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     for seed in [3, 4] {
-        assert_eq!(run(seed), run(seed), "seed {seed}");
+        assert_eq!(run(Plan::of(seed)), run(Plan::of(seed)), "seed {seed}");
     }
     let managed = || outcome(Plan { managed: true, members: false, ..Plan::of(3) }).unwrap();
     assert_eq!(managed(), managed());
+    assert_eq!(run(Plan::with_archive(3)), run(Plan::with_archive(3)));
 }
 
 /// Somebody changed the state of one node: the others outvote it, and it makes its state anew.
@@ -215,14 +237,20 @@ const BUGS: &[&str] = &[
     "ack_damaged",
     "ca_key_lost_for_good",
     "confirm_without_ca_key",
+    "copy_unnoticed",
     "deletion_hides_newer_keys",
     "deletion_lost_at_restart",
     "forget_vote",
     "index_only_up_to_date",
+    "lost_segment_reported",
+    "mount_point_filled",
+    "needed_segment_pruned",
     "nested_txn_takes_outer_branch",
     "next_key_deleted_early",
     "next_key_used_early",
+    "old_recipients_used",
     "outdated_roster_adopted",
+    "pruned_by_one_clock",
     "quorum_half",
     "read_without_round",
     "retry_without_owner",
@@ -235,6 +263,16 @@ const BUGS: &[&str] = &[
     "view_with_old_accounts",
     "vote_in_amnesia",
 ];
+
+/// A short plan with an archive, and with only the kinds of trouble that `select` turns on.
+fn archiving(seed: u64, select: impl FnOnce(&mut ArchivePlan)) -> Plan {
+    let mut plan = Plan::with_archive(seed);
+    let archive = plan.archive.as_mut().expect("it has one");
+    (archive.losses, archive.wrong_mounts) = (false, false);
+    (archive.copies, archive.operators) = (false, false);
+    select(archive);
+    Plan { upgrades: false, chaos_us: 10_000_000, ..plan }
+}
 
 /// A plan in which this bug can show.
 fn plan_for(bug: &str, seed: u64) -> Plan {
@@ -282,6 +320,13 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
             (plan.faults.biased, plan.faults.every_us) = (0, 1_000_000);
             (plan.clients, plan.chaos_us) = (1, 20_000_000);
         }
+        "copy_unnoticed" => plan = archiving(seed, |it| it.copies = true),
+        "lost_segment_reported" => plan = archiving(seed, |it| it.losses = true),
+        "mount_point_filled" => {
+            plan = archiving(seed, |it| (it.is_directory, it.wrong_mounts) = (true, true));
+        }
+        "needed_segment_pruned" | "pruned_by_one_clock" => plan = archiving(seed, |_| {}),
+        "old_recipients_used" => plan = archiving(seed, |it| it.operators = true),
         _ => panic!("no plan for {bug}"),
     }
     plan

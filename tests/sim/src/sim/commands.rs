@@ -209,6 +209,7 @@ impl Sim {
         let entries: Vec<_> =
             (self.model.applied + 1..=applied).map_while(|it| reader.entry(Index(it))).collect();
         entries.iter().for_each(|entry| self.model.apply(entry));
+        self.record_history(&entries);
         let view = View::new(snapshot);
         self.check_applied_once(&view, &entries)?;
         if self.model.applied < applied {

@@ -124,6 +124,7 @@ impl Sim {
         let lifetime = it.lifetime;
         let jitter = self.rng.below(TICK_US);
         self.later(jitter, Happening::Tick { node, lifetime });
+        self.start_archiver(node);
         self.event(node, Event::Tick)
     }
 

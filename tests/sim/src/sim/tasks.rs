@@ -184,9 +184,14 @@ impl Task {
 }
 
 impl Sim {
+    /// A handle for whichever task is running.
+    pub(super) fn task(&self) -> Task {
+        Task(Rc::clone(&self.tasks.shared))
+    }
+
     /// Starts a task in the current process of `node`, or outside the cluster.
     pub(super) fn spawn(&mut self, node: Option<usize>, run: impl AsyncFnOnce(Task) + 'static) {
-        let task = Task(Rc::clone(&self.tasks.shared));
+        let task = self.task();
         let future = Box::pin(async move { run(task).await });
         let process = node.map(|node| (node, self.nodes[node].lifetime));
         self.suspend_task(Suspended { future, process, on_readable: None, reply: None }, 0);

@@ -1,0 +1,257 @@
+//! A destination as one process reaches it. A request is slow, and may fail before its effect, after
+//! its effect, or with an effect that lands later. A listing takes several requests.
+
+use std::rc::Rc;
+
+use archiver::inventory::{Full, Listed};
+use archiver::{Bucket, Fault, layout};
+use bytes::Bytes;
+
+use super::host::Process;
+use super::oracle::{Content, Object};
+use crate::sim::tasks::Task;
+use crate::sim::{Sim, true_wall_ms};
+
+/// How many objects one request lists.
+const PAGE: usize = 32;
+
+#[derive(Clone)]
+pub(super) struct SimBucket {
+    pub(super) task: Task,
+    pub(super) process: Rc<Process>,
+    pub(super) url: String,
+    pub(super) recipients: String,
+    pub(super) compresses: bool,
+}
+
+/// Where a request goes, and what its sender knew at that time.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub(super) machine: usize,
+    pub(super) url: String,
+    pub(super) mount: usize,
+    /// When the sender's term began, and its last linearizable read.
+    pub(super) leads_since_us: u64,
+    pub(super) read_us: u64,
+    /// When its last check began. `None` if it has mounted another volume since.
+    pub(super) checked_us: Option<u64>,
+}
+
+fn unavailable<T>(why: &str) -> Result<T, Fault> {
+    Err(Fault::Unavailable(why.into()))
+}
+
+impl SimBucket {
+    async fn travel(&self) {
+        let most = if self.task.fails(200) { 1_500_000 } else { 3_000 };
+        self.task.sleep(self.task.below(most)).await;
+    }
+
+    async fn route(&self) -> Route {
+        let process = Rc::clone(&self.process);
+        let url = self.url.clone();
+        let route = self.task.with(move |sim| {
+            let machine = &sim.archive.machines[process.machine];
+            Route {
+                machine: process.machine,
+                url,
+                mount: machine.mount,
+                leads_since_us: process.leads_since.get().1,
+                read_us: process.read_us.get(),
+                checked_us: Some(process.checked_us.get()).filter(|it| *it > machine.mounted_us),
+            }
+        });
+        route.await
+    }
+
+    async fn request<T: 'static>(
+        &self,
+        effect: impl FnOnce(&mut Sim, &Route) -> Result<T, Fault> + 'static,
+    ) -> Result<T, Fault> {
+        let route = self.route().await;
+        let effect = move |sim: &mut Sim| {
+            if sim.chaos && sim.now < sim.archive.outage_until_us {
+                sim.count("requests during an outage");
+                return unavailable("503 Service Unavailable");
+            }
+            effect(sim, &route)
+        };
+        self.travel().await;
+        if self.task.fails(150) {
+            let land = async move |task: Task| {
+                task.sleep(task.below(2_000_000)).await;
+                task.with(|sim| sim.count("late requests")).await;
+                drop(task.with(effect).await);
+            };
+            self.task.with(|sim| sim.spawn(None, land)).await;
+            return unavailable("the request timed out");
+        }
+        let result = self.task.with(effect).await;
+        self.travel().await;
+        if self.task.fails(150) {
+            self.task.with(|sim| sim.count("lost responses")).await;
+            return unavailable("the connection was reset");
+        }
+        result
+    }
+
+    async fn store(&self, name: &str, bytes: Vec<u8>, content: Content) -> Result<(), Fault> {
+        let route = self.route().await;
+        let sent = (name.to_owned(), content.clone(), self.recipients.clone());
+        self.task.with(move |sim| sim.check_upload(&route, &sent.0, &sent.1, &sent.2)).await;
+        let name = name.to_owned();
+        let stored = self.request(move |sim, route| {
+            let object = Object {
+                bytes: bytes.into(),
+                content,
+                stored_us: sim.now,
+                acknowledged_us: None,
+                removed_us: None,
+                corrupted_us: None,
+                reported_us: None,
+            };
+            let is_directory = sim.archive_plan().is_directory;
+            let volume = sim.archive.volume(&route.url, route.mount);
+            if is_directory && !volume.is_created {
+                return unavailable("the directory does not exist");
+            }
+            volume.objects.insert(name.clone(), object);
+            Ok((route.clone(), name))
+        });
+        let (route, name) = stored.await?;
+        let acknowledged = self.task.with(move |sim| {
+            let object = sim.archive.volume(&route.url, route.mount).objects.get_mut(&name);
+            object.expect("it was stored").acknowledged_us = Some(sim.now);
+        });
+        acknowledged.await;
+        Ok(())
+    }
+
+    async fn list_pages(&self, prefix: &str, after: &str) -> Result<Vec<Listed>, Fault> {
+        let mut listed = Vec::<Listed>::new();
+        loop {
+            let prefix = prefix.to_owned();
+            let after = listed.last().map_or(after, |object| &object.name).to_owned();
+            let page = self.request(move |sim, route| {
+                let objects = sim.archive.volume(&route.url, route.mount).existing();
+                let wanted =
+                    objects.filter(|(name, _)| **name > after && name.starts_with(&prefix));
+                let describe = |(name, object): (&String, &Object)| Listed {
+                    name: name.clone(),
+                    bytes: object.bytes.len() as u64,
+                    stored_ms: true_wall_ms(object.stored_us),
+                };
+                Ok(wanted.take(PAGE).map(describe).collect::<Vec<_>>())
+            });
+            let page = page.await?;
+            let is_last = page.len() < PAGE;
+            listed.extend(page);
+            if is_last {
+                return Ok(listed);
+            }
+        }
+    }
+}
+
+impl Bucket for SimBucket {
+    type Reading = std::vec::IntoIter<String>;
+
+    fn url(&self) -> &str {
+        &self.url
+    }
+
+    fn is_directory(&self) -> bool {
+        self.process.plan.is_directory
+    }
+
+    async fn create(&self) -> Result<(), Fault> {
+        let created = self.request(|sim, route| {
+            sim.check_creation(route);
+            sim.archive.volume(&route.url, route.mount).is_created = true;
+            Ok(())
+        });
+        created.await
+    }
+
+    async fn list(&self) -> Result<Vec<Listed>, Fault> {
+        self.process.begin_listing(&self.task);
+        if !self.is_directory() {
+            return self.list_pages("", "").await;
+        }
+        // A file system returns its directories in any order.
+        let mut directories = vec!["claims/", "full/", "log/", "parts/"];
+        let mut listed = Vec::new();
+        while let Some(directory) = self.task.choose(&directories) {
+            directories.retain(|it| *it != directory);
+            listed.extend(self.list_pages(directory, "").await?);
+        }
+        listed.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(listed)
+    }
+
+    async fn list_in(&self, directory: &str, after: Option<&str>) -> Result<Vec<Listed>, Fault> {
+        self.process.begin_listing(&self.task);
+        if after.is_some() {
+            self.task.with(|sim| sim.count("partial listings")).await;
+        }
+        self.list_pages(&format!("{directory}/"), after.unwrap_or_default()).await
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, Fault> {
+        let name = name.to_owned();
+        let read = self.request(move |sim, route| {
+            match sim.archive.volume(&route.url, route.mount).objects.get(&name) {
+                Some(object) if object.is_intact() => Ok(object.bytes.clone()),
+                Some(object) if object.exists() => Err(Fault::corrupt(&name, "its hash differs")),
+                _ => Err(Fault::Missing(name)),
+            }
+        });
+        read.await
+    }
+
+    async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Fault> {
+        let parsed = Content::parse(&content);
+        self.store(name, content, parsed).await
+    }
+
+    async fn upload(&self, stem: &str, mut plain: Vec<u8>) -> Result<(String, u64), Fault> {
+        let content = Content::parse(&plain);
+        let mut extension = String::from(if self.compresses { layout::COMPRESSED } else { "" });
+        if !self.recipients.is_empty() {
+            // Encryption never gives the same bytes twice.
+            plain.extend(self.task.below(u64::MAX).to_le_bytes());
+            extension += layout::ENCRYPTED;
+        }
+        let name = layout::name(stem, &plain, &extension);
+        let bytes = plain.len() as u64;
+        self.store(&name, plain, content).await?;
+        Ok((name, bytes))
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), Fault> {
+        let is_partial = self.task.fails(30);
+        let names = names.iter().filter(|_| !is_partial || self.task.below(2) == 0);
+        let names: Vec<_> = names.cloned().collect();
+        let deleted = self.request(move |sim, route| {
+            if sim.chaos && sim.now < sim.archive.locked_until_us {
+                sim.count("denied deletions");
+                return Err(Fault::Denied("403 Access Denied".into()));
+            }
+            sim.check_deletion(route, &names);
+            for name in &names {
+                sim.archive.volume(&route.url, route.mount).remove(name, sim.now);
+            }
+            if is_partial { unavailable("some objects were not deleted") } else { Ok(()) }
+        });
+        deleted.await
+    }
+
+    async fn begin_reading(&self, full: &Full) -> Result<Self::Reading, Fault> {
+        Ok(full.manifest.parts.clone().into_iter())
+    }
+
+    async fn read_more(&self, reading: &mut Self::Reading) -> Result<bool, Fault> {
+        let Some(name) = reading.next() else { return Ok(false) };
+        self.get(&name).await.map(|_| true)
+    }
+}

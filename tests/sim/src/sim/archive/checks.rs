@@ -1,0 +1,249 @@
+//! What must hold for every status, upload, deletion and change of the record.
+
+use api::answers::BackupsBody;
+use archiver::{Observed, layout};
+
+use super::bucket::Route;
+use super::oracle::{Content, Object, Points, Volume};
+use super::{COPY, Sim};
+
+/// A large archive is listed completely at least once in this many checks.
+const CHECKS_PER_LISTING: u64 = 20;
+
+fn is_before(event_us: Option<u64>, time_us: u64) -> bool {
+    event_us.is_some_and(|event_us| event_us < time_us)
+}
+
+/// The entry of the newest full backup that the volume ever had.
+fn newest_full(volume: &Volume) -> u64 {
+    let indexes = volume.objects.values().filter_map(|object| match object.content {
+        Content::Manifest { index, .. } => Some(index),
+        _ => None,
+    });
+    indexes.max().unwrap_or(0)
+}
+
+impl Sim {
+    fn violate(&mut self, machine: usize, what: &str) {
+        let who =
+            if machine == COPY { "the copy".into() } else { self.nodes[machine].id.to_string() };
+        self.wrong.get_or_insert(format!("at {} ms, {who} {what}", self.now / 1000));
+    }
+
+    /// Every reported point can be restored, and is the history of the cluster that reports it.
+    ///
+    /// The status may still count on what its last check could not know:
+    /// - an object that disappeared, or whose upload was acknowledged, after the check began;
+    /// - in a large archive, a segment before the newest full backup that disappeared within
+    ///   [`CHECKS_PER_LISTING`] checks before that;
+    /// - a corrupt object, unless a status has named it before the check began. `settle.rs` checks
+    ///   that all corruption is found in the end.
+    pub(super) fn check_status(&mut self, machine: usize, seen: &Observed, status: &BackupsBody) {
+        let Some((url, checked_at)) = status.url.as_ref().zip(status.checked_at.as_ref()) else {
+            return assert!(status.ranges.is_empty(), "ranges without a check");
+        };
+        let began = self.host(machine).expect("it responds").process.listings.borrow()[checked_at];
+        let mount = self.archive.machines[machine].mount;
+        // The status describes the previous volume until the next check.
+        if self.archive.machines[machine].mounted_us >= began {
+            return;
+        }
+        let is_recorded = self.archive.history.last().tables.url() == Some(url);
+        if is_recorded && seen.has_records && machine != COPY {
+            self.note_reported(url, mount, &status.corrupt);
+        }
+        if status.ranges.is_empty() {
+            return;
+        }
+        self.count(if seen.has_records { "checked statuses" } else { "statuses in held upgrades" });
+        self.archive.volume(url, mount);
+        let volume = &self.archive.volumes[&(url.clone(), mount)];
+        let history = self.archive.history_of(machine);
+
+        let is_large = volume.objects.len() > seen.timing.listed_segments;
+        let unlisted_before = if is_large { newest_full(volume) } else { 0 };
+        let listed_whole = began.saturating_sub(CHECKS_PER_LISTING * seen.timing.check() * 1000);
+        let is_trusted = |object: &Object| {
+            let listed = match object.content {
+                Content::Segment { last, .. } if last < unlisted_before => listed_whole,
+                _ => began,
+            };
+            let is_known = machine != COPY && is_before(object.reported_us, began);
+            !is_before(object.removed_us, listed) && !is_known
+                || object.acknowledged_us >= Some(listed)
+        };
+        let trusted = volume.objects.iter().filter(|(_, object)| is_trusted(object));
+        let elsewhere =
+            self.archive.volumes.iter().filter(|(key, _)| key.0 == *url && key.1 != mount);
+        let in_flight = elsewhere.flat_map(|(_, volume)| &volume.objects).filter(|(_, object)| {
+            let is_old =
+                matches!(object.content, Content::Segment { last, .. } if last < unlisted_before);
+            object.acknowledged_us >= Some(if is_old { listed_whole } else { began })
+        });
+        let points = Points::of(trusted.chain(in_flight), history);
+
+        // A restore could take the other cluster's objects for these points.
+        let last_shared = self.archive.copy.as_ref().map_or(u64::MAX, |copy| copy.last_shared);
+        let listed = volume.existing().filter(|(_, object)| object.stored_us < began);
+        let foreign = listed.filter_map(|(_, object)| match object.content {
+            Content::Part(_) => None,
+            _ => {
+                object.content.extent().filter(|(range, chain)| !history.has(*range.end(), *chain))
+            }
+        });
+        let foreign: Vec<_> = foreign.map(|(range, _)| range).collect();
+        // An outdated cluster shows what the other one has written, along with its alarm.
+        let has_copy = self.archive.copy.is_some();
+        if has_copy && status.error.is_some() && status.fork_revision.is_none() {
+            return;
+        }
+        for range in status.ranges.iter().map(|it| it.from_revision..=it.to_revision) {
+            let is_mixed = foreign.iter().any(|it| {
+                let first = *it.start().max(range.start());
+                first.max(last_shared + 1) <= *it.end().min(range.end())
+            });
+            if is_mixed {
+                let why = format!("reports {range:?} at {url}, with another cluster's {foreign:?}");
+                return self.violate(machine, &why);
+            }
+            if !points.contains(range.clone()) {
+                let why =
+                    format!("reports {range:?} at {url}, but only {points:?} can be restored");
+                return self.violate(machine, &format!("{why} (checked at {} ms)", began / 1000));
+            }
+        }
+    }
+
+    /// Remembers the corruption that a status has named.
+    fn note_reported(&mut self, url: &str, mount: usize, corrupt: &[String]) {
+        let now = self.now;
+        let objects = &mut self.archive.volume(url, mount).objects;
+        let mut names = corrupt.to_vec();
+        for object in corrupt.iter().filter_map(|name| objects.get(name)) {
+            if let Content::Manifest { parts, .. } = &object.content {
+                names.extend_from_slice(parts);
+            }
+        }
+        let mut is_new = false;
+        for name in &names {
+            if let Some(object) = objects.get_mut(name).filter(|it| it.corrupted_us.is_some()) {
+                is_new |= object.reported_us.is_none();
+                object.reported_us.get_or_insert(now);
+            }
+        }
+        if is_new {
+            self.count("reported corruptions");
+        }
+    }
+
+    /// A deletion leaves every point restorable that was current within the retention period.
+    ///
+    /// Objects count as intact if they disappeared after the sender's last check began, or if their
+    /// corruption began within its term and is still unknown.
+    pub(super) fn check_deletion(&mut self, route: &Route, names: &[String]) {
+        let Some(began) = route.checked_us else { return };
+        self.count("deletions");
+        self.archive.volume(&route.url, route.mount);
+        let volume = &self.archive.volumes[&(route.url.clone(), route.mount)];
+        let history = self.archive.history_of(route.machine);
+        let trusted = volume.objects.iter().filter(|(_, object)| {
+            !is_before(object.removed_us, began)
+                && !is_before(object.corrupted_us, route.leads_since_us)
+                && (route.machine == COPY || !is_before(object.reported_us, began))
+        });
+        let before = Points::of(trusted.clone(), history);
+        let after = Points::of(trusted.filter(|(name, _)| !names.contains(name)), history);
+        // Clocks have a resolution of a millisecond.
+        let retention_us = (self.archive_plan().timing.retention - 1) * 1000;
+        let oldest = history.index_at(self.now.saturating_sub(retention_us));
+        if !before.0.iter().all(|range| after.contains(oldest.max(*range.start())..=*range.end())) {
+            let why = format!("prunes {before:?} to {after:?}, but must retain {oldest} and later");
+            self.violate(route.machine, &why);
+        }
+    }
+
+    /// An upload has committed entries, and goes where the settings as of its last entry say, or
+    /// later ones. An archive that the last check found encrypted receives no clear text.
+    pub(super) fn check_upload(
+        &mut self,
+        route: &Route,
+        name: &str,
+        content: &Content,
+        keys: &str,
+    ) {
+        self.archive.uploaded_us = self.now;
+        if let Some(copy) = self.archive.copy.as_mut().filter(|_| route.machine == COPY) {
+            copy.written.insert(route.url.clone());
+        }
+        let history = self.archive.history_of(route.machine);
+        let is_new_format = name.contains(layout::COMPRESSED) || matches!(content, Content::Claim);
+        if is_new_format && !history.last().has_records {
+            return self.violate(route.machine, &format!("uploads {name} during a held upgrade"));
+        }
+        let Some((range, chain)) = content.extent() else { return };
+        let url = &route.url;
+        let is_encrypted = |(_, object): (_, &Object)| {
+            let Content::Manifest { parts, .. } = &object.content else { return false };
+            let checked_us = route.checked_us.min(Some(route.read_us));
+            let is_known = object.is_intact() && Some(object.stored_us) < checked_us;
+            is_known && parts.iter().any(|part| part.ends_with(layout::ENCRYPTED))
+        };
+        let volume = self.archive.volumes.get(&(url.clone(), route.mount));
+        let is_data = !matches!(content, Content::Manifest { .. });
+        let why = if !history.has(*range.end(), chain) {
+            format!("uploads {name}, which is not committed")
+        } else if !history.since(*range.end()).iter().any(|it| it.tables.allow(url, keys)) {
+            format!("uploads {name} to {url} for {keys:?}, after those settings were changed")
+        } else if is_data
+            && keys.is_empty()
+            && volume.is_some_and(|it| it.existing().any(is_encrypted))
+        {
+            format!("uploads {name} in clear text to the encrypted archive {url}")
+        } else {
+            let is_clear = keys.is_empty();
+            return self.count(match content {
+                Content::Manifest { .. } => "full backups",
+                _ if is_clear => "uploads in clear text",
+                _ => "encrypted uploads",
+            });
+        };
+        self.violate(route.machine, &why);
+    }
+
+    /// Once the record has a full backup in a directory, only a request creates that directory.
+    pub(super) fn check_creation(&mut self, route: &Route) {
+        let is_created = self.archive.volume(&route.url, route.mount).is_created;
+        if is_created || !self.archive_plan().is_directory {
+            return;
+        }
+        let history = self.archive.history_of(route.machine);
+        let known = history.since(history.index_at(route.read_us.saturating_sub(1)));
+        let is_established = known.iter().all(|entry| {
+            entry.tables.record.as_ref().is_some_and(|record| {
+                let has_full = record.target.url == route.url && record.full.is_some();
+                has_full && record.requested_after.is_none()
+            })
+        });
+        if is_established {
+            self.violate(route.machine, &format!("creates {} again without a request", route.url));
+        }
+        self.count("created directories");
+    }
+
+    /// Runs after each committed entry. The cluster halts only if a copy has written to its URL.
+    pub(super) fn check_record(&mut self) {
+        let history = &self.archive.history;
+        let tables = &history.last().tables;
+        if tables.record_version != history.applied() {
+            return;
+        }
+        let url = tables.url().unwrap_or_default();
+        // The record has no room for the damage at other URLs.
+        let others = self.archive.volumes.iter_mut().filter(|(key, _)| key.0 != url);
+        others.flat_map(|(_, it)| it.objects.values_mut()).for_each(|it| it.reported_us = None);
+        let is_shared = self.archive.copy.as_ref().is_some_and(|copy| copy.written.contains(url));
+        if let Some(halt) = tables.halt().filter(|_| !is_shared) {
+            self.wrong = Some(format!("the cluster halts ({halt:?}), but no copy wrote to {url}"));
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! The archiver's access to a simulated node or to the copy, as in `archive/src/node`.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use api::answers::{BackupsBody, NodeBackups};
+use api::moment;
+use archiver::{
+    Archiver, Configured, Fault, Host, Maintainer, Observed, Record, Snapshot, Target, Uploader,
+};
+use bytes::Bytes;
+use engine::ArchiveLog;
+use raft::types::Membership;
+use state::{Catalog, Table, rules};
+
+use super::bucket::SimBucket;
+use super::history::Tables;
+use super::oracle::Part;
+use super::{ArchivePlan, COPY};
+use crate::sim::tasks::Task;
+use crate::sim::{Sim, catalog, id_of, node_of};
+
+/// The most log that one segment has.
+const SEGMENT_BYTES: usize = 4 << 10;
+
+/// The section `[backup]` of a machine's files.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Files {
+    url: String,
+    encrypt_to: String,
+}
+
+impl Files {
+    /// Some machines lack a setting.
+    pub(super) fn draw(mut below: impl FnMut(u64) -> u64, url: &str, keys: Option<&str>) -> Self {
+        let mut written = |value: &str| if below(6) == 0 { String::new() } else { value.into() };
+        Self { url: written(url), encrypt_to: written(keys.unwrap_or_default()) }
+    }
+}
+
+/// The state of a process beside its archiver.
+pub(super) struct Process {
+    pub(super) machine: usize,
+    pub(super) plan: ArchivePlan,
+    files: Files,
+    pub(super) is_stopping: Cell<bool>,
+    /// The tables that it last read.
+    tables: RefCell<Tables>,
+    /// The last term in which it led, and since when.
+    pub(super) leads_since: Cell<(u64, u64)>,
+    /// When its last successful linearizable read began.
+    pub(super) read_us: Cell<u64>,
+    /// When its last check began.
+    pub(super) checked_us: Cell<u64>,
+    /// When each listing began, by the time that the status would show for it.
+    pub(super) listings: RefCell<BTreeMap<String, u64>>,
+}
+
+impl Process {
+    pub(super) fn begin_listing(&self, task: &Task) {
+        self.listings.borrow_mut().entry(moment::utc(task.wall_ms())).or_insert(task.now_us());
+    }
+
+    /// What this process would see as the only voter, with these tables.
+    pub(super) fn observe(&self, leads: Option<u64>, applied: u64, tables: &Tables) -> Observed {
+        Observed {
+            leads,
+            applied,
+            voters: 1,
+            is_voter: true,
+            has_records: true,
+            record: tables.record.clone(),
+            record_version: tables.record_version,
+            configured: Arc::new(Configured {
+                stored_url: tables.stored_url.clone(),
+                stored_encrypt_to: tables.stored_encrypt_to.clone(),
+                file_url: self.files.url.clone(),
+                file_encrypt_to: self.files.encrypt_to.clone(),
+                access: BTreeMap::new(),
+            }),
+            timing: self.plan.timing,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct SimHost {
+    task: Task,
+    pub(super) process: Rc<Process>,
+    pub(super) archiver: Rc<Archiver<SimBucket>>,
+}
+
+fn voters(membership: &Membership) -> impl Iterator<Item = usize> {
+    membership.members().into_iter().filter(|id| membership.is_voter(*id)).map(|id| node_of(id.0))
+}
+
+impl Sim {
+    /// Starts the archiver's loops in the new process of a node or of the copy.
+    pub(in crate::sim) fn start_archiver(&mut self, machine: usize) {
+        let Some(plan) = self.plan.archive else { return };
+        let process = Process {
+            machine,
+            plan,
+            files: self.archive.machines[machine].files.clone(),
+            is_stopping: Cell::new(false),
+            tables: RefCell::default(),
+            leads_since: Cell::default(),
+            read_us: Cell::default(),
+            checked_us: Cell::default(),
+            listings: RefCell::default(),
+        };
+        let host =
+            SimHost { task: self.task(), process: Rc::new(process), archiver: Rc::default() };
+        self.archive.machines[machine].host = Some(host.clone());
+        let maintainer = host.clone();
+        self.spawn(host.node(), async move |_| maintainer.maintain().await);
+        self.spawn(host.node(), async move |_| host.upload().await);
+    }
+
+    /// The process that runs on a machine.
+    pub(super) fn host(&self, machine: usize) -> Option<&SimHost> {
+        let is_up = self.nodes.get(machine).is_none_or(|node| node.core.is_some());
+        self.archive.machines[machine].host.as_ref().filter(|_| is_up)
+    }
+
+    /// The local state of a machine. `None` if it is down or its database is unreadable.
+    pub(super) fn observed(&self, machine: usize) -> Option<Observed> {
+        let process = &self.host(machine)?.process;
+        let seen = if machine == COPY {
+            let history = self.archive.history_of(COPY);
+            process.observe(Some(history.last().term), history.applied(), &history.last().tables)
+        } else {
+            let view = self.local_view(machine)?;
+            let tables = &mut *process.tables.borrow_mut();
+            let known = [tables.settings_version, tables.record_version];
+            for (table, known) in [Table::Settings, Table::Archive].into_iter().zip(known) {
+                if view.catalog_version(table).ok()? != known {
+                    tables.set(table, &view.catalog(table).ok()?);
+                }
+            }
+            let raft = self.nodes[machine].core.as_ref()?.raft();
+            let leads =
+                Some(raft.term().0).filter(|it| raft.is_leader() && *it == view.applied_term());
+            Observed {
+                voters: voters(raft.membership()).count(),
+                is_voter: raft.membership().is_voter(raft.id()),
+                has_records: view.rules() >= rules::ARCHIVE_RECORD,
+                ..process.observe(leads, view.applied().0, tables)
+            }
+        };
+        if let Some(term) = seen.leads.filter(|term| *term != process.leads_since.get().0) {
+            process.leads_since.set((term, self.now));
+        }
+        Some(seen)
+    }
+
+    /// The response to `GET /v1/backups`. Every one is checked.
+    pub(super) fn backup_status(&mut self, machine: usize) -> Option<BackupsBody> {
+        let seen = self.observed(machine)?;
+        let archiver = &self.host(machine)?.archiver;
+        let Some(target) = archiver.target(&seen) else { return Some(BackupsBody::default()) };
+        let status = archiver.describe(&seen, &target.url, self.now / 1000);
+        self.check_status(machine, &seen, &status);
+        Some(status)
+    }
+
+    fn voter_reports(&self, node: usize) -> Vec<NodeBackups> {
+        let Some(core) = self.nodes.get(node).and_then(|it| it.core.as_ref()) else {
+            return vec![];
+        };
+        let others = voters(core.raft().membership()).filter(|it| *it != node);
+        let report = |other| {
+            let SimHost { process, archiver, .. } = self.host(other)?;
+            let Files { url, encrypt_to } = process.files.clone();
+            let error = self.observed(other).and_then(|it| archiver.problem(&it, self.now / 1000));
+            Some(NodeBackups { node: id_of(other).0, url, encrypt_to, error })
+        };
+        others.filter(|other| self.reaches(node, *other)).filter_map(report).collect()
+    }
+}
+
+impl SimHost {
+    /// `None` for the copy.
+    fn node(&self) -> Option<usize> {
+        Some(self.process.machine).filter(|machine| *machine != COPY)
+    }
+
+    async fn maintain(&self) {
+        let machine = self.process.machine;
+        let mut maintainer = Maintainer::default();
+        while !self.is_stopping() {
+            maintainer.round(self, &self.archiver).await;
+            self.task.with(move |sim| drop(sim.backup_status(machine))).await;
+            self.task.sleep(self.process.plan.timing.round() * 1000).await;
+        }
+    }
+
+    async fn upload(&self) {
+        let mut uploader = Uploader::default();
+        while !self.is_stopping() {
+            uploader.round(self, &self.archiver).await;
+            self.task.sleep(self.process.plan.timing.interval * 1000).await;
+        }
+        let Some(node) = self.node() else { return };
+        uploader.finish(self, &self.archiver).await;
+        self.task.with(move |sim| sim.end_orderly_stop(node)).await;
+    }
+
+    async fn log(&self) -> Option<ArchiveLog> {
+        let node = self.node()?;
+        self.task.with(move |sim| Some(sim.nodes[node].core.as_mut()?.archive_log())).await
+    }
+}
+
+fn unavailable(why: &str) -> Fault {
+    Fault::Unavailable(why.into())
+}
+
+impl Host for SimHost {
+    type Bucket = SimBucket;
+    /// The state, and the numbers of the remaining parts.
+    type Backup = (Snapshot, Range<u64>);
+
+    fn now_ms(&self) -> u64 {
+        self.task.now_us() / 1000
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.task.wall_ms()
+    }
+
+    fn random(&self) -> u64 {
+        self.task.below(u64::MAX)
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.process.is_stopping.get()
+    }
+
+    async fn local(&self) -> Result<Observed, Fault> {
+        let machine = self.process.machine;
+        let seen = self.task.with(move |sim| sim.observed(machine)).await;
+        seen.ok_or_else(|| unavailable("the database is unreadable"))
+    }
+
+    async fn read(&self) -> Result<Observed, Fault> {
+        let began = self.task.now_us();
+        let seen = match self.node() {
+            Some(node) => self.task.read(node, move |sim| sim.observed(node)).await,
+            None => self.local().await.ok(),
+        };
+        seen.inspect(|_| self.process.read_us.set(began)).ok_or(Fault::Interrupted)
+    }
+
+    async fn commit(&self, version: u64, record: &Record) -> Result<bool, Fault> {
+        let row = Bytes::from(record.encode());
+        let Some(node) = self.node() else {
+            self.task.delay().await;
+            return Ok(self.task.with(move |sim| sim.commit_in_copy(version, row)).await);
+        };
+        let rows = [(Bytes::from_static(Record::ROW), row)].into();
+        let stored = catalog::commit(&self.task, node, Table::Archive, Catalog { version, rows });
+        let is_stored = stored.await.ok_or_else(|| unavailable("cannot store the record"))?;
+        // The server waits until its node has applied the change.
+        self.task.read(node, |_| Some(())).await;
+        Ok(is_stored)
+    }
+
+    async fn ask_voters(&self) -> Vec<NodeBackups> {
+        let machine = self.process.machine;
+        self.process.checked_us.set(self.task.now_us());
+        let mut reports = self.task.with(move |sim| sim.voter_reports(machine)).await;
+        self.task.delay().await;
+        reports.retain(|_| !self.task.fails(20));
+        reports
+    }
+
+    async fn ask_leader(&self) -> Option<BackupsBody> {
+        let node = self.node()?;
+        let status = self.task.with(move |sim| {
+            let leader = node_of(sim.nodes[node].core.as_ref()?.raft().leader()?.0);
+            (leader != node && sim.reaches(node, leader)).then(|| sim.backup_status(leader))?
+        });
+        let status = status.await;
+        self.task.delay().await;
+        status
+    }
+
+    async fn chain(&self, index: u64) -> Option<u64> {
+        if let Some(log) = self.log().await {
+            return log.chain(index);
+        }
+        self.task
+            .with(move |sim| Some(sim.archive.history_of(COPY).since(index).first()?.chain))
+            .await
+    }
+
+    async fn read_log(&self, first: u64, last: u64) -> Vec<u8> {
+        let Some(log) = self.log().await else {
+            return self.task.with(move |sim| sim.read_log_of_copy(first, last)).await;
+        };
+        let frames = log.read(first, last, SEGMENT_BYTES);
+        if frames.is_empty() {
+            self.task.with(|sim| sim.count("logs dropped before their upload")).await;
+        }
+        frames
+    }
+
+    async fn retain_log(&self, position: Option<u64>) {
+        if let Some(log) = self.log().await {
+            log.retain(position, self.process.plan.log_retain_bytes);
+        }
+    }
+
+    async fn begin_backup(&self) -> Result<(Snapshot, Self::Backup), Fault> {
+        // The node waits for a checkpoint.
+        self.task.sleep(self.task.below(100_000)).await;
+        let index = self.local().await?.applied;
+        let machine = self.process.machine;
+        let snapshot = self.task.with(move |sim| {
+            let entry = sim.archive.history_of(machine).since(index).first()?;
+            Some(Snapshot { index, term: entry.term, chain: entry.chain })
+        });
+        let snapshot = snapshot.await.ok_or_else(|| unavailable("no checkpoint is available"))?;
+        Ok((snapshot, (snapshot, 0..1 + index % 3)))
+    }
+
+    async fn next_part(&self, backup: &mut Self::Backup) -> Result<Option<Vec<u8>>, Fault> {
+        if self.task.fails(50) {
+            return Err(unavailable("full backup aborted"));
+        }
+        let (Snapshot { index, chain, .. }, numbers) = backup;
+        let count = numbers.end;
+        Ok(numbers
+            .next()
+            .map(|number| Part { index: *index, chain: *chain, number, count }.encode()))
+    }
+
+    fn finish_backup(&self, _: Self::Backup) -> u64 {
+        0
+    }
+
+    fn open(&self, target: &Target, compresses: bool) -> Result<SimBucket, Fault> {
+        Ok(SimBucket {
+            task: self.task.clone(),
+            process: Rc::clone(&self.process),
+            url: target.url.clone(),
+            recipients: target.recipients.clone(),
+            compresses,
+        })
+    }
+}
