@@ -42,6 +42,7 @@ pub(crate) fn judge(
     let entries = foreign.iter().map(|extent| extent.first.saturating_sub(1));
     let shared = claims.map(|claim| claim.position).chain(entries).min();
     match (record.halt, inventory.fork, shared) {
+        (Some(Halt::Fork(known)), _, Some(shared)) => Some(Halt::Fork(known.min(shared))),
         (Some(halt), ..) => Some(halt),
         (None, Some(noted), _) => Some(Halt::Fork(noted.min(shared.unwrap_or(noted)))),
         (None, None, Some(shared)) if has_written => Some(Halt::Fork(shared)),
