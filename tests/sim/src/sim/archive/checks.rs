@@ -1,9 +1,12 @@
 //! What must hold for every status, upload, deletion and change of the record.
 
+use std::ops::RangeInclusive;
+
 use api::answers::BackupsBody;
 use archiver::{Observed, layout};
 
 use super::bucket::Route;
+use super::copy::ClusterCopy;
 use super::oracle::{Content, Object, Points, Volume};
 use super::{COPY, Sim};
 
@@ -38,6 +41,9 @@ impl Sim {
     ///   [`CHECKS_PER_LISTING`] checks before that;
     /// - a corrupt object, unless a status has named it before the check began. `settle.rs` checks
     ///   that all corruption is found in the end.
+    ///
+    /// Nothing is checked between a change of the mount and the next check, in an outdated cluster,
+    /// or if a copy has written and a claim was lost.
     pub(super) fn check_status(&mut self, machine: usize, seen: &Observed, status: &BackupsBody) {
         let Some((url, checked_at)) = status.url.as_ref().zip(status.checked_at.as_ref()) else {
             return assert!(status.ranges.is_empty(), "ranges without a check");
@@ -57,61 +63,65 @@ impl Sim {
         }
         self.count(if seen.has_records { "checked statuses" } else { "statuses in held upgrades" });
         self.archive.volume(url, mount);
-        let volume = &self.archive.volumes[&(url.clone(), mount)];
-        let history = self.archive.history_of(machine);
+        let foreign = self.foreign_points(machine, url, began);
+        // An outdated cluster shows what the other one has written, along with its alarm.
+        let may_be_outdated = status.error.is_some() && status.fork_revision.is_none();
+        let is_excused = |copy: &ClusterCopy| {
+            (may_be_outdated && (machine == COPY || copy.written.contains(url)))
+                || (copy.has_lost_claim && !foreign.is_empty())
+        };
+        if self.archive.copy.as_ref().is_some_and(is_excused) {
+            return;
+        }
+        let points = self.trusted_points(machine, url, began);
+        for range in status.ranges.iter().map(|it| it.from_revision..=it.to_revision) {
+            if foreign.iter().any(|it| it.start().max(range.start()) <= it.end().min(range.end())) {
+                let why = format!("reports {range:?} at {url}, with another cluster's {foreign:?}");
+                return self.violate(machine, &why);
+            }
+            if !points.contains(range.clone()) {
+                let why = format!("reports {range:?} at {url}, but it restores only {points:?}");
+                return self.violate(machine, &why);
+            }
+        }
+    }
 
-        let is_large = volume.objects.len() > seen.timing.listed_segments;
+    /// The points that a machine may report after a check that `began` at this time.
+    fn trusted_points(&self, machine: usize, url: &str, began: u64) -> Points {
+        let timing = self.archive_plan().timing;
+        let mount = self.archive.machines[machine].mount;
+        let volume = &self.archive.volumes[&(url.to_owned(), mount)];
+        let is_large = volume.objects.len() > timing.listed_segments;
         let unlisted_before = if is_large { newest_full(volume) } else { 0 };
-        let listed_whole = began.saturating_sub(CHECKS_PER_LISTING * seen.timing.check() * 1000);
-        let is_trusted = |object: &Object| {
+        let listed_whole = began.saturating_sub(CHECKS_PER_LISTING * timing.check() * 1000);
+        let is_trusted = move |object: &Object, is_mounted: bool| {
             let listed = match object.content {
                 Content::Segment { last, .. } if last < unlisted_before => listed_whole,
                 _ => began,
             };
             let is_known = machine != COPY && is_before(object.reported_us, began);
-            !is_before(object.removed_us, listed) && !is_known
-                || object.acknowledged_us >= Some(listed)
+            object.acknowledged_us >= Some(listed)
+                || (is_mounted && !is_before(object.removed_us, listed) && !is_known)
         };
-        let trusted = volume.objects.iter().filter(|(_, object)| is_trusted(object));
-        let elsewhere =
-            self.archive.volumes.iter().filter(|(key, _)| key.0 == *url && key.1 != mount);
-        let in_flight = elsewhere.flat_map(|(_, volume)| &volume.objects).filter(|(_, object)| {
-            let is_old =
-                matches!(object.content, Content::Segment { last, .. } if last < unlisted_before);
-            object.acknowledged_us >= Some(if is_old { listed_whole } else { began })
+        let volumes = self.archive.volumes.iter().filter(|(key, _)| key.0 == url);
+        let trusted = volumes.flat_map(|(key, volume)| {
+            volume.objects.iter().filter(move |(_, object)| is_trusted(object, key.1 == mount))
         });
-        let points = Points::of(trusted.chain(in_flight), history);
+        Points::of(trusted, self.archive.history_of(machine))
+    }
 
-        // A restore could take the other cluster's objects for these points.
-        let last_shared = self.archive.copy.as_ref().map_or(u64::MAX, |copy| copy.last_shared);
-        let listed = volume.existing().filter(|(_, object)| object.stored_us < began);
-        let foreign = listed.filter_map(|(_, object)| match object.content {
-            Content::Part(_) => None,
-            _ => {
-                object.content.extent().filter(|(range, chain)| !history.has(*range.end(), *chain))
-            }
-        });
-        let foreign: Vec<_> = foreign.map(|(range, _)| range).collect();
-        // An outdated cluster shows what the other one has written, along with its alarm.
-        let has_copy = self.archive.copy.is_some();
-        if has_copy && status.error.is_some() && status.fork_revision.is_none() {
-            return;
-        }
-        for range in status.ranges.iter().map(|it| it.from_revision..=it.to_revision) {
-            let is_mixed = foreign.iter().any(|it| {
-                let first = *it.start().max(range.start());
-                first.max(last_shared + 1) <= *it.end().min(range.end())
-            });
-            if is_mixed {
-                let why = format!("reports {range:?} at {url}, with another cluster's {foreign:?}");
-                return self.violate(machine, &why);
-            }
-            if !points.contains(range.clone()) {
-                let why =
-                    format!("reports {range:?} at {url}, but only {points:?} can be restored");
-                return self.violate(machine, &format!("{why} (checked at {} ms)", began / 1000));
-            }
-        }
+    /// The points for which a restore could take the other cluster's objects from before `began`.
+    fn foreign_points(&self, machine: usize, url: &str, began: u64) -> Vec<RangeInclusive<u64>> {
+        let Some(copy) = &self.archive.copy else { return Vec::new() };
+        let volume = &self.archive.volumes[&(url.to_owned(), self.archive.machines[machine].mount)];
+        let objects = volume.existing().map(|(_, object)| object);
+        let listed =
+            objects.filter(|it| it.stored_us < began && !matches!(it.content, Content::Part(_)));
+        listed
+            .filter_map(|object| object.content.extent())
+            .filter(|(range, chain)| !self.archive.history_of(machine).has(*range.end(), *chain))
+            .map(|(range, _)| (copy.last_shared + 1).max(*range.start())..=*range.end())
+            .collect()
     }
 
     /// Remembers the corruption that a status has named.

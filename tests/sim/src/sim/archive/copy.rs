@@ -22,6 +22,8 @@ pub(super) struct ClusterCopy {
     term: u64,
     /// The URLs to which it has sent an object.
     pub(super) written: BTreeSet<String>,
+    /// A claim was lost since it started, so nobody may know where the histories diverge.
+    pub(super) has_lost_claim: bool,
 }
 
 impl ClusterCopy {
@@ -50,7 +52,8 @@ pub(super) async fn run(task: Task) {
     }
     let last_shared = history.applied();
     let term = history.last().term + 1;
-    let mut copy = ClusterCopy { history, last_shared, term, written: BTreeSet::new() };
+    let mut copy =
+        ClusterCopy { history, last_shared, term, written: BTreeSet::new(), has_lost_claim: false };
     copy.append(EntryKind::Noop, Bytes::new(), task.now_us());
     let started = task.with(|sim| {
         sim.archive.copy = Some(copy);

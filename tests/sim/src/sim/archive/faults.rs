@@ -50,8 +50,14 @@ impl Sim {
             |volume: &&mut super::Volume| volume.existing().map(|(_, it)| it.stored_us).max();
         let Some(volume) = self.archive.volumes.values_mut().max_by_key(newest) else { return };
         let names: Vec<_> = volume.existing().map(|(name, _)| name.clone()).collect();
+        let mut lose = |name: &str| {
+            volume.remove(name, now);
+            if let Some(copy) = &mut self.archive.copy {
+                copy.has_lost_claim |= name.starts_with("claims");
+            }
+        };
         if task.below(12) == 0 {
-            names.iter().for_each(|name| volume.remove(name, now));
+            names.iter().for_each(|name| lose(name));
             volume.is_created &= task.below(2) == 0;
             return self.count("emptied archives");
         }
@@ -60,7 +66,7 @@ impl Sim {
             names.iter().filter(|name| directory.is_some_and(|it| name.starts_with(it)));
         let Some(name) = task.choose(&candidates.collect::<Vec<_>>()) else { return };
         if task.below(2) == 0 {
-            volume.remove(name, now);
+            lose(name);
             self.count("lost objects");
         } else {
             volume.objects.get_mut(name).expect("it exists").corrupted_us.get_or_insert(now);

@@ -55,7 +55,9 @@ impl Sim {
         };
         let situation = match (halts, volume.note()) {
             ((Some(Halt::Outdated), _), None) => "clusters that a copy has outdated",
-            ((Some(_), Some(_)), Some(note)) if note <= copy.last_shared => "forks",
+            ((Some(_), Some(_)), Some(note)) if note <= copy.last_shared || copy.has_lost_claim => {
+                "forks"
+            }
             (_, note) => {
                 let shared = copy.last_shared;
                 return Err(format!("a fork after {shared} has the note {note:?}, and {halts:?}"));
