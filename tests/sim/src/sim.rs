@@ -16,6 +16,8 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "it picks out the few messages it watches")]
 
 mod accounts;
+mod archive;
+mod catalog;
 mod checks;
 mod clients;
 mod commands;
@@ -27,6 +29,7 @@ mod model;
 mod nodes;
 mod requests;
 mod set_back;
+mod tasks;
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::path::PathBuf;
@@ -52,6 +55,7 @@ use store::{
 use testing::{Rng, SimDisk};
 use wire::{Address, WireError};
 
+pub(crate) use archive::ArchivePlan;
 pub(crate) use model::SMALL;
 
 use linear::{Action, Expect, History, OpId, Outcome};
@@ -133,6 +137,8 @@ pub(crate) struct Plan {
     /// The cluster has its own CA, and machines join with tokens. Excludes `members`, whose
     /// operators reuse IDs.
     pub(crate) managed: bool,
+    /// The cluster has continuous backups.
+    pub(crate) archive: Option<ArchivePlan>,
     /// How much one entry deletes.
     pub(crate) limits: Limits,
 }
@@ -192,6 +198,7 @@ impl Plan {
             commands: false,
             revocations: false,
             managed: false,
+            archive: None,
             limits: Limits::PRODUCTION,
         };
         plan.set_backs = !plan.upgrades && rng.below(4) > 0;
@@ -293,6 +300,7 @@ pub(crate) struct Report {
     /// Nodes that started from a checkpoint with a deferred deletion.
     pub(crate) restarts_in_deletions: u64,
     pub(crate) managed: managed::ManagedReport,
+    pub(crate) archive: archive::ArchiveReport,
     pub(crate) trace: u64,
 }
 
@@ -300,6 +308,7 @@ impl Report {
     /// Adds what another run did.
     pub(crate) fn add(&mut self, other: &Self) {
         self.managed.add(&other.managed);
+        self.archive.add(&other.archive);
         self.events += other.events;
         self.operations += other.operations;
         self.unknown += other.unknown;
@@ -371,8 +380,8 @@ enum Wait {
     Operator,
     /// An operator who asked for other members, and the node that joins by it.
     Change { joins: Option<usize> },
-    /// A task of `managed.rs`.
-    Task(managed::Wakeup),
+    /// A task of `tasks.rs`.
+    Task(tasks::Wakeup),
 }
 
 enum Happening {
@@ -405,7 +414,7 @@ enum Happening {
     Return { node: usize },
     Crash { node: usize, lifetime: u64 },
     Heal { cut: u64 },
-    Task(managed::Wakeup),
+    Task(tasks::Wakeup),
 }
 
 struct Due {
@@ -546,7 +555,9 @@ pub(crate) struct Sim {
     /// Chain, and digest and time, by applied index.
     chains: BTreeMap<u64, u64>,
     digests: BTreeMap<u64, (u128, u64)>,
+    tasks: tasks::Tasks,
     managed: managed::Managed,
+    archive: archive::Archive,
     report: Report,
 }
 
@@ -625,7 +636,9 @@ impl Sim {
             wrong: None,
             chains: BTreeMap::new(),
             digests: BTreeMap::new(),
-            managed: managed::Managed::new(plan.seed),
+            tasks: tasks::Tasks::new(plan.seed ^ 0xca),
+            managed: managed::Managed::default(),
+            archive: archive::Archive::new(&plan),
             report: Report::default(),
             plan,
         };
@@ -668,6 +681,7 @@ impl Sim {
             self.start(node)?;
         }
         self.start_managed();
+        self.start_archive();
         self.run_until(self.plan.chaos_us)?;
         self.heal_all()?;
         self.run_until(self.now + 1_000_000)?;
@@ -703,6 +717,7 @@ impl Sim {
         self.check_settled(term)?;
         self.check_indexes()?;
         self.check_no_revoked_write()?;
+        self.settle_archive()?;
         let verdict = self.history.check();
         if !verdict.is_ok() {
             return Err(Violation(verdict.to_string()));
@@ -890,6 +905,18 @@ impl Sim {
     fn lives(&self, node: usize, lifetime: u64) -> bool {
         self.nodes[node].lifetime == lifetime && self.nodes[node].core.is_some()
     }
+}
+
+fn id_of(node: usize) -> NodeId {
+    NodeId(node as u64 + 1)
+}
+
+fn node_of(id: u64) -> usize {
+    usize::try_from(id - 1).expect("a small ID")
+}
+
+fn true_wall_ms(now_us: u64) -> u64 {
+    1_700_000_000_000 + now_us / 1000
 }
 
 /// By how many milliseconds a time of day is wrong: seconds, days, or years.

@@ -108,6 +108,8 @@ impl<H: Host> Round<'_, H> {
         if snapshot.term != self.leader.term {
             return Err(Fault::Interrupted);
         }
+        // The backup may have writes from after a change of the URL or the recipients.
+        self.keep_up().await?;
         let index = snapshot.index;
         let mut manifest = Manifest {
             format: if self.leader.has_records { COMPACT_FORMAT } else { PLAIN_FORMAT },
@@ -140,12 +142,10 @@ impl<H: Host> Round<'_, H> {
             "full backup uploaded"
         );
 
-        let listed = self.evidence(|evidence| evidence.inventory.corrupt.clone());
         self.update(|record| {
             let recipients = record.target.recipients.clone();
             record.full = Some(RecordedFull { name: name.clone(), index, recipients });
             record.requested_after.take_if(|after| *after < index);
-            record.damaged.retain(|name| listed.contains(name));
         })
         .await?;
         let session = self.session_mut();
@@ -302,6 +302,10 @@ impl<H: Host> Round<'_, H> {
             let session = self.session_mut();
             session.abandoned.retain(|name| !names.contains(name));
             session.jobs.verified.retain(|name| !names.contains(name));
+            // A damaged object that is merely not listed may return with its volume.
+            if !self.leader.record.damaged.is_disjoint(&names) {
+                self.update(|record| record.damaged.retain(|name| !names.contains(name))).await?;
+            }
             self.keep_up().await?;
         }
         Ok(())
