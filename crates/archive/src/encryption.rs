@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::layout::{self, COMPRESSED, ENCRYPTED, OBJECT_MAX};
+use archiver::layout::{self, COMPRESSED, ENCRYPTED, OBJECT_MAX};
 
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
 

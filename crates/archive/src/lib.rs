@@ -20,8 +20,8 @@ mod directory;
 mod encryption;
 mod error;
 mod forks;
-mod listing;
 mod limits;
+mod listing;
 mod node;
 mod parts;
 mod replay;
@@ -29,7 +29,7 @@ mod restore;
 mod s3;
 mod source;
 
-pub use archiver::{Record, inventory, layout};
+pub use archiver::{Record, layout};
 pub use destination::Destination;
 pub use error::Error;
 pub use node::{Archiver, Probe, check_settings, is_location};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clocks::{NEVER, Taken, Upload, is_ahead};
-use crate::inventory::{Full, Inventory, Listed};
-use crate::layout::{Segment, index_in};
 use crate::replay::Target;
+use archiver::inventory::{Full, Inventory, Listed};
+use archiver::layout::{Segment, index_in};
 use state::is_stamped_after;
 
 #[derive(Debug)]

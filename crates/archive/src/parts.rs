@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use bytes::{Buf, Bytes};
 
 use crate::error::Error;
-use crate::inventory::Full;
+use archiver::inventory::Full;
 use replica::node::backup::{BackupError, BackupReader};
 
 pub(crate) struct Parts<F> {

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::bucket::{Bucket, runtime};
 use crate::error::Error;
-use crate::inventory::Listed;
+use archiver::inventory::Listed;
 use replica::tasks;
 
 const AHEAD_OBJECTS: usize = 64;

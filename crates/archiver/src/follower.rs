@@ -1,7 +1,7 @@
 //! A follower retains its log until the leader has archived it, so a failover leaves no gap. It also
 //! looks for the newest full backup, so a wrong mount or a missing key shows before this node leads.
 
-use crate::Fault;
+use crate::fault::Fault;
 use crate::host::{Bucket, Host, Observed};
 use crate::status::{Archiver, Job, Permit, is_current};
 use crate::target::Target;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::Fault;
+use crate::fault::Fault;
 use crate::inventory::{Full, Listed};
 use crate::record::Record;
 use crate::schedule::Timing;

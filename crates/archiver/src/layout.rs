@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::Fault;
+use crate::fault::Fault;
 use store::Entry;
 use store::log::frame::Frames;
 

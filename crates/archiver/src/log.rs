@@ -1,6 +1,6 @@
 //! Uploads the applied log.
 
-use crate::Fault;
+use crate::fault::Fault;
 use crate::host::{Bucket, Host, Observed};
 use crate::inventory::Inventory;
 use crate::layout::Segment;

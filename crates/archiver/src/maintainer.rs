@@ -1,7 +1,7 @@
 //! The loop that does everything besides uploading the log, as a leader or as a follower.
 
 use crate::follower::Follower;
-use crate::host::Host;
+use crate::host::{Bucket, Host};
 use crate::leader::{Leader, Process, Round};
 use crate::status::{Archiver, Job};
 use crate::target;
@@ -20,7 +20,7 @@ impl<B> Default for Maintainer<B> {
     }
 }
 
-impl<B: crate::Bucket> Maintainer<B> {
+impl<B: Bucket> Maintainer<B> {
     pub async fn round(&mut self, host: &impl Host<Bucket = B>, archiver: &Archiver<B>) {
         let Ok(seen) = host.local().await else { return };
         if self.leader.take_if(|leader| !leader.continues(&seen)).is_some() {

@@ -190,8 +190,8 @@ pub(crate) fn next_older<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::RecordedFull;
     use crate::inventory::tests::{example, full_name, segment_name};
+    use crate::record::RecordedFull;
 
     fn record() -> Record {
         let mut record = Record::default();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::Fault;
+use crate::fault::Fault;
 use crate::host::{Bucket, Observed};
 use crate::inventory::{Inventory, Span};
 use crate::layout::Segment;

@@ -109,7 +109,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::Timing;
+    use crate::schedule::Timing;
 
     /// Each argument is `URL KEYS`, where `_` is empty and `-` is not stored. The first file is the
     /// node's own, in a cluster of three.

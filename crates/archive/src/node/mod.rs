@@ -114,7 +114,12 @@ impl Archiver {
             let Shared { host, archiver, .. } = shared;
             let seen = match host.observe() {
                 Ok(seen) => seen,
-                Err(why) => return Some(BackupsBody { error: Some(why.to_string()), ..Default::default() }),
+                Err(why) => {
+                    return Some(BackupsBody {
+                        error: Some(why.to_string()),
+                        ..Default::default()
+                    });
+                }
             };
             let target = archiver.target(&seen)?;
             let url = format!("{}/{}", target.url, host.node.cluster_id());

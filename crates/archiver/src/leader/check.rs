@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Round, Session};
-use crate::Fault;
+use crate::fault::Fault;
 use crate::host::{Bucket, Host};
 use crate::inventory::{Inventory, Listed};
 use crate::layout::{Claim, Manifest, Segment, fork_note, index_in};

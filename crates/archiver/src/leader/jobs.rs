@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Round;
-use crate::Fault;
+use crate::fault::Fault;
 use crate::host::{Bucket, Host};
 use crate::inventory::Full;
 use crate::layout::{self, COMPACT_FORMAT, Manifest, PLAIN_FORMAT, index_in};

@@ -6,7 +6,7 @@ mod jobs;
 
 use std::collections::BTreeSet;
 
-use crate::Fault;
+use crate::fault::Fault;
 use crate::host::{Host, Observed};
 use crate::layout::Claim;
 use crate::record::Record;
