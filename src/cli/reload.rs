@@ -126,7 +126,12 @@ impl Reloader {
                 self.resources.log_filter.configure(level.filter());
                 self.apply(&next);
                 for setting in self.started_with.changes_needing_restart(&next.config) {
-                    tracing::warn!(%setting, "a changed setting takes effect only after a restart");
+                    let unless = if next.config.cluster_values().contains_key(&setting) {
+                        ", and only if `mmapctl settings set` has stored no value"
+                    } else {
+                        ""
+                    };
+                    tracing::warn!(%setting, "a changed setting takes effect only after a restart{unless}");
                 }
                 reloads.done.increment(1);
                 tracing::info!(

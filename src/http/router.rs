@@ -148,7 +148,14 @@ mod tests {
         assert_eq!(paths(&Policy::is_for_monitoring), ["/livez", "/metrics", "/readyz"]);
         assert_eq!(
             paths(&|it| it.peer_port == PeerPort::Reads),
-            ["/v1/auth", "/v1/backups", "/v1/quotas", "/v1/settings", "/v1/status"]
+            [
+                "/v1/auth",
+                "/v1/backups",
+                "/v1/backups/node",
+                "/v1/quotas",
+                "/v1/settings",
+                "/v1/status"
+            ]
         );
         for declared in routes::all() {
             let Policy { audience, peer_port, .. } = *declared.policy();

@@ -331,7 +331,7 @@ fn a_restore_past_a_fork_fails_with_or_without_a_note() {
         it.restore(&[&format!("--revision={last_shared}")], 0);
     };
 
-    let (name, content) = archive::layout::fork_note(last_shared);
+    let (name, content) = archive::layout::Note::Fork.encode(last_shared);
     let own = it.objects("full")[0].ancestors().nth(2).expect("a parent").to_owned();
     let note = own.join(name);
     fs::create_dir_all(note.parent().expect("a parent"))

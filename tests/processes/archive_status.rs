@@ -128,11 +128,24 @@ fn nodes_with_other_files_or_mounts_neither_move_nor_expose_the_archive() {
     lead(&it.cluster, 3);
     it.archived(it.put("k", "2"));
     assert!(is_all_encrypted(&it));
+    let listing = it.cluster.nodes[2].client().get("/v1/settings").expect("a response").json();
+    let settings = listing["settings"].as_array().expect("settings");
+    let url = settings.iter().find(|setting| setting["name"] == "backup.url").expect("the URL");
+    assert_eq!((&url["value"], &url["source"]), (&json!("mount"), &json!("archive")));
 
-    // A follower whose volume is not mounted says so before it leads.
+    // A follower that sees an older copy of the archive.
     let mount = it.cluster.nodes[1].dir.join("mount");
     it.cluster.nodes[1].kill();
-    fs::remove_file(&mount).and_then(|()| fs::create_dir(&mount)).expect("a directory");
+    fs::remove_file(&mount).expect("a link");
+    it.archived(it.node().number("applied_index").expect("a status"));
+    copy(it.url.as_ref(), &mount);
+    it.cluster.start_all();
+    it.put("k", "newer");
+    fails_with(&it, "node 2: the newest log is not in");
+
+    // A follower whose volume is not mounted says so before it leads.
+    it.cluster.nodes[1].kill();
+    fs::remove_dir_all(&mount).and_then(|()| fs::create_dir(&mount)).expect("a directory");
     it.cluster.start_all();
     wait("the alarm", || has_alarm(&it.cluster.nodes[1]));
     fails_with(&it, "node 2: the newest full backup is not in");
@@ -164,6 +177,7 @@ fn backups_are_enabled_after_a_test_from_every_voter_and_disabled_again() {
         !it.ctl(&["backups", "enable", &it.url, "--encrypt-to", PRIVATE_KEY], 1)
             .contains(PRIVATE_KEY)
     );
+    it.ctl(&["backups", "enable", &it.url, "--encrypt-to", ","], 2);
     it.ctl(&["backups"], 1);
 
     has(&it.ctl(&["backups", "enable", &it.url, "--encrypt-to", LOST_KEY], 0), ", encrypted");
@@ -225,6 +239,50 @@ fn a_copy_that_writes_to_the_archive_stops_both_writers_and_later_restores() {
     it.url = it.dir.path().join("new").display().to_string();
     it.ctl(&["backups", "enable", &it.url], 0);
     it.restores(&[], it.archived(it.put("owner", "original, at last")));
+}
+
+#[test]
+fn a_cluster_that_a_copy_has_outdated_reports_nothing_and_restores_warn() {
+    let mut it = Fixture::start(1, "");
+    let shared = it.archived(it.put("owner", "original"));
+    let home = it.node().dir.clone();
+    let original = it.dir.path().join("original");
+    it.cluster.nodes[0].kill();
+    copy(&home, &original);
+    it.cluster.start_all();
+    it.put("owner", "copy");
+    it.ctl(&["backups", "now"], 0);
+    it.cluster.nodes[0].kill();
+    fs::remove_dir_all(&home).and_then(|()| fs::rename(&original, &home)).expect("a directory");
+    it.cluster.start_all();
+
+    assert_eq!(ranges(&fails_with(&it, "entries that this cluster lacks")), []);
+    for command in
+        [&["backups", "now"][..], &["backups", "verify"], &["backups", "enable", &it.url]]
+    {
+        has(&it.ctl(command, 1), "entries that this cluster lacks");
+    }
+    has(&it.restore(&[], 0).0, "the data of a copy");
+    assert!(!it.restores(&["--revision", &shared.to_string()], shared).contains("copy"));
+}
+
+#[test]
+fn truncated_objects_and_losses_during_a_restart_raise_the_alarm() {
+    let mut it = Fixture::start(1, "");
+    let truncate = |it: &Fixture, directory| {
+        it.until("no error", |status| status["error"].is_null() && status["verified"].is_object());
+        it.archived(it.put("k", directory));
+        fs::write(it.objects(directory).last().expect("an object"), "").expect("a file");
+        fails_with(it, "can no longer be restored");
+        it.ctl(&["backups", "now"], 0);
+    };
+    truncate(&it, "log");
+    truncate(&it, "full");
+    it.until("no error", |status| status["error"].is_null());
+    it.cluster.nodes[0].kill();
+    fs::remove_file(&it.objects("full")[0]).expect("a file");
+    it.cluster.start_all();
+    fails_with(&it, "can no longer be restored");
 }
 
 #[test]

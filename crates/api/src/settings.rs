@@ -41,7 +41,7 @@ impl Settings {
 pub struct Setting {
     /// Its section and key, such as `storage.quota`.
     pub name: String,
-    /// The stored value, or else the responding member's own.
+    /// The value in use on the responding member.
     pub value: String,
     /// Where that value comes from.
     pub source: SettingSource,
@@ -76,6 +76,8 @@ pub struct MemberSetting {
 pub enum SettingSource {
     /// The cluster stores it.
     Cluster,
+    /// The archive was begun with it, and the members' files have not agreed on another value.
+    Archive,
     /// A config file of the node.
     File,
     /// An environment variable of the node.
@@ -93,6 +95,7 @@ impl SettingSource {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
+            Self::Archive => "archive",
             Self::File => "file",
             Self::Environment => "environment",
             Self::Flag => "flag",

@@ -175,6 +175,9 @@ impl<'a> Archive<'a> {
                         }
                     }
                     let point = self.replay(&full, replay, target, &mut forks)?;
+                    if let Some(doubt) = self.listing.inventory.doubt(point.index) {
+                        self.source.warn(doubt);
+                    }
                     return Ok(Reached { point, full: index, is_latest: point.index == newest });
                 }
                 // A missing key or a full disk would fail an older backup too.

@@ -1,8 +1,9 @@
 //! A follower retains its log until the leader has archived it, so a failover leaves no gap. It also
-//! looks for the newest full backup, so a wrong mount or a missing key shows before this node leads.
+//! looks for the newest objects, so a wrong mount or a missing key shows before this node leads.
 
 use crate::fault::Fault;
 use crate::host::{Bucket, Host, Observed};
+use crate::layout::Segment;
 use crate::status::{Archiver, Job, Permit, is_current};
 use crate::target::Target;
 
@@ -28,7 +29,10 @@ impl Follower {
                 now + if has_permit { seen.timing.interval.min(seen.timing.check()) } else { 0 };
         }
         if now >= self.look_at {
-            let found = look_for_manifest(host, seen, target).await;
+            let mut found = look_for_manifest(host, seen, target).await;
+            if found.is_ok() {
+                found = look_for_log(host, seen, target).await;
+            }
             let pause = if found.is_ok() { seen.timing.check() } else { seen.timing.check() / 10 };
             self.look_at = now + pause;
             archiver.report(Job::Manifest, found);
@@ -104,12 +108,38 @@ async fn look_for_manifest<H: Host>(
             if newest(&current) != Some(name) {
                 return Err(Fault::Interrupted);
             }
-            Err(Fault::Config(format!(
-                "the newest full backup is not in {} as this node sees it: all nodes must share \
-                 the destination",
-                bucket.url()
-            )))
+            Err(unshared("full backup", &bucket))
         }
         Err(fault) => Err(fault),
     }
+}
+
+/// A replica or an old snapshot of the archive has the full backup too, but not the newest log.
+async fn look_for_log<H: Host>(host: &H, seen: &Observed, target: &Target) -> Result<(), Fault> {
+    if seen.record.is_none() || !is_current(target, seen) {
+        return Ok(());
+    }
+    let bucket = host.open(target, true)?;
+    let status = host.ask_leader().await.ok_or(Fault::Interrupted)?;
+    let is_same = status.url.as_deref() == Some(bucket.url());
+    let segment = status.newest_log_object.and_then(|name| Segment::parse(&name, 0));
+    let Some(segment) = segment.filter(|_| is_same) else { return Ok(()) };
+    let listed = bucket.list_in("log", Some(&format!("log/{:020}", segment.first))).await?;
+    if listed.iter().any(|object| object.name == segment.name) {
+        return Ok(());
+    }
+    // A full backup of that entry may have let the leader prune it.
+    let current = host.read().await.map_err(|_| Fault::Interrupted)?;
+    let full = current.record.as_ref().and_then(|record| record.full.as_ref());
+    if full.is_none_or(|full| full.index >= segment.last) {
+        return Ok(());
+    }
+    Err(unshared("log", &bucket))
+}
+
+fn unshared(what: &str, bucket: &impl Bucket) -> Fault {
+    Fault::Config(format!(
+        "the newest {what} is not in {} as this node sees it: all nodes must share the destination",
+        bucket.url()
+    ))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::layout::{Claim, Manifest, Segment, fork_in, index_in};
+use crate::layout::{Claim, ENCRYPTED, Manifest, Note, Segment, index_in};
 use api::answers::{BackupRange, BackupsBody, FullBackup};
 use api::moment;
 
@@ -43,6 +43,10 @@ pub struct Inventory {
     /// The last entry before two clusters wrote different histories to the archive.
     pub fork: Option<u64>,
     pub claims: BTreeMap<String, Claim>,
+    /// The positions in the notes of outdated clusters.
+    pub(crate) outdated: BTreeMap<String, u64>,
+    /// The listed size of each manifest.
+    pub(crate) manifest_bytes: BTreeMap<String, u64>,
     /// The size of each part of a full backup.
     pub(crate) parts: BTreeMap<String, u64>,
     /// When the newest object was stored.
@@ -64,13 +68,16 @@ impl Inventory {
             if index_in("parts", &name).is_some() {
                 found.parts.insert(name, bytes);
             } else if let Some(manifest) = manifests.remove(&name) {
+                found.manifest_bytes.insert(name.clone(), bytes);
                 found.fulls.push(Full { name, manifest, stored_ms, is_usable: false });
             } else if index_in("full", &name).is_some() {
                 found.corrupt.insert(name);
             } else if let Some(claim) = Claim::parse(&name) {
                 found.claims.insert(name, claim);
-            } else if let Some(position) = fork_in(&name) {
+            } else if let Some(position) = Note::Fork.position_in(&name) {
                 found.fork = Some(position.min(found.fork.unwrap_or(position)));
+            } else if let Some(position) = Note::Outdated.position_in(&name) {
+                found.outdated.insert(name, position);
             } else {
                 found.segments.extend(Segment::parse(&name, bytes));
             }
@@ -101,6 +108,7 @@ impl Inventory {
         self.segments.retain(|segment| !names.contains(&segment.name));
         self.corrupt.retain(|name| !names.contains(name));
         self.claims.retain(|name, _| !names.contains(name));
+        self.outdated.retain(|name, _| !names.contains(name));
         self.parts.retain(|name, _| !names.contains(name));
     }
 
@@ -133,6 +141,41 @@ impl Inventory {
         spans
     }
 
+    /// The segments whose size in `now` differs from the known one.
+    pub(crate) fn resized(&self, now: &Self) -> Vec<String> {
+        let changed = now.segments.difference(&self.segments).filter(|segment| {
+            let [low, high] = [0, u64::MAX].map(|bytes| Segment { bytes, ..(*segment).clone() });
+            self.segments.range(low..=high).next().is_some()
+        });
+        changed.map(|segment| segment.name.clone()).collect()
+    }
+
+    /// Whether it has no object that a cluster uploads.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.newest().is_none()
+            && self.parts.is_empty()
+            && self.claims.is_empty()
+            && self.corrupt.is_empty()
+    }
+
+    /// Whether the newest data is encrypted.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        let segment = self.segments.last().map(|segment| &segment.name);
+        let mut names = segment.into_iter().chain(self.parts.keys().next_back());
+        names.any(|name| name.ends_with(ENCRYPTED))
+            || self.fulls.last().is_some_and(|full| full.manifest.is_encrypted())
+    }
+
+    /// Why the state after entry `index` may be that of a copy of the cluster, if it may.
+    #[must_use]
+    pub fn doubt(&self, index: u64) -> Option<String> {
+        let position = self.outdated.values().filter(|position| **position < index).max()?;
+        Some(format!(
+            "a second cluster with this ID started from revision {position} and was not archived: \
+             if that one is the original, the later points are the data of a copy"
+        ))
+    }
+
     /// The index and chain hash of the newest entry, even if a gap or a fork precedes it.
     #[must_use]
     pub fn newest(&self) -> Option<(u64, u64)> {
@@ -161,6 +204,7 @@ impl Inventory {
             log_bytes: self.segments.iter().map(|segment| segment.bytes).sum(),
             corrupt: self.corrupt.iter().cloned().collect(),
             fork_revision: self.fork,
+            warning: self.doubt(u64::MAX),
             ..BackupsBody::default()
         }
     }
@@ -169,7 +213,7 @@ impl Inventory {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::layout::{fork_note, name};
+    use crate::layout::{Note, name};
 
     pub(crate) fn full_name(index: u64) -> String {
         name(&format!("full/{index:020}"), b"", ".json")
@@ -225,7 +269,7 @@ pub(crate) mod tests {
 
     #[test]
     fn nothing_after_a_fork_is_restorable() {
-        let notes = [fork_note(30).0, fork_note(20).0];
+        let notes = [Note::Fork.encode(30).0, Note::Fork.encode(20).0];
         assert_eq!(points(&example(&[], &notes)), (5..=20).collect());
     }
 }

@@ -185,17 +185,36 @@ impl Claim {
     }
 }
 
-/// The name and content of the note that two clusters have written entries after `position`.
-#[must_use]
-pub fn fork_note(position: u64) -> (String, Vec<u8>) {
-    let content = format!("{{\"last_shared_revision\": {position}}}\n").into_bytes();
-    (name(&format!("claims/{position:020}-fork"), &content, ".json"), content)
+/// What a cluster leaves in an archive when it finds that a copy has written entries of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// Both have written. They stop, and later points cannot be restored.
+    Fork,
+    /// Only the other cluster has written, but it may be the copy. A restore warns.
+    Outdated,
 }
 
-/// The position in the name of a [`fork_note`].
-#[must_use]
-pub fn fork_in(name: &str) -> Option<u64> {
-    index_in("claims", name).filter(|_| name.split('-').nth(1) == Some("fork"))
+impl Note {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Fork => "fork",
+            Self::Outdated => "outdated",
+        }
+    }
+
+    /// The name and content of the note that the clusters differ after entry `position`.
+    #[must_use]
+    pub fn encode(self, position: u64) -> (String, Vec<u8>) {
+        let field = if self == Self::Fork { "last_shared_revision" } else { "outdated_after" };
+        let content = format!("{{\"{field}\": {position}}}\n").into_bytes();
+        (name(&format!("claims/{position:020}-{}", self.word()), &content, ".json"), content)
+    }
+
+    /// The position in the name of such a note.
+    #[must_use]
+    pub fn position_in(self, name: &str) -> Option<u64> {
+        index_in("claims", name).filter(|_| name.split('-').nth(1) == Some(self.word()))
+    }
 }
 
 #[cfg(test)]
@@ -207,9 +226,12 @@ mod tests {
     fn claims_and_notes_are_told_apart_by_name() {
         let claim = Claim { position: 9, sequence: 2, id: u64::MAX };
         let (claim_name, _) = claim.encode();
-        let (note_name, _) = fork_note(9);
-        assert_eq!((Claim::parse(&claim_name), fork_in(&claim_name)), (Some(claim), None));
-        assert_eq!((Claim::parse(&note_name), fork_in(&note_name)), (None, Some(9)));
+        let (note_name, _) = Note::Fork.encode(9);
+        assert_eq!(
+            (Claim::parse(&claim_name), Note::Fork.position_in(&claim_name)),
+            (Some(claim), None)
+        );
+        assert_eq!((Claim::parse(&note_name), Note::Fork.position_in(&note_name)), (None, Some(9)));
     }
 
     #[test]

@@ -19,6 +19,11 @@ pub struct Record {
     pub target: Target,
     /// The newest full backup.
     pub full: Option<RecordedFull>,
+    /// The ranges that were restorable when that backup was recorded. A new leader compares its first
+    /// listing with them.
+    pub(crate) ranges: Vec<(u64, u64)>,
+    /// `backup.retention` at that time.
+    pub(crate) retention_ms: u64,
     /// An operator wants a full backup of a later entry than this one.
     pub requested_after: Option<u64>,
     pub(crate) halt: Option<Halt>,

@@ -49,14 +49,11 @@ pub(crate) fn expired(inventory: &Inventory, base: u64) -> Expired {
     let newest = inventory.claims.values().map(|claim| claim.sequence).max();
     let claims = inventory.claims.iter();
     let claims = claims.filter(|(_, claim)| claim.position < base && Some(claim.sequence) < newest);
+    let notes = inventory.outdated.iter().filter(|(_, position)| **position < base);
+    let claims = claims.map(|(name, _)| name).chain(notes.map(|(name, _)| name));
     Expired {
         manifests: manifests.filter(|name| is_older("full", name)).cloned().collect(),
-        data: parts
-            .chain(segments)
-            .chain(corrupt)
-            .chain(claims.map(|(name, _)| name))
-            .cloned()
-            .collect(),
+        data: parts.chain(segments).chain(corrupt).chain(claims).cloned().collect(),
     }
 }
 

@@ -3,9 +3,10 @@
 
 use std::ops::Bound;
 
-use crate::inventory::{Full, Inventory, Span};
+use crate::inventory::{Full, Inventory};
 use crate::layout::{COMPACT_FORMAT, Segment};
 use crate::record::Record;
+use crate::retention;
 
 /// Durations in milliseconds, and a threshold.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +97,7 @@ pub(crate) fn first_listed<'a>(
 /// What an inventory could restore from entry `retained` on.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
-    spans: Vec<Span>,
+    ranges: Vec<(u64, u64)>,
     fulls: Vec<String>,
 }
 
@@ -105,19 +106,36 @@ impl Coverage {
         let spans = inventory.spans().into_iter().filter(|span| span.last >= retained);
         let fulls = inventory.usable_fulls().filter(|full| full.manifest.index >= retained);
         Self {
-            spans: spans.map(|span| Span { first: span.first.max(retained), ..span }).collect(),
+            ranges: spans.map(|span| (span.first.max(retained), span.last)).collect(),
             fulls: fulls.map(|full| full.name.clone()).collect(),
+        }
+    }
+
+    /// What a first listing must have: the recorded ranges unless they may have been pruned, and
+    /// all of the log after the recorded full backup.
+    pub(crate) fn recorded(record: &Record, listed: &Inventory, timing: &Timing) -> Self {
+        let Some(full) = &record.full else { return Self::default() };
+        let retention = timing.retention.min(record.retention_ms);
+        // An earlier leader's clock is unknown, so the destination's decides alone.
+        let base = retention::base(listed, full.index, u64::MAX, retention);
+        let retained = base.map_or(0, |base| base.manifest.index);
+        let newest = listed.segments.last().map_or(0, |segment| segment.last).max(full.index);
+        let ranges = record.ranges.iter().copied().chain([(full.index, newest)]);
+        let ranges = ranges.filter(|(_, last)| *last >= retained);
+        Self {
+            ranges: ranges.map(|(first, last)| (first.max(retained), last)).collect(),
+            fulls: Vec::new(),
         }
     }
 
     /// Describes what `now` lacks of it, or of the recorded full backup.
     pub(crate) fn loss(&self, now: &Inventory, record: &Record) -> Option<String> {
         let spans = now.spans();
-        for old in &self.spans {
-            let kept = spans.iter().find(|span| (span.first..=span.last).contains(&old.first));
-            let first = kept.map_or(old.first, |span| span.last + 1);
+        for &(old_first, old_last) in &self.ranges {
+            let kept = spans.iter().find(|span| (span.first..=span.last).contains(&old_first));
+            let first = kept.map_or(old_first, |span| span.last + 1);
             let next = spans.iter().find(|span| span.first > first);
-            let last = next.map_or(old.last, |span| old.last.min(span.first - 1));
+            let last = next.map_or(old_last, |span| old_last.min(span.first - 1));
             if first <= last {
                 return Some(format!("revisions {first} to {last} can no longer be restored"));
             }
@@ -218,6 +236,24 @@ mod tests {
             );
         }
         assert!(Coverage::default().loss(&example(&[full_name(40)], &[]), &record()).is_some());
+    }
+
+    #[test]
+    fn a_first_listing_is_compared_with_the_record() {
+        let mut record = record();
+        record.ranges = vec![(5, 25)];
+        let mut loss = |retention_ms, without: &[String]| {
+            record.retention_ms = retention_ms;
+            let listed = example(without, &[segment_name(51, 52)]);
+            Coverage::recorded(&record, &listed, &Timing::example()).loss(&listed, &record)
+        };
+        assert_eq!(loss(700, &[]), None);
+        assert_eq!(loss(30, &[full_name(5)]), None);
+        assert!(loss(700, &[full_name(5)]).is_some_and(|it| it.starts_with("revisions 5 to 14 ")));
+        assert!(
+            loss(700, &[segment_name(38, 50)])
+                .is_some_and(|it| it.starts_with("revisions 41 to 52 "))
+        );
     }
 
     #[test]

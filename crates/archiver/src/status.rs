@@ -52,8 +52,8 @@ pub(crate) struct Evidence {
     /// The segments that were uploaded since the last listing began, which it may have missed.
     pub(crate) unlisted: Vec<Segment>,
     pub(crate) checked: Option<Checked>,
-    /// The last attempt to list the archive failed.
-    pub(crate) is_unreadable: bool,
+    /// The last attempt to list the archive failed, or it has another cluster's history.
+    pub(crate) is_void: bool,
     /// The wall-clock time of the last verification, and whether it could only check hashes.
     pub(crate) verified: Option<(u64, bool)>,
     /// A recent loss, and when its alarm ends.
@@ -133,15 +133,14 @@ impl<B: Bucket> Archiver<B> {
         checked.or_else(|| target::choose_locally(seen))
     }
 
-    /// Whether this node leads and has not tried to claim the archive yet.
-    pub fn is_claiming(&self, seen: &Observed) -> bool {
+    /// Whether this node leads, and is about to claim the archive or to make it restorable at all.
+    pub fn is_starting(&self, seen: &Observed) -> bool {
         let state = self.state();
         let has_claimed = state.permit.as_ref().is_some_and(|permit| permit.term == seen.leads);
-        let has_failed = state.problems.contains_key(&Job::Check);
-        seen.leads.is_some()
-            && !has_claimed
-            && !has_failed
-            && target::choose_locally(seen).is_some()
+        let has_full = state.inventory(seen).is_some_and(|it| it.usable_fulls().next().is_some());
+        let has_failed = [Job::Check, Job::Full].iter().any(|job| state.problems.contains_key(job));
+        let is_enabled = target::choose_locally(seen).is_some();
+        seen.leads.is_some() && is_enabled && !has_failed && !(has_claimed && has_full)
     }
 
     /// Why this node raises the `backup` alarm, if it does.
@@ -173,12 +172,15 @@ impl<B: Bucket> Archiver<B> {
         body.lag_ms = Some(state.lag_ms(seen, now));
         body.error = state.problem(seen, now);
         let tolerated = state.problems.iter().find(|(job, fault)| is_tolerated(**job, fault));
-        body.warning = tolerated.map(|(_, fault)| {
+        let undeleted = tolerated.map(|(_, fault)| {
             format!(
                 "expired backups cannot be deleted, so the bucket needs a lifecycle rule: {fault}"
             )
         });
+        body.warning = body.warning.or(undeleted);
         let Some(evidence) = evidence else { return body };
+        let newest = state.inventory(seen).and_then(|inventory| inventory.segments.last());
+        body.newest_log_object = newest.map(|segment| segment.name.clone());
         body.error = body.error.or_else(|| evidence.voter_problems.first().cloned());
         body.checked_at = evidence.checked.map(|checked| moment::utc(checked.wall_ms));
         body.verified = evidence
@@ -224,7 +226,7 @@ impl<B> State<B> {
     /// Nothing counts as restorable while the destination cannot be read.
     fn inventory(&self, seen: &Observed) -> Option<&Inventory> {
         let evidence = self.evidence(seen)?;
-        evidence.checked.filter(|_| !evidence.is_unreadable)?;
+        evidence.checked.filter(|_| !evidence.is_void)?;
         Some(&evidence.inventory)
     }
 
@@ -239,6 +241,10 @@ impl<B> State<B> {
     }
 
     fn problem(&self, seen: &Observed, now: u64) -> Option<String> {
+        // The next round forgets the problems of a target that has just been replaced.
+        if seen.leads.is_some() && self.evidence.is_some() && self.evidence(seen).is_none() {
+            return None;
+        }
         let mut failing = self.problems.iter().filter(|(job, fault)| !is_tolerated(**job, fault));
         if let Some((_, fault)) = failing.next() {
             return Some(fault.to_string());

@@ -2,7 +2,7 @@
 //!
 //! A copy has the same IDs, so nobody can tell which is the original. Both stop, and a person
 //! decides. The exception is a cluster that starts after the archive has continued without it: it
-//! has written nothing, so it leaves the other one alone.
+//! has written nothing, so it lets the other one continue.
 
 use crate::inventory::Inventory;
 use crate::record::{Halt, Record};
@@ -51,11 +51,20 @@ pub(crate) fn judge(
     }
 }
 
+/// The position for the note of an outdated cluster that has applied `applied` entries.
+///
+/// The other cluster's entries follow a claim of its own if it started from the same disks. Then
+/// either may be the copy. Otherwise it kept running while this one was copied, and needs no note.
+pub(crate) fn doubtful_from(inventory: &Inventory, record: &Record, applied: u64) -> Option<u64> {
+    let claims = inventory.claims.values().filter(|claim| record.is_foreign(claim));
+    claims.map(|claim| claim.position).min().filter(|position| *position <= applied)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::inventory::tests::example;
-    use crate::layout::{Claim, fork_note};
+    use crate::layout::{Claim, Note};
 
     #[test]
     fn a_foreign_claim_forks_a_writer_and_outdates_a_cluster_that_has_just_started() {
@@ -68,6 +77,6 @@ mod tests {
         assert_eq!(judged(std::slice::from_ref(&own), true), None);
         assert_eq!(judged(&[own.clone(), other.clone()], true), Some(Halt::Fork(20)));
         assert_eq!(judged(&[own.clone(), other], false), Some(Halt::Outdated));
-        assert_eq!(judged(&[own, fork_note(10).0], false), Some(Halt::Fork(10)));
+        assert_eq!(judged(&[own, Note::Fork.encode(10).0], false), Some(Halt::Fork(10)));
     }
 }

@@ -22,7 +22,7 @@ pub struct Backups {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Test a destination from every voter, then back up to it continuously.
+    /// Test a destination from every voter, then back up to it continuously. Waits for the first full backup.
     Enable(manage::Enable),
     /// End continuous backups. The archive stays as it is.
     Disable,
@@ -81,6 +81,7 @@ fn print(output: Output, status: &BackupsBody) -> Result<(), Failure> {
     let row =
         |name: &str, text: &str| show::line(&format!("{name:<12}{}", show::text(text.as_bytes())));
     row("archive", url)?;
+    status.endpoint.iter().try_for_each(|endpoint| row("endpoint", endpoint))?;
     status.encrypt_to.iter().try_for_each(|key| row("encrypt to", key))?;
     let mut previous = None;
     for range in &status.ranges {

@@ -22,6 +22,8 @@ use settings::Backup;
 use settings::cluster::{Stored, decode, has_secret, is_usable};
 use state::{Table, rules};
 
+/// A longer `backup.interval` would come close to disabling backups.
+const OPERATOR_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The members of a cluster that is starting need a moment to respond.
 const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
@@ -121,6 +123,7 @@ async fn compare(context: &RequestContext, stored: &Stored) -> Settings {
     let ignored = stored.iter().filter(|(name, text)| !is_usable(name, text));
     listing.ignored = ignored.map(|(name, _)| name.clone()).collect();
     let effective = context.config.with_stored(stored).cluster_values();
+    let in_use = used_by_archive(context);
     for setting in &mut listing.settings {
         let own_value = |member: &Settings| {
             let Setting { value, source, .. } = member.get(&setting.name)?;
@@ -133,10 +136,32 @@ async fn compare(context: &RequestContext, stored: &Stored) -> Settings {
         if stored.contains_key(&setting.name) && !listing.ignored.contains(&setting.name) {
             setting.value.clone_from(&effective[&setting.name]);
             setting.source = SettingSource::Cluster;
+        } else if let Some(value) = in_use.get(&setting.name)
+            && !is_equivalent(value, &setting.value)
+        {
+            setting.value.clone_from(value);
+            setting.source = SettingSource::Archive;
         }
     }
     context.disagreements.record(&listing.settings);
     listing
+}
+
+/// The destination and recipients, which the archive's record supplies where files do not.
+fn used_by_archive(context: &RequestContext) -> Stored {
+    let Some(target) = context.archiver.target() else { return Stored::new() };
+    let mut values = target.access;
+    values.insert("backup.url".into(), target.url);
+    values.insert("backup.encrypt_to".into(), target.recipients);
+    values
+}
+
+/// Ignores a trailing slash, and the order of a list.
+fn is_equivalent(a: &str, b: &str) -> bool {
+    fn items(text: &str) -> BTreeSet<&str> {
+        text.trim().trim_end_matches('/').split([',', ' ']).filter(|it| !it.is_empty()).collect()
+    }
+    items(a) == items(b)
 }
 
 /// Stores and removes values atomically. Returns the new listing.
@@ -196,10 +221,8 @@ fn plan(
     let backup = context.config.with_stored(&current).backup;
     let next_backup = context.config.with_stored(&stored).backup;
     let exposes_backups = |(name, text): &(&String, &Option<String>)| match name.as_str() {
-        "backup.interval"
-        | "backup.full_interval"
-        | "backup.verify_interval"
-        | "backup.log_retain" => false,
+        "backup.full_interval" | "backup.verify_interval" | "backup.log_retain" => false,
+        "backup.interval" => next_backup.interval > backup.interval.max(OPERATOR_INTERVAL_MAX),
         // Without a stored value, another member's shorter one may apply.
         "backup.retention" => text.is_none() || next_backup.retention < backup.retention,
         name => name.starts_with("backup."),

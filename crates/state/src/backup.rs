@@ -15,15 +15,21 @@ use std::ops::Bound;
 use super::digest::digest;
 use super::rules;
 use super::state::State;
-use super::{Command, Limits, Table};
+use super::{Command, Limits, Table, View};
 use store::{Db, DbState, PairStream, PinnedCheckpoint, Selection, StoreError, Tree};
 
 /// The trees in a backup. Without `Session`, a replay would apply retried requests twice.
 pub const WITHOUT_HISTORY: Selection =
     Selection { trees: &[Tree::Kv, Tree::Ttl, Tree::Session, Tree::Meta], digest };
 
-/// The row of [`Table::Settings`] with the destination of continuous backups.
-const URL_SETTING: &[u8] = b"backup.url";
+/// The rows of [`Table::Settings`] that say how to reach `backup.url`.
+pub const ACCESS_SETTINGS: [&str; 5] = [
+    "backup.endpoint",
+    "backup.region",
+    "backup.virtual_hosted",
+    "backup.server_side_encryption",
+    "backup.kms_key_id",
+];
 
 /// Streams a checkpoint without its history. Returns `None` if its rules need the history.
 #[must_use]
@@ -62,13 +68,25 @@ pub fn drop_history(db: &mut Db) -> Result<(), StoreError> {
 
 /// Removes the archive's record and the stored destination, so that a restored cluster does not write
 /// to the original's archive. Returns whether a destination was stored.
+///
+/// Stored recipients stay, but a choice of clear text goes: neither may weaken the next archive.
 pub fn drop_archive(db: &mut Db) -> Result<bool, StoreError> {
+    const RECIPIENTS: &[u8] = b"backup.encrypt_to";
+    let view = View::new(db.published().snapshot());
+    let is_clear_text =
+        view.catalog_row(Table::Settings, RECIPIENTS)?.is_some_and(<[u8]>::is_empty);
     let request = Command::Batch(Vec::new()).into();
     let revision = db.state().revision;
     let mut txn = db.begin();
     let mut state = State::new(&mut txn, revision, &request, &Limits::PRODUCTION)?;
     state.drop_table(Table::Archive)?;
-    let url = state.drop_row(Table::Settings, URL_SETTING)?;
+    let url = state.drop_row(Table::Settings, b"backup.url")?;
+    for name in ACCESS_SETTINGS {
+        state.drop_row(Table::Settings, name.as_bytes())?;
+    }
+    if is_clear_text {
+        state.drop_row(Table::Settings, RECIPIENTS)?;
+    }
     txn.commit()?;
     Ok(url.is_some_and(|url| !url.is_empty()))
 }

@@ -5,7 +5,7 @@
 use std::fs::{DirBuilder, File};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
@@ -14,7 +14,7 @@ use super::integrity::{CONFIG_FILE, with_checksum, with_includes};
 use crate::auth::without_quotes;
 use crate::cli::exit::{Exit, Fatal};
 use crate::cli::{environment, print};
-use crate::config::{Config, Flag, Sources, TlsFiles, includes, load, url_problem};
+use crate::config::{Config, Flag, Loaded, Sources, TlsFiles, includes, load, url_problem};
 use ::files::shell_word;
 use credentials::pki::{host_of, is_certifiable};
 
@@ -147,11 +147,7 @@ impl<'a> Setup<'a> {
         TcpListener::bind(listen).map_err(|error| {
             Fatal::failure(format!("cannot listen on {listen}: {error}; free the port, or change --advertise or --listen"))
         })?;
-        let flags = vec![
-            Flag::key("--listen", "node.listen", "127.0.0.1:0"),
-            Flag::key("init", "auth.required", "true"),
-        ];
-        let loaded = load(&Sources { files: self.args.config.clone(), env: environment(), flags })?;
+        let loaded = load_alone(self.args.config.clone())?;
         let mut config = loaded.config.clone();
         if config.names_others() || !config.cluster.peers.is_empty() || config.tls.is_on() {
             return Err(conflict(
@@ -203,12 +199,20 @@ impl<'a> Setup<'a> {
 
     /// Writes the config file so that it includes those of `--config`, or else the same as before.
     fn write_with_includes(&self, text: &str) -> Result<(), Fatal> {
+        let own = self.config_path().canonicalize().ok();
         let mut paths = Vec::new();
-        // A pipe cannot be read again.
-        for path in self.args.config.iter().filter(|path| path.is_file()) {
-            paths.push(std::path::absolute(path).map_err(io_failure(path))?);
+        for path in
+            self.args.config.iter().filter(|path| own.is_none() || path.canonicalize().ok() != own)
+        {
+            if is_transient(path) {
+                ctl::show::aside(&format!(
+                    "warning: {} cannot be read again, so later starts lack its settings",
+                    path.display()
+                ));
+            } else {
+                paths.push(std::path::absolute(path).map_err(io_failure(path))?);
+            }
         }
-        paths.retain(|path| *path != self.config_path());
         if paths.iter().any(|path| path.to_str().is_none()) {
             return Err(conflict("the path of --config is not UTF-8; rename the file"));
         }
@@ -226,6 +230,12 @@ impl<'a> Setup<'a> {
                 "{dir} belongs to node {id} at {url}; to move it, run `mmapd join` with a new join token"
             )));
         }
+        // A mistake in a new file must not replace the working includes.
+        let lasting: Vec<_> =
+            self.args.config.iter().filter(|it| !is_transient(it)).cloned().collect();
+        if !lasting.is_empty() {
+            load_alone(lasting)?;
+        }
         if self.listen() != existing.node.listen {
             self.write_config(existing)?;
         } else if !self.args.config.is_empty() {
@@ -240,6 +250,21 @@ impl<'a> Setup<'a> {
         let files = [&self.args.config[..], &[self.config_path()]].concat();
         (!self.args.no_start).then(|| Sources { files, env: environment(), flags: Vec::new() })
     }
+}
+
+/// Loads the operator's files without the generated one.
+fn load_alone(files: Vec<PathBuf>) -> Result<Loaded, Fatal> {
+    let flags = vec![
+        Flag::key("--listen", "node.listen", "127.0.0.1:0"),
+        Flag::key("init", "auth.required", "true"),
+    ];
+    Ok(load(&Sources { files, env: environment(), flags })?)
+}
+
+/// Whether a path is a pipe, or names a file descriptor of this process.
+fn is_transient(path: &Path) -> bool {
+    let is_descriptor = ["/dev/stdin", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it));
+    is_descriptor || (path.exists() && !path.is_file())
 }
 
 #[cfg(test)]

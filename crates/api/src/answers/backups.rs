@@ -55,6 +55,9 @@ pub struct BackupsBody {
     /// Members retain their log after this revision. `null` while the leader cannot upload.
     #[serde(default)]
     pub uploaded_revision: Option<u64>,
+    /// The name of the newest log object. Followers look for it, to show that they share the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_log_object: Option<String>,
     /// The `after_revision` of the last request for a full backup that the leader has acted on. If
     /// `full` has no later revision, the attempt failed with `error`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use super::destination::ClusterBucket;
-use super::probe::ACCESS;
 use crate::bucket::{Bucket, runtime};
 use crate::destination::Destination;
 use crate::error::Error;
@@ -20,6 +19,7 @@ use replica::node::backup::Backup;
 use replica::node::{Alarm, Consistency, Handle, NodeId, RoleName, random_u64, wall_ms};
 use settings::Config;
 use settings::cluster::{Stored, decode};
+use state::backup::ACCESS_SETTINGS;
 use state::{Applied, Command, Table, View, rules};
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -136,7 +136,7 @@ impl NodeHost {
         let mut access = effective.cluster_values();
         access.retain(|name, value| {
             let is_set = stored.contains_key(name) || defaults.get(name) != Some(value);
-            is_set && ACCESS.contains(&name.as_str())
+            is_set && ACCESS_SETTINGS.contains(&name.as_str())
         });
         let settings::Backup { url, encrypt_to, .. } = effective.backup;
         Configured {

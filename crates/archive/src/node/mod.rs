@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::destination::Destination;
 use crate::encryption::Recipients;
@@ -24,17 +24,21 @@ use settings::Config;
 
 pub use probe::{Probe, is_location};
 
-/// How long a shutdown waits for a new leader's claim, and for the last upload.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for a leader's first steps, and how often it looks.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const START_POLL: Duration = Duration::from_millis(20);
+/// How long it waits for the last upload.
 const FINAL_UPLOAD: Duration = Duration::from_secs(10);
 /// The longest sleep of a thread, after which it sees a change of the settings.
 const POLL: Duration = Duration::from_secs(1);
 
 /// Validates `[backup]` without contacting the destination.
 pub fn check_settings(settings: &settings::Backup) -> Result<(), Error> {
-    if !settings.url.is_empty() {
-        crate::bucket::Bucket::open(Destination::new(&settings.url, settings)?)?;
+    if settings.url.is_empty() {
+        return Ok(());
     }
+    let opened = Destination::new(&settings.url, settings).and_then(crate::bucket::Bucket::open);
+    opened.map_err(|why| Error::Config(format!("cannot use backup.url: {why}")))?;
     Recipients::parse(&settings.encrypt_to).map(drop)
 }
 
@@ -49,8 +53,6 @@ struct Shared {
     /// Counts the calls of [`Shared::wake`].
     wakeups: Mutex<u64>,
     woken: Condvar,
-    /// Changes after each round of the maintainer.
-    rounds: watch::Sender<()>,
     has_finished: watch::Sender<bool>,
 }
 
@@ -63,7 +65,6 @@ impl Archiver {
                 archiver: archiver::Archiver::default(),
                 wakeups: Mutex::default(),
                 woken: Condvar::new(),
-                rounds: watch::Sender::new(()),
                 has_finished: watch::Sender::new(false),
             })
         });
@@ -81,19 +82,27 @@ impl Archiver {
         self.0.get().inspect(|shared| shared.wake());
     }
 
-    /// Lets a new leader claim the archive before it hands over, so that it may upload its last writes.
+    /// Before a leader hands over, lets it claim the archive and finish a first full backup. Without
+    /// them, its last writes could not be restored.
     pub async fn prepare_stop(&self) {
         let Some(shared) = self.0.get() else { return };
-        let is_claiming = || shared.host.observe().is_ok_and(|it| shared.archiver.is_claiming(&it));
-        let mut rounds = shared.rounds.subscribe();
-        let claimed = async {
-            while is_claiming() {
+        let is_starting = || shared.host.observe().is_ok_and(|it| shared.archiver.is_starting(&it));
+        let started = async {
+            while is_starting() {
                 shared.wake();
-                // A round that claims the archive may go on with a long job.
-                drop(timeout(CLAIM_TIMEOUT / 20, rounds.changed()).await);
+                sleep(START_POLL).await;
             }
         };
-        drop(timeout(CLAIM_TIMEOUT, claimed).await);
+        if timeout(START_TIMEOUT, started).await.is_err() {
+            telemetry::log!(WARN, "stopping before the archive is known to have a full backup");
+        }
+    }
+
+    /// Where backups go, as far as this node knows.
+    #[must_use]
+    pub fn target(&self) -> Option<archiver::Target> {
+        let Shared { host, archiver, .. } = &**self.0.get()?;
+        archiver.target(&host.observe().ok()?)
     }
 
     /// Uploads the rest of the log, unless the destination is too slow.
@@ -184,7 +193,6 @@ impl Shared {
         let mut wakeups = 0;
         while !self.host.is_stopping() {
             complete(maintainer.round(&self.host, &self.archiver));
-            self.rounds.send_replace(());
             self.sleep(self.interval().min(POLL), &mut wakeups);
         }
     }

@@ -10,22 +10,15 @@ use crate::error::{Error, MISSING};
 use archiver::layout;
 use replica::node::random_u64;
 use settings::cluster::Stored;
+use state::backup::ACCESS_SETTINGS;
 
-/// The cluster settings that a node needs besides the URL and its credentials.
-pub(super) const ACCESS: [&str; 5] = [
-    "backup.endpoint",
-    "backup.region",
-    "backup.virtual_hosted",
-    "backup.server_side_encryption",
-    "backup.kms_key_id",
-];
 const DIRECTORY: &str = "probes";
 const CONTENT: &[u8] = b"mmapd wrote this object to test the destination. It can be deleted.\n";
 
 /// Whether a change of this setting needs a test of the destination.
 #[must_use]
 pub fn is_location(setting: &str) -> bool {
-    setting == "backup.url" || ACCESS.contains(&setting)
+    setting == "backup.url" || ACCESS_SETTINGS.contains(&setting)
 }
 
 /// One node's access to a proposed destination. Its methods block.

@@ -6,18 +6,18 @@ use super::{Round, Session};
 use crate::fault::Fault;
 use crate::host::{Bucket, Host};
 use crate::inventory::{Inventory, Listed};
-use crate::layout::{Claim, Manifest, Segment, fork_note, index_in};
+use crate::layout::{Claim, Manifest, Note, Segment, index_in};
 use crate::record::{Halt, Record, RecordedFull};
 use crate::schedule::{self, Coverage};
 use crate::status::{Checked, Evidence, Job, Permit};
 use crate::{retention, target, writers};
+use api::answers::NodeBackups;
 
 /// The result of the requests that list the archive.
 struct Listing {
     found: Inventory,
     /// The segments before this one were not listed.
     first_listed: Option<Segment>,
-    is_empty: bool,
 }
 
 impl<H: Host> Round<'_, H> {
@@ -27,26 +27,31 @@ impl<H: Host> Round<'_, H> {
         let chosen = target::choose(&self.seen, Some(&self.leader.record), &voters);
         let target = chosen.ok_or(Fault::Interrupted)?;
         if self.leader.session.as_ref().is_none_or(|session| session.target != target) {
+            // The voters' problems may be those of the previous target.
             self.open(target)?;
+        } else {
+            let problem =
+                |it: &NodeBackups| Some(format!("node {}: {}", it.node, it.error.as_ref()?));
+            self.evidence(|it| it.voter_problems = voters.iter().filter_map(problem).collect());
         }
-        let problems = voters
-            .iter()
-            .filter_map(|it| Some(format!("node {}: {}", it.node, it.error.as_ref()?)));
-        self.evidence(|evidence| evidence.voter_problems = problems.collect());
 
         let checked = Checked { at: self.host.now_ms(), wall_ms: self.host.wall_ms() };
         let listing = self.list().await;
-        self.evidence(|evidence| evidence.is_unreadable |= listing.is_err());
+        self.evidence(|evidence| evidence.is_void |= listing.is_err());
         let listing = listing?;
         self.confirm().await?;
         let halt = self.judge(&listing.found).await;
-        let is_empty = listing.is_empty;
-        let is_noted = listing.found.fork;
+        let is_empty = listing.found.is_empty();
+        let note = halt.and_then(|halt| self.note_for(halt, &listing.found));
+        let resized = self.evidence(|evidence| evidence.inventory.resized(&listing.found));
+        if !resized.is_empty() {
+            self.update(|record| resized.iter().for_each(|name| record.add_damage(name))).await?;
+        }
         self.adopt_unrecorded(&listing.found);
         self.accept(listing, checked, halt);
 
         if let Some(halt) = halt {
-            return self.halt(halt, is_noted).await;
+            return self.halt(halt, note).await;
         }
         if let Err(fault) = self.may_write(is_empty) {
             self.archiver.state().permit = None;
@@ -59,8 +64,9 @@ impl<H: Host> Round<'_, H> {
     }
 
     fn open(&mut self, target: target::Target) -> Result<(), Fault> {
-        self.leader.session = None;
-        self.archiver.forget(&[Job::Full, Job::Prune]);
+        if self.leader.session.take().is_some() {
+            self.archiver.forget(&[Job::Check, Job::Full, Job::Log, Job::Prune]);
+        }
         let mut state = self.archiver.state();
         state.evidence = Some(Evidence {
             term: self.leader.term,
@@ -110,25 +116,23 @@ impl<H: Host> Round<'_, H> {
             listed = bucket.list().await?;
         }
         let manifests = self.read_manifests(&listed).await?;
-        let is_empty = !listed.iter().any(|object| {
-            ["claims", "full", "log", "parts"].iter().any(|it| index_in(it, &object.name).is_some())
-        });
-        Ok(Listing {
-            found: Inventory::new(listed, manifests, &BTreeSet::new()),
-            first_listed,
-            is_empty,
-        })
+        Ok(Listing { found: Inventory::new(listed, manifests, &BTreeSet::new()), first_listed })
     }
 
-    /// A name determines its content, so each manifest is read once. Verification reads it again.
+    /// Reads the recorded manifest, and those that are new or have changed their size.
     async fn read_manifests(&self, listed: &[Listed]) -> Result<BTreeMap<String, Manifest>, Fault> {
-        let mut manifests: BTreeMap<_, _> = self.evidence(|evidence| {
-            let fulls = evidence.inventory.fulls.iter();
-            fulls.map(|full| (full.name.clone(), full.manifest.clone())).collect()
-        });
         let recorded = self.record().full.map(|full| full.name);
-        for Listed { name, .. } in listed.iter().filter(|it| index_in("full", &it.name).is_some()) {
-            if manifests.contains_key(name) {
+        let mut manifests = BTreeMap::new();
+        for Listed { name, bytes, .. } in
+            listed.iter().filter(|it| index_in("full", &it.name).is_some())
+        {
+            let known = self.evidence(|Evidence { inventory, .. }| {
+                let full = inventory.fulls.iter().find(|full| full.name == *name)?;
+                let is_unchanged = inventory.manifest_bytes.get(name) == Some(bytes);
+                is_unchanged.then(|| full.manifest.clone())
+            });
+            if let Some(manifest) = known.filter(|_| recorded.as_ref() != Some(name)) {
+                manifests.insert(name.clone(), manifest);
                 continue;
             }
             let content = self.bucket().get(name).await;
@@ -175,7 +179,7 @@ impl<H: Host> Round<'_, H> {
 
     /// Replaces the evidence with a listing.
     fn accept(&mut self, listing: Listing, checked: Checked, halt: Option<Halt>) {
-        let Listing { mut found, first_listed, .. } = listing;
+        let Listing { mut found, first_listed } = listing;
         if first_listed.is_none() {
             self.session_mut().listed_whole_at = Some(checked.at);
         }
@@ -194,7 +198,7 @@ impl<H: Host> Round<'_, H> {
             found.segments.extend(evidence.unlisted.drain(..));
             evidence.inventory = found;
             evidence.checked = Some(checked);
-            evidence.is_unreadable = false;
+            evidence.is_void = halt == Some(Halt::Outdated);
         });
     }
 
@@ -203,7 +207,9 @@ impl<H: Host> Round<'_, H> {
         let record = self.record();
         let timing = self.seen.timing;
         let now = self.host.now_ms();
+        let is_directory = self.bucket().is_directory();
         let has_lost = self.evidence(|evidence| {
+            let is_first = evidence.inventory.newest().is_none();
             let retained =
                 self.retention_base(&evidence.inventory).map_or(0, |it| it.manifest.index);
             let before = Coverage::of(&evidence.inventory, retained);
@@ -212,6 +218,15 @@ impl<H: Host> Round<'_, H> {
             for full in &mut evidence.inventory.fulls {
                 full.is_usable &= full.manifest.index >= record.intact_from;
             }
+            // A missing directory has an alarm of its own, and may return intact.
+            if is_directory && evidence.inventory.is_empty() {
+                return false;
+            }
+            let before = if is_first {
+                Coverage::recorded(&record, &evidence.inventory, &timing)
+            } else {
+                before
+            };
             let Some(loss) = before.loss(&evidence.inventory, &record) else { return false };
             // Later findings are usually consequences of the first one.
             let first =
@@ -233,16 +248,27 @@ impl<H: Host> Round<'_, H> {
         retention::base(inventory, recorded, self.host.wall_ms(), self.seen.timing.retention)
     }
 
+    /// The note that the archive lacks, with its position.
+    fn note_for(&self, halt: Halt, found: &Inventory) -> Option<(Note, u64)> {
+        let record = self.record();
+        match halt {
+            Halt::Fork(position) if found.fork.is_some_and(|noted| noted <= position) => None,
+            Halt::Fork(position) => Some((Note::Fork, position)),
+            // It expires with the points that it concerns, so it is written only once.
+            Halt::Outdated if record.halt.is_some() || !self.leader.has_records => None,
+            Halt::Outdated => {
+                Some((Note::Outdated, writers::doubtful_from(found, &record, self.seen.applied)?))
+            }
+        }
+    }
+
     /// Stops writing for good. The note comes first, because it protects a restore.
-    async fn halt(&mut self, halt: Halt, noted: Option<u64>) -> Result<(), Fault> {
+    async fn halt(&mut self, halt: Halt, note: Option<(Note, u64)>) -> Result<(), Fault> {
         self.archiver.state().permit = None;
         // The evidence may list the other cluster's entries, and the requests below may fail.
         self.archiver.report(Job::Check, Err(Fault::Config(halt.explain())));
         let mut written = Ok(());
-        if let Halt::Fork(position) = halt
-            && noted.is_none_or(|noted| position < noted)
-        {
-            let (name, content) = fork_note(position);
+        if let Some((name, content)) = note.map(|(note, position)| note.encode(position)) {
             written = self.bucket().put(&name, content).await;
         }
         self.update(|record| record.halt = Some(halt)).await?;
@@ -256,17 +282,20 @@ impl<H: Host> Round<'_, H> {
     fn may_write(&self, is_empty: bool) -> Result<(), Fault> {
         let Record { full, requested_after, target, .. } = self.record();
         let bucket = self.bucket();
-        if is_empty && bucket.is_directory() && full.is_some() && requested_after.is_none() {
+        // A request that has failed must not fill a mount point that is empty much later.
+        let is_requested = requested_after > self.evidence(|evidence| evidence.attempted_request);
+        if is_empty && bucket.is_directory() && full.is_some() && !is_requested {
+            let remedy = if self.leader.has_records {
+                "with `mmapctl backups now`"
+            } else {
+                "by restarting the leader"
+            };
             return Err(Fault::Config(format!(
-                "the archive {} is missing or empty: mount its volume, or start a new archive there \
-                 with `mmapctl backups now`",
+                "the archive {} is missing or empty: mount its volume, or start a new archive there {remedy}",
                 bucket.url()
             )));
         }
-        let is_encrypted = |it: &mut Evidence| {
-            it.inventory.fulls.last().is_some_and(|it| it.manifest.is_encrypted())
-        };
-        if target.recipients.is_empty() && self.evidence(is_encrypted) {
+        if target.recipients.is_empty() && self.evidence(|it| it.inventory.is_encrypted()) {
             return Err(Fault::Config(
                 "the archive is encrypted, but backup.encrypt_to is not set: set it, or use a new \
                  URL for backups in clear text"

@@ -14,6 +14,8 @@ use crate::status::{Evidence, Job};
 
 /// How many older objects one round reads at most.
 const OLDER_PER_ROUND: usize = 64;
+/// How many of the newest restorable ranges the record has.
+const RECORDED_RANGES: usize = 16;
 /// Pruning interrupts itself for a check after this many objects.
 const DELETE_BATCH: usize = 1000;
 
@@ -142,12 +144,22 @@ impl<H: Host> Round<'_, H> {
             "full backup uploaded"
         );
 
+        let spans = self.evidence(|evidence| evidence.inventory.spans());
+        let ranges = spans.iter().rev().take(RECORDED_RANGES).map(|span| (span.first, span.last));
+        let retention_ms = self.seen.timing.retention;
+        let is_requested = self.leader.record.requested_after.is_some();
         self.update(|record| {
+            record.ranges = ranges.clone().collect();
+            record.retention_ms = retention_ms;
             let recipients = record.target.recipients.clone();
             record.full = Some(RecordedFull { name: name.clone(), index, recipients });
             record.requested_after.take_if(|after| *after < index);
         })
         .await?;
+        if is_requested {
+            // An operator has dealt with it.
+            self.evidence(|evidence| evidence.loss = None);
+        }
         let session = self.session_mut();
         session.has_lost = false;
         session.jobs.verify_at = 0;

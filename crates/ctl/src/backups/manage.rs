@@ -32,7 +32,12 @@ pub(super) struct Enable {
 impl Enable {
     pub(super) async fn run(&self, common: &Common) -> Result<(), Failure> {
         // An unset shell variable must neither disable backups nor their encryption.
-        if self.encrypt_to.iter().chain([&self.url]).any(|text| text.trim().is_empty()) {
+        if self
+            .encrypt_to
+            .iter()
+            .chain([&self.url])
+            .any(|text| text.trim_matches([',', ' ']).is_empty())
+        {
             return Err(Failure::usage("the URL or a key is empty"));
         }
         let has_keys = self.no_encryption || !self.encrypt_to.is_empty();
@@ -46,7 +51,13 @@ impl Enable {
         let changes: SettingChanges = given.map(|(name, value)| (name.into(), value)).collect();
         let client = common.client()?;
         client.change_settings(&changes).await?;
-        let status = client.backups().await.map_err(Failure::of_read)?;
+        let status = loop {
+            let status = poll(&client).await?;
+            if status.uploaded_revision.is_some() && !status.ranges.is_empty() {
+                break status;
+            }
+            check(&status, "the settings are stored, but backups are failing")?;
+        };
         if common.output == Output::Json {
             return show::json(&status);
         }
@@ -83,15 +94,17 @@ pub(super) async fn now(common: &Common) -> Result<(), Failure> {
                 full.revision
             ));
         }
-        if status.url.is_none() {
-            return Err(Failure::other("continuous backups were disabled meanwhile"));
+        if status.url.is_none() || status.attempted_after >= Some(after) {
+            check(&status, "the full backup failed")?;
         }
-        if let Some(why) = status.error.filter(|_| status.attempted_after >= Some(after)) {
-            let why = show::text(why.as_bytes());
-            return Err(Failure::other(format!(
-                "the full backup failed, and stays requested: {why}"
-            )));
-        }
+    }
+}
+
+fn check(status: &BackupsBody, failure: &str) -> Result<(), Failure> {
+    match (&status.url, &status.error) {
+        (_, Some(why)) => Err(Failure::other(format!("{failure}: {}", show::text(why.as_bytes())))),
+        (None, None) => Err(Failure::other("continuous backups were disabled meanwhile")),
+        (Some(_), None) => Ok(()),
     }
 }
 

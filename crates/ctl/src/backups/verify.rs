@@ -46,7 +46,6 @@ impl Verify {
         })?;
         let failing =
             error.map(|why| format!("backups are failing: {}", show::text(why.as_bytes())));
-        failing.iter().for_each(|text| show::aside(&format!("warning: {text}")));
 
         let When { revision, at } = self.when;
         let query = VerifyQuery { identity: self.identity.clone(), revision, at, endpoint, region };
@@ -61,7 +60,17 @@ impl Verify {
                 point.revision
             )));
         }
-        point.warnings.extend(failing);
+        if let Some(failing) = failing {
+            // The archive's latest point may then be old, or another cluster's.
+            if revision.is_none() && at.is_none() {
+                return Err(Failure::other(format!(
+                    "revision {} is intact, but {failing}",
+                    point.revision
+                )));
+            }
+            show::aside(&format!("warning: {failing}"));
+            point.warnings.push(failing);
+        }
         print(common.output, &point)
     }
 }

@@ -167,11 +167,26 @@ fn every_cut_and_every_changed_byte_of_the_pairs_is_noticed() {
 }
 
 #[test]
+fn a_restored_tree_is_no_larger_than_one_that_was_loaded_in_order() {
+    let mut machine = Machine::with_rules(RULES);
+    for key in 0..3000_u32 {
+        machine.run(put(&key.to_be_bytes(), &[0; 100], Lifetime::Endless));
+    }
+    let original = pin(&mut machine);
+    let restored = pin(&mut restore(&chunks(&original)).unwrap());
+    assert!(restored.tree_bytes(Tree::Kv) <= original.tree_bytes(Tree::Kv));
+}
+
+#[test]
 fn a_restore_drops_the_archive_and_keeps_other_settings() {
     let mut machine = Machine::with_rules(RULES);
     machine.run(row(Table::Settings, 0, "backup.url", "s3://bucket"));
     machine.run(row(Table::Settings, 1, "backup.retention", "1d"));
+    machine.run(row(Table::Settings, 2, "backup.endpoint", "https://s3.example.com"));
+    machine.run(row(Table::Settings, 3, "backup.encrypt_to", ""));
     machine.run(row(Table::Archive, 0, "record", "x"));
+    let stored = machine.view().catalog(Table::Settings).unwrap();
+    assert_eq!(stored.rows.len(), 4);
     assert!(drop_archive(&mut machine.db).unwrap());
     machine.assert_consistent();
     assert_eq!(machine.view().catalog(Table::Archive).unwrap(), Catalog::default());

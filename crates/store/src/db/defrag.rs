@@ -194,8 +194,8 @@ impl OpenPage {
         Self { kind, cells: Vec::new(), used: 0, low }
     }
 
-    fn takes(&self, cell: &[u8]) -> bool {
-        self.used < FILL && self.used + cell.len() + 2 <= CELL_SPACE
+    fn takes(&self, cell: &[u8], is_packed: bool) -> bool {
+        (is_packed || self.used < FILL) && self.used + cell.len() + 2 <= CELL_SPACE
     }
 
     fn push(&mut self, cell: Vec<u8>) {
@@ -209,6 +209,8 @@ impl OpenPage {
 pub(super) struct NewTree {
     /// Whether branches store a key count for each child.
     has_counts: bool,
+    /// Whether pages are filled beyond [`FILL`].
+    is_packed: bool,
     levels: Vec<OpenPage>,
     last: Vec<u8>,
     entries: u64,
@@ -217,6 +219,11 @@ pub(super) struct NewTree {
 impl NewTree {
     pub(super) fn new(has_counts: bool) -> Self {
         Self { has_counts, ..Self::default() }
+    }
+
+    /// Fills its pages completely, so that it is no larger than the tree that it copies.
+    pub(super) fn packed(has_counts: bool) -> Self {
+        Self { is_packed: true, ..Self::new(has_counts) }
     }
 
     /// The key that was added last.
@@ -240,7 +247,7 @@ impl NewTree {
         if self.levels.is_empty() {
             self.levels.push(OpenPage::new(Kind::Leaf, OwnedKey::default()));
         }
-        if !self.levels[0].takes(&cell) {
+        if !self.levels[0].takes(&cell, self.is_packed) {
             let low = file.key(page::separator(&self.last, key))?;
             self.close(file, 0, low)?;
         }
@@ -284,7 +291,7 @@ impl NewTree {
         if self.levels[level].cells.is_empty() {
             // The leftmost child of a level has no key: there is nothing to separate it from.
             self.levels[level].push(OwnedKey::default().branch(child));
-        } else if self.levels[level].takes(&cell) {
+        } else if self.levels[level].takes(&cell, self.is_packed) {
             self.levels[level].push(cell);
         } else {
             // The key moves up, because it separates two branches now.

@@ -242,7 +242,7 @@ impl PairReceiver {
                 self.finish_tree()?;
             }
         }
-        let begin = || (tree, NewTree::new(has_counts(tree, self.state.rules)));
+        let begin = || (tree, NewTree::packed(has_counts(tree, self.state.rules)));
         self.current.get_or_insert_with(begin).1.add(&mut self.file, key, value)?;
         let digest = (self.selection.digest)(tree, key, value);
         self.state.digest = self.state.digest.wrapping_add(digest);

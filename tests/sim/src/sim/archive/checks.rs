@@ -42,8 +42,7 @@ impl Sim {
     /// - a corrupt object, unless a status has named it before the check began. `settle.rs` checks
     ///   that all corruption is found in the end.
     ///
-    /// Nothing is checked between a change of the mount and the next check, in an outdated cluster,
-    /// or if a copy has written and a claim was lost.
+    /// Nothing is checked between a change of the mount and the next check, or if a copy has written and a claim was lost.
     pub(super) fn check_status(&mut self, machine: usize, seen: &Observed, status: &BackupsBody) {
         let Some((url, checked_at)) = status.url.as_ref().zip(status.checked_at.as_ref()) else {
             return assert!(status.ranges.is_empty(), "ranges without a check");
@@ -64,12 +63,7 @@ impl Sim {
         self.count(if seen.has_records { "checked statuses" } else { "statuses in held upgrades" });
         self.archive.volume(url, mount);
         let foreign = self.foreign_points(machine, url, began);
-        // An outdated cluster shows what the other one has written, along with its alarm.
-        let may_be_outdated = status.error.is_some() && status.fork_revision.is_none();
-        let is_excused = |copy: &ClusterCopy| {
-            (may_be_outdated && (machine == COPY || copy.written.contains(url)))
-                || (copy.has_lost_claim && !foreign.is_empty())
-        };
+        let is_excused = |copy: &ClusterCopy| copy.has_lost_claim && !foreign.is_empty();
         if self.archive.copy.as_ref().is_some_and(is_excused) {
             return;
         }
@@ -182,7 +176,9 @@ impl Sim {
         keys: &str,
     ) {
         self.archive.uploaded_us = self.now;
-        if let Some(copy) = self.archive.copy.as_mut().filter(|_| route.machine == COPY) {
+        // The note of an outdated cluster stops nobody.
+        let is_of_copy = route.machine == COPY && !name.contains("-outdated-");
+        if let Some(copy) = self.archive.copy.as_mut().filter(|_| is_of_copy) {
             copy.written.insert(route.url.clone());
         }
         let history = self.archive.history_of(route.machine);
