@@ -164,6 +164,8 @@ fn take_full_backup(it: &mut Fixture, revision: u64) -> u64 {
     node.kill();
     node.env.pop();
     it.cluster.start_all();
+    // The new leader's claim takes a revision.
+    it.until("a verified backup", |status| status["verified"].is_object());
     let last = it.objects("full").pop().expect("a manifest");
     name(&last)[..20].parse().expect("an index")
 }

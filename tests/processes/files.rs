@@ -105,9 +105,17 @@ fn a_corrupt_marker_is_reported_and_rebuilt() {
 
 /// Version 0.1.0 writes such a backup of a corrupt database.
 #[test]
-fn verify_rejects_a_corrupt_page_inside_valid_checksums() {
-    let cluster = Cluster::start(1, "");
+fn verify_rejects_corrupt_data_inside_valid_checksums() {
+    check_corruption_inside_valid_checksums(true, "page");
+    check_corruption_inside_valid_checksums(false, "digest");
+}
+
+/// A backup consists of pages while an upgrade is held, and otherwise of pairs.
+fn check_corruption_inside_valid_checksums(has_pages: bool, finding: &str) {
+    let cluster = Cluster::start(1, &format!("[cluster]\nhold_upgrade = {has_pages}"));
     let node = &cluster.nodes[0];
+    let rules = u64::from(state::RULES.0) - u64::from(has_pages);
+    wait("the feature version", || node.number("rules").filter(|it| *it == rules));
     node.client().put("color", "ultramarine").expect("a response");
     let mut file = node.client().get("/v1/backup").expect("a response").body;
     fs::write(node.dir.join("intact"), &file).expect("a file");
@@ -120,7 +128,7 @@ fn verify_rejects_a_corrupt_page_inside_valid_checksums() {
         u32::from_le_bytes(file[at..at + 4].try_into().expect("four bytes")) as usize
     };
     let mut at = 14 + length(&file, 6);
-    while let bytes @ 1.. = length(&file, at) {
+    while has_pages && let bytes @ 1.. = length(&file, at) {
         let checksum = crc32c::crc32c(&file[at + 8..at + 4 + bytes]);
         file[at + 4..at + 8].copy_from_slice(&checksum.to_le_bytes());
         at += 4 + bytes;
@@ -132,7 +140,7 @@ fn verify_rejects_a_corrupt_page_inside_valid_checksums() {
     let before = contents(&node.dir).into_keys().collect::<Vec<_>>();
     assert_eq!(mmapd(&node.dir, &["verify", "intact"]).0, Some(0));
     let (code, message) = mmapd(&node.dir, &["verify", "corrupt"]);
-    assert!(code == Some(1) && message.contains("page"), "{code:?}: {message}");
+    assert!(code == Some(1) && message.contains(finding), "{code:?}: {message}");
     assert!(contents(&node.dir).into_keys().eq(before), "no temporary file is left");
     assert_eq!(mmapd(&node.dir, &["restore", "corrupt", "--db", "d", "--log", "l"]).0, Some(65));
 }

@@ -514,11 +514,15 @@ fn every_command_of_the_runbook_for_a_running_node_works() {
             format!("curl -fsS -o answer {url}{path}")
         } else if name == "mmapctl backup" {
             format!("{name} FILE")
+        } else if name == "mmapctl backups enable" {
+            format!("{name} {}", archive.path().display())
         } else if name == "mmapctl bench" {
             format!("{name} --operations 100")
         } else if name.starts_with("mmapctl ") || name.starts_with("mmapd --check-config") {
             name.replace("http://THAT-NODE:3001", &url)
                 .replace("--config FILE", "--config node.toml")
+                .replace("NAME=VALUE", "storage.quota=SIZE")
+                .replace("SIZE", "4GiB")
         } else {
             continue;
         };

@@ -46,6 +46,7 @@ const LOCAL: [&str; 17] = [
     "/v1/auth",
     "/v1/whoami",
     "/v1/backups",
+    "/v1/backups/node",
     "/v1/cluster",
     "/v1/cluster/status",
     "/v1/cluster/leader",
