@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 
 use crate::lost_databases::damage;
-use crate::support::process::{Cluster, Node, free_port};
+use crate::support::process::{Cluster, Node, free_port, wait};
 
 /// Runs `mmapd` in `dir`. Returns its exit code and all of its output.
 fn mmapd(dir: &Path, args: &[&str]) -> (Option<i32>, String) {

@@ -41,7 +41,7 @@ const STATELESS: [&str; 13] = [
 
 /// Status and maintenance of a single node. If it has accounts, they decide: see "Revoke access" in
 /// docs/accounts.md.
-const LOCAL: [&str; 17] = [
+const LOCAL: [&str; 18] = [
     "/v1/admin/",
     "/v1/auth",
     "/v1/whoami",
