@@ -7,6 +7,7 @@ use archiver::inventory::{Full, Listed};
 use archiver::{Bucket, Fault, layout};
 use bytes::Bytes;
 
+use super::COPY;
 use super::host::Process;
 use super::oracle::{Content, Object};
 use crate::sim::tasks::Task;
@@ -116,6 +117,11 @@ impl SimBucket {
                 return unavailable("the directory does not exist");
             }
             volume.objects.insert(name.clone(), object);
+            // The note of an outdated cluster stops nobody.
+            let is_of_copy = route.machine == COPY && !name.contains("-outdated-");
+            if let Some(copy) = sim.archive.copy.as_mut().filter(|_| is_of_copy) {
+                copy.written.insert(route.url.clone());
+            }
             Ok((route.clone(), name))
         });
         let (route, name) = stored.await?;

@@ -42,7 +42,8 @@ impl Sim {
     /// - a corrupt object, unless a status has named it before the check began. `settle.rs` checks
     ///   that all corruption is found in the end.
     ///
-    /// Nothing is checked between a change of the mount and the next check, or if a copy has written and a claim was lost.
+    /// Nothing is checked between a change of the mount and the next check, or
+    /// if a copy has written and a claim was lost.
     pub(super) fn check_status(&mut self, machine: usize, seen: &Observed, status: &BackupsBody) {
         let Some((url, checked_at)) = status.url.as_ref().zip(status.checked_at.as_ref()) else {
             return assert!(status.ranges.is_empty(), "ranges without a check");
@@ -176,11 +177,6 @@ impl Sim {
         keys: &str,
     ) {
         self.archive.uploaded_us = self.now;
-        // The note of an outdated cluster stops nobody.
-        let is_of_copy = route.machine == COPY && !name.contains("-outdated-");
-        if let Some(copy) = self.archive.copy.as_mut().filter(|_| is_of_copy) {
-            copy.written.insert(route.url.clone());
-        }
         let history = self.archive.history_of(route.machine);
         let is_new_format = name.contains(layout::COMPRESSED) || matches!(content, Content::Claim);
         if is_new_format && !history.last().has_records {

@@ -20,7 +20,7 @@ pub(super) struct ClusterCopy {
     /// The last entry that the cluster has too.
     pub(super) last_shared: u64,
     term: u64,
-    /// The URLs to which it has sent an object.
+    /// The URLs at which it has stored an object.
     pub(super) written: BTreeSet<String>,
     /// A claim was lost since it started, so nobody may know where the histories diverge.
     pub(super) has_lost_claim: bool,
