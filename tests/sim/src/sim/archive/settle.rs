@@ -53,7 +53,15 @@ impl Sim {
             }
             return Ok(());
         };
+        let extents = volume.existing().filter_map(|(_, object)| object.content.extent());
+        let foreign =
+            extents.filter(|(range, chain)| !self.archive.history.has(*range.end(), *chain));
+        let is_own = foreign.count() == 0;
         let situation = match (halts, volume.note()) {
+            // Nothing is left of what the copy wrote.
+            ((None, Some(Halt::Outdated)), None) if is_own && copy.has_lost_claim => {
+                "outdated copies"
+            }
             ((Some(Halt::Outdated), _), None) => "clusters that a copy has outdated",
             ((Some(_), Some(_)), Some(note)) if note <= copy.last_shared || copy.has_lost_claim => {
                 "forks"
