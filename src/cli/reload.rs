@@ -127,11 +127,11 @@ impl Reloader {
                 self.apply(&next);
                 for setting in self.started_with.changes_needing_restart(&next.config) {
                     let unless = if next.config.cluster_values().contains_key(&setting) {
-                        ", and only if `mmapctl settings set` has stored no value"
+                        "unless the cluster stores a value for it, "
                     } else {
                         ""
                     };
-                    tracing::warn!(%setting, "a changed setting takes effect only after a restart{unless}");
+                    tracing::warn!(%setting, "{unless}a changed setting takes effect only after a restart");
                 }
                 reloads.done.increment(1);
                 tracing::info!(
