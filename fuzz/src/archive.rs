@@ -2,7 +2,7 @@
 //! chunks are covered by `backup` and `snapshot`, and the commands in a segment by `command`.
 
 use api::moment;
-use archive::layout::{Manifest, Segment};
+use archive::layout::{Claim, Manifest, Note, Segment};
 use bytes::Bytes;
 use raft::types::{EntryKind, Index, LogId, Term};
 use store::log::frame;
@@ -21,6 +21,12 @@ pub fn run(data: &[u8]) {
     }
     if let Ok(manifest) = Manifest::decode(&name, &content) {
         assert!(manifest.parts.iter().all(|part| part.rfind('/') == Some("parts".len())));
+    }
+    if let Some(claim) = Claim::parse(&name) {
+        assert_eq!(Claim::parse(&claim.encode().0), Some(claim));
+    }
+    if let Some(position) = Note::Fork.position_in(&name) {
+        assert_eq!(Note::Fork.position_in(&Note::Fork.encode(position).0), Some(position));
     }
     if let Some(segment) = Segment::parse(&name, 0)
         && let Ok(entries) = segment.entries_after(&content, segment.first - 1, 0)
