@@ -11,7 +11,11 @@ function Archive({ of }: { of: Api["BackupsBody"] }): VNode {
   const spans = ranges.map(({ from, to }) => `from ${clock(from)} to ${clock(to)}`);
   return (
     <>
-      <p>{spans.length ? `Restorable ${spans.join(" and, after a gap, ")}.` : `Nothing can be restored${of.error ? "" : " yet"}.`}</p>
+      <p>
+        {spans.length
+          ? `Restorable ${spans.join(" and, after a gap, ")}.`
+          : `Nothing can be restored${of.error ? "" : " yet"}.`}
+      </p>
       {of.error && (
         <p>
           <strong>Backups are failing:</strong> {of.error}
