@@ -249,20 +249,21 @@ fn resets_buy_no_further_streams() {
         "/v1/keys/a",
         &[["if-none-match", &format!("\"{revision}\"")], ["prefer", "wait=50"]],
     );
-    let request = |nth: u32| frame(HEADERS, END_HEADERS | END_STREAM, 2 * nth + 1, &poll);
-    // One at a time, so that each has a handler before it is reset.
+    let read = head("GET", "/v1/keys/a", &[]);
+    let request = |stream: u32, head: &[u8]| frame(HEADERS, END_HEADERS | END_STREAM, stream, head);
     let mut raw = Raw::to(server.address);
-    for nth in 0..8 {
-        raw.send(&[request(nth), frame(PING, 0, 0, &[0; 8])].concat());
-        raw.until(PING).expect("an answer");
-        raw.send(&frame(RESET, 0, 2 * nth + 1, &code(Reason::CANCEL)));
+    for stream in (1..).step_by(4).take(8) {
+        // Slots are granted in order, so the poll has a handler once the read is answered.
+        raw.send(&[request(stream, &poll), request(stream + 2, &read)].concat());
+        raw.until(HEADERS).expect("a response");
+        raw.send(&frame(RESET, 0, stream, &code(Reason::CANCEL)));
     }
     // The handlers learn of a reset after the frames that arrived with it.
     for _ in 0..2 {
         raw.send(&frame(PING, 0, 0, &[0; 8]));
         raw.until(PING).expect("an answer");
     }
-    raw.send(&request(8));
+    raw.send(&request(33, &poll));
     assert!(raw.until(GOAWAY).is_some());
     super::etcd_calls::put(&server, "a", "");
     raw.ends();
