@@ -23,6 +23,7 @@ use state::{Command, Table, View, rules};
 use testing::{Rng, SimDisk};
 
 use super::lab::{Files, Flight, Lab, url};
+use super::simulation::number;
 
 /// The bugs in `crates/engine/bugs` that this simulation notices.
 const BUGS: [&str; 2] = ["removed_id_joins", "unreachable_node_ignored"];
@@ -569,9 +570,27 @@ impl World {
         self.ruling.1.members() == desired && desired.iter().all(is_current)
     }
 
+    /// The applied configuration, and what each node with data believes.
+    fn describe(&self) -> String {
+        let nodes = self.lab.nodes.iter().map(|(id, node)| {
+            let raft = node.core.raft();
+            let (role, last, commit) = (raft.role(), raft.last(), raft.commit());
+            let progress: Vec<_> = raft.progress().collect();
+            format!(
+                "\nnode {id}, incarnation {}: {role:?} in term {}, log up to {last}, commit {commit}, \
+                 alarms {:?}, {:?}, {progress:?}",
+                self.lab.lives[id],
+                raft.term(),
+                node.core.alarms(),
+                raft.membership(),
+            )
+        });
+        format!("{:?}{}", self.ruling, nodes.collect::<String>())
+    }
+
     fn outgrow(&mut self, short: u64) {
         while !self.has_recovered() {
-            assert!(self.now < CALM_TICKS, "the cluster did not grow: {:?}", self.ruling);
+            assert!(self.now < CALM_TICKS, "the cluster did not grow: {}", self.describe());
             self.tick();
         }
         for id in 1..=short {
@@ -606,7 +625,7 @@ impl World {
         }
         self.lab.cut.clear();
         while !self.has_recovered() {
-            assert!(self.now < CHAOS_TICKS + CALM_TICKS, "no recovery from {:?}", self.ruling);
+            assert!(self.now < CHAOS_TICKS + CALM_TICKS, "no recovery: {}", self.describe());
             self.tick();
         }
         for (waiter, key) in std::mem::take(&mut self.writes) {
@@ -624,15 +643,16 @@ fn is_voter(membership: &Membership, id: u64, incarnation: u64) -> bool {
     membership.voters.contains(&NodeId(id)) && membership.knows(NodeId(id), incarnation)
 }
 
-/// `SIM_SEEDS=1000` runs more seeds. `tests/mutants/bugs` runs this with each of [`BUGS`].
+/// `SIM_SEEDS=1000` runs more seeds, from seed 1 or from `SIM_FIRST`. `tests/mutants/bugs` runs this
+/// with each of [`BUGS`].
 #[test]
 fn no_plan_for_a_bug_breaks_automatic_membership() {
     if std::env::var("BUG").is_ok_and(|bug| !BUGS.contains(&&*bug)) {
         return;
     }
-    let seeds = std::env::var("SIM_SEEDS").map_or(SEEDS, |text| text.parse().unwrap());
+    let (first, seeds) = (number("SIM_FIRST").unwrap_or(1), number("SIM_SEEDS").unwrap_or(SEEDS));
     let mut total = Counts::new();
-    for seed in 1..=seeds {
+    for seed in first..first + seeds {
         let mut world = World::new(seed);
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
             let why = panic.downcast_ref::<String>().map_or("", String::as_str);

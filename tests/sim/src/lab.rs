@@ -107,6 +107,9 @@ pub(crate) struct Lab {
     pub(crate) answers: BTreeMap<u64, Answer>,
     /// Who waits to hear what became of a snapshot: sender and receiver.
     pub(crate) senders: BTreeMap<u64, (u64, u64)>,
+    /// Snapshot transfers that a cut or a crash interrupted: sender and receiver. A real transfer
+    /// ends with an error or a timeout, so the sender gets the failure at its next tick.
+    broken_transfers: BTreeSet<(u64, u64)>,
     pub(crate) waiters: u64,
     pub(crate) starts: u64,
     pub(crate) now_us: u64,
@@ -211,6 +214,7 @@ impl Lab {
             cut: BTreeSet::new(),
             answers: BTreeMap::new(),
             senders: BTreeMap::new(),
+            broken_transfers: BTreeSet::new(),
             waiters: 0,
             starts: 0,
             now_us: 1_000_000,
@@ -293,6 +297,9 @@ impl Lab {
     pub(crate) fn crash(&mut self, id: u64) {
         let node = self.nodes.remove(&id).expect("it runs");
         self.down.insert(id, node.disk.image(Survival::None));
+        let unanswered = self.senders.extract_if(.., |_, (_, receiver)| *receiver == id);
+        self.broken_transfers.extend(unanswered.map(|(_, ends)| ends));
+        self.broken_transfers.retain(|(sender, _)| *sender != id);
     }
 
     /// The node gets an empty disk: another life under the same name.
@@ -393,8 +400,7 @@ impl Lab {
                 None => drop(self.answers.insert(waiter, answer)),
             }
         }
-        let cut = self.cut.clone();
-        self.net.retain(|flight| !cut.contains(&flight.ends()));
+        self.drop_cut_flights();
     }
 
     /// Nothing gets from one to the other any more, what is under way included.
@@ -402,8 +408,21 @@ impl Lab {
         for &b in others {
             self.cut.extend([(a, b), (b, a)]);
         }
-        let cut = self.cut.clone();
-        self.net.retain(|flight| !cut.contains(&flight.ends()));
+        self.drop_cut_flights();
+    }
+
+    fn drop_cut_flights(&mut self) {
+        let (cut, broken) = (&self.cut, &mut self.broken_transfers);
+        self.net.retain(|flight| {
+            let (from, to) = flight.ends();
+            let is_cut = cut.contains(&(from, to));
+            match flight {
+                Flight::Snapshot { .. } if is_cut => broken.insert((from, to)),
+                Flight::Sent { .. } if is_cut => broken.insert((to, from)),
+                _ => false,
+            };
+            !is_cut
+        });
     }
 
     pub(crate) fn try_packet(&mut self, to: u64, bytes: &[u8]) -> Result<(), StoreError> {
@@ -479,6 +498,10 @@ impl Lab {
 
     pub(crate) fn tick(&mut self, id: u64, times: u64) {
         for _ in 0..times {
+            let broken = self.broken_transfers.extract_if(.., |(sender, _)| *sender == id);
+            for (_, to) in broken.collect::<Vec<_>>() {
+                self.event(id, Event::SnapshotSent(NodeId(to), None));
+            }
             self.event(id, Event::Tick);
         }
     }

@@ -20,7 +20,7 @@ const ARCHIVE_SEEDS: u64 = 60;
 /// Seeds in which a lie must show.
 const ENOUGH: u64 = 300;
 
-fn number(name: &str) -> Option<u64> {
+pub(crate) fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
