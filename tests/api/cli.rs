@@ -371,7 +371,7 @@ fn what_is_not_text_is_named_wrapped_left_out_or_dumped() {
     let wrapped = look(dir.path(), &["export", "--encoding", "base64"]);
     assert_eq!(json(&wrapped.stdout), json(seed.as_bytes()));
     let skipped = look(dir.path(), &["export", "--skip-binary"]);
-    expect(&skipped, 0, &["{\n\"text\":\"x\"\n}\n"], &["left out 1 key"]);
+    expect(&skipped, 0, &["{\n\"text\":\"x\"\n}\n"], &["left out 1 key with"]);
     let dump = look(dir.path(), &["dump"]);
     std::fs::write(dir.path().join("lines"), dump.stdout).unwrap();
     let other = ["--db", "other/db", "--log", "other/log"];
@@ -405,7 +405,7 @@ fn bad_json_is_named_by_its_place_and_leaves_no_store() {
     let nothing = output(dir.path(), &["import", "good.json"], &[]);
     expect(&nothing, 65, &[], &["the input contains no keys", "nothing was imported"]);
     std::fs::write(dir.path().join("good.json"), "{\"a\":\"b\"}").unwrap();
-    expect(&output(dir.path(), &["import", "good.json"], &[]), 0, &[], &["imported 1 key"]);
+    expect(&output(dir.path(), &["import", "good.json"], &[]), 0, &[], &["imported 1 key;"]);
     expect(&look(dir.path(), &["check"]), 0, &["Clean"], &[]);
 }
 

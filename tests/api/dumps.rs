@@ -128,11 +128,11 @@ fn an_import_of_half_a_dump_or_of_nothing_fails_and_leaves_no_store() {
         expect(&import(&text, &[]), 65, &[], &["part: ", why, "nothing was imported"]);
         assert!(!dir.join("new/db").exists(), "{why}");
     }
-    expect(&import(&old.join("\n"), &["--incomplete"]), 0, &[], &["imported 1 key"]);
+    expect(&import(&old.join("\n"), &["--incomplete"]), 0, &[], &["imported 1 key;"]);
     std::fs::remove_dir_all(dir.join("new")).unwrap();
     // Lines that somebody chose from a dump are no dump.
     let twice = [lines[first_key]; 2].join("\n");
-    let said = ["imported 1 key", "1 key occurred more than once"];
+    let said = ["imported 1 key (1 key occurred more than once"];
     expect(&import(&twice, &[]), 0, &[], &said);
 }
 
@@ -142,7 +142,7 @@ fn an_import_recognises_both_forms_with_and_without_the_old_option() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     std::fs::write(dir.join("map"), "{\n\"color\":\"blue\"\n}\n").unwrap();
-    expect(&output(dir, &["import", "map"], &[]), 0, &[], &["imported 1 key"]);
+    expect(&output(dir, &["import", "map"], &[]), 0, &[], &["imported 1 key;"]);
     let dump = String::from_utf8(output(dir, &["dump"], &[]).stdout).unwrap();
     std::fs::write(dir.join("small map"), r#"{"color":"blue"}"#).unwrap();
     std::fs::write(dir.join("lines"), &dump).unwrap();
@@ -155,9 +155,9 @@ fn an_import_recognises_both_forms_with_and_without_the_old_option() {
             let place = [format!("{place}/db"), format!("{place}/log")];
             let place = ["--db", &place[0], "--log", &place[1]];
             let import = output(dir, &[&["import", file], option, &place].concat(), &[]);
-            expect(&import, 0, &[], &["imported 1 key"]);
+            expect(&import, 0, &[], &["imported 1 key;"]);
             let export = output(dir, &[&["export"], &place[..]].concat(), &[]);
-            expect(&export, 0, &[r#""color""#, r#""blue""#], &["exported 1 key"]);
+            expect(&export, 0, &[r#""color""#, r#""blue""#], &["exported 1 key at"]);
         }
     }
 }
@@ -167,13 +167,13 @@ fn restored_revisions_begin_where_the_help_says() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     std::fs::write(dir.join("map"), r#"{"color":"blue"}"#).unwrap();
-    expect(&output(dir, &["import", "map"], &[]), 0, &[], &["imported 1 key"]);
+    expect(&output(dir, &["import", "map"], &[]), 0, &[], &["imported 1 key;"]);
     expect(&output(dir, &["backup", "saved"], &[]), 0, &[], &[]);
     let restore = |place: &str, more: &[&str]| -> (u64, u64) {
         let place = [format!("{place}/db"), format!("{place}/log")];
         let args = ["restore", "saved", "--db", &place[0], "--log", &place[1]];
         let restored = output(dir, &[&args, more].concat(), &[]);
-        expect(&restored, 0, &[], &["restored 1 key"]);
+        expect(&restored, 0, &[], &["restored 1 key;"]);
         let said = String::from_utf8(restored.stderr).unwrap();
         let after = |start: &str| {
             let rest = said.split(start).nth(1).unwrap();

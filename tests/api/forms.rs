@@ -511,8 +511,8 @@ fn a_lone_record_is_one_key_and_an_export_stays_a_map() {
         fs::remove_dir_all(dir.join("data")).unwrap();
     };
     fs::write(dir.join("in"), r#"{"key":"a","value":"b"}"#).unwrap();
-    import(&["in"], &["imported 1 key", "--map"]);
-    import(&["in", "--lines"], &["imported 1 key"]);
+    import(&["in"], &["imported 1 key;", "--map"]);
+    import(&["in", "--lines"], &["imported 1 key;"]);
     import(&["in", "--map"], &["imported 2 keys"]);
     import(&["export"], &["imported 2 keys"]);
 }

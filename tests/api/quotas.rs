@@ -9,7 +9,7 @@ use super::accounts::{Caller, secure};
 use super::auth::{ask, sha256};
 use crate::support::etcd::{Http2, message};
 use crate::support::http::Server;
-use crate::support::process::wait;
+use crate::support::process::{wait, wait_for_newest_rules};
 
 /// A node with the tokens `admin`, `red` and `blue`, whose owners have a prefix each, and `auditor`.
 pub(crate) struct Teams(pub(crate) Server);
@@ -275,9 +275,7 @@ fn invalid_quotas_change_nothing() {
 #[test]
 fn the_keys_of_a_lease_do_not_reveal_it_to_other_owners() {
     let teams = Teams::start();
-    wait("a feature version with owners", || {
-        (teams.expect(200, "admin", "GET /v1/status", "")["rules"] == state::RULES.0).then_some(())
-    });
+    wait_for_newest_rules(teams.0.address, "admin");
     teams.expect(201, "red", "POST /v1/leases", r#"{"ttl":"1h","id":7}"#);
     teams.expect(201, "red", "PUT /v1/keys/red/a?lease=7", "x");
     teams.expect(404, "blue", "DELETE /v1/leases/7", "");

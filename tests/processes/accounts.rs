@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 
 use crate::gate::{Gate, Held};
 use crate::support::etcd::Http2;
-use crate::support::process::{Client, Cluster, Node, PATIENCE, Reply, wait};
+use crate::support::process::{
+    Client, Cluster, Node, PATIENCE, Reply, wait, wait_for_newest_rules,
+};
 
 /// Sends a request without waiting for the response. `line` is the method and the target.
 pub(crate) fn begin(node: &Node, token: &str, line: &str, body: Value) -> Client {
@@ -34,14 +36,6 @@ pub(crate) fn ok(node: &Node, token: &str, line: &str, body: Value) -> String {
     let reply = begin(node, token, line, body).receive().unwrap();
     assert!(reply.status < 300, "{line}: {}", reply.text());
     reply.json()["token"].as_str().unwrap_or_default().to_owned()
-}
-
-/// The nodes of a new cluster can be ready before the leader has raised the feature version.
-pub(crate) fn wait_for_newest_rules(node: &Node, token: &str) {
-    wait("the newest feature version", || {
-        let rules = ask(node, token, "GET /v1/status").json()["rules"].as_u64();
-        (rules == Some(u64::from(state::RULES.0))).then_some(())
-    });
 }
 
 fn root_token(node: &Node, admin: &str, name: &str) -> String {
@@ -92,7 +86,7 @@ pub(crate) fn with_gated_follower() -> (Cluster, Gate) {
         ("MMAPD_RAFT__ELECTION_TIMEOUT".into(), "10s".into()),
     ]);
     cluster.start_all();
-    wait_for_newest_rules(&cluster.nodes[0], "");
+    wait_for_newest_rules(cluster.nodes[0].addr, "");
     (cluster, gate)
 }
 
@@ -160,7 +154,7 @@ fn a_lagging_follower_honours_revocations_and_new_credentials() {
 #[test]
 fn members_must_authenticate_each_other_before_clients_must() {
     let cluster = Cluster::start(3, "");
-    wait_for_newest_rules(&cluster.nodes[0], "");
+    wait_for_newest_rules(cluster.nodes[0].addr, "");
     root_token(&cluster.nodes[0], "", "admin");
     let reply = begin(&cluster.nodes[1], "", "PUT /v1/auth", json!({"enabled": true})).receive();
     assert!(reply.unwrap().text().contains("set auth.peer_secret or tls.ca"));
@@ -199,7 +193,7 @@ fn differing_tokens_files_raise_an_alarm() {
     let mut cluster = Cluster::new(3, "");
     cluster.nodes.iter_mut().for_each(|node| set_tokens(node, &["admin", "ci"]));
     cluster.start_all();
-    wait_for_newest_rules(&cluster.nodes[0], "admin");
+    wait_for_newest_rules(cluster.nodes[0].addr, "admin");
     // A reload must keep the replicated accounts.
     let token = root_token(&cluster.nodes[0], "admin", "replicated");
     for (names, differs) in [(&["admin"][..], true), (&["ci", "admin"], false)] {

@@ -373,7 +373,7 @@ fn verify_restores_what_the_cluster_reports_and_leaves_nothing_behind() {
     let earlier =
         it.ctl(&["backups", "verify", "--identity=key", &format!("--revision={first}")], 0);
     has(&earlier, &format!("verified: revision {first} at "));
-    has(&earlier, " ago), 1 key");
+    has(&earlier, " ago), 1 key,");
     has(&verify(&it, &unused, &[&cluster], 2).1, "--identity");
 
     let saved = mmapctl(&it, &unused, &["backup", "now", &cluster]).output().expect("it runs");

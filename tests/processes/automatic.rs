@@ -434,7 +434,7 @@ fn restore_if_empty_keeps_existing_data() {
     fs::write(pods.dir.path().join("backup.file"), backup.body).expect("a file");
     pods.wipe(&[1]);
     let home = pods.node(1).dir.clone();
-    has(&run(&home, &["restore", "../backup.file", "--if-empty"], 0), "restored 1 key");
+    has(&run(&home, &["restore", "../backup.file", "--if-empty"], 0), "restored 1 key;");
     pods.start(&[1]);
     assert_eq!(pods.get(1), "old");
     pods.put(1, "new");

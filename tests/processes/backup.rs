@@ -249,7 +249,7 @@ fn nodes_restored_from_full_backups_with_and_without_the_history_are_one_cluster
             fs::remove_file(newer).expect("a file");
         }
         let args = ["--config", "node.toml", "--from", &url, "--revision", &revision];
-        ends(&restore(&node.dir, &args), 0, "restored 1 key");
+        ends(&restore(&node.dir, &args), 0, "restored 1 key;");
         let check = run(&node.dir, "check", &["--config", "node.toml"]);
         ends(&check, 0, "");
         let report = String::from_utf8_lossy(&check.stdout).into_owned();

@@ -6,10 +6,12 @@ use std::thread;
 use etcd::messages::{TxnRequest, TxnResponse};
 use serde_json::{Value, json};
 
-use crate::accounts::{wait_for_newest_rules, with_gated_follower};
+use crate::accounts::with_gated_follower;
 use crate::gate::Held;
 use crate::support::etcd::{Http2, message};
-use crate::support::process::{Cluster, Node, PATIENCE, wait, whole_machine};
+use crate::support::process::{
+    Cluster, Node, PATIENCE, wait, wait_for_newest_rules, whole_machine,
+};
 
 const KEYS: usize = 20_000;
 /// Transactions that are sent at once. Their size alone would admit all of them.
@@ -51,7 +53,7 @@ fn transactions_that_scan_enter_the_log_one_at_a_time() {
     let (at, term) = cluster.leader_after(0);
     let leader = &cluster.nodes[at];
     let follower = &cluster.nodes[(at + 1) % 3];
-    wait_for_newest_rules(leader, "");
+    wait_for_newest_rules(leader.addr, "");
     fill(leader);
     cluster.settle();
     let quiet = cluster.nodes[(at + 2) % 3].client().with_timeout(PATIENCE);

@@ -49,6 +49,16 @@ pub(crate) fn wait_at_most<T>(
     }
 }
 
+/// The nodes of a new cluster can be ready before the leader has raised the feature version.
+pub(crate) fn wait_for_newest_rules(addr: SocketAddr, token: &str) {
+    let bearer = format!("Bearer {token}");
+    let header = (!token.is_empty()).then_some(("Authorization", &*bearer));
+    wait("the newest feature version", || {
+        let status = Client::to(addr).ask("GET", "/v1/status", header.as_slice(), b"").ok()?;
+        (status.json()["rules"] == state::RULES.0).then_some(())
+    });
+}
+
 /// Holds for the whole of `range`, looked at again and again.
 pub(crate) fn stays(range: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();

@@ -4,9 +4,9 @@ use etcd::messages::{PutRequest, PutResponse};
 use serde_json::{Value, json};
 
 use super::support::etcd::{Http2, message};
-use super::support::process::{Cluster, Node, wait};
+use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::{Ctl, FAILURE, USAGE, text};
-use crate::accounts::{ask, begin, ok, set_secret, set_tokens, wait_for_newest_rules};
+use crate::accounts::{ask, begin, ok, set_secret, set_tokens};
 
 /// The reason and the caller of a key's last change.
 fn last(node: &Node, token: &str, key: &str) -> Value {
@@ -29,7 +29,7 @@ fn every_api_records_its_caller_through_a_follower() {
     cluster.nodes.iter_mut().for_each(set_secret);
     cluster.start_all();
     let follower = &cluster.nodes[(cluster.leader_after(0).0 + 1) % 3];
-    wait_for_newest_rules(follower, "");
+    wait_for_newest_rules(follower.addr, "");
     ok(follower, "", "PUT /v1/keys/anonymous", json!(1));
     let token = ok(follower, "", "POST /v1/auth/tokens", json!({"name": "ci", "roles": ["root"]}));
     let account = json!({"name": "Zo\u{eb}", "password": "right", "roles": ["root"]});

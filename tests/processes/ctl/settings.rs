@@ -6,9 +6,9 @@ use mmapd::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
-use super::support::process::{Cluster, Node, wait};
+use super::support::process::{Cluster, Node, wait, wait_for_newest_rules};
 use super::{Ctl, FAILURE, USAGE, text};
-use crate::accounts::{ask, begin, ok, set_tokens, wait_for_newest_rules};
+use crate::accounts::{ask, begin, ok, set_tokens};
 
 const PUBLIC_KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
 
@@ -51,7 +51,7 @@ fn has_alarm(node: &Node, alarm: &str) -> bool {
 fn stored_limits_apply_on_all_members_without_a_restart() {
     let mut cluster = guarded(3);
     cluster.start_all();
-    wait_for_newest_rules(&cluster.nodes[0], "operator");
+    wait_for_newest_rules(cluster.nodes[0].addr, "operator");
     let ctl = Ctl::of(&cluster);
     let put = |node: &Node| begin(node, "app", "PUT /v1/keys/app/a", json!(1)).receive();
     let status_of_put = |node: &Node| put(node).expect("a response").status;
@@ -92,7 +92,7 @@ fn members_that_disagree_raise_an_alarm_until_a_value_is_stored() {
     cluster.nodes[0].tune("[backup]\nretention = '168h'\n");
     cluster.nodes[2].env.push(("MMAPD_BACKUP__RETENTION".into(), "1d".into()));
     cluster.start_all();
-    wait_for_newest_rules(&cluster.nodes[0], "operator");
+    wait_for_newest_rules(cluster.nodes[0].addr, "operator");
     let ctl = Ctl::of(&cluster);
     wait("the alarm", || cluster.nodes.iter().find(|node| has_alarm(node, "settings-differ")));
 
