@@ -14,6 +14,7 @@ use ctl::{Common, Failure, show};
 use serde_json::json;
 
 use super::archive_reader::DirectReader;
+use super::help::manual;
 use super::{Fatal, RestoreArgs, Verified, help, restore, verify, verify_transfer};
 use crate::auth::is_secret;
 use crate::node::backup::{BackupReader, Description};
@@ -385,7 +386,7 @@ impl Verify {
 
 /// All commands of this program.
 fn all_commands() -> clap::Command {
-    help::for_manual(if ctl::program() == "mmapd" { super::all_commands() } else { parser() })
+    manual::prepare(if ctl::program() == "mmapd" { super::all_commands() } else { parser() })
 }
 
 /// Arguments of `completions`.
@@ -414,13 +415,10 @@ pub(super) struct Man {
 impl Man {
     fn run(&self) -> Result<(), Failure> {
         if let Some(dir) = &self.dir {
-            return clap_mangen::generate_to(all_commands(), dir)
+            return manual::write_all(all_commands(), dir)
                 .map_err(|error| Failure::other(format!("{}: {error}", dir.display())));
         }
-        let mut text = Vec::new();
-        clap_mangen::Man::new(all_commands())
-            .render(&mut text)
-            .map_err(|error| Failure::other(error.to_string()))?;
-        show::bytes(&text)
+        let page = manual::render(all_commands());
+        show::bytes(page.map_err(|error| Failure::other(error.to_string()))?.as_bytes())
     }
 }

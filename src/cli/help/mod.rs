@@ -4,6 +4,7 @@
 //! Markdown of doc comments as it is. So it writes only the description and the usage line.
 
 mod examples;
+pub(super) mod manual;
 mod page;
 
 use std::ffi::OsString;
@@ -156,20 +157,4 @@ fn without_markdown(command: Command) -> Command {
         None => arg,
     });
     command.about(about.unwrap_or_default())
-}
-
-/// Prepares a program's commands for manual pages and completions, which have their own layout.
-pub(super) fn for_manual(program: Command) -> Command {
-    let name = program.get_name().to_owned();
-    with_examples(program, &name)
-}
-
-fn with_examples(command: Command, invocation: &str) -> Command {
-    let examples = examples::of(invocation, &command).join("\n  ");
-    let details = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let text = plain(format!("Examples:\n  {examples}\n\n{details}").trim_end());
-    without_markdown(command).after_help(text).mut_subcommands(|child| {
-        let invocation = examples::invocation(invocation, &child);
-        with_examples(child, &invocation)
-    })
 }

@@ -124,7 +124,7 @@ fn manual_pages_have_examples_and_no_markdown() {
         walk(&program, &[], &mut |path, _| {
             let file = dir.path().join([&[name], path].concat().join("-") + ".1");
             let page = std::fs::read_to_string(&file).expect("a page");
-            assert!(page.contains(&format!("Examples:\n  {name} ")), "{page}");
+            assert!(page.contains(&format!(".SH EXAMPLES\n  {name} ")), "{page}");
             assert!(!page.contains('`'), "{page}");
         });
     }
