@@ -332,8 +332,6 @@ def deb(release: Release, folder: pathlib.Path, third_party: str) -> None:
     put("DEBIAN/conffiles", "/etc/mmapd/mmapd.toml\n")
 
     about = "usr/share/doc/mmapd"
-    for example in (systemd / "cluster.conf", ROOT / "deploy/tokens.toml"):
-        put(f"{about}/examples/{example.name}", example.read_text())
     for path, content in documents().items():
         put(f"{about}/{path}", content)
     put(f"{about}/changelog.gz", zipped((ROOT / "CHANGELOG.md").read_text()))

@@ -84,7 +84,7 @@ def programs(work: pathlib.Path) -> pathlib.Path:
     return folder
 
 
-def documents(folder: pathlib.Path, work: pathlib.Path) -> None:
+def check_documents(folder: pathlib.Path, work: pathlib.Path) -> None:
     """Both packages have every page that the programs' messages name, and the files for monitoring."""
     run("dpkg-deb", "--extract", one("*.deb"), work / "deb")
     named = set(re.findall(r"\bdocs/[a-z-]+\.md", run("strings", folder / "mmapd", folder / "mmapctl")))
@@ -273,7 +273,7 @@ def main() -> None:
             system = pool.submit(debian, work / "debian")
             make()
             folder = programs(work)
-            documents(folder, work)
+            check_documents(folder, work)
             components(folder)
             image(work)
             lint()
