@@ -24,6 +24,13 @@ pub struct Full {
     pub is_usable: bool,
 }
 
+impl Full {
+    /// The names of its parts and of its manifest.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &String> {
+        self.manifest.parts.iter().chain([&self.name])
+    }
+}
+
 /// Every log index from `first` to `last` can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
@@ -96,7 +103,7 @@ impl Inventory {
     /// because a retry at the same entry uploads the same parts with a new manifest.
     pub(crate) fn exclude(&mut self, damaged: &BTreeSet<String>) {
         for full in &mut self.fulls {
-            if full.manifest.parts.iter().chain([&full.name]).any(|name| damaged.contains(name)) {
+            if full.objects().any(|name| damaged.contains(name)) {
                 full.is_usable = false;
                 self.corrupt.insert(full.name.clone());
             }

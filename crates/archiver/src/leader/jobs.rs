@@ -273,7 +273,7 @@ impl<H: Host> Round<'_, H> {
             self.keep_up().await?;
         }
         self.session_mut().jobs.verified.insert(name.to_owned());
-        Ok(full.manifest.parts.into_iter().chain([full.name]).collect())
+        Ok(full.objects().cloned().collect())
     }
 
     async fn check_whole(&mut self) -> Result<(), Fault> {

@@ -301,16 +301,16 @@ impl Deletions {
         source: &mut impl Source,
         lease: u64,
     ) -> Result<u64, StoreError> {
-        let (at_most, all) = (self.lease_keys_at_most(source, lease)?, KeyRange::ALL);
+        let at_most = self.lease_keys_at_most(source, lease)?;
         if at_most == 0 || self.is_empty() {
             return Ok(at_most);
         }
-        let segments = self.segments(source, &all, u64::MAX)?;
+        let segments = self.segments(source, &KeyRange::ALL, u64::MAX)?;
         let mut uncovered = 0;
         for segment in segments.iter().filter(|it| it.deleted_at == 0) {
             uncovered += count_attached(source, lease, &segment.range)?;
         }
-        if uncovered == count_attached(source, lease, &all)?
+        if uncovered == count_attached(source, lease, &KeyRange::ALL)?
             && self.earlier_leases(lease).all(|left| left != UNCOUNTED)
         {
             return Ok(at_most);

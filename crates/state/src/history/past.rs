@@ -78,9 +78,10 @@ impl View {
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<(Option<u64>, Option<u64>), StoreError> {
         const PAGE: usize = 512;
-        let (all, mut before) = (KeyRange::ALL, None);
+        let mut before = None;
         loop {
-            let page = self.revisions(&all, (before.unwrap_or(0), u64::MAX), false, PAGE)?;
+            let page =
+                self.revisions(&KeyRange::ALL, (before.unwrap_or(0), u64::MAX), false, PAGE)?;
             for change in &page {
                 if is_stamped_after(change.wall_ms, time_ms) {
                     return Ok((before, Some(change.revision)));
