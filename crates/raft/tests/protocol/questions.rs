@@ -6,7 +6,7 @@ use raft::config::Config;
 use raft::message::{Input, Message, NodeHealth, ReadOutcome, Refusal, SnapshotMeta};
 use raft::types::{Index, LogId, Membership, NodeId, Term};
 
-use crate::paper::{One, accepted, at, heartbeat};
+use crate::paper::{One, accepted, append, at, heartbeat};
 
 fn pre_votes(said: &[raft::message::Envelope]) -> usize {
     said.iter().filter(|envelope| matches!(envelope.message, Message::PreVote { .. })).count()
@@ -237,6 +237,17 @@ fn a_request_for_votes_does_not_disturb_who_hears_a_leader() {
     assert_eq!(one.host.raft.voted_for(), Some(NodeId(3)));
 }
 
+/// The new leader may have other entries at the same indexes, and numbers its own read rounds.
+#[test]
+fn a_new_term_discards_the_matched_index_and_the_read_round() {
+    let mut one = One::new(3, 1, &[]);
+    one.hear(2, 1, append(at(0, 0), &[1, 1], 0));
+    one.hear(2, 1, Message::Heartbeat { commit: Index(0), read_seq: 7 });
+    let said = one.hear(3, 2, heartbeat(2));
+    assert_eq!(one.host.raft.commit(), Index(0));
+    assert_eq!(said.last().map(|it| &it.message), Some(&Message::HeartbeatReply { read_seq: 0 }));
+}
+
 /// A leader tells a node what it acknowledged in this life of its data folder.
 #[test]
 fn what_another_life_acknowledged_is_not_missed() {
@@ -282,7 +293,7 @@ fn a_restored_state_brings_its_members_unless_newer_ones_are_known() {
     one.step(restored(0, 4), &[]);
     assert_eq!(one.host.raft.membership().voters.len(), 4);
     one.hear(2, 1, heartbeat(0));
-    one.hear(2, 1, crate::paper::append(at(1, 3), &[1], 4));
+    one.hear(2, 1, append(at(1, 3), &[1], 4));
     assert_eq!(one.host.raft.applied(), Index(4));
     one.step(restored(2, 5), &[]);
     assert_eq!(one.host.raft.membership().voters.len(), 4, "as of entry 2");

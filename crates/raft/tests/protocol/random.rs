@@ -743,6 +743,6 @@ fn no_seed_breaks_a_promise() {
 #[test]
 fn one_seed_is_one_trace() {
     for seed in 1..=3 {
-        assert_eq!(run(seed), run(seed));
+        assert_eq!(Sim::new(seed).run(), Sim::new(seed).run());
     }
 }
