@@ -415,12 +415,13 @@ impl Lab {
         let (cut, broken) = (&self.cut, &mut self.broken_transfers);
         self.net.retain(|flight| {
             let (from, to) = flight.ends();
-            let is_cut = cut.contains(&(from, to));
-            match flight {
-                Flight::Snapshot { .. } if is_cut => broken.insert((from, to)),
-                Flight::Sent { .. } if is_cut => broken.insert((to, from)),
-                _ => false,
+            let transfer = match flight {
+                Flight::Packet { .. } => None,
+                Flight::Snapshot { .. } => Some((from, to)),
+                Flight::Sent { .. } => Some((to, from)),
             };
+            let is_cut = cut.contains(&(from, to));
+            broken.extend(transfer.filter(|_| is_cut));
             !is_cut
         });
     }
