@@ -32,7 +32,8 @@ const CREATES_FILES: &[&str] = &[
     // Logs are appended to, with mode 0600.
     "src/cli/audit.rs",
     "crates/ctl/src/playground.rs",
-    // A systemd drop-in holds no secret, and everyone should be able to read it.
+    // Manual pages and a systemd drop-in hold no secret, and everyone should be able to read them.
+    "src/cli/help/manual.rs",
     "src/cli/managed/systemd.rs",
 ];
 
