@@ -95,6 +95,18 @@ fn reads_of_a_follower_end_with_its_leader() {
     assert!(matches!(out.reads[..], [(7, ReadOutcome::Refused(_))]), "{:?}", out.reads);
 }
 
+#[test]
+fn reads_of_a_follower_survive_a_snapshot_from_its_leader() {
+    let mut one = One::new(3, 1, &[1]);
+    one.hear(2, 1, heartbeat(0));
+    one.step(Input::Read { token: 7 }, &[]);
+    let meta = SnapshotMeta { last: at(1, 3), membership: one.host.raft.membership().clone() };
+    let input = Input::SnapshotReceived { from: NodeId(2), term: Term(1), meta };
+    let out = one.host.step(input, &[], &mut Vec::new());
+    assert!(out.reads.is_empty(), "{:?}", out.reads);
+    assert_eq!(one.host.raft.commit(), Index(3));
+}
+
 /// Only the bytes of one proposal may go beyond the limit, and committed ones do not count.
 #[test]
 fn uncommitted_bytes_are_counted_exactly() {
