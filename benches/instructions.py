@@ -11,7 +11,8 @@ many more of one kind; the difference is theirs. A figure above the committed on
 tolerance is a regression; one below it by as much is good news that should be committed.
 
 The serial part of a put is what it takes within the steps of the node, which only one thread at a
-time may run. It limits a machine with many cores. Callgrind counts it, with many puts at once.
+time may run. It limits a machine with many cores. Callgrind counts it, also for one put at a time:
+concurrent puts share a batch whose size depends on the latency of the disk and on the scheduler.
 """
 
 import argparse
@@ -37,10 +38,11 @@ DEADLINE = 120
 KINDS = ("put", "linearizable get", "local get", "grpc put", "grpc range")
 WHOLE = ["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"]
 SERIAL = ["--tool=callgrind", "--callgrind-out-file=/dev/null", "--toggle-collect=*NodeLoop as *Runnable>::run"]
-AT_ONCE = 50
+# The steps also handle ticks, whose number depends on the speed of the machine.
+RARE_TICKS = {"MMAPD_RAFT__TICK": "1s", "MMAPD_RAFT__HEARTBEAT": "1s", "MMAPD_RAFT__ELECTION_TIMEOUT": "5s"}
 
 
-def instructions(binary, requests, tool=WHOLE, at_once=1):
+def instructions(binary, requests, tool=WHOLE, settings=None):
     """What a node's whole life takes, with these requests in it."""
     with tempfile.TemporaryDirectory() as folder:
         node = Node(binary, pathlib.Path(folder) / "data")
@@ -50,9 +52,10 @@ def instructions(binary, requests, tool=WHOLE, at_once=1):
                 ["valgrind", *tool, binary, "--config", node.config, "--log-level", "error"],
                 cwd=folder, stdin=subprocess.DEVNULL, stdout=errors, stderr=errors,
                 # valgrind has less room for maps than a process has alone.
-                env={**os.environ, "MMAPD_STORAGE__MAP_MAX": "1GiB", "MMAPD_STORAGE__QUOTA": "256MiB"})
+                env={**os.environ, "MMAPD_STORAGE__MAP_MAX": "1GiB", "MMAPD_STORAGE__QUOTA": "256MiB",
+                     **(settings or {})})
             try:
-                drive(process, node, requests, at_once)
+                drive(process, node, requests)
                 process.terminate()
                 code = process.wait(DEADLINE)
             finally:
@@ -65,7 +68,7 @@ def instructions(binary, requests, tool=WHOLE, at_once=1):
         return int(found.group(1).replace(",", ""))
 
 
-def drive(process, node, requests, at_once):
+def drive(process, node, requests):
     token, end = None, time.monotonic() + DEADLINE
     while token is None:
         if process.poll() is not None or time.monotonic() > end:
@@ -74,14 +77,10 @@ def drive(process, node, requests, at_once):
             token = node.create_team()
         except ConnectionRefusedError:
             time.sleep(0.2)
-    connections = {kind: [client(node, token, kind) for _ in range(at_once)] for kind in dict(requests)}
-    for first in range(0, len(requests), at_once):
-        asked = [(connections[kind][at], kind, number)
-                 for at, (kind, number) in enumerate(requests[first:first + at_once])]
-        for connection, kind, number in asked:
-            connection.send(kind, number)
-        for connection, _, _ in asked:
-            connection.receive()
+    connections = {kind: client(node, token, kind) for kind in dict(requests)}
+    for kind, number in requests:
+        connections[kind].send(kind, number)
+        connections[kind].receive()
 
 
 def measure(binary):
@@ -89,7 +88,7 @@ def measure(binary):
     least = instructions(binary, warm)
     more = {kind: instructions(binary, warm + [(kind, number) for number in range(COUNTED)]) for kind in KINDS}
     figures = {kind: (all_of_it - least) // COUNTED for kind, all_of_it in more.items()}
-    few, many = (instructions(binary, [("put", number) for number in range(count)], SERIAL, AT_ONCE)
+    few, many = (instructions(binary, [("put", number) for number in range(count)], SERIAL, RARE_TICKS)
                  for count in (2 * WARM, 2 * WARM + COUNTED))
     if not few:
         sys.exit(f"callgrind found no steps of the node: {SERIAL[-1]}")
