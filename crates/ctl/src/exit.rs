@@ -160,17 +160,10 @@ impl From<Error> for Failure {
     }
 }
 
-/// The advice after a refused connection, which begins with this sentence.
-macro_rules! connection_advice {
-    ($first:literal) => {
-        concat!(
-            $first,
-            " Use --endpoint URL or MMAPD_ENDPOINTS for another address, or --timeout 30s to wait."
-        )
-    };
-}
-const START_A_NODE: &str = connection_advice!("If no node is running, `mmapd` starts one.");
-const START_THE_CLUSTER: &str = connection_advice!("Check that the nodes are running.");
+const START_A_NODE: &str = "If no node is running, `mmapd` starts one. \
+    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or --timeout 30s to wait.";
+const START_THE_CLUSTER: &str = "Check that the nodes are running. \
+    Use --endpoint URL or MMAPD_ENDPOINTS for another address, or --timeout 30s to wait.";
 
 /// The option or command that helps with an error.
 fn advice(error: &Error) -> Option<&'static str> {
