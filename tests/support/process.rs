@@ -54,7 +54,9 @@ pub(crate) fn wait_for_newest_rules(addr: SocketAddr, token: &str) {
     let bearer = format!("Bearer {token}");
     let header = (!token.is_empty()).then_some(("Authorization", &*bearer));
     wait("the newest feature version", || {
-        let status = Client::to(addr).ask("GET", "/v1/status", header.as_slice(), b"").ok()?;
+        let reply = Client::to(addr).ask("GET", "/v1/status", header.as_slice(), b"");
+        let status = reply.expect("a response");
+        assert_eq!(status.status, 200, "{}", status.json());
         (status.json()["rules"] == state::RULES.0).then_some(())
     });
 }
