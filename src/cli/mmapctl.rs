@@ -418,7 +418,7 @@ impl Man {
             return manual::write_all(all_commands(), dir)
                 .map_err(|error| Failure::other(format!("{}: {error}", dir.display())));
         }
-        let page = manual::render(all_commands());
+        let page = manual::render(&clap_mangen::Man::new(all_commands()));
         show::bytes(page.map_err(|error| Failure::other(error.to_string()))?.as_bytes())
     }
 }

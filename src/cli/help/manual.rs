@@ -15,20 +15,23 @@ pub(crate) fn prepare(program: Command) -> Command {
     with_examples(program, &name)
 }
 
+/// Moves a command's details from `after_help` to its description, and puts the examples there.
 fn with_examples(command: Command, invocation: &str) -> Command {
-    let examples = examples::of(invocation, &command).join("\n  ");
-    let details = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let text = plain(format!("  {examples}\n\n{details}").trim_end());
-    without_markdown(command).after_help(text).mut_subcommands(|child| {
+    let examples = format!("  {}", examples::of(invocation, &command).join("\n  "));
+    let about = command.get_long_about().or(command.get_about());
+    let paragraphs = about.into_iter().chain(command.get_after_help());
+    let description = paragraphs.map(ToString::to_string).collect::<Vec<_>>().join("\n\n");
+    let command = without_markdown(command).long_about(plain(&description));
+    command.after_help(plain(&examples)).mut_subcommands(|child| {
         let invocation = examples::invocation(invocation, &child);
         with_examples(child, &invocation)
     })
 }
 
 /// The page of one prepared command, in roff.
-pub(crate) fn render(command: Command) -> io::Result<String> {
+pub(crate) fn render(page: &Man) -> io::Result<String> {
     let mut roff = Vec::new();
-    Man::new(command).render(&mut roff)?;
+    page.render(&mut roff)?;
     // clap_mangen has no setting for the heading of `after_help`.
     Ok(String::from_utf8_lossy(&roff).replace("\n.SH EXTRA\n", "\n.SH EXAMPLES\n"))
 }
@@ -40,8 +43,8 @@ pub(crate) fn write_all(program: Command, dir: &Path) -> io::Result<()> {
     let mut pending = vec![&program];
     while let Some(command) = pending.pop() {
         pending.extend(command.get_subcommands().filter(|it| !it.is_hide_set()));
-        let name = Man::new(command.clone()).get_filename();
-        fs::write(dir.join(name), render(command.clone())?)?;
+        let page = Man::new(command.clone());
+        fs::write(dir.join(page.get_filename()), render(&page)?)?;
     }
     Ok(())
 }

@@ -127,5 +127,9 @@ fn manual_pages_have_examples_and_no_markdown() {
             assert!(page.contains(&format!(".SH EXAMPLES\n  {name} ")), "{page}");
             assert!(!page.contains('`'), "{page}");
         });
+        let page = std::fs::read_to_string(dir.path().join(format!("{name}-txn.1")));
+        let page = page.expect("a page");
+        let section = page.split("\n.SH ").find(|section| section.contains("if exists KEY"));
+        assert!(section.is_some_and(|it| it.starts_with("DESCRIPTION")), "{page}");
     }
 }
