@@ -90,6 +90,10 @@ class SecuredMmapd(Mmapd):
         require(self, 200 <= status < 300, f"{method} {path} succeeds, but got {status}: {response[:300]!r}")
         return json.loads(response)
 
+    def requests(self, what: str, node: int) -> Any:
+        base, (*request, headers) = super().requests(what, node)
+        return base, (*request, {**headers, "Authorization": f"Bearer {self.token}"})
+
     def voter_urls(self) -> list[str]:
         return [member["url"] for member in self.call("GET", "/v1/cluster")["members"] if member["voter"]]
 

@@ -1,4 +1,4 @@
-"""Builds target/dist/mmapd with profile-guided optimisation. It takes 20 minutes on 2 cores.
+"""Builds target/dist/mmapd with profile-guided optimisation. It takes about 45 minutes on 2 cores.
 
     python3 benches/end_to_end/train.py
 
@@ -17,11 +17,14 @@ import signal
 import subprocess
 import sys
 import tempfile
+from itertools import product
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from load import put_many, wrk
 from run import built
+from secured import PREFIX, TEAM, SecuredMmapd
 from systems import DEADLINE, Mmapd, ask, await_that
 from watch import Burst
 from writes import batches
@@ -32,6 +35,7 @@ KEYS = 50_000
 # Enough for overwrites to be stored as patches.
 LARGE_KEYS = 400_000
 MANY = "/v1/keys/many"
+TEAM_KEYS = 100
 
 
 def build(flag: str, target: Path) -> Path:
@@ -63,16 +67,17 @@ def run_wrk(service: Any, what: str, connections: int, keys: int, node: int) -> 
         sys.exit(f"{what} with {connections} connections among {keys} keys had errors")
 
 
-def over_rest(service: Any, node: int) -> None:
+def over_rest(service: Any, node: int, keys: int) -> None:
     for connections in (1, 64):
         for what in ("put", "get", "local"):
-            run_wrk(service, what, connections, KEYS, node)
+            run_wrk(service, what, connections, keys, node)
 
 
 def over_grpc(service: Any, node: int, grpc: Path) -> None:
     def drive(work: str, *options: str) -> None:
-        address = service.bases[node].removeprefix("http://")
-        subprocess.run([grpc, address, work, f"--keys={KEYS}", *options], stdout=subprocess.DEVNULL, check=True)
+        _, *credentials = service.grpc_target()
+        command = [grpc, urlsplit(service.bases[node]).netloc, *credentials, work, f"--keys={KEYS}", *options]
+        subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
 
     drive("fill", "--clients=4")
     for clients in (["--clients=1"], ["--clients=64"], ["--clients=64", "--connections=64"]):
@@ -120,12 +125,25 @@ def large_store(service: Any) -> None:
     run_wrk(service, "get", 64, LARGE_KEYS, service.leader())
 
 
-def work(service: Any, grpc: Path) -> None:
+def common_requests(service: Any, grpc: Path, keys: int) -> None:
+    for node in {service.leader(), *([service.follower()] if service.count > 1 else [])}:
+        over_rest(service, node, keys)
+        over_grpc(service, node, grpc)
+
+
+def secured_work(service: Any, grpc: Path) -> None:
+    """A team's requests to a cluster of `mmapd init`, which has TLS and checks tokens."""
+    rights = [{"verbs": ["read", "write"], "prefix": prefix} for prefix in (PREFIX, "many/")]
+    service.call("PUT", f"/v1/auth/roles/{TEAM}", {"rights": [*rights, {"verbs": ["lease"]}]})
+    for number in range(TEAM_KEYS):
+        service.call("PUT", f"{MANY}/{number:08}", number)
+    common_requests(service, grpc, TEAM_KEYS)
+
+
+def plain_work(service: Any, grpc: Path) -> None:
     put_many(service, KEYS, service.leader())
     batches(service, KEYS, 2)
-    for node in {service.leader(), *([service.follower()] if service.count > 1 else [])}:
-        over_rest(service, node)
-        over_grpc(service, node, grpc)
+    common_requests(service, grpc, KEYS)
     Burst(service, 20, 2000)
     if service.count > 1:
         catch_up(service)
@@ -136,9 +154,9 @@ def work(service: Any, grpc: Path) -> None:
 def train(program: Path, grpc: Path, profdata: str) -> None:
     Mmapd.binary = program
     with tempfile.TemporaryDirectory(dir=PROFILE.parent) as folder:
-        for nodes in (1, 3):
+        for (kind, work), nodes in product([(SecuredMmapd, secured_work), (Mmapd, plain_work)], (1, 3)):
             # A process writes its counts when it ends in order.
-            service = Mmapd(nodes, folder, {"LLVM_PROFILE_FILE": f"{folder}/%p.profraw"})
+            service = kind(nodes, folder, {"LLVM_PROFILE_FILE": f"{folder}/%p.profraw"})
             try:
                 service.start()
                 work(service, grpc)
