@@ -99,12 +99,17 @@ fn reads_of_a_follower_end_with_its_leader() {
 fn reads_of_a_follower_survive_a_snapshot_from_its_leader() {
     let mut one = One::new(3, 1, &[1]);
     one.hear(2, 1, heartbeat(0));
-    one.step(Input::Read { token: 7 }, &[]);
+    let sent = one.step(Input::Read { token: 7 }, &[]);
+    let Message::ReadIndex { id } = sent[0].message else { panic!("{sent:?}") };
     let meta = SnapshotMeta { last: at(1, 3), membership: one.host.raft.membership().clone() };
     let input = Input::SnapshotReceived { from: NodeId(2), term: Term(1), meta };
     let out = one.host.step(input, &[], &mut Vec::new());
     assert!(out.reads.is_empty(), "{:?}", out.reads);
-    assert_eq!(one.host.raft.commit(), Index(3));
+    let (from, to, term) = (NodeId(2), NodeId(1), Term(1));
+    let message = Message::ReadIndexReply { id, index: Some(Index(3)) };
+    let input = Input::Receive(raft::message::Envelope { from, to, term, message });
+    let out = one.host.step(input, &[], &mut Vec::new());
+    assert!(matches!(out.reads[..], [(7, ReadOutcome::At(Index(3)))]), "{:?}", out.reads);
 }
 
 /// Only the bytes of one proposal may go beyond the limit, and committed ones do not count.
