@@ -42,7 +42,7 @@ PROGRAMS = ("mmapd", "mmapctl")
 # Of Debian's package ca-certificates.
 AUTHORITIES = pathlib.Path("/usr/share/ca-certificates/mozilla")
 LICENCES = ("LICENSE", "LICENSE-APACHE", "LICENSE-MIT")
-# The manual, and the files that it and the programs' messages refer to. They keep their paths.
+# The manual, and the files that operators need with it. They keep their paths.
 DOCUMENTS = ("README.md", "config.toml", "docs", "deploy/README.md", "deploy/grafana/mmapd.json", "deploy/haproxy",
              "deploy/prometheus/alerts.yml", "deploy/prometheus/prometheus.yml", "deploy/systemd", "deploy/tokens.toml")
 
@@ -220,7 +220,7 @@ def tarball(release: Release, folder: pathlib.Path, third_party: str) -> None:
     top = release.name
     entries = [Entry(top, 0o755)]
     entries += [Entry(f"{top}/{name}", 0o755, (folder / name).read_bytes()) for name in PROGRAMS]
-    entries += [Entry(f"{top}/{name}", 0o644, (ROOT / name).read_bytes()) for name in LICENCES]
+    entries += [Entry(f"{top}/{name}", 0o644, (ROOT / name).read_bytes()) for name in (*LICENCES, "CHANGELOG.md")]
     entries.append(Entry(f"{top}/LICENSE-THIRD-PARTY", 0o644, third_party.encode()))
     entries += [Entry(f"{top}/{path}", 0o644, content) for path, content in documents().items()]
     (OUT / f"{top}.tar.gz").write_bytes(pack(archive(entries, release.time)))

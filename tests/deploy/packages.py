@@ -92,6 +92,7 @@ def check_documents(folder: pathlib.Path, work: pathlib.Path) -> None:
     for path in sorted({*named, "config.toml", "deploy/prometheus/alerts.yml", "deploy/systemd/mmapd.service"}):
         for root in (folder, work / "deb/usr/share/doc/mmapd"):
             need((root / path).is_file(), f"{root} lacks {path}")
+    need((folder / "CHANGELOG.md").is_file(), "the tarball lacks the changelog, which has the upgrade steps")
 
 
 def components(folder: pathlib.Path) -> None:
