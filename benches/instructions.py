@@ -11,8 +11,8 @@ many more of one kind; the difference is theirs. A figure above the committed on
 tolerance is a regression; one below it by as much is good news that should be committed.
 
 The serial part of a put is what it takes within the steps of the node, which only one thread at a
-time may run. It limits a machine with many cores. Callgrind counts it, also for one put at a time:
-concurrent puts share a batch whose size depends on the latency of the disk and on the scheduler.
+time may run. It limits a machine with many cores. Callgrind counts it with one put per batch,
+because the batch size of concurrent puts depends on disk latency and on the scheduler.
 """
 
 import argparse

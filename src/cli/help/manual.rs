@@ -15,7 +15,7 @@ pub(crate) fn prepare(program: Command) -> Command {
     with_examples(program, &name)
 }
 
-/// Moves a command's details from `after_help` to its description, and puts the examples there.
+/// Appends a command's `after_help` to its description, then sets `after_help` to its examples.
 fn with_examples(command: Command, invocation: &str) -> Command {
     let examples = format!("  {}", examples::of(invocation, &command).join("\n  "));
     let about = command.get_long_about().or(command.get_about());

@@ -656,6 +656,7 @@ fn no_plan_for_a_bug_breaks_automatic_membership() {
         let mut world = World::new(seed);
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
             let why = panic.downcast_ref::<String>().map_or("", String::as_str);
+            // A range, because `tests/mutants/bugs` reads only `SIM_SEEDS` and starts at seed 1.
             let rerun = format!("SIM_FIRST={first} SIM_SEEDS={}", seed - first + 1);
             panic!("{rerun}: seed {seed}: {why} ({:?}, tick {})", world.plan, world.now);
         }
