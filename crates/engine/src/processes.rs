@@ -50,7 +50,7 @@ pub struct MemberRecord {
     /// The member leads this node.
     pub leads: bool,
     /// This node leads, so the address is not outdated.
-    pub is_current: bool,
+    pub from_leader: bool,
     pub term: Term,
 }
 
@@ -77,7 +77,7 @@ struct Accepted {
     process: Process,
     address: String,
     /// It has sent something since the last check began.
-    was_heard: bool,
+    has_sent_data: bool,
 }
 
 /// The process that a node accepts for each member. Checks of one member must not overlap.
@@ -95,7 +95,7 @@ impl ProcessTable {
     /// has taken its place since.
     pub fn hear(&mut self, process: Process) -> bool {
         let Some(accepted) = self.same_identity(process) else { return true };
-        accepted.was_heard |= accepted.process == process;
+        accepted.has_sent_data |= accepted.process == process;
         accepted.process == process
     }
 
@@ -108,7 +108,7 @@ impl ProcessTable {
     pub fn begin_check(&mut self, claimant: Process, record: &MemberRecord) -> Vec<String> {
         let mut addresses = vec![record.address.clone()];
         if let Some(accepted) = self.same_identity(claimant) {
-            accepted.was_heard = false;
+            accepted.has_sent_data = false;
             // The member may have moved without the cluster having stored that yet.
             addresses.push(accepted.address.clone());
         }
@@ -125,13 +125,13 @@ impl ProcessTable {
         record: &MemberRecord,
         found: Option<(Process, String)>,
     ) -> Verdict {
-        let is_heard = self.same_identity(claimant).is_some_and(|it| it.was_heard);
+        let is_heard = self.same_identity(claimant).is_some_and(|it| it.has_sent_data);
         if found.is_none() && is_heard {
             return Verdict::Retry;
         }
         let (process, address) = found.unwrap_or_else(|| (claimant, announced.to_owned()));
-        let is_confirmed = record.is_current || (record.leads && self.is_accepted(process));
-        let accepted = Accepted { process, address: address.clone(), was_heard: false };
+        let is_confirmed = record.from_leader || (record.leads && self.is_accepted(process));
+        let accepted = Accepted { process, address: address.clone(), has_sent_data: false };
         self.0.insert(process.node, accepted);
         if process == claimant {
             Verdict::Accept
@@ -150,7 +150,7 @@ mod tests {
     }
 
     fn record() -> MemberRecord {
-        MemberRecord { address: "a".into(), leads: false, is_current: false, term: Term(5) }
+        MemberRecord { address: "a".into(), leads: false, from_leader: false, term: Term(5) }
     }
 
     /// Checks a process at "b", while `running` says which process responds where.
@@ -209,7 +209,7 @@ mod tests {
         let of_leader = MemberRecord { leads: true, ..record() };
         assert_eq!(check(&mut table, 2, &of_leader, &[("a", 1)]), refusal("a", false));
         assert_eq!(check(&mut table, 2, &of_leader, &[("a", 1)]), refusal("a", true));
-        let on_leader = MemberRecord { is_current: true, ..record() };
+        let on_leader = MemberRecord { from_leader: true, ..record() };
         assert_eq!(check(&mut table, 2, &on_leader, &[("a", 4)]), refusal("a", true));
     }
 }

@@ -20,7 +20,7 @@
 //! * The promise begins with the last message of a leader, *and* with the start of the voter, which
 //!   may have promised just before it crashed.
 //! * It survives every change of role and term.
-//! * A voter ignores that the connections of its leader have ended ([`super::health`]), because
+//! * A voter ignores that the connections of its leader have ended ([`super::liveness`]), because
 //!   that leader may still answer reads.
 //!
 //! Leases must be on for all nodes or for none. Otherwise some voters make no promise.

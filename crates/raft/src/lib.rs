@@ -36,7 +36,7 @@
 //! | [`terms`] | which term does each entry have? |
 //! | `io` | what is durable, and which messages may leave because of it? |
 //! | `election` | which node leads? |
-//! | `health` | can this node, or its leader, still do its work? |
+//! | `liveness` | can this node, or its leader, still do its work? |
 //! | `replication`, [`progress`] | which node has which entry, and what is committed? |
 //! | [`quorum`], `members` | which nodes decide? |
 //! | `change` | how are members added and removed? |
@@ -99,9 +99,9 @@ mod change;
 pub use change::WaitsFor;
 pub mod config;
 mod election;
-mod health;
 mod io;
 mod lease;
+mod liveness;
 mod members;
 pub mod message;
 pub mod progress;

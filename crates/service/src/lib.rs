@@ -8,9 +8,9 @@
 pub mod accounts;
 pub mod activity;
 pub mod admission;
-pub mod admitted;
 pub mod audit;
 pub mod auth;
+pub mod auto_join;
 pub mod backup_probe;
 pub mod backups;
 pub(crate) mod catalog;

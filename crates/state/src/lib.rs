@@ -16,8 +16,8 @@
 
 #![expect(clippy::big_endian_bytes, reason = "big-endian numbers in keys sort by value")]
 
-pub mod admissions;
 mod alarms;
+pub mod auto_join;
 pub mod backup;
 mod catalog;
 mod command;
@@ -158,7 +158,7 @@ fn apply_decoded(
         EntryKind::Command => Some(apply_command(txn, entry, request, limits)?),
         EntryKind::Config => {
             let old = std::mem::replace(&mut txn.state_mut().membership, entry.payload.to_vec());
-            admissions::record_removals(txn, &old, entry, limits)?;
+            auto_join::record_removals(txn, &old, entry, limits)?;
             let highest = marks::highest_member(&old);
             if txn.state().rules >= rules::HIGH_WATER_MARKS
                 && highest > marks::highest_member(&entry.payload)

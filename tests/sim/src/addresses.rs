@@ -4,7 +4,7 @@ use engine::{Answer, Event, MemberChange, MembershipError, Refusal};
 use raft::types::NodeId;
 use store::StoreError;
 
-use super::lab::{Files, Lab, url};
+use super::scripted::{Files, Lab, url};
 
 fn announce(lab: &mut Lab, to: u64, id: u64, address: &str) {
     let life = lab.lives[&id];

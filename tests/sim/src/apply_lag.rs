@@ -4,7 +4,7 @@
 use engine::{Alarm, Answer, Event};
 use state::{Applied, Command, KeyRange, Op, Order, Query, Txn};
 
-use super::lab::{Files, Lab};
+use super::scripted::{Files, Lab};
 
 fn lags(lab: &Lab, id: u64) -> bool {
     lab.has_alarm(id, Alarm::ApplyLag)

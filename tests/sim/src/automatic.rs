@@ -18,12 +18,12 @@ use engine::bootstrap::{
 };
 use engine::{Alarm, Answer, Event, MemberChange, MembershipError};
 use raft::types::{Index, Membership, NodeId};
-use state::admissions::{ADMITTED, row_name};
+use state::auto_join::{ADMITTED, row_name};
 use state::{Command, Table, View, rules};
 use testing::{Rng, SimDisk};
 
-use super::lab::{Files, Flight, Lab, url};
-use super::simulation::number;
+use super::scripted::{Files, Flight, Lab, url};
+use super::seeds::number;
 
 /// The bugs in `crates/engine/bugs` that this simulation notices.
 const BUGS: [&str; 2] = ["removed_id_joins", "unreachable_node_ignored"];

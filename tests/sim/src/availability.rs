@@ -3,7 +3,7 @@
 use engine::{Answer, MemberChange, Unavailable, WriteError};
 use raft::types::NodeId;
 
-use super::lab::{Files, Lab, url};
+use super::scripted::{Files, Lab, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

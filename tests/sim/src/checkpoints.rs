@@ -3,7 +3,7 @@
 
 use engine::CoreOptions;
 
-use super::lab::{Files, Lab};
+use super::scripted::{Files, Lab};
 
 /// Changed bytes that make a checkpoint due.
 const DUE: u64 = 1 << 20;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use engine::{Answer, DefragError, Defragmented, Event};
 use store::{Disk, Finding, Throttle, Unthrottled};
 
-use super::lab::{Files, Lab, db_path};
+use super::scripted::{Files, Lab, db_path};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

@@ -4,7 +4,7 @@ use engine::Alarm;
 use raft::types::Index;
 use wire::Maintenance;
 
-use super::lab::{Files, Lab, maintenance, packet};
+use super::scripted::{Files, Lab, maintenance, packet};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const EVERY: u64 = 10;

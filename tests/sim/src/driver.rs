@@ -1,15 +1,15 @@
 //! Cases of the driver (`node::Core`), step by step: sequences that the simulator finds by chance,
 //! or does not.
 
-use crate::lab;
+use crate::scripted;
 use std::path::Path;
 use std::sync::Arc;
 
 use engine::{Alarm, Answer, Channel, Event, MemberChange, Replaced, WriteError, open};
-use lab::{Files, Flight, Lab, corrupt, url};
 use raft::RoleKind;
 use raft::message::SnapshotMeta;
 use raft::types::{Index, LogId, NodeId};
+use scripted::{Files, Flight, Lab, corrupt, url};
 use store::{Disk, PendingInstall, StoreError};
 use testing::{SimDisk, Survival};
 

@@ -4,7 +4,7 @@ use engine::{Channel, Event};
 use raft::message::{Envelope, Message};
 use wire::Content;
 
-use super::lab::{Files, Lab, content};
+use super::scripted::{Files, Lab, content};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

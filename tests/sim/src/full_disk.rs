@@ -3,7 +3,7 @@
 
 use engine::Channel;
 
-use super::lab::{Files, Flight, Lab};
+use super::scripted::{Files, Flight, Lab};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

@@ -3,7 +3,7 @@
 use engine::{Answer, Event, MemberChange, TransferError};
 use raft::types::NodeId;
 
-use super::lab::{Files, Lab, url};
+use super::scripted::{Files, Lab, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

@@ -4,7 +4,7 @@ use engine::Event;
 use raft::types::Rules;
 use state::{PREVIOUS_RULES, RULES};
 
-use super::lab::{Files, Lab, decode};
+use super::scripted::{Files, Lab, decode};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

@@ -2,7 +2,7 @@
 
 use engine::{Alarm, Event};
 
-use super::lab::{Files, Lab};
+use super::scripted::{Files, Lab};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

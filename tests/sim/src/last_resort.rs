@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use store::Disk;
 
-use super::lab::{Files, Lab, db_path};
+use super::scripted::{Files, Lab, db_path};
 
 #[test]
 fn a_voter_without_a_database_passes_on_the_entries_that_only_it_has() {

@@ -6,7 +6,7 @@ use std::path::Path;
 use store::Disk;
 use testing::{Rng, threshold_len};
 
-use super::lab::{Files, Lab, db_path};
+use super::scripted::{Files, Lab, db_path};
 
 #[test]
 fn members_with_different_leaves_agree_through_crashes_and_a_lost_database() {

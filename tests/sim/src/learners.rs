@@ -3,7 +3,7 @@
 use engine::{Alarm, Event, MemberChange};
 use raft::types::NodeId;
 
-use super::lab::{Files, Lab, url};
+use super::scripted::{Files, Lab, url};
 
 const ALL: [u64; 4] = [1, 2, 3, 4];
 const NONE: [u64; 0] = [];

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use store::Disk;
 use testing::SimDisk;
 
-use super::lab::{Files, Lab};
+use super::scripted::{Files, Lab};
 
 const SECTOR: usize = 512;
 const KEYS: u64 = 40;

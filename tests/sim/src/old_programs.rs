@@ -7,7 +7,7 @@ use raft::types::{Index, Rules};
 use state::RULES;
 use wire::{Address, Maintenance, WireError};
 
-use super::lab::{Files, Lab, decode, maintenance};
+use super::scripted::{Files, Lab, decode, maintenance};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
@@ -88,7 +88,7 @@ fn go_back(rules: Rules) -> (Lab, usize, Index) {
     for _ in 0..60 {
         ALL.iter().for_each(|id| lab.tick(*id, 1));
         while let Some(flight) = lab.net.pop_front() {
-            let super::lab::Flight::Packet { to: 3, way, bytes, .. } = &flight else {
+            let super::scripted::Flight::Packet { to: 3, way, bytes, .. } = &flight else {
                 lab.arrive(flight);
                 continue;
             };

@@ -6,7 +6,7 @@ use raft::message::Message;
 use raft::types::NodeId;
 use wire::Content;
 
-use super::lab::{Files, Lab, content, url};
+use super::scripted::{Files, Lab, content, url};
 
 fn is_ready(lab: &Lab, id: u64) -> bool {
     lab.nodes[&id].core.keeps_up()

@@ -4,7 +4,7 @@ use engine::Event;
 use state::{Command, View};
 use testing::Rng;
 
-use super::lab::{Files, Lab};
+use super::scripted::{Files, Lab};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const LEASE: u64 = 7;

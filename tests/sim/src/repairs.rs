@@ -4,7 +4,7 @@ use engine::Alarm;
 use state::View;
 use wire::Maintenance;
 
-use super::lab::{Files, Lab, db_path, maintenance, packet};
+use super::scripted::{Files, Lab, db_path, maintenance, packet};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

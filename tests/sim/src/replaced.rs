@@ -7,7 +7,7 @@ use store::StoreError;
 use testing::Survival;
 use wire::Maintenance;
 
-use super::lab::{Files, Flight, Lab, maintenance};
+use super::scripted::{Files, Flight, Lab, maintenance};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use engine::{Alarm, Event, open};
 use store::{Disk, Finding};
 
-use super::lab::{Files, Lab, db_path};
+use super::scripted::{Files, Lab, db_path};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

@@ -3,7 +3,7 @@
 use engine::{Alarm, CoreOptions, Event, SnapshotTransfer};
 use raft::types::NodeId;
 
-use super::lab::{Files, Flight, Lab};
+use super::scripted::{Files, Flight, Lab};
 
 /// Node 3 lacks what the others have compacted.
 fn behind() -> Lab {

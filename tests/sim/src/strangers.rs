@@ -6,7 +6,7 @@ use raft::types::NodeId;
 
 use wire::Maintenance;
 
-use super::lab::{Files, Flight, Lab, maintenance, url};
+use super::scripted::{Files, Flight, Lab, maintenance, url};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

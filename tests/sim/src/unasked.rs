@@ -7,7 +7,7 @@ use raft::types::Rules;
 use state::{RULES, View};
 use store::Tree;
 
-use super::lab::{Files, Lab};
+use super::scripted::{Files, Lab};
 
 const ALL: [u64; 3] = [1, 2, 3];
 

@@ -5,7 +5,7 @@ use raft::types::Rules;
 use state::RULES;
 use testing::Survival;
 
-use super::lab::{Files, Lab};
+use super::scripted::{Files, Lab};
 
 /// What the leader says there does not mean that this folder has lost anything.
 #[test]

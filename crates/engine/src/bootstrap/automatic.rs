@@ -3,7 +3,7 @@
 //! | the other listed nodes | step |
 //! |---|---|
 //! | one has bootstrapped a cluster with this directory | start |
-//! | one belongs to a cluster | ask it for admission (`admission.rs`) |
+//! | one belongs to a cluster | ask it for admission (`auto_join.rs`) |
 //! | all respond, none belongs to a cluster, and no unlisted node claims this one | prepare the data, then bootstrap (`agree.rs`) |
 //! | anything else | wait |
 //!

@@ -6,12 +6,12 @@
 //! | `automatic` | whether an empty node with automatic membership bootstraps, joins or waits |
 //! | `admission` | what the leader answers to such a node, or to one whose data may be outdated |
 
-mod admission;
 mod agree;
+mod auto_join;
 mod automatic;
 mod initial_member;
 
-pub use admission::{Applicant, Denial, LeaderKnowledge, StoredData};
 pub use agree::{BootstrapReply, Decision, listed};
+pub use auto_join::{Applicant, Denial, LeaderKnowledge, StoredData};
 pub use automatic::{Observations, Step};
 pub use initial_member::{InitialMember, Source};

@@ -3,7 +3,7 @@
 //! *A removed member* gets no more entries. It keeps running, and serves again when it is added
 //! again.
 //!
-//! *A stalled disk* makes a leader step down (`raft::health`), with requests in progress. An entry
+//! *A stalled disk* makes a leader step down (`raft::liveness`), with requests in progress. An entry
 //! that the others have committed is applied here only when the disk recovers, so its result is
 //! computed in advance. An entry that was never written has reached no other node, so its request
 //! can go to the next leader.

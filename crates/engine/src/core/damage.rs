@@ -8,7 +8,7 @@
 //!   corrupt one.
 
 use super::Core;
-use super::health::bad_database;
+use super::repair::bad_database;
 use crate::messages::Actions;
 use raft::types::Index;
 use store::{Finding, Scrub, StoreError};

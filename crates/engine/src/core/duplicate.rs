@@ -38,7 +38,7 @@ impl<W> Core<W> {
         Some(MemberRecord {
             address,
             leads,
-            is_current: self.raft.is_leader(),
+            from_leader: self.raft.is_leader(),
             term: self.raft.term(),
         })
     }

@@ -14,7 +14,7 @@ use mmapd_http::request::parameters::Waiting;
 use mmapd_http::request::problem::HttpError;
 use replica::node::bootstrap::Applicant;
 use replica::node::{MemberChange, NodeId};
-use service::admitted::{self, JoinResponse};
+use service::auto_join::{self, JoinResponse};
 use service::{ApiError, Operation, RequestContext, members};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -179,7 +179,7 @@ pub(crate) async fn admit(
         return Err(ApiError::BadRequest("ids: expected at least one node ID".into()).into());
     }
     let ids = ids.into_iter().map(node_id).collect::<Result<_, _>>()?;
-    Ok(Json(admitted::admit(&operation, ids, only).await?).into_response())
+    Ok(Json(auto_join::admit(&operation, ids, only).await?).into_response())
 }
 
 /// A request for admission
@@ -205,7 +205,7 @@ pub(crate) async fn answer_applicant(
     let mut applicant: Applicant = json_body::json(&body)?;
     node_id(applicant.id)?;
     applicant.url = members::checked_url(&context, &applicant.url)?;
-    Ok(Json(admitted::answer(&operation, applicant).await?))
+    Ok(Json(auto_join::answer(&operation, applicant).await?))
 }
 
 fn path_id(text: &str) -> Result<NodeId, ApiError> {

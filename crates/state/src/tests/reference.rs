@@ -1,5 +1,5 @@
 //! Comparisons and queries on a plain map, and small limits. The model of this crate and the model of
-//! the simulator (`tests/sim/src/sim/model.rs`) both include this file.
+//! the simulator (`tests/sim/src/cluster/model.rs`) both include this file.
 
 use std::collections::BTreeMap;
 

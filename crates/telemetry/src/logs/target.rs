@@ -95,7 +95,7 @@ mod tests {
         for (path, target) in [
             ("mmapd::cli::serve", "mmapd::cli::serve"),
             ("mmapd_replica::peers::lane", "mmapd::peers::lane"),
-            ("mmapd_engine::core::health", "mmapd::node::core::health"),
+            ("mmapd_engine::core::repair", "mmapd::node::core::repair"),
             ("mmapd_service", "mmapd::service"),
             ("mmapd_rest::routes::watch", "mmapd::http::routes::watch"),
             ("mmapd_etcd_api::watch", "mmapd::http::etcd::watch"),

@@ -6,13 +6,13 @@ use state::{Command, KeyRange};
 use super::history::Halt;
 use super::oracle::Points;
 use super::{COPY, SHARED};
-use crate::sim::{Sim, Violation, Wait};
+use crate::cluster::{Sim, Violation, Wait};
 
 /// How long each stage may take. It covers a complete listing and the slow pass over all objects.
 const SETTLE_US: u64 = 40_000_000;
 
 impl Sim {
-    pub(in crate::sim) fn settle_archive(&mut self) -> Result<(), Violation> {
+    pub(in crate::cluster) fn settle_archive(&mut self) -> Result<(), Violation> {
         if self.plan.archive.is_none() {
             return Ok(());
         }

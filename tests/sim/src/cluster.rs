@@ -8,8 +8,8 @@
 //! Checked after every event: one leader a term; terms and commit never fall; the chain of
 //! applied entries is the same on all nodes (state machine safety, log matching), and so is
 //! the digest of the state; a new leader holds everything that was committed; results,
-//! keys and history equal those of a model (`sim/model.rs`); an idempotent write is applied at most
-//! once; a revoked token is rejected (`sim/accounts.rs`). Checked at the end: what clients saw is
+//! keys and history equal those of a model (`cluster/model.rs`); an idempotent write is applied at most
+//! once; a revoked token is rejected (`cluster/accounts.rs`). Checked at the end: what clients saw is
 //! linearizable, the healed cluster settles, and its indexes agree with its keys.
 #![allow(unused_imports, clippy::wildcard_imports, reason = "its parts share one set of names")]
 #![allow(dead_code, reason = "each test binary uses its own part")]

@@ -11,8 +11,8 @@ use credentials::pki::{Authority, Hosts, Member, PublicKey, Roster};
 use credentials::stored::Credential;
 
 use super::{CLUSTER, id_of, node_of};
-use crate::sim::tasks::Task;
-use crate::sim::{Sim, true_wall_ms};
+use crate::cluster::tasks::Task;
+use crate::cluster::{Sim, true_wall_ms};
 
 /// Short enough that every run renews certificates.
 const LIFETIME: Duration = Duration::from_secs(24);

@@ -20,8 +20,8 @@ use super::bucket::SimBucket;
 use super::history::Tables;
 use super::oracle::Part;
 use super::{ArchivePlan, COPY};
-use crate::sim::tasks::Task;
-use crate::sim::{Sim, catalog, id_of, node_of};
+use crate::cluster::tasks::Task;
+use crate::cluster::{Sim, catalog, id_of, node_of};
 
 /// The most log that one segment has.
 const SEGMENT_BYTES: usize = 4 << 10;
@@ -99,7 +99,7 @@ fn voters(membership: &Membership) -> impl Iterator<Item = usize> {
 
 impl Sim {
     /// Starts the archiver's loops in the new process of a node or of the copy.
-    pub(in crate::sim) fn start_archiver(&mut self, machine: usize) {
+    pub(in crate::cluster) fn start_archiver(&mut self, machine: usize) {
         let Some(plan) = self.plan.archive else { return };
         let process = Process {
             machine,

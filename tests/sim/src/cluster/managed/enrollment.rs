@@ -12,9 +12,9 @@ use raft::types::NodeId;
 use super::catalog::{self, change_members};
 use super::pki::{Identity, Machine, SimKey, sign};
 use super::{id_of, node_of};
-use crate::sim::members::{SLOTS, told_by};
-use crate::sim::tasks::{POLL_US, Task};
-use crate::sim::{Happening, Sim, true_wall_ms};
+use crate::cluster::members::{SLOTS, told_by};
+use crate::cluster::tasks::{POLL_US, Task};
+use crate::cluster::{Happening, Sim, true_wall_ms};
 
 /// Hands out one join token at a time until the faults end.
 pub(super) async fn operate(task: Task) {

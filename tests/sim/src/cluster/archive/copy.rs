@@ -12,8 +12,8 @@ use store::Entry;
 use super::COPY;
 use super::history::History;
 use super::host::Files;
-use crate::sim::Sim;
-use crate::sim::tasks::{POLL_US, Task};
+use crate::cluster::Sim;
+use crate::cluster::tasks::{POLL_US, Task};
 
 pub(super) struct ClusterCopy {
     pub(super) history: History,

@@ -14,8 +14,8 @@ use state::{Table, rules};
 use super::catalog::{self, extra_hosts_in, members_in};
 use super::pki::{Identity, SimKey, sign, url_at};
 use super::{id_of, node_of};
-use crate::sim::tasks::Task;
-use crate::sim::{Happening, Sim, true_wall_ms};
+use crate::cluster::tasks::Task;
+use crate::cluster::{Happening, Sim, true_wall_ms};
 
 const ROUND_US: u64 = 200_000;
 

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use super::COPY;
 use super::host::Process;
 use super::oracle::{Content, Object};
-use crate::sim::tasks::Task;
-use crate::sim::{Sim, true_wall_ms};
+use crate::cluster::tasks::Task;
+use crate::cluster::{Sim, true_wall_ms};
 
 /// How many objects one request lists.
 const PAGE: usize = 32;

@@ -1,4 +1,4 @@
-//! Whole clusters from a seed (see `sim.rs`), and the proof that the simulator notices
+//! Whole clusters from a seed (see `cluster.rs`), and the proof that the simulator notices
 //! broken promises: it must find disks that lie, and `tests/mutants/bugs` brings bugs into the protocol that
 //! it must find, too.
 //!
@@ -6,13 +6,13 @@
 //! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, 100 seeds run, and 60
 //! with continuous backups.
 
-use crate::sim;
+use crate::cluster;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use sim::{ArchivePlan, Lie, Plan, Report, Sim};
+use cluster::{ArchivePlan, Lie, Plan, Report, Sim};
 
 /// The fewest seeds of a run. With fewer, some faults may not occur.
 const SEEDS: u64 = 100;
@@ -301,7 +301,7 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
         "deletion_hides_newer_keys"
         | "deletion_lost_at_restart"
         | "nested_txn_takes_outer_branch" => {
-            (plan.commands, plan.limits, plan.upgrades) = (true, sim::SMALL, false);
+            (plan.commands, plan.limits, plan.upgrades) = (true, cluster::SMALL, false);
         }
         "revoked_renewal_batched" | "revoked_write_retried" | "view_with_old_accounts" => {
             (plan.revocations, plan.upgrades) = (true, false);

@@ -7,8 +7,8 @@ use state::{Catalog, Table, rules};
 use super::history::{ENCRYPT_TO, URL};
 use super::host::Files;
 use super::{ArchivePlan, COPY};
-use crate::sim::catalog;
-use crate::sim::tasks::Task;
+use crate::cluster::catalog;
+use crate::cluster::tasks::Task;
 
 pub(super) async fn operate(task: Task, plan: ArchivePlan) {
     loop {

@@ -3,8 +3,8 @@
 use state::{Table, rules};
 
 use super::catalog::EXTRA_HOSTS;
-use crate::sim::catalog::commit;
-use crate::sim::tasks::Task;
+use crate::cluster::catalog::commit;
+use crate::cluster::tasks::Task;
 
 /// Stores another host now and then, until the faults end.
 pub(super) async fn operate(task: Task) {

@@ -1,8 +1,8 @@
 //! What goes wrong with destinations and mounts, and orderly stops.
 
 use super::{ArchivePlan, COPY, SHARED};
-use crate::sim::Sim;
-use crate::sim::tasks::Task;
+use crate::cluster::Sim;
+use crate::cluster::tasks::Task;
 
 pub(super) async fn inject(task: Task, plan: ArchivePlan) {
     loop {

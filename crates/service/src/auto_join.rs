@@ -9,8 +9,11 @@ use super::{audit, catalog, cluster, members};
 use api::answers::ClusterBody;
 use replica::node::bootstrap::{Applicant, Denial};
 use replica::node::{MemberChange, MembershipError, NodeId};
-use state::admissions::{ADMITTED, REMOVED, row_name};
+use state::auto_join::{ADMITTED, REMOVED, row_name};
 use state::{Table, rules};
+
+/// Released log filters name this target.
+const LOG_TARGET: &str = "mmapd::service::admitted";
 
 /// The leader's answer to an [`Applicant`].
 #[derive(Debug, Deserialize, Serialize)]
@@ -34,7 +37,7 @@ pub async fn answer(
         handle.wait_for_members(operation.time_left()).await?;
         let denial = match handle.change_members(change.clone(), operation.time_left()).await {
             Ok(true) => {
-                telemetry::log!(INFO, node = id, "admitted a node automatically");
+                telemetry::log!(target: LOG_TARGET, INFO, node = id, "admitted a node automatically");
                 None
             }
             Ok(false) => None,

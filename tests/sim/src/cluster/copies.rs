@@ -337,7 +337,7 @@ impl Sim {
         if let Some(record) = core.member_record(origin.process) {
             self.check_separate(id, &record.address)?;
         }
-        let packet = crate::lab::decode(id.0, bytes);
+        let packet = crate::scripted::decode(id.0, bytes);
         self.copies.all[to].urls.entry(packet.from).or_insert_with(|| origin.url.clone());
         self.step_copy(to, Event::Located(packet.from, packet.incarnation, origin.url))?;
         self.step_copy(to, Event::Packet(packet))

@@ -11,9 +11,9 @@ use store::StoreError;
 
 use super::CLUSTER;
 use super::pki::url_at;
-use crate::sim::catalog::{ask_leader, commit};
-use crate::sim::tasks::{POLL_US, Task};
-use crate::sim::{Sim, true_wall_ms};
+use crate::cluster::catalog::{ask_leader, commit};
+use crate::cluster::tasks::{POLL_US, Task};
+use crate::cluster::{Sim, true_wall_ms};
 
 /// The row of [`Table::Settings`]. Its value is one host here.
 pub(super) const EXTRA_HOSTS: &str = "tls.extra_hosts";
