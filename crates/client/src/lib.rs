@@ -48,7 +48,6 @@ mod names;
 mod path;
 mod pin;
 mod platform;
-mod programs;
 mod quotas;
 mod ranges;
 mod releases;
@@ -59,6 +58,7 @@ mod task;
 mod transport;
 mod txn;
 mod types;
+mod versions;
 mod watch;
 
 pub use api::answers::{BackupRange, BackupRequested, BackupVerification, BackupsBody, FullBackup};
@@ -83,12 +83,12 @@ pub use keys::{Delete, Get, Meta, Put, Raw, Touch, Value};
 pub use leases::{Lease, LeaseInfo, Leases};
 pub use locks::{Lock, LockInfo, LockOptions, Locks, Waiter};
 pub use names::Names;
-pub use programs::{Program, Programs, Running, Upgrade};
 pub use ranges::{Erase, Items, Line, Lines, List, Page};
 pub use session::Session;
 pub use transport::{Builder, Client, tls_config, url_without_user};
 pub use txn::{Cmp, Compare, Op, OpResult, Txn, TxnResult};
 pub use types::{Consistency, Deleted, Entry, Touched, Written};
+pub use versions::{Program, Programs, Running, Upgrade};
 pub use watch::{Event, Watch, WatchRequest};
 
 /// The examples of the manual compile.
