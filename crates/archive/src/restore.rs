@@ -217,8 +217,8 @@ impl<'a> Archive<'a> {
                         }
                     }
                     let point = self.replay(&full, replay, target, &mut forks)?;
-                    if let Some(doubt) = self.listing.inventory.doubt(point.index) {
-                        self.source.warn(doubt);
+                    if let Some(warning) = self.listing.inventory.copy_warning(point.index) {
+                        self.source.warn(warning);
                     }
                     return Ok(Reached { point, full: index, is_latest: point.index == newest });
                 }

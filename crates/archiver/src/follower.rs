@@ -35,7 +35,7 @@ impl Follower {
             }
             let pause = if found.is_ok() { seen.timing.check() } else { seen.timing.check() / 10 };
             self.look_at = now + pause;
-            archiver.report(Job::Manifest, found);
+            archiver.report(Job::Lookup, found);
         }
     }
 }

@@ -178,7 +178,7 @@ impl Inventory {
 
     /// Why the state after entry `index` may be that of a copy of the cluster, if it may.
     #[must_use]
-    pub fn doubt(&self, index: u64) -> Option<String> {
+    pub fn copy_warning(&self, index: u64) -> Option<String> {
         let position = self.outdated.values().filter(|position| **position < index).max()?;
         Some(format!(
             "a second cluster with this ID started from revision {position} and was not archived: \
@@ -214,7 +214,7 @@ impl Inventory {
             log_bytes: self.segments.iter().map(|segment| segment.bytes).sum(),
             corrupt: self.corrupt.iter().cloned().collect(),
             fork_revision: self.fork,
-            warning: self.doubt(u64::MAX),
+            warning: self.copy_warning(u64::MAX),
             ..BackupsBody::default()
         }
     }

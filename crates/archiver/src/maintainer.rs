@@ -2,7 +2,7 @@
 
 use crate::follower::Follower;
 use crate::host::{Bucket, Host};
-use crate::leader::{Leader, Process, Round};
+use crate::leader::{Leader, ProcessState, Round};
 use crate::status::{Archiver, Job};
 use crate::target;
 
@@ -11,12 +11,12 @@ use crate::target;
 pub struct Maintainer<B> {
     leader: Option<Leader<B>>,
     follower: Follower,
-    process: Process,
+    process: ProcessState,
 }
 
 impl<B> Default for Maintainer<B> {
     fn default() -> Self {
-        Self { leader: None, follower: Follower::default(), process: Process::default() }
+        Self { leader: None, follower: Follower::default(), process: ProcessState::default() }
     }
 }
 
@@ -41,7 +41,7 @@ impl<B: Bucket> Maintainer<B> {
                 Job::Log,
                 Job::Prune,
                 Job::Follow,
-                Job::Manifest,
+                Job::Lookup,
             ]);
             {
                 let mut state = archiver.state();
@@ -55,7 +55,7 @@ impl<B: Bucket> Maintainer<B> {
             host.retain_log(Some(0)).await;
         }
         if let Some(term) = seen.leads {
-            archiver.forget(&[Job::Follow, Job::Manifest]);
+            archiver.forget(&[Job::Follow, Job::Lookup]);
             let leader = self.leader.get_or_insert_with(|| Leader::new(term, &seen, host.now_ms()));
             Round { host, archiver, leader, process: &mut self.process, seen }.run().await;
         } else {

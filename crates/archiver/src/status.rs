@@ -53,7 +53,7 @@ pub(crate) struct Evidence {
     pub(crate) unlisted: Vec<Segment>,
     pub(crate) checked: Option<Checked>,
     /// The last attempt to list the archive failed, or it has another cluster's history.
-    pub(crate) is_void: bool,
+    pub(crate) hides_ranges: bool,
     /// The wall-clock time of the last verification, and whether it could only check hashes.
     pub(crate) verified: Option<(u64, bool)>,
     /// A recent loss, and when its alarm ends.
@@ -78,7 +78,8 @@ pub(crate) enum Job {
     Log,
     Prune,
     Follow,
-    Manifest,
+    /// A follower looks for the newest manifest and log object.
+    Lookup,
 }
 
 impl<B> Default for Archiver<B> {
@@ -231,7 +232,7 @@ impl<B> State<B> {
     /// Nothing counts as restorable while the destination cannot be read.
     fn inventory(&self, seen: &Observed) -> Option<&Inventory> {
         let evidence = self.evidence(seen)?;
-        evidence.checked.filter(|_| !evidence.is_void)?;
+        evidence.checked.filter(|_| !evidence.hides_ranges)?;
         Some(&evidence.inventory)
     }
 

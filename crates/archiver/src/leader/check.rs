@@ -37,7 +37,7 @@ impl<H: Host> Round<'_, H> {
 
         let checked = Checked { at: self.host.now_ms(), wall_ms: self.host.wall_ms() };
         let listing = self.list().await;
-        self.evidence(|evidence| evidence.is_void |= listing.is_err());
+        self.evidence(|evidence| evidence.hides_ranges |= listing.is_err());
         let listing = listing?;
         self.confirm().await?;
         let halt = self.judge(&listing.found).await;
@@ -198,7 +198,7 @@ impl<H: Host> Round<'_, H> {
             found.segments.extend(evidence.unlisted.drain(..));
             evidence.inventory = found;
             evidence.checked = Some(checked);
-            evidence.is_void = halt == Some(Halt::Outdated);
+            evidence.hides_ranges = halt == Some(Halt::Outdated);
         });
     }
 
@@ -265,7 +265,7 @@ impl<H: Host> Round<'_, H> {
     /// Stops writing for good. The note comes first, because it protects a restore.
     async fn halt(&mut self, halt: Halt, note: Option<(Note, u64)>) -> Result<(), Fault> {
         self.archiver.state().permit = None;
-        // The evidence may list the other cluster's entries, and the requests below may fail.
+        // Report it first, because the requests below may be slow or fail.
         self.archiver.report(Job::Check, Err(Fault::Config(halt.explain())));
         let mut written = Ok(());
         if let Some((name, content)) = note.map(|(note, position)| note.encode(position)) {

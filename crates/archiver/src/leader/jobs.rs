@@ -111,7 +111,7 @@ impl<H: Host> Round<'_, H> {
             return Err(Fault::Interrupted);
         }
         // The backup may have writes from after a change of the URL or the recipients.
-        self.keep_up().await?;
+        self.check_if_due().await?;
         let index = snapshot.index;
         let mut manifest = Manifest {
             format: if self.leader.has_records { COMPACT_FORMAT } else { PLAIN_FORMAT },
@@ -129,7 +129,7 @@ impl<H: Host> Round<'_, H> {
             self.session_mut().abandoned.insert(name.clone());
             manifest.parts.push(name);
             manifest.bytes += bytes;
-            self.keep_up().await?;
+            self.check_if_due().await?;
         }
         manifest.stamp_ms = self.host.finish_backup(backup);
         // The manifest may be stored even if its request fails.
@@ -227,7 +227,7 @@ impl<H: Host> Round<'_, H> {
 
     /// Reads a segment or a full backup, and records whether it is damaged.
     async fn verify(&mut self, name: &str) -> Result<(), Fault> {
-        self.keep_up().await?;
+        self.check_if_due().await?;
         let mut result = self.read_back(name).await;
         if matches!(result, Err(Fault::Denied(_))) && self.can_read_recorded_manifest().await {
             result = result.map_err(|why| Fault::corrupt(name, why));
@@ -270,7 +270,7 @@ impl<H: Host> Round<'_, H> {
         let full = Full { name: name.to_owned(), manifest, stored_ms: 0, is_usable: true };
         let mut reading = bucket.begin_reading(&full).await?;
         while bucket.read_more(&mut reading).await? {
-            self.keep_up().await?;
+            self.check_if_due().await?;
         }
         self.session_mut().jobs.verified.insert(name.to_owned());
         Ok(full.objects().cloned().collect())
@@ -326,7 +326,7 @@ impl<H: Host> Round<'_, H> {
             if !self.leader.record.damaged.is_disjoint(&names) {
                 self.update(|record| record.damaged.retain(|name| !names.contains(name))).await?;
             }
-            self.keep_up().await?;
+            self.check_if_due().await?;
         }
         Ok(())
     }

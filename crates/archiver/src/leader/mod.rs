@@ -21,14 +21,14 @@ const ACTIVATION_MS: u64 = 500;
 
 /// What outlasts a term, but not a restart.
 #[derive(Debug, Default)]
-pub(crate) struct Process {
+pub(crate) struct ProcessState {
     /// The URL that the cluster has used since this process started.
     used_url: Option<String>,
     /// When pruning may begin.
     prune_from: Option<u64>,
 }
 
-impl Process {
+impl ProcessState {
     pub(crate) fn has_used(&mut self, target: &Target) {
         if self.used_url.as_ref() != Some(&target.url) {
             self.used_url = Some(target.url.clone());
@@ -91,13 +91,13 @@ pub(crate) struct Round<'a, H: Host> {
     pub(crate) host: &'a H,
     pub(crate) archiver: &'a Archiver<H::Bucket>,
     pub(crate) leader: &'a mut Leader<H::Bucket>,
-    pub(crate) process: &'a mut Process,
+    pub(crate) process: &'a mut ProcessState,
     pub(crate) seen: Observed,
 }
 
 impl<H: Host> Round<'_, H> {
     pub(crate) async fn run(mut self) {
-        let checked = self.keep_up().await;
+        let checked = self.check_if_due().await;
         let is_healthy = self.leader.session.as_ref().is_some_and(|it| it.is_healthy);
         let request = self.leader.record.requested_after;
         if checked.is_ok() && is_healthy {
@@ -109,7 +109,7 @@ impl<H: Host> Round<'_, H> {
     }
 
     /// Checks the archive if that is due. Fails if the work in progress must not go on.
-    async fn keep_up(&mut self) -> Result<(), Fault> {
+    async fn check_if_due(&mut self) -> Result<(), Fault> {
         self.seen = self.host.local().await.map_err(|_| Fault::Interrupted)?;
         if self.host.is_stopping() || !self.leader.continues(&self.seen) {
             return Err(Fault::Interrupted);
