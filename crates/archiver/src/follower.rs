@@ -52,7 +52,7 @@ async fn follow<H: Host>(
     if permit.is_some() {
         host.retain_log(Some(0)).await;
     }
-    let permit = archiver.state().permit.clone();
+    let mut permit = archiver.state().permit.clone();
     if permit.as_ref().is_some_and(|permit| permit.position >= seen.applied) {
         archiver.state().current_at = Some(now);
         return Ok(());
@@ -71,17 +71,14 @@ async fn follow<H: Host>(
     let Some(position) = status.uploaded_revision.or(last_range) else { return Ok(()) };
     // Without a record, this node's own files may lack the recipients.
     let is_recorded = seen.record.is_some() && is_current(target, seen);
-    let permit = match permit {
-        Some(permit) if permit.target == *target || !is_recorded => Some(permit),
-        _ if is_recorded => {
-            // The look for the manifest reports a failure.
-            let bucket = host.open(target, true).ok();
-            bucket.map(|bucket| Permit { bucket, target: target.clone(), term: None, position })
-        }
-        _ => None,
-    };
     if is_recorded && !url.starts_with(&target.url) {
         return Ok(());
+    }
+    if is_recorded && permit.as_ref().is_none_or(|permit| permit.target != *target) {
+        // `Job::Lookup` reports a failure.
+        let bucket = host.open(target, true).ok();
+        permit =
+            bucket.map(|bucket| Permit { bucket, target: target.clone(), term: None, position });
     }
     archiver.state().permit = permit.map(|permit| Permit { position, ..permit });
     host.retain_log(Some(position)).await;

@@ -36,6 +36,8 @@ pub struct Snapshot {
     pub index: u64,
     pub term: u64,
     pub chain: u64,
+    /// The newest time stamp in it.
+    pub stamp_ms: u64,
 }
 
 #[expect(async_fn_in_trait, reason = "each loop runs on one thread")]
@@ -72,9 +74,8 @@ pub trait Host {
     fn predecessors(&self) -> Result<Vec<Predecessor>, Fault>;
     /// Begins a backup of everything that is applied.
     async fn begin_backup(&self) -> Result<(Snapshot, Self::Backup), Fault>;
+    /// Releases the checkpoint after the last part.
     async fn next_part(&self, backup: &mut Self::Backup) -> Result<Option<Vec<u8>>, Fault>;
-    /// Releases a backup that was read completely. Returns the newest time stamp in it.
-    fn finish_backup(&self, backup: Self::Backup) -> u64;
 
     /// This cluster's archive at `target`. It sends no request.
     fn open(&self, target: &Target, compresses: bool) -> Result<Self::Bucket, Fault>;

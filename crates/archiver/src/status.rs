@@ -7,7 +7,6 @@ use crate::fault::Fault;
 use crate::host::{Bucket, Observed};
 use crate::inventory::{Inventory, Span};
 use crate::layout::Segment;
-use crate::record::Record;
 use crate::target::{self, Target};
 use api::answers::{BackupVerification, BackupsBody};
 use api::moment;
@@ -212,18 +211,14 @@ fn is_tolerated(job: Job, fault: &Fault) -> bool {
 
 /// Whether the settings and the record in `seen` still allow uploads to `target`.
 pub(crate) fn is_current(target: &Target, seen: &Observed) -> bool {
-    let unrecorded = Record::default().moved_to(target);
-    let record = seen.record.as_deref().unwrap_or(&unrecorded);
-    record.halt.is_none()
-        && record.target.is_like(target)
-        && target::choose(seen, Some(record), &[]).is_some_and(|chosen| chosen.is_like(target))
+    seen.record.as_ref().is_none_or(|record| record.halt.is_none() && record.target.is_like(target))
+        && target::choose_after(seen, target).is_some_and(|chosen| chosen.is_like(target))
 }
 
 impl<B> State<B> {
     fn evidence(&self, seen: &Observed) -> Option<&Evidence> {
         self.evidence.as_ref().filter(|evidence| {
-            let record = Record::default().moved_to(&evidence.target);
-            let chosen = target::choose(seen, Some(&record), &[]);
+            let chosen = target::choose_after(seen, &evidence.target);
             seen.leads == Some(evidence.term)
                 && chosen.is_some_and(|it| it.is_like(&evidence.target))
         })

@@ -104,6 +104,11 @@ pub fn choose_locally(seen: &Observed) -> Option<Target> {
     choose(seen, seen.record.as_deref(), &[])
 }
 
+/// Like [`choose_locally`], as if the record had `target`.
+pub(crate) fn choose_after(seen: &Observed, target: &Target) -> Option<Target> {
+    choose(seen, Some(&Record::default().moved_to(target)), &[])
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

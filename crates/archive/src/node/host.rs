@@ -53,7 +53,6 @@ struct Decoded {
 pub(super) struct FullBackup {
     /// `None` after its end, which releases the checkpoint.
     backup: Option<Backup>,
-    stamp_ms: u64,
     began: Instant,
     bytes: u64,
 }
@@ -257,12 +256,9 @@ impl Host for NodeHost {
             index: description.applied.index.0,
             term: description.applied.term.0,
             chain: description.chain,
+            stamp_ms: backup.newest_stamp_ms(),
         };
-        let stamp_ms = backup.newest_stamp_ms();
-        Ok((
-            snapshot,
-            FullBackup { backup: Some(backup), stamp_ms, began: Instant::now(), bytes: 0 },
-        ))
+        Ok((snapshot, FullBackup { backup: Some(backup), began: Instant::now(), bytes: 0 }))
     }
 
     async fn next_part(&self, full: &mut FullBackup) -> Result<Option<Vec<u8>>, Fault> {
@@ -283,10 +279,6 @@ impl Host for NodeHost {
         }
         full.bytes += part.len() as u64;
         Ok(Some(part).filter(|part| !part.is_empty()))
-    }
-
-    fn finish_backup(&self, full: FullBackup) -> u64 {
-        full.stamp_ms
     }
 
     fn open(&self, target: &Target, compresses: bool) -> Result<ClusterBucket, Fault> {

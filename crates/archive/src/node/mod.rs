@@ -17,7 +17,7 @@ use crate::encryption::Recipients;
 use crate::error::Error;
 use api::answers::{BackupsBody, NodeBackups};
 use api::health::BackupEvidence;
-use archiver::{Host, Maintainer, Observed, Uploader};
+use archiver::{Host, Maintainer, Observed, Timing, Uploader};
 use destination::ClusterBucket;
 use host::NodeHost;
 use replica::node::Handle;
@@ -219,8 +219,8 @@ impl Shared {
         *known = *woken.unwrap_or_else(PoisonError::into_inner).0;
     }
 
-    fn interval(&self) -> Duration {
-        self.host.observe().map_or(POLL, |seen| Duration::from_millis(seen.timing.interval))
+    fn period(&self, ms: fn(&Timing) -> u64) -> Duration {
+        self.host.observe().map_or(POLL, |seen| Duration::from_millis(ms(&seen.timing)))
     }
 
     fn maintain(&self) {
@@ -228,7 +228,7 @@ impl Shared {
         let mut wakeups = 0;
         while !self.host.is_stopping() {
             complete(maintainer.round(&self.host, &self.archiver));
-            self.sleep(self.interval().min(POLL), &mut wakeups);
+            self.sleep(self.period(Timing::round), &mut wakeups);
         }
     }
 
@@ -237,7 +237,7 @@ impl Shared {
         let mut wakeups = 0;
         let mut began = Instant::now();
         while !self.host.is_stopping() {
-            let rest = self.interval().saturating_sub(began.elapsed());
+            let rest = self.period(|it| it.interval).saturating_sub(began.elapsed());
             if rest.is_zero() {
                 began = Instant::now();
                 complete(uploader.round(&self.host, &self.archiver));

@@ -118,7 +118,7 @@ impl<H: Host> Round<'_, H> {
             index,
             chain: snapshot.chain,
             time_ms: self.host.wall_ms(),
-            stamp_ms: 0,
+            stamp_ms: snapshot.stamp_ms,
             bytes: 0,
             parts: Vec::new(),
             predecessors: self.host.predecessors()?,
@@ -131,7 +131,6 @@ impl<H: Host> Round<'_, H> {
             manifest.bytes += bytes;
             self.check_if_due().await?;
         }
-        manifest.stamp_ms = self.host.finish_backup(backup);
         // The manifest may be stored even if its request fails.
         self.session_mut().abandoned.retain(|name| !manifest.parts.contains(name));
         let content = serde_json::to_vec_pretty(&manifest).expect("plain data");

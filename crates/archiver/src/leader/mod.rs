@@ -118,8 +118,7 @@ impl<H: Host> Round<'_, H> {
         let is_requested = recorded.requested_after > self.leader.record.requested_after;
         let session = self.leader.session.as_ref();
         let is_outdated = session.is_some_and(|session| {
-            let record = Record::default().moved_to(&session.target);
-            let chosen = target::choose(&self.seen, Some(&record), &[]);
+            let chosen = target::choose_after(&self.seen, &session.target);
             chosen.as_ref() != Some(&session.target)
                 || (session.is_healthy && !is_current(&session.target, &self.seen))
         });

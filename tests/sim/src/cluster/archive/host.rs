@@ -326,7 +326,7 @@ impl Host for SimHost {
         let machine = self.process.machine;
         let snapshot = self.task.with(move |sim| {
             let entry = sim.archive.history_of(machine).since(index).first()?;
-            Some(Snapshot { index, term: entry.term, chain: entry.chain })
+            Some(Snapshot { index, term: entry.term, chain: entry.chain, stamp_ms: 0 })
         });
         let snapshot = snapshot.await.ok_or_else(|| unavailable("no checkpoint is available"))?;
         Ok((snapshot, (snapshot, 0..1 + index % 3)))
@@ -341,10 +341,6 @@ impl Host for SimHost {
         Ok(numbers
             .next()
             .map(|number| Part { index: *index, chain: *chain, number, count }.encode()))
-    }
-
-    fn finish_backup(&self, _: Self::Backup) -> u64 {
-        0
     }
 
     fn open(&self, target: &Target, compresses: bool) -> Result<SimBucket, Fault> {
