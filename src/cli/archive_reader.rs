@@ -13,7 +13,7 @@ use indicatif::ProgressBar;
 
 use crate::node::offline::check_database;
 use api::moment;
-use archive::{Archive, Destination, Error, Progress, Reached, Target};
+use archive::{Archive, Destination, Error, Fault, Progress, Reached, Target};
 use client::{BackupsBody, Entry};
 use ctl::signals::{Signals, apart};
 use ctl::{
@@ -49,13 +49,18 @@ fn destination(url: &str) -> Result<Destination, Failure> {
     Destination::from_environment(url).inspect(|_| warn_if_mistyped(url)).map_err(failure)
 }
 
-fn failure(error: Error) -> Failure {
+fn failure(error: impl Into<Error>) -> Failure {
+    let error: Error = error.into();
+    let why = error.to_string();
     match error {
-        Error::Config(why) => Failure::usage(why),
-        Error::Unavailable(why) | Error::Denied(why) => Failure::unavailable(why),
-        Error::Corrupt { .. } | Error::Local(_) | Error::NotCovered(_) => {
-            Failure::other(error.to_string())
-        }
+        Error::Fault(fault) | Error::Gap { fault, .. } => match fault {
+            Fault::Config(_) => Failure::usage(why),
+            Fault::Unavailable(_) | Fault::Denied(_) | Fault::Interrupted => {
+                Failure::unavailable(why)
+            }
+            Fault::Missing(_) | Fault::Corrupt { .. } => Failure::other(why),
+        },
+        Error::Local(_) | Error::NotCovered(_) => Failure::other(why),
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) fn check(config: &Config) -> Result<(), Fatal> {
     audit::check(config)?;
     open_files::check(config)?;
     store::refuse_foreign_files(&config.storage.db, &config.storage.log)?;
-    Ok(archive::check_settings(&config.backup)?)
+    Ok(archive::check_settings(&config.backup).map_err(archive::Error::from)?)
 }
 
 /// What the operator should correct in a configuration that passes [`check`].

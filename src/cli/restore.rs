@@ -19,7 +19,7 @@ use crate::node::offline::restore::{
     DEFAULT_BUMP, Draft, RestoreError, Restored, leftovers, restore as restore_node,
 };
 use api::moment;
-use archive::{Archive, Destination, Error, Reached, Target};
+use archive::{Archive, Destination, Error, Fault, Reached, Target};
 use ctl::show;
 use state::rules::MEMBER_FILE;
 use store::StoreError;
@@ -247,9 +247,13 @@ impl From<Error> for Fatal {
     fn from(error: Error) -> Self {
         let exit = match error {
             Error::Local(RestoreError::Place(error)) => return error.into(),
-            Error::Config(_) | Error::Local(RestoreError::Unfit(_)) => Exit::Config,
-            Error::Corrupt { .. } | Error::Local(RestoreError::Backup(_)) => Exit::Corrupt,
-            Error::Unavailable(_) | Error::Denied(_) => Exit::Io,
+            Error::Local(RestoreError::Unfit(_)) => Exit::Config,
+            Error::Local(RestoreError::Backup(_)) => Exit::Corrupt,
+            Error::Fault(ref fault) | Error::Gap { ref fault, .. } => match fault {
+                Fault::Config(_) => Exit::Config,
+                Fault::Missing(_) | Fault::Corrupt { .. } => Exit::Corrupt,
+                Fault::Unavailable(_) | Fault::Denied(_) | Fault::Interrupted => Exit::Io,
+            },
             Error::NotCovered(_) => Exit::Failure,
         };
         Self { exit, message: error.to_string() }

@@ -28,7 +28,7 @@ fn prepare(config: &Config, say: &dyn Fn(String)) -> Result<(), Error> {
     let Some(mut archive) = find(backup, &report)? else { return Ok(delete_restored(config)?) };
     let url = archive.url().to_owned();
     if !backup.restore {
-        return Err(Error::Config(format!(
+        return Err(Error::config(format!(
             "{url} has an archive; set backup.restore = true to restore it, or change backup.url \
              to start empty"
         )));
@@ -47,7 +47,7 @@ fn prepare(config: &Config, say: &dyn Fn(String)) -> Result<(), Error> {
         archive.restore(draft, Target::Latest)
     });
     let (done, reached) =
-        restored.map_err(|why: Error| Error::Config(format!("cannot restore {url}: {why}")))?;
+        restored.map_err(|why: Error| Error::config(format!("cannot restore {url}: {why}")))?;
     telemetry::log!(WARN, %url, point = %reached.point, keys = done.keys, "restored the archive");
     Ok(())
 }
@@ -63,7 +63,7 @@ fn find<'a>(
     // Its volume may not be mounted.
     if matches!(&destination.service, Service::Directory(path) if !path.is_dir()) {
         let why = format!("the directory {} does not exist; mount or create it", destination.url);
-        return Err(Error::Config(why));
+        return Err(Error::config(why));
     }
     Archive::newest(destination, report)
 }

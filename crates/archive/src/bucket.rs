@@ -11,10 +11,9 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::destination::{Destination, Service};
 use crate::directory::Directory;
-use crate::error::Error;
 use crate::s3;
 use archiver::inventory::Listed;
-use archiver::layout;
+use archiver::{Fault, layout};
 
 /// The archive has its own threads, so that a hung destination cannot occupy those of the node.
 pub(crate) fn runtime() -> &'static Runtime {
@@ -42,7 +41,7 @@ enum Store {
 
 impl Bucket {
     /// Contacts nothing and creates nothing.
-    pub(crate) fn open(Destination { url, service }: Destination) -> Result<Self, Error> {
+    pub(crate) fn open(Destination { url, service }: Destination) -> Result<Self, Fault> {
         let store = match service {
             Service::Directory(path) => Store::Directory(Directory(path)),
             Service::S3(s3) => Store::S3(s3::Prefix::open(*s3)?),
@@ -63,7 +62,7 @@ impl Bucket {
     }
 
     /// Creates the bucket's own directory and its parents. S3 needs none.
-    pub(crate) fn create(&self) -> Result<(), Error> {
+    pub(crate) fn create(&self) -> Result<(), Fault> {
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.create()),
             Store::S3(_) => Ok(()),
@@ -71,7 +70,7 @@ impl Bucket {
     }
 
     /// Stores an object. The bucket's own directory must exist, because it may be on a mount.
-    pub(crate) fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Error> {
+    pub(crate) fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Fault> {
         let content = Bytes::from(content);
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.put(name, &content)),
@@ -80,23 +79,23 @@ impl Bucket {
     }
 
     /// Reads an object and checks it against the hash in its name.
-    pub(crate) fn get(&self, name: &str) -> Result<Bytes, Error> {
+    pub(crate) fn get(&self, name: &str) -> Result<Bytes, Fault> {
         runtime().block_on(self.fetch(name))
     }
 
     /// Like [`Self::get`]. The future must run on [`runtime`], as a task or in `block_on`.
-    pub(crate) async fn fetch(&self, name: &str) -> Result<Bytes, Error> {
+    pub(crate) async fn fetch(&self, name: &str) -> Result<Bytes, Fault> {
         let content = match &self.store {
             Store::Directory(directory) => directory.get(name).await?,
             Store::S3(prefix) => prefix.get(name).await?,
         };
         if !layout::matches_hash(name, &content) {
-            return Err(Error::corrupt(name, "its content does not match its hash"));
+            return Err(Fault::corrupt(name, "its content does not match its hash"));
         }
         Ok(content.into())
     }
 
-    pub(crate) fn list(&self) -> Result<Vec<Listed>, Error> {
+    pub(crate) fn list(&self) -> Result<Vec<Listed>, Fault> {
         self.list_in("", None)
     }
 
@@ -106,14 +105,14 @@ impl Bucket {
         &self,
         directory: &str,
         after: Option<&str>,
-    ) -> Result<Vec<Listed>, Error> {
+    ) -> Result<Vec<Listed>, Fault> {
         let mut listed = Vec::new();
         self.list_into(directory, after, &mut listed).map(|()| listed)
     }
 
     /// Like [`Self::list`]. After an error, `listed` has the first objects, and the next call
     /// continues after them.
-    pub(crate) fn continue_listing(&self, listed: &mut Vec<Listed>) -> Result<(), Error> {
+    pub(crate) fn continue_listing(&self, listed: &mut Vec<Listed>) -> Result<(), Fault> {
         // The directory buckets of Amazon S3 list in no particular order.
         if !listed.is_sorted_by(|a, b| a.name < b.name) {
             listed.clear();
@@ -127,7 +126,7 @@ impl Bucket {
         directory: &str,
         after: Option<&str>,
         listed: &mut Vec<Listed>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Fault> {
         match &self.store {
             Store::Directory(root) => {
                 listed.extend(runtime().block_on(root.list(directory, after))?)
@@ -144,7 +143,7 @@ impl Bucket {
     }
 
     /// The names of the prefixes directly below this one.
-    pub(crate) fn children(&self) -> Result<Vec<String>, Error> {
+    pub(crate) fn children(&self) -> Result<Vec<String>, Fault> {
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.children()),
             Store::S3(prefix) => runtime().block_on(prefix.children()),
@@ -160,7 +159,7 @@ impl Bucket {
     }
 
     /// Deletes the objects that exist.
-    pub(crate) fn delete(&self, names: &[String]) -> Result<(), Error> {
+    pub(crate) fn delete(&self, names: &[String]) -> Result<(), Fault> {
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.delete(names)),
             Store::S3(prefix) => runtime().block_on(prefix.delete(names)),
@@ -185,7 +184,7 @@ mod tests {
         let error = bucket.put(&name, b"x".into()).unwrap_err();
         assert!(error.to_string().ends_with("does not exist; is it mounted?"), "{error}");
         assert!(open(dir.path()).children().unwrap().is_empty());
-        assert!(matches!(bucket.get(&name), Err(Error::Corrupt { .. })));
+        assert!(matches!(bucket.get(&name), Err(Fault::Missing(_))));
         bucket.create().unwrap();
         bucket.put(&name, b"x".into()).unwrap();
         assert_eq!(bucket.get(&name).unwrap(), "x");
@@ -203,7 +202,7 @@ mod tests {
         };
         assert_eq!(names("log", Some("log/1")), ["log/2", "log/3"]);
         assert!(names("full", None).is_empty());
-        assert!(matches!(bucket.list_in("file", None), Err(Error::Denied(_))));
+        assert!(matches!(bucket.list_in("file", None), Err(Fault::Denied(_))));
         bucket.delete(&["log/2".into(), "full/1".into()]).unwrap();
         assert_eq!(names("", None), ["file", "log/1", "log/3", "logs/4"]);
     }

@@ -6,8 +6,8 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use crate::error::Error;
 use crate::s3::{Access, Lookup, nonempty};
+use archiver::Fault;
 
 /// Where an archive is stored.
 #[derive(Debug)]
@@ -24,24 +24,24 @@ pub(crate) enum Service {
 
 impl Destination {
     /// Validates `url`. The `AWS_*` environment variables supply what `settings` leaves empty.
-    pub fn new(url: &str, settings: &settings::Backup) -> Result<Self, Error> {
+    pub fn new(url: &str, settings: &settings::Backup) -> Result<Self, Fault> {
         Self::parse(url.trim(), settings, &|name| nonempty(&std::env::var(name).ok()?))
     }
 
     /// Like [`Self::new`], for commands without a config file: the settings are the
     /// `MMAPD_BACKUP__*` environment variables.
-    pub fn from_environment(url: &str) -> Result<Self, Error> {
+    pub fn from_environment(url: &str) -> Result<Self, Fault> {
         Self::new(url, &Self::settings_in_environment()?)
     }
 
     /// The settings that [`Self::from_environment`] uses.
-    pub fn settings_in_environment() -> Result<settings::Backup, Error> {
+    pub fn settings_in_environment() -> Result<settings::Backup, Fault> {
         let env = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .filter(|(name, _)| name.starts_with("MMAPD_BACKUP__"));
         let loaded =
             settings::load(&settings::Sources { env: env.collect(), ..Default::default() });
-        Ok(loaded.map_err(|why| Error::Config(why.to_string()))?.config.backup)
+        Ok(loaded.map_err(|why| Fault::Config(why.to_string()))?.config.backup)
     }
 
     /// The warning for a valid `url` that is accepted only because an archive is already there.
@@ -57,14 +57,14 @@ impl Destination {
     }
 
     /// No error quotes the URL, because it may contain a password.
-    fn parse(url: &str, settings: &settings::Backup, env: Lookup<'_>) -> Result<Self, Error> {
+    fn parse(url: &str, settings: &settings::Backup, env: Lookup<'_>) -> Result<Self, Fault> {
         let service = if let Some(path) = local_path(url) {
             Service::Directory(directory(path)?)
         } else if let Some(location) = url.strip_prefix("s3://") {
             Service::S3(Box::new(Access::parse(location, settings, env)?))
         } else {
             let why = "unsupported archive URL: use s3://BUCKET/PREFIX or a directory";
-            return Err(Error::Config(why.into()));
+            return Err(Fault::Config(why.into()));
         };
         Ok(Self { url: url.trim_end_matches('/').to_owned(), service })
     }
@@ -78,12 +78,12 @@ fn local_path(url: &str) -> Option<&str> {
     }
 }
 
-fn directory(text: &str) -> Result<PathBuf, Error> {
-    let invalid = || Error::Config("the archive's directory is not a valid path".into());
+fn directory(text: &str) -> Result<PathBuf, Fault> {
+    let invalid = || Fault::Config("the archive's directory is not a valid path".into());
     let path = resolve(text).ok_or_else(invalid)?;
     match mistake(text) {
         // Version 0.3.0 created such directories.
-        Some((mistake, remedy)) if !has_archive(&path) => Err(Error::Config(format!(
+        Some((mistake, remedy)) if !has_archive(&path) => Err(Fault::Config(format!(
             "invalid archive URL: it {mistake}; {remedy}, or a directory's full path"
         ))),
         Some(_) | None => Ok(path),
@@ -133,7 +133,7 @@ fn has_archive(path: &Path) -> bool {
 mod tests {
     use super::*;
 
-    fn parse(url: &str) -> Result<Destination, Error> {
+    fn parse(url: &str) -> Result<Destination, Fault> {
         let settings =
             settings::Backup { endpoint: "http://127.0.0.1:1".into(), ..Default::default() };
         Destination::parse(url, &settings, &|name| name.contains("_ACCESS_KEY").then(|| "x".into()))

@@ -16,8 +16,8 @@ use rustix::fs::Mode;
 use rustix::io::Errno;
 use rustix::process::umask;
 
-use crate::error::Error;
 use crate::limits::{STALL, buffer_for, time_to_drain};
+use archiver::Fault;
 use archiver::inventory::Listed;
 use files::Draft;
 use replica::tasks;
@@ -44,7 +44,7 @@ impl Progress {
 }
 
 impl Directory {
-    pub(crate) async fn create(&self) -> Result<(), Error> {
+    pub(crate) async fn create(&self) -> Result<(), Fault> {
         self.run("create", STALL, |root, _| {
             let missing: Vec<_> = root.ancestors().take_while(|it| !it.is_dir()).collect();
             missing.into_iter().rev().try_for_each(create_directory)
@@ -52,7 +52,7 @@ impl Directory {
         .await
     }
 
-    pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Error> {
+    pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
         let patience = STALL + time_to_drain(content.len().min(SYNC_BYTES));
         let name = name.to_owned();
         let content = content.clone();
@@ -65,14 +65,14 @@ impl Directory {
         .await
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
         let object = Self(self.0.join(name));
         let opened = object.run("read", STALL, |path, _| {
             let Some(file) = existing(File::open(path))? else { return Ok(None) };
             let metadata = file.metadata()?;
             Ok(metadata.is_file().then(|| file.take(metadata.len())))
         });
-        let mut file = opened.await?.ok_or_else(|| Error::missing(name))?;
+        let mut file = opened.await?.ok_or_else(|| Fault::Missing(name.into()))?;
         let mut content = buffer_for(name, file.limit())?;
         let read = object.run("read", STALL, move |_, progress| {
             while file.by_ref().take(READ_BYTES).read_to_end(&mut content)? > 0 {
@@ -87,7 +87,7 @@ impl Directory {
         &self,
         directory: &str,
         after: Option<&str>,
-    ) -> Result<Vec<Listed>, Error> {
+    ) -> Result<Vec<Listed>, Fault> {
         let mut pending = vec![PathBuf::from(directory)];
         let after = after.unwrap_or_default().to_owned();
         self.run("list", STALL, move |root, progress| {
@@ -117,7 +117,7 @@ impl Directory {
         .await
     }
 
-    pub(crate) async fn children(&self) -> Result<Vec<String>, Error> {
+    pub(crate) async fn children(&self) -> Result<Vec<String>, Fault> {
         self.run("list", STALL, |root, progress| {
             let mut names = Vec::new();
             for entry in existing(fs::read_dir(root))?.into_iter().flatten() {
@@ -132,7 +132,7 @@ impl Directory {
         .await
     }
 
-    pub(crate) async fn delete(&self, names: &[String]) -> Result<(), Error> {
+    pub(crate) async fn delete(&self, names: &[String]) -> Result<(), Fault> {
         let names = names.to_vec();
         self.run("delete from", STALL, move |root, progress| {
             let paths: Vec<_> = names.iter().map(|name| root.join(name)).collect();
@@ -157,14 +157,14 @@ impl Directory {
         verb: &str,
         patience: Duration,
         work: impl FnOnce(&Path, &Progress) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Error> {
+    ) -> Result<T, Fault> {
         let progress = Arc::new(Progress::default());
         let reported = Arc::clone(&progress);
         let path = self.0.clone();
         let mut done = std::pin::pin!(tasks::spawn_blocking(move || work(&path, &reported)));
         let result = loop {
             match tokio::time::timeout(patience, &mut done).await {
-                Ok(result) => break result.map_err(Error::unavailable)?,
+                Ok(result) => break result.map_err(Fault::unavailable)?,
                 Err(_) if progress.0.swap(false, Ordering::Relaxed) => {}
                 Err(_) => {
                     let seconds = patience.as_secs();
@@ -175,14 +175,14 @@ impl Directory {
         result.map_err(|error| {
             let why = format!("cannot {verb} {}: {error}", self.0.display());
             match Errno::from_io_error(&error) {
-                Some(Errno::ACCESS | Errno::PERM) => Error::Denied(format!(
+                Some(Errno::ACCESS | Errno::PERM) => Fault::Denied(format!(
                     "{why}; users with different IDs need a common group that owns the archive, \
                      and mode 2770 on its directories"
                 )),
                 Some(Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::ROFS) => {
-                    Error::Denied(why)
+                    Fault::Denied(why)
                 }
-                Some(_) | None => Error::Unavailable(why),
+                Some(_) | None => Fault::Unavailable(why),
             }
         })
     }

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::error::Error;
 use api::text::{credentials, read_text};
+use archiver::Fault;
 use archiver::layout::{self, COMPRESSED, ENCRYPTED, OBJECT_MAX};
 
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
@@ -17,10 +17,10 @@ type Recipient = Box<dyn age::Recipient + Send + Sync>;
 pub(crate) struct Recipients(Vec<Recipient>);
 
 impl Recipients {
-    pub(crate) fn parse(keys: &str) -> Result<Self, Error> {
+    pub(crate) fn parse(keys: &str) -> Result<Self, Fault> {
         let keys = keys.split([',', ' ', '\n', '\r']).filter(|key| !key.is_empty());
         let recipients = keys.map(recipient).collect::<Option<_>>().map(Self).ok_or_else(|| {
-            Error::Config("backup.encrypt_to needs public age keys, which begin with age1".into())
+            Fault::Config("backup.encrypt_to needs public age keys, which begin with age1".into())
         })?;
         // age rejects a mix of classic and post-quantum keys.
         recipients.seal("", Vec::new(), false)?;
@@ -33,18 +33,18 @@ impl Recipients {
         stem: &str,
         plain: Vec<u8>,
         compress: bool,
-    ) -> Result<(String, Vec<u8>), Error> {
+    ) -> Result<(String, Vec<u8>), Fault> {
         let mut content = plain;
         let mut extension = String::new();
         if compress {
             content = zstd::bulk::compress(&content, zstd::DEFAULT_COMPRESSION_LEVEL)
-                .map_err(|why| Error::unavailable(format!("cannot compress {stem}: {why}")))?;
+                .map_err(|why| Fault::unavailable(format!("cannot compress {stem}: {why}")))?;
             extension.push_str(COMPRESSED);
         }
         if !self.0.is_empty() {
             content = self
                 .encrypt(&content)
-                .map_err(|why| Error::Config(format!("backup.encrypt_to: {why}")))?;
+                .map_err(|why| Fault::Config(format!("backup.encrypt_to: {why}")))?;
             extension.push_str(ENCRYPTED);
         }
         Ok((layout::name(stem, &content, &extension), content))
@@ -72,20 +72,20 @@ pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {
     /// No error quotes the path, because it may be the key itself.
-    pub(crate) fn read(file: &Path) -> Result<Self, Error> {
+    pub(crate) fn read(file: &Path) -> Result<Self, Fault> {
         let unreadable =
-            |why: String| Error::Config(format!("cannot read the --identity file: {why}"));
+            |why: String| Fault::Config(format!("cannot read the --identity file: {why}"));
         let bytes = std::fs::read(file).map_err(|error| unreadable(error.to_string()))?;
         let text = read_text(&bytes).map_err(|why| unreadable(why.to_string()))?;
         let keys: String = credentials(&text).flat_map(|line| [line.value, "\n"]).collect();
         let parsed = age::IdentityFile::from_buffer(keys.as_bytes()).ok();
         parsed.and_then(|file| file.into_identities().ok()).map(Self).ok_or_else(|| {
-            Error::Config("--identity needs a private key file, as written by age-keygen".into())
+            Fault::Config("--identity needs a private key file, as written by age-keygen".into())
         })
     }
 
     /// Returns an object's plaintext.
-    pub(crate) fn open(&self, name: &str, stored: Bytes) -> Result<Bytes, Error> {
+    pub(crate) fn open(&self, name: &str, stored: Bytes) -> Result<Bytes, Fault> {
         let (inner, content) = match name.strip_suffix(ENCRYPTED) {
             Some(inner) => (inner, self.decrypt(name, &stored)?),
             None => (name, stored),
@@ -93,30 +93,30 @@ impl Identities {
         if inner.ends_with(COMPRESSED) { decompress(name, &content) } else { Ok(content) }
     }
 
-    fn decrypt(&self, name: &str, stored: &[u8]) -> Result<Bytes, Error> {
+    fn decrypt(&self, name: &str, stored: &[u8]) -> Result<Bytes, Fault> {
         let keys = self.0.iter().map(|it| &**it as _);
         let mut reader = match age::Decryptor::new_buffered(stored).and_then(|it| it.decrypt(keys))
         {
             Err(age::DecryptError::NoMatchingKeys) => {
-                return Err(Error::Config(format!(
+                return Err(Fault::Config(format!(
                     "object {name} is encrypted: pass the matching private key with --identity"
                 )));
             }
-            reader => reader.map_err(|why| Error::corrupt(name, why))?,
+            reader => reader.map_err(|why| Fault::corrupt(name, why))?,
         };
         let mut plain = Vec::with_capacity(stored.len());
-        reader.read_to_end(&mut plain).map_err(|why| Error::corrupt(name, why))?;
+        reader.read_to_end(&mut plain).map_err(|why| Fault::corrupt(name, why))?;
         Ok(plain.into())
     }
 }
 
 /// Allocates only the size that the frame declares, and fails if the content is larger.
-fn decompress(name: &str, frame: &[u8]) -> Result<Bytes, Error> {
+fn decompress(name: &str, frame: &[u8]) -> Result<Bytes, Fault> {
     let size = zstd::zstd_safe::get_frame_content_size(frame).ok().flatten();
     let size = size.filter(|size| *size <= OBJECT_MAX).and_then(|size| size.try_into().ok());
     let size =
-        size.ok_or_else(|| Error::corrupt(name, "it is not a zstd frame of a valid size"))?;
-    zstd::bulk::decompress(frame, size).map(Bytes::from).map_err(|why| Error::corrupt(name, why))
+        size.ok_or_else(|| Fault::corrupt(name, "it is not a zstd frame of a valid size"))?;
+    zstd::bulk::decompress(frame, size).map(Bytes::from).map_err(|why| Fault::corrupt(name, why))
 }
 
 impl fmt::Debug for Recipients {
@@ -147,13 +147,13 @@ mod tests {
         assert_eq!(Identities::default().open(&name, stored.clone()).unwrap(), plain);
         for len in 0..stored.len() {
             let opened = Identities::default().open(&name, stored.slice(..len));
-            assert!(matches!(opened, Err(Error::Corrupt { .. })), "{len}");
+            assert!(matches!(opened, Err(Fault::Corrupt { .. })), "{len}");
         }
     }
 
     #[test]
     fn an_object_cannot_expand_beyond_the_limit() {
         let (name, stored) = seal(vec![0; usize::try_from(OBJECT_MAX).unwrap() + 1]);
-        assert!(matches!(Identities::default().open(&name, stored), Err(Error::Corrupt { .. })));
+        assert!(matches!(Identities::default().open(&name, stored), Err(Fault::Corrupt { .. })));
     }
 }

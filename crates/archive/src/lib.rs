@@ -31,7 +31,7 @@ mod restore;
 mod s3;
 mod source;
 
-pub use archiver::{Record, layout};
+pub use archiver::{Fault, Record, layout};
 pub use automatic::prepare_bootstrap;
 pub use destination::Destination;
 pub use error::Error;

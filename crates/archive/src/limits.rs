@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::error::Error;
-use archiver::layout;
+use archiver::{Fault, layout};
 
 /// How long an operation may make no progress.
 pub(crate) const STALL: Duration = Duration::from_secs(30);
@@ -17,7 +16,7 @@ pub(crate) fn time_to_drain(bytes: usize) -> Duration {
 }
 
 /// An empty buffer for the object `name`, which has `size` bytes.
-pub(crate) fn buffer_for(name: &str, size: u64) -> Result<Vec<u8>, Error> {
+pub(crate) fn buffer_for(name: &str, size: u64) -> Result<Vec<u8>, Fault> {
     let capacity = usize::try_from(size).ok().filter(|_| size <= layout::OBJECT_MAX);
-    capacity.map(Vec::with_capacity).ok_or_else(|| Error::corrupt(name, "it is too large"))
+    capacity.map(Vec::with_capacity).ok_or_else(|| Fault::corrupt(name, "it is too large"))
 }

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
 
-use crate::error::Error;
+use archiver::Fault;
 use archiver::inventory::Full;
 use replica::node::backup::{BackupError, BackupReader};
 
@@ -15,27 +15,27 @@ pub(crate) struct Parts<F> {
 }
 
 /// `fetch` returns the plaintext of a part.
-pub(crate) fn open<F>(full: &Full, fetch: F) -> Result<BackupReader<Parts<F>>, Error>
+pub(crate) fn open<F>(full: &Full, fetch: F) -> Result<BackupReader<Parts<F>>, Fault>
 where
-    F: FnMut(&str) -> Result<Bytes, Error>,
+    F: FnMut(&str) -> Result<Bytes, Fault>,
 {
     let parts = Parts { names: full.manifest.parts.clone().into_iter(), fetch, rest: Bytes::new() };
     let reader = BackupReader::open(parts).map_err(|error| explain(&full.name, error))?;
     if reader.description().applied.index.0 != full.manifest.index {
-        return Err(Error::corrupt(&full.name, "it describes another backup"));
+        return Err(Fault::corrupt(&full.name, "it describes another backup"));
     }
     Ok(reader)
 }
 
 /// Converts an error of the reader of the full backup named `manifest`.
-pub(crate) fn explain(manifest: &str, error: BackupError) -> Error {
+pub(crate) fn explain(manifest: &str, error: BackupError) -> Fault {
     match error {
-        BackupError::Read(error) => error.downcast().unwrap_or_else(Error::unavailable),
-        damaged @ BackupError::Damaged { .. } => Error::corrupt(manifest, damaged),
+        BackupError::Read(error) => error.downcast().unwrap_or_else(Fault::unavailable),
+        damaged @ BackupError::Damaged { .. } => Fault::corrupt(manifest, damaged),
     }
 }
 
-impl<F: FnMut(&str) -> Result<Bytes, Error>> Read for Parts<F> {
+impl<F: FnMut(&str) -> Result<Bytes, Fault>> Read for Parts<F> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty()
             && let Some(name) = self.names.next()

@@ -200,7 +200,7 @@ fn stamp(entry: &Entry) -> u64 {
 
 fn check_rules(rules: raft::types::Rules) -> Result<(), Error> {
     if rules > state::RULES {
-        return Err(Error::Config(format!(
+        return Err(Error::config(format!(
             "the archive has feature version {rules}: use a newer mmapd"
         )));
     }

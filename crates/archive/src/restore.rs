@@ -18,6 +18,7 @@ use crate::replay::{Point, Replay, Target};
 use crate::source::{Progress, ReadAhead, Report, Source};
 use api::answers::BackupsBody;
 use api::moment;
+use archiver::Fault;
 use archiver::inventory::{Full, Inventory, Listed, Span};
 use archiver::layout::{Manifest, OBJECT_MAX, Segment, index_in};
 use replica::node::offline::restore::{Draft, RestoreError};
@@ -92,7 +93,7 @@ impl<'a> Archive<'a> {
         });
         let [only] = <[Self; 1]>::try_from(all).map_err(|all| {
             let described = all.iter().map(|it| format!("{} has {}", it.url(), it.coverage()));
-            Error::Config(format!(
+            Error::config(format!(
                 "several archives have no successor, so move all but one elsewhere: {}",
                 described.collect::<Vec<_>>().join("; ")
             ))
@@ -121,7 +122,7 @@ impl<'a> Archive<'a> {
             Err(all) => {
                 let line = |it: &Self| format!("\n  --from {} has {}", it.url(), it.coverage());
                 let lines: String = all.iter().map(line).collect();
-                Err(Error::Config(format!(
+                Err(Error::config(format!(
                     "several clusters have backups there; choose one:{lines}"
                 )))
             }
@@ -138,14 +139,14 @@ impl<'a> Archive<'a> {
     }
 
     /// Reads all manifests.
-    fn inventory(&self) -> Result<Inventory, Error> {
+    fn inventory(&self) -> Result<Inventory, Fault> {
         let listed = self.listing.manifests();
         let mut reader = self.read_manifests(&listed, listed.len());
         let mut manifests = BTreeMap::new();
         for (_, Listed { name, .. }) in &listed {
             match read_manifest(&mut reader, name) {
                 Ok(manifest) => drop(manifests.insert(name.clone(), manifest)),
-                Err(error @ (Error::Unavailable(_) | Error::Config(_))) => return Err(error),
+                Err(fault @ (Fault::Unavailable(_) | Fault::Config(_))) => return Err(fault),
                 Err(error) => self.source.warn(error.to_string()),
             }
         }
@@ -197,7 +198,7 @@ impl<'a> Archive<'a> {
         let mut reader = self.read_manifests(&manifests, 1);
         let mut failure = None;
         for (number, (_, Listed { name, stored_ms, .. })) in manifests.iter().enumerate() {
-            let manifest = read_manifest(&mut reader, name);
+            let manifest = read_manifest(&mut reader, name).map_err(Error::from);
             let has_manifest = manifest.is_ok();
             let unpacked = manifest.and_then(|manifest| {
                 forks.name(manifest.index, manifest.chain);
@@ -223,7 +224,7 @@ impl<'a> Archive<'a> {
                     return Ok(Reached { point, full: index, is_latest: point.index == newest });
                 }
                 // A missing key or a full disk would fail an older backup too.
-                Err(error @ (Error::Config(_) | Error::Local(_))) if has_manifest => {
+                Err(error @ (Error::Fault(Fault::Config(_)) | Error::Local(_))) if has_manifest => {
                     return Err(error);
                 }
                 // An older backup is the usual choice for a time that close to this one.
@@ -262,7 +263,7 @@ impl<'a> Archive<'a> {
     }
 
     /// The plaintext of an object.
-    fn read(&self, reader: &mut ReadAhead<'_>, name: &str) -> Result<Bytes, Error> {
+    fn read(&self, reader: &mut ReadAhead<'_>, name: &str) -> Result<Bytes, Fault> {
         let stored = reader.read(name)?;
         (self.source.report)(Progress::Read(stored.len() as u64));
         self.identities.open(name, stored)
@@ -320,7 +321,7 @@ impl<'a> Archive<'a> {
             }
             let entries = self.read(&mut reader, &segment.name).and_then(|frames| {
                 forks.check_segment(&frames, index, chain);
-                Ok(segment.entries_after(&frames, index, chain)?)
+                segment.entries_after(&frames, index, chain)
             });
             match entries {
                 // An overlapping segment may have the same entries.
@@ -353,13 +354,10 @@ impl<'a> Archive<'a> {
         let (index, _) = replay.position();
         if !replay.is_reached() && Some(index) < self.listing.newest() {
             let found = unreadable.into_iter().find(|(last, _)| *last > index);
-            let missing = || Error::missing(&format!("log/{:020}-*", index + 1));
-            let mut error = found.map_or_else(missing, |(_, error)| error);
-            if let Error::Corrupt { why, .. } | Error::Denied(why) | Error::Config(why) = &mut error
-            {
-                *why += &format!("; the latest restorable point before it is {reached}");
-            }
-            return Err(error);
+            let missing = || Fault::Missing(format!("log/{:020}-*", index + 1));
+            let fault = found.map_or_else(missing, |(_, fault)| fault);
+            let is_transient = matches!(fault, Fault::Unavailable(_));
+            return Err(if is_transient { fault.into() } else { Error::Gap { fault, reached } });
         }
         if let Target::Time(at) = target {
             if self.listing.is_clock_slow(full) {
@@ -411,8 +409,8 @@ impl<'a> Archive<'a> {
     }
 }
 
-fn read_manifest(reader: &mut ReadAhead<'_>, name: &str) -> Result<Manifest, Error> {
-    Ok(Manifest::decode(name, &reader.read(name)?)?)
+fn read_manifest(reader: &mut ReadAhead<'_>, name: &str) -> Result<Manifest, Fault> {
+    Manifest::decode(name, &reader.read(name)?)
 }
 
 /// Whether a full backup is not later than `target`. Fails if the clocks disagree about that.
@@ -447,12 +445,12 @@ fn late_stamp(db: &Db, taken: Taken, at: u64) -> Result<u64, StoreError> {
 
 fn read_full(
     full: &Full,
-    fetch: impl FnMut(&str) -> Result<Bytes, Error>,
+    fetch: impl FnMut(&str) -> Result<Bytes, Fault>,
     draft: &mut Draft,
 ) -> Result<(), Error> {
     let mut reader = parts::open(full, fetch)?;
     draft.unpack(&mut reader).map_err(|error| match error {
-        RestoreError::Backup(error) => parts::explain(&full.name, error),
+        RestoreError::Backup(error) => parts::explain(&full.name, error).into(),
         RestoreError::Unfit(_) | RestoreError::Place(_) => error.into(),
     })
 }

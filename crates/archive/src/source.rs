@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::bucket::{Bucket, runtime};
-use crate::error::Error;
+use archiver::Fault;
 use archiver::inventory::Listed;
 use replica::tasks;
 
@@ -76,17 +76,17 @@ impl<'a> Source<'a> {
         (self.report)(Progress::Warning(text.into()));
     }
 
-    pub(crate) fn children(&self) -> Result<Vec<String>, Error> {
+    pub(crate) fn children(&self) -> Result<Vec<String>, Fault> {
         self.retry(|| self.bucket.children())
     }
 
     /// All objects, sorted by name.
-    pub(crate) fn list(&self) -> Result<Vec<Listed>, Error> {
+    pub(crate) fn list(&self) -> Result<Vec<Listed>, Fault> {
         let mut listed = Vec::new();
         let mut advance = || {
             let before = listed.len();
             match self.bucket.continue_listing(&mut listed) {
-                Err(Error::Unavailable(_)) if listed.len() > before => Ok(false),
+                Err(Fault::Unavailable(_)) if listed.len() > before => Ok(false),
                 result => result.map(|()| true),
             }
         };
@@ -104,10 +104,10 @@ impl<'a> Source<'a> {
         ReadAhead { source: self, objects, expected, next: 0, requests: VecDeque::new() }
     }
 
-    fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, Fault>) -> Result<T, Fault> {
         loop {
             let why = match attempt() {
-                Err(Error::Unavailable(why)) => why,
+                Err(Fault::Unavailable(why)) => why,
                 result => {
                     self.has_succeeded.set(true);
                     self.failing_since.set(None);
@@ -119,7 +119,7 @@ impl<'a> Source<'a> {
             let has_responded = self.has_succeeded.get() || self.bucket.has_responded();
             let Some(pause) = backoff(since.elapsed(), has_responded) else {
                 let seconds = since.elapsed().as_secs();
-                return Err(Error::Unavailable(format!("{why} (retried for {seconds} s)")));
+                return Err(Fault::Unavailable(format!("{why} (retried for {seconds} s)")));
             };
             let is_due = self.noticed_at.get().is_none_or(|at| at.elapsed() >= NOTICE_INTERVAL);
             if has_responded && is_due {
@@ -144,9 +144,9 @@ pub(crate) struct ReadAhead<'a> {
 
 impl ReadAhead<'_> {
     /// The stored bytes of an object. The objects before it are skipped.
-    pub(crate) fn read(&mut self, name: &str) -> Result<Bytes, Error> {
+    pub(crate) fn read(&mut self, name: &str) -> Result<Bytes, Fault> {
         let skipped = self.objects[self.next..].iter().position(|(listed, _)| *listed == name);
-        self.advance(skipped.ok_or_else(|| Error::missing(name))?);
+        self.advance(skipped.ok_or_else(|| Fault::Missing(name.into()))?);
         let source = self.source;
         let mut is_retry = false;
         let content = source.retry(|| {
@@ -155,7 +155,7 @@ impl ReadAhead<'_> {
             }
             self.fill();
             let done = runtime().block_on(&mut self.requests[0].result);
-            done.map_err(|_| Error::Denied(format!("the request for {name} was aborted")))?
+            done.map_err(|_| Fault::Denied(format!("the request for {name} was aborted")))?
         });
         self.advance(1);
         content
@@ -198,7 +198,7 @@ fn window(objects: &[(&str, u64)], most: usize) -> usize {
 /// One attempt to read an object. Dropping it cancels the attempt.
 struct Request {
     task: JoinHandle<()>,
-    result: oneshot::Receiver<Result<Bytes, Error>>,
+    result: oneshot::Receiver<Result<Bytes, Fault>>,
     is_retryable: Arc<AtomicBool>,
 }
 
@@ -211,7 +211,7 @@ impl Request {
         let name = name.to_owned();
         let task = tasks::spawn_on(runtime().handle(), async move {
             let content = bucket.fetch(&name).await.map(|it| Bytes::from_owner(Lent(it)));
-            flag.store(matches!(content, Err(Error::Unavailable(_))), Relaxed);
+            flag.store(matches!(content, Err(Fault::Unavailable(_))), Relaxed);
             drop(sender.send(content));
         });
         Self { task, result, is_retryable }

@@ -1,4 +1,4 @@
-//! Why a step of the archiver failed.
+//! Why a step of the archiver, or a request to an archive, failed.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
@@ -8,12 +8,13 @@ pub enum Fault {
     /// A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The destination refuses the request.
+    /// The destination rejects the request until someone intervenes: a permission or the bucket is
+    /// missing, the region is wrong, or the certificate is not trusted.
     #[error("{0}")]
     Denied(String),
     #[error("object {0} is missing")]
     Missing(String),
-    /// An object exists, but cannot be used.
+    /// An object exists, but is truncated, corrupt or in cold storage.
     #[error("object {object} {why}")]
     Corrupt { object: String, why: String },
     /// The node has lost its leadership or is stopping, or the destination has changed.
@@ -22,6 +23,10 @@ pub enum Fault {
 }
 
 impl Fault {
+    pub fn unavailable(why: impl std::fmt::Display) -> Self {
+        Self::Unavailable(why.to_string())
+    }
+
     pub fn corrupt(object: &str, why: impl std::fmt::Display) -> Self {
         Self::Corrupt { object: object.to_owned(), why: format!("is corrupt: {why}") }
     }

@@ -9,7 +9,7 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::leader_error;
 use api::settings::{BackupProbe, SettingChanges};
-use archive::{Error, Probe};
+use archive::{Fault, Probe};
 use replica::node::NodeId;
 use replica::tasks;
 use settings::cluster::Stored;
@@ -84,14 +84,14 @@ async fn open(context: &RequestContext, settings: &Stored) -> Result<Option<Arc<
 
 async fn run<T: Send + 'static>(
     probe: &Arc<Probe>,
-    step: impl FnOnce(&Probe) -> Result<T, Error> + Send + 'static,
+    step: impl FnOnce(&Probe) -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, String> {
     let probe = Arc::clone(probe);
     blocking(move || step(&probe)).await
 }
 
 async fn blocking<T: Send + 'static>(
-    step: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    step: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, String> {
     let done = tokio::time::timeout(TIMEOUT, tasks::spawn_blocking(step)).await;
     let done = done.map_err(|_| format!("the destination did not respond in {TIMEOUT:?}"))?;

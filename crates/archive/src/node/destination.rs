@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::bucket::Bucket;
 use crate::encryption::{Identities, Recipients};
-use crate::error::Error;
 use crate::parts::{self, Parts};
 use archiver::Fault;
 use archiver::inventory::{Full, Listed};
@@ -29,10 +28,10 @@ pub(super) enum Reading {
     },
 }
 
-type Fetch = Box<dyn FnMut(&str) -> Result<Bytes, Error>>;
+type Fetch = Box<dyn FnMut(&str) -> Result<Bytes, Fault>>;
 
 impl ClusterBucket {
-    pub(super) fn new(bucket: Bucket, recipients: &str, compresses: bool) -> Result<Self, Error> {
+    pub(super) fn new(bucket: Bucket, recipients: &str, compresses: bool) -> Result<Self, Fault> {
         Ok(Self { bucket, recipients: Arc::new(Recipients::parse(recipients)?), compresses })
     }
 }
@@ -49,23 +48,23 @@ impl archiver::Bucket for ClusterBucket {
     }
 
     async fn create(&self) -> Result<(), Fault> {
-        Ok(self.bucket.create()?)
+        self.bucket.create()
     }
 
     async fn list(&self) -> Result<Vec<Listed>, Fault> {
-        Ok(self.bucket.list()?)
+        self.bucket.list()
     }
 
     async fn list_in(&self, directory: &str, after: Option<&str>) -> Result<Vec<Listed>, Fault> {
-        Ok(self.bucket.list_in(directory, after)?)
+        self.bucket.list_in(directory, after)
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, Fault> {
-        Ok(self.bucket.get(name)?)
+        self.bucket.get(name)
     }
 
     async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), Fault> {
-        Ok(self.bucket.put(name, content)?)
+        self.bucket.put(name, content)
     }
 
     async fn upload(&self, stem: &str, plain: Vec<u8>) -> Result<(String, u64), Fault> {
@@ -77,7 +76,7 @@ impl archiver::Bucket for ClusterBucket {
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), Fault> {
-        Ok(self.bucket.delete(names)?)
+        self.bucket.delete(names)
     }
 
     async fn begin_reading(&self, full: &Full) -> Result<Reading, Fault> {
@@ -105,20 +104,6 @@ impl archiver::Bucket for ClusterBucket {
                     }
                 }
                 Ok(true)
-            }
-        }
-    }
-}
-
-impl From<Error> for Fault {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::Config(why) => Self::Config(why),
-            Error::Denied(why) => Self::Denied(why),
-            Error::Corrupt { object, why } if why == crate::error::MISSING => Self::Missing(object),
-            Error::Corrupt { object, why } => Self::Corrupt { object, why },
-            Error::Unavailable(_) | Error::NotCovered(_) | Error::Local(_) => {
-                Self::Unavailable(error.to_string())
             }
         }
     }

@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use super::destination::ClusterBucket;
 use crate::bucket::{Bucket, runtime};
 use crate::destination::Destination;
-use crate::error::Error;
 use api::answers::{BackupsBody, NodeBackups};
 use archiver::layout::{OBJECT_BYTES, Predecessor};
 use archiver::{Configured, Fault, Host, Observed, Record, Snapshot, Target, Timing};
@@ -57,10 +56,6 @@ pub(super) struct FullBackup {
     bytes: u64,
 }
 
-fn unavailable(why: impl std::fmt::Display) -> Fault {
-    Fault::Unavailable(why.to_string())
-}
-
 impl NodeHost {
     pub(super) fn new(config: &Config, node: Handle) -> Self {
         Self {
@@ -79,7 +74,7 @@ impl NodeHost {
 
     /// The local state. It never blocks.
     pub(super) fn observe(&self) -> Result<Observed, Fault> {
-        self.describe(&self.node.local_view().map_err(unavailable)?)
+        self.describe(&self.node.local_view().map_err(Fault::unavailable)?)
     }
 
     fn describe(&self, view: &View) -> Result<Observed, Fault> {
@@ -108,8 +103,8 @@ impl NodeHost {
     }
 
     fn decode(&self, view: &View) -> Result<Arc<Decoded>, Fault> {
-        let settings_version = view.catalog_version(Table::Settings).map_err(unavailable)?;
-        let record_version = view.catalog_version(Table::Archive).map_err(unavailable)?;
+        let settings_version = view.catalog_version(Table::Settings).map_err(Fault::unavailable)?;
+        let record_version = view.catalog_version(Table::Archive).map_err(Fault::unavailable)?;
         let mut cached = self.decoded.lock().unwrap_or_else(PoisonError::into_inner);
         let is_current = |it: &&Arc<Decoded>| {
             it.settings_version == settings_version && it.record_version == record_version
@@ -117,8 +112,8 @@ impl NodeHost {
         if let Some(decoded) = cached.as_ref().filter(is_current) {
             return Ok(Arc::clone(decoded));
         }
-        let stored = decode(&view.catalog(Table::Settings).map_err(unavailable)?.rows);
-        let row = view.catalog_row(Table::Archive, Record::ROW).map_err(unavailable)?;
+        let stored = decode(&view.catalog(Table::Settings).map_err(Fault::unavailable)?.rows);
+        let row = view.catalog_row(Table::Archive, Record::ROW).map_err(Fault::unavailable)?;
         let decoded = Decoded {
             settings_version,
             record_version,
@@ -149,7 +144,7 @@ impl NodeHost {
     }
 
     /// This cluster's archive at `target`, with this node's credentials.
-    pub(super) fn bucket(&self, target: &Target) -> Result<Bucket, Error> {
+    pub(super) fn bucket(&self, target: &Target) -> Result<Bucket, Fault> {
         let mut settings = self.config.with_stored(&target.access).backup;
         settings.url.clone_from(&target.url);
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
@@ -201,7 +196,8 @@ impl Host for NodeHost {
         let command = Command::Catalog { table: Table::Archive, version, changes };
         runtime().block_on(async {
             let proposed = self.node.propose_with_position(command, QUORUM_TIMEOUT).await;
-            let failed = |why| unavailable(format!("cannot store the archive's record: {why}"));
+            let failed =
+                |why| Fault::unavailable(format!("cannot store the archive's record: {why}"));
             let (Applied::Cataloged { version }, _) = proposed.map_err(failed)? else {
                 return Ok(false);
             };
@@ -240,8 +236,8 @@ impl Host for NodeHost {
     }
 
     fn predecessors(&self) -> Result<Vec<Predecessor>, Fault> {
-        let view = self.node.local_view().map_err(unavailable)?;
-        let ancestors = view.ancestors().map_err(unavailable)?.into_iter();
+        let view = self.node.local_view().map_err(Fault::unavailable)?;
+        let ancestors = view.ancestors().map_err(Fault::unavailable)?.into_iter();
         Ok(ancestors
             .map(|it| Predecessor { cluster: format!("{:032x}", it.cluster), index: it.index })
             .collect())
@@ -250,7 +246,7 @@ impl Host for NodeHost {
     async fn begin_backup(&self) -> Result<(Snapshot, FullBackup), Fault> {
         let backup = runtime()
             .block_on(self.node.backup())
-            .map_err(|why| unavailable(format!("no checkpoint is available: {why:?}")))?;
+            .map_err(|why| Fault::unavailable(format!("no checkpoint is available: {why:?}")))?;
         let description = backup.description();
         let snapshot = Snapshot {
             index: description.applied.index.0,
@@ -264,14 +260,14 @@ impl Host for NodeHost {
     async fn next_part(&self, full: &mut FullBackup) -> Result<Option<Vec<u8>>, Fault> {
         let Some(backup) = &mut full.backup else { return Ok(None) };
         if full.began.elapsed() > PIN_GRACE + Duration::from_secs(full.bytes >> 20) {
-            return Err(unavailable("full backup aborted: slower than 1 MiB/s"));
+            return Err(Fault::unavailable("full backup aborted: slower than 1 MiB/s"));
         }
         if full.bytes > 0 && self.node.status().alarms.contains(&Alarm::NoSpace) {
-            return Err(unavailable("full backup aborted: the node's disk is full"));
+            return Err(Fault::unavailable("full backup aborted: the node's disk is full"));
         }
         let mut part = Vec::new();
         while part.len() < OBJECT_BYTES {
-            let Some(piece) = backup.piece().map_err(unavailable)? else {
+            let Some(piece) = backup.piece().map_err(Fault::unavailable)? else {
                 full.backup = None;
                 break;
             };
@@ -282,6 +278,6 @@ impl Host for NodeHost {
     }
 
     fn open(&self, target: &Target, compresses: bool) -> Result<ClusterBucket, Fault> {
-        Ok(ClusterBucket::new(self.bucket(target)?, &target.recipients, compresses)?)
+        ClusterBucket::new(self.bucket(target)?, &target.recipients, compresses)
     }
 }

@@ -14,10 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::destination::Destination;
 use crate::encryption::Recipients;
-use crate::error::Error;
 use api::answers::{BackupsBody, NodeBackups};
 use api::health::BackupEvidence;
-use archiver::{Host, Maintainer, Observed, Timing, Uploader};
+use archiver::{Fault, Host, Maintainer, Observed, Timing, Uploader};
 use destination::ClusterBucket;
 use host::NodeHost;
 use replica::node::Handle;
@@ -34,12 +33,12 @@ const FINAL_UPLOAD: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_secs(1);
 
 /// Validates `[backup]` without contacting the destination.
-pub fn check_settings(settings: &settings::Backup) -> Result<(), Error> {
+pub fn check_settings(settings: &settings::Backup) -> Result<(), Fault> {
     if settings.url.is_empty() {
         return Ok(());
     }
     let opened = Destination::new(&settings.url, settings).and_then(crate::bucket::Bucket::open);
-    opened.map_err(|why| Error::Config(format!("cannot use backup.url: {why}")))?;
+    opened.map_err(|why| Fault::Config(format!("cannot use backup.url: {why}")))?;
     Recipients::parse(&settings.encrypt_to).map(drop)
 }
 

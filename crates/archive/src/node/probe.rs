@@ -6,8 +6,7 @@
 use super::Archiver;
 use crate::bucket::Bucket;
 use crate::encryption::Recipients;
-use crate::error::{Error, MISSING};
-use archiver::layout;
+use archiver::{Fault, layout};
 use replica::node::random_u64;
 use settings::cluster::Stored;
 use state::backup::ACCESS_SETTINGS;
@@ -29,15 +28,15 @@ pub struct Probe {
 
 impl Archiver {
     /// Validates what the cluster would use with `stored`. `None` if backups would be disabled.
-    pub fn probe(&self, stored: &Stored) -> Result<Option<Probe>, Error> {
-        let host = &self.0.get().ok_or_else(|| Error::unavailable("the node is starting"))?.host;
+    pub fn probe(&self, stored: &Stored) -> Result<Option<Probe>, Fault> {
+        let host = &self.0.get().ok_or_else(|| Fault::unavailable("the node is starting"))?.host;
         let mut seen = host.observe()?;
         seen.configured = host.configured(stored).into();
         let wanted = seen.configured.stored_encrypt_to.as_deref();
         wanted.map(Recipients::parse).transpose()?;
         let Some(target) = archiver::choose_locally(&seen) else { return Ok(None) };
         if wanted.is_some_and(|keys| keys.trim().is_empty()) && !target.recipients.is_empty() {
-            return Err(Error::Config(
+            return Err(Fault::Config(
                 "the archive is encrypted and never receives clear text: use a new URL for backups \
                  without encryption"
                     .into(),
@@ -49,18 +48,18 @@ impl Archiver {
 
 impl Probe {
     /// Creates the directory and writes the first object. Returns its name.
-    pub fn begin(&self) -> Result<String, Error> {
+    pub fn begin(&self) -> Result<String, Fault> {
         self.bucket.create()?;
         self.write().inspect_err(|_| self.bucket.remove_empty(DIRECTORY))
     }
 
     /// The test on another voter. `None` if this node does not find the object `first`.
-    pub fn join(&self, first: &str) -> Result<Option<()>, Error> {
+    pub fn join(&self, first: &str) -> Result<Option<()>, Fault> {
         if layout::index_in(DIRECTORY, first).is_none() {
-            return Err(Error::Config("invalid name of a test object".into()));
+            return Err(Fault::Config("invalid name of a test object".into()));
         }
         match self.bucket.get(first) {
-            Err(Error::Corrupt { why, .. }) if why == MISSING => return Ok(None),
+            Err(Fault::Missing(_)) => return Ok(None),
             found => drop(found?),
         }
         self.delete(self.write()?);
@@ -72,13 +71,13 @@ impl Probe {
         self.bucket.remove_empty(DIRECTORY);
     }
 
-    fn write(&self) -> Result<String, Error> {
+    fn write(&self) -> Result<String, Fault> {
         let name = layout::name(&format!("{DIRECTORY}/{}", random_u64() >> 1), CONTENT, "");
         self.bucket.put(&name, CONTENT.to_vec())?;
         let read = self.bucket.get(&name).and_then(|_| self.bucket.list_in(DIRECTORY, None));
         let listed = read.and_then(|listed| {
             let found = listed.iter().find(|object| object.name == name).map(drop);
-            found.ok_or_else(|| Error::unavailable("a new object is missing from the listing"))
+            found.ok_or_else(|| Fault::unavailable("a new object is missing from the listing"))
         });
         listed.inspect_err(|_| self.delete(name.clone()))?;
         Ok(name)

@@ -9,7 +9,7 @@ use rustls::pki_types::pem::PemObject;
 
 use super::keys::Keys;
 use super::proxy::{Proxies, ip_address};
-use crate::error::Error;
+use archiver::Fault;
 
 /// Returns the value of a variable, unless it is empty.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -35,8 +35,8 @@ pub(crate) struct Access {
     pub(super) proxy_name: Option<String>,
 }
 
-pub(super) fn invalid(why: impl Into<String>) -> Error {
-    Error::Config(why.into())
+pub(super) fn invalid(why: impl Into<String>) -> Fault {
+    Fault::Config(why.into())
 }
 
 pub(crate) fn nonempty(text: &str) -> Option<String> {
@@ -53,7 +53,7 @@ impl Access {
         location: &str,
         settings: &settings::Backup,
         env: Lookup<'_>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, Fault> {
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         let is_valid = is_name(bucket) && !location.contains(['?', '@']);
         let prefix = Path::parse(prefix).ok().filter(|_| is_valid).ok_or_else(|| {
@@ -104,7 +104,7 @@ impl Access {
     }
 }
 
-fn is_virtual_hosted(settings: &settings::Backup, env: Lookup<'_>) -> Result<bool, Error> {
+fn is_virtual_hosted(settings: &settings::Backup, env: Lookup<'_>) -> Result<bool, Fault> {
     const NAME: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
     match env(NAME).unwrap_or_default().to_ascii_lowercase().as_str() {
         "true" | "1" | "on" | "yes" | "y" => Ok(true),
@@ -114,7 +114,7 @@ fn is_virtual_hosted(settings: &settings::Backup, env: Lookup<'_>) -> Result<boo
 }
 
 /// Puts `bucket` in front of the host, unless it is there already or the host is an IP address.
-fn parse_endpoint(text: &str, bucket: Option<&str>) -> Result<Url, Error> {
+fn parse_endpoint(text: &str, bucket: Option<&str>) -> Result<Url, Fault> {
     let url = Url::parse(text)
         .ok()
         .filter(|url| matches!(url.scheme(), "http" | "https") && !text.contains(['@', '?', '#']));
@@ -136,7 +136,7 @@ fn encryption(
     settings: &settings::Backup,
     env: Lookup<'_>,
     has_instance_credentials: bool,
-) -> Result<(Option<String>, Option<String>), Error> {
+) -> Result<(Option<String>, Option<String>), Fault> {
     let key = nonempty(&settings.kms_key_id).or_else(|| env("AWS_SSE_KMS_KEY_ID"));
     if key.as_ref().is_some_and(|key| !key.chars().all(|c| c.is_ascii_graphic())) {
         return Err(invalid("invalid KMS key: use its ID, alias or ARN"));
@@ -154,7 +154,7 @@ fn encryption(
     }
 }
 
-fn authorities(setting: &str, path: PathBuf) -> Result<Vec<CertificateDer<'static>>, Error> {
+fn authorities(setting: &str, path: PathBuf) -> Result<Vec<CertificateDer<'static>>, Fault> {
     let bytes = std::fs::read(path)
         .map_err(|error| invalid(format!("cannot read the file in {setting}: {error}")))?;
     let text = api::text::read_pem(&bytes)
@@ -173,7 +173,7 @@ fn authorities(setting: &str, path: PathBuf) -> Result<Vec<CertificateDer<'stati
 mod tests {
     use super::*;
 
-    fn parse(variables: &[(&str, &str)]) -> Result<Access, Error> {
+    fn parse(variables: &[(&str, &str)]) -> Result<Access, Fault> {
         let defaults = [
             ("AWS_ACCESS_KEY_ID", "id"),
             ("AWS_SECRET_ACCESS_KEY", "secret"),

@@ -9,8 +9,8 @@ use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
 use super::access::{Lookup, invalid, nonempty};
-use crate::error::Error;
 use api::text::{bare, credentials, read_text};
+use archiver::Fault;
 
 pub(super) struct Keys {
     /// `None` for keys from the environment or from a pipe.
@@ -35,7 +35,7 @@ impl Keys {
     pub(super) fn find(
         settings: &settings::Backup,
         env: Lookup<'_>,
-    ) -> Result<Option<Self>, Error> {
+    ) -> Result<Option<Self>, Fault> {
         let path = &settings.credentials;
         let found = if path.as_os_str().is_empty() { look_up(env) } else { Some(read(path)?) };
         if found.is_none() && !settings.instance_credentials {
@@ -84,7 +84,7 @@ impl CredentialProvider for Keys {
     }
 }
 
-fn read(path: &Path) -> Result<AwsCredential, Error> {
+fn read(path: &Path) -> Result<AwsCredential, Fault> {
     let unreadable =
         |why: String| invalid(format!("cannot read the file in backup.credentials: {why}"));
     let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;

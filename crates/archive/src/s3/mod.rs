@@ -15,9 +15,9 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 
-use crate::error::Error;
 use crate::limits::buffer_for;
 pub(crate) use access::{Access, Lookup, nonempty};
+use archiver::Fault;
 use archiver::inventory::Listed;
 use failure::{Failure, Kind, causes, root_cause};
 use keys::Keys;
@@ -40,8 +40,8 @@ pub(crate) struct Prefix {
 }
 
 impl Prefix {
-    pub(crate) fn open(access: Access) -> Result<Self, Error> {
-        let failed = |why| Error::Config(format!("cannot create the S3 client: {why}"));
+    pub(crate) fn open(access: Access) -> Result<Self, Fault> {
+        let failed = |why| Fault::Config(format!("cannot create the S3 client: {why}"));
         let transport = Transport::new(&access)?;
         let keys = access.keys.map(Arc::new);
         let mut builder = match keys.clone() {
@@ -84,17 +84,17 @@ impl Prefix {
         self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
     }
 
-    pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Error> {
+    pub(crate) async fn put(&self, name: &str, content: &Bytes) -> Result<(), Fault> {
         let steps = content.chunks(UPLOAD_STEP).map(|step| content.slice_ref(step));
         let stored = self.client.put(&self.path(name), steps.collect()).await;
         stored.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, Fault> {
         let failed = |error| match classify(&error) {
-            (Kind::Missing, _) => Error::missing(name),
+            (Kind::Missing, _) => Fault::Missing(name.into()),
             (Kind::ColdStorage, why) => {
-                Error::Corrupt { object: name.into(), why: format!("is in cold storage ({why})") }
+                Fault::Corrupt { object: name.into(), why: format!("is in cold storage ({why})") }
             }
             (Kind::Transient | Kind::Permanent, _) => {
                 self.failed(&format!("read {name} from"), &error)
@@ -114,7 +114,7 @@ impl Prefix {
         directory: &str,
         after: Option<&str>,
         listed: &mut Vec<Listed>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Fault> {
         let directory = self.path(directory);
         let mut objects = match after {
             Some(after) => self.client.list_with_offset(Some(&directory), &self.path(after)),
@@ -136,13 +136,13 @@ impl Prefix {
         self.transport.has_responded()
     }
 
-    pub(crate) async fn children(&self) -> Result<Vec<String>, Error> {
+    pub(crate) async fn children(&self) -> Result<Vec<String>, Fault> {
         let found = self.client.list_with_delimiter(Some(&self.prefix)).await;
         let prefixes = found.map_err(|error| self.failed("list", &error))?.common_prefixes;
         Ok(prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
 
-    pub(crate) async fn delete(&self, names: &[String]) -> Result<(), Error> {
+    pub(crate) async fn delete(&self, names: &[String]) -> Result<(), Fault> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         let mut results = self.client.delete_stream(stream::iter(paths).boxed());
         while let Some(result) = results.next().await {
@@ -153,16 +153,16 @@ impl Prefix {
         Ok(())
     }
 
-    fn failed(&self, verb: &str, error: &object_store::Error) -> Error {
+    fn failed(&self, verb: &str, error: &object_store::Error) -> Fault {
         let (kind, why) = classify(error);
         let proxy = self.proxy_name.as_ref().map(|name| format!(" through the proxy {name}"));
         let proxy = proxy.unwrap_or_default();
         let why = format!("cannot {verb} s3://{}/{}{proxy}: {why}", self.bucket, self.prefix);
         let has_new_keys = self.keys.as_ref().is_some_and(|it| it.were_rotated(RETRY_TIMEOUT));
         if kind == Kind::Transient || has_new_keys {
-            Error::Unavailable(why)
+            Fault::Unavailable(why)
         } else {
-            Error::Denied(why)
+            Fault::Denied(why)
         }
     }
 }

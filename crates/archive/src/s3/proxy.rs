@@ -10,7 +10,7 @@ use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::Url;
 
 use super::access::{Lookup, invalid};
-use crate::error::Error;
+use archiver::Fault;
 
 /// Loopback, and the metadata services of EC2, ECS and EKS.
 const ALWAYS_DIRECT: &str = "localhost,127.0.0.0/8,::1,0.0.0.0,169.254.0.0/16,fd00:ec2::/32";
@@ -45,7 +45,7 @@ impl Proxies {
     }
 
     /// The proxy for `url`. An invalid proxy is an error only if it would be used.
-    pub(super) fn route(&self, url: &Url) -> Result<Option<Url>, Error> {
+    pub(super) fn route(&self, url: &Url) -> Result<Option<Url>, Fault> {
         let (name, proxy) = match url.scheme() {
             "https" => ("HTTPS_PROXY", &self.https),
             _ => ("HTTP_PROXY", &self.http),

@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::access::Access;
 use super::failure::{Failure, Kind, quote, root_cause};
-use crate::error::Error;
 use crate::limits::{STALL, time_to_drain};
+use archiver::Fault;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Linux's default limit for a socket's send buffer.
@@ -36,7 +36,7 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    pub(super) fn new(access: &Access) -> Result<Self, Error> {
+    pub(super) fn new(access: &Access) -> Result<Self, Fault> {
         let builder = || {
             let proxies = access.proxies.clone();
             reqwest::Client::builder()
@@ -58,7 +58,7 @@ impl Transport {
             built = builder().tls_backend_preconfigured(tls).build();
         }
         built.map(|http| Self { http, has_responded: Arc::default() }).map_err(|error| {
-            Error::Config(format!(
+            Fault::Config(format!(
                 "cannot create the S3 client: {}; install the package ca-certificates, or set \
                  AWS_CA_BUNDLE or backup.ca_bundle",
                 root_cause(&error)
