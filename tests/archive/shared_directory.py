@@ -60,6 +60,23 @@ def check(directory: Path, mode: int, *, is_shared: bool) -> None:
     print(f"an archive in a directory with mode {mode:o} is {'shared with its group' if is_shared else 'private'}")
 
 
+def check_reading_group(directory: Path) -> None:
+    archive = directory / "read-only"
+    archive.mkdir()
+    os.chown(archive, FIRST, GROUP)
+    archive.chmod(0o2750)
+    settings = {"MMAPD_BACKUP__URL": str(archive), "MMAPD_BACKUP__INTERVAL": "100ms"}
+    # The node need not be in the group.
+    cluster = Mmapd(as_user(directory, FIRST, FIRST), settings=settings)
+    os.chown(cluster.folder, FIRST, FIRST)
+    with cluster:
+        archived(cluster)
+    assert lists(as_user(directory, SECOND, GROUP), archive)
+    assert not lists(as_user(directory, SECOND, SECOND), archive)
+    assert not [path for path in archive.rglob("*") if path.stat().st_mode & 0o027]
+    print("an archive in a directory with mode 2750 is read-only for its group")
+
+
 def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -70,6 +87,7 @@ def main() -> None:
             check(directory, mode, is_shared=True)
         for mode in (0o775, 0o1777):
             check(directory, mode, is_shared=False)
+        check_reading_group(directory)
 
 
 if __name__ == "__main__":

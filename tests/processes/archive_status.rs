@@ -2,6 +2,7 @@
 //! second writer. Also the commands that manage them.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -306,5 +307,38 @@ fn an_orderly_stop_of_all_nodes_leaves_every_write_in_the_archive() {
             assert_eq!(node.exit_code(), Some(0));
         }
         it.restore(&["--revision", &last.to_string()], 0);
+    }
+}
+
+#[test]
+fn mode_2750_lets_the_group_read_the_archive() {
+    let chmod = |path: &Path, mode| {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("a directory")
+    };
+    let mode_of = |path: &Path| fs::metadata(path).expect("a file").permissions().mode() & 0o777;
+    for (mode, expected) in [
+        (0o2750, [0o640, 0o750, 0o750]),
+        (0o2755, [0o600, 0o700, 0o700]),
+        (0o750, [0o600, 0o700, 0o700]),
+    ] {
+        let mut it = Fixture::new(1, "");
+        fs::create_dir(&it.url).expect("a directory");
+        chmod(Path::new(&it.url), mode);
+        it.cluster.start_all();
+        it.archived(it.put("k", "1"));
+        let upload = || {
+            let end = format!("-{:020}-", it.put("k", "2"));
+            let has_write = |path: &std::path::PathBuf| path.to_string_lossy().contains(&end);
+            wait("a log object", || it.objects("log").into_iter().find(has_write))
+        };
+        let object = upload();
+        let log = object.parent().expect("a directory");
+        let cluster = log.parent().expect("a directory");
+        assert_eq!([object.as_path(), log, cluster].map(mode_of), expected, "{mode:o}");
+
+        // An archive of version 0.3.0, after one `chmod`.
+        chmod(log, 0o755);
+        chmod(cluster, mode);
+        assert_eq!(mode_of(&upload()), expected[0], "{mode:o}");
     }
 }

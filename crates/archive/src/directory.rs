@@ -1,9 +1,9 @@
 //! Stores objects as files, on a local or a network file system.
 //!
-//! Files are private to their owner, unless the directory that they are created in is shared with
-//! its group. So nodes can have different user IDs, and the operator decides who reads the archive.
+//! Files are private to their owner, unless their directory is shared with its group. So nodes can
+//! have different user IDs, and the operator decides who reads the archive and who may change it.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -29,6 +29,8 @@ const READ_BYTES: u64 = 256 << 10;
 /// Writes are synced, and report their progress, in steps of this size.
 const SYNC_BYTES: usize = 4 << 20;
 const SET_GROUP_ID: u32 = 0o2000;
+const GROUP_ALL: u32 = 0o070;
+const GROUP_READ_ONLY: u32 = 0o050;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Directory(pub(crate) PathBuf);
@@ -177,7 +179,7 @@ impl Directory {
             match Errno::from_io_error(&error) {
                 Some(Errno::ACCESS | Errno::PERM) => Fault::Denied(format!(
                     "{why}; users with different IDs need a common group that owns the archive, \
-                     and mode 2770 on its directories"
+                     and mode 2770 on its directories, or 2750 if the group only reads"
                 )),
                 Some(Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::ROFS) => {
                     Fault::Denied(why)
@@ -203,7 +205,12 @@ fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Re
     let path = root.join(name);
     // A temporary name that began with the object's name would be listed as that object.
     let (draft, mut file) = Draft::create_as(&path.with_file_name("incomplete"), &path)?;
-    share(draft.path(), &file, 0o640)?;
+    let mut directory = fs::metadata(path.parent().unwrap_or(root))?;
+    // Version 0.3.0 left the subdirectories readable, so that one `chmod` of `root` shared them.
+    if !is_shared(directory.mode()) && directory.mode() & GROUP_READ_ONLY == GROUP_READ_ONLY {
+        directory = fs::metadata(root)?;
+    }
+    share(&directory, &file, 0o640)?;
     for step in content.chunks(SYNC_BYTES) {
         file.write_all(step)?;
         file.sync_all()?;
@@ -215,28 +222,28 @@ fn write(root: &Path, name: &str, content: &[u8], progress: &Progress) -> io::Re
 /// Creates a directory durably, if it is missing. Its parent must exist.
 fn create_directory(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
-    let above = fs::metadata(parent)?.mode();
-    let inherits_group = is_shared(above) && above & SET_GROUP_ID != 0;
+    let above = fs::metadata(parent)?;
+    let shared_mode = 0o700 | (above.mode() & GROUP_ALL);
+    let inherits_group = is_shared(above.mode()) && above.mode() & SET_GROUP_ID != 0;
     if inherits_group {
         // The systemd unit forbids a `chmod` that keeps the inherited setgid bit, so the mode must
         // pass the umask. That exposes nothing else, because mmapd creates all data with mode 0600.
         static RELAXED: Once = Once::new();
         RELAXED.call_once(|| _ = umask(umask(Mode::RWXG | Mode::RWXO) - Mode::RWXG));
     }
-    match DirBuilder::new().mode(if inherits_group { 0o770 } else { 0o700 }).create(path) {
+    match DirBuilder::new().mode(if inherits_group { shared_mode } else { 0o700 }).create(path) {
         // Another node has just created it.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => return Ok(()),
         created => created?,
     }
     if !inherits_group {
-        share(path, &File::open(path)?, 0o770)?;
+        share(&above, &File::open(path)?, shared_mode)?;
     }
     File::open(parent)?.sync_all()
 }
 
-/// Gives the new `file` at `path` its directory's group and `mode`, if that directory is shared.
-fn share(path: &Path, file: &File, mode: u32) -> io::Result<()> {
-    let directory = fs::metadata(path.parent().unwrap_or(path))?;
+/// Gives a new `file` the directory's group and `mode`, if the directory is shared.
+fn share(directory: &Metadata, file: &File, mode: u32) -> io::Result<()> {
     // The file stays private if this user is not in the group. Some file systems have no modes.
     if is_shared(directory.mode())
         && (file.metadata()?.gid() == directory.gid()
@@ -247,10 +254,16 @@ fn share(path: &Path, file: &File, mode: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a directory's mode shows that it was set up for its group. The 775 of a common umask and
-/// the 1777 of `/tmp` do not.
+/// Whether a directory's mode shows that it was set up for its group. The 775, 750 and 2755 that
+/// common umasks produce do not, nor does the 1777 of `/tmp`.
 fn is_shared(mode: u32) -> bool {
-    mode & 0o070 == 0o070 && (mode & SET_GROUP_ID != 0 || mode & 0o007 == 0)
+    let sets_group = mode & SET_GROUP_ID != 0;
+    let excludes_others = mode & 0o007 == 0;
+    match mode & GROUP_ALL {
+        GROUP_ALL => sets_group || excludes_others,
+        GROUP_READ_ONLY => sets_group && excludes_others,
+        _ => false,
+    }
 }
 
 fn check_space(directory: &Path, bytes: u64) -> io::Result<()> {
