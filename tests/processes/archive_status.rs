@@ -44,6 +44,10 @@ fn set(node: &mut Node, key: &str, value: &str) {
     node.env.push((name, value.into()));
 }
 
+fn log_of(node: &Node) -> String {
+    fs::read_to_string(node.dir.join("stderr.log")).expect("a log")
+}
+
 fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-aT").args([from, to]).status().expect("cp").success());
 }
@@ -341,4 +345,37 @@ fn mode_2750_lets_the_group_read_the_archive() {
         chmod(cluster, mode);
         assert_eq!(mode_of(&upload()), expected[0], "{mode:o}");
     }
+}
+
+#[test]
+fn the_log_and_health_report_backups_that_continue_without_a_url() {
+    const REMEDY: &str = "mmapctl backups disable";
+    let warnings = |it: &Fixture| log_of(it.node()).matches(REMEDY).count();
+    let restart = |it: &mut Fixture| {
+        it.cluster.nodes[0].kill();
+        it.cluster.start_all();
+        it.archived(it.put("k", "1"));
+    };
+    let advice = |it: &Fixture| {
+        let health = it.node().client().get("/v1/health").expect("a response").json();
+        let findings = health["findings"].as_array().expect("findings");
+        findings.iter().find(|it| it["name"] == "backup-url-removed").cloned()
+    };
+    let mut it = Fixture::start(1, "");
+    // This waits until the cluster has recorded its archive.
+    it.ctl(&["backups", "now"], 0);
+    assert_eq!((warnings(&it), advice(&it)), (0, None));
+
+    set(&mut it.cluster.nodes[0], "URL", "");
+    restart(&mut it);
+    wait("the warning", || (warnings(&it) == 1).then_some(()));
+    let finding = advice(&it).expect("a finding");
+    assert_eq!(finding["severity"], "advice");
+    has(&finding.to_string(), REMEDY);
+
+    it.ctl(&["backups", "disable"], 0);
+    assert_eq!(advice(&it), None);
+    it.ctl(&["backups", "enable", &it.url], 0);
+    restart(&mut it);
+    assert_eq!((warnings(&it), advice(&it)), (1, None));
 }

@@ -98,6 +98,13 @@ pub(crate) fn choose(
     Some(Target { url: chosen, recipients, access })
 }
 
+/// Whether the cluster stores a URL, or a voter's files have one. Otherwise only the record does.
+pub(crate) fn is_configured(seen: &Observed, others: &[NodeBackups]) -> bool {
+    let own = &seen.configured;
+    let mut in_files = others.iter().map(|it| &it.url).chain([&own.file_url]);
+    own.stored_url.is_some() || in_files.any(|it| !it.trim().is_empty())
+}
+
 /// What a node can tell from its own state, without asking the others.
 #[must_use]
 pub fn choose_locally(seen: &Observed) -> Option<Target> {

@@ -26,6 +26,7 @@ impl<H: Host> Round<'_, H> {
         self.confirm().await?;
         let chosen = target::choose(&self.seen, Some(&self.leader.record), &voters);
         let target = chosen.ok_or(Fault::Interrupted)?;
+        self.warn_if_unconfigured(&target.url, &voters);
         if self.leader.session.as_ref().is_none_or(|session| session.target != target) {
             // The voters' problems may be those of the previous target.
             self.open(target)?;
@@ -61,6 +62,19 @@ impl<H: Host> Round<'_, H> {
             self.bucket().create().await?;
         }
         self.claim(is_empty).await
+    }
+
+    fn warn_if_unconfigured(&mut self, url: &str, voters: &[NodeBackups]) {
+        let is_configured = target::is_configured(&self.seen, voters);
+        if self.leader.was_configured && !is_configured {
+            telemetry::log!(
+                WARN,
+                url,
+                "backup.url is no longer set, but backups continue at the last URL; set it again, \
+                 or end them with `mmapctl backups disable`"
+            );
+        }
+        self.leader.was_configured = is_configured;
     }
 
     fn open(&mut self, target: target::Target) -> Result<(), Fault> {

@@ -46,6 +46,8 @@ pub(crate) struct Leader<B> {
     session: Option<Session<B>>,
     /// When the next check is due.
     check_at: u64,
+    /// Whether the last check found `backup.url` in any settings.
+    was_configured: bool,
 }
 
 /// The work on one target.
@@ -69,7 +71,14 @@ impl<B> Leader<B> {
     pub(crate) fn new(term: u64, seen: &Observed, now: u64) -> Self {
         let record = seen.record.as_deref().cloned().unwrap_or_default();
         let check_at = if seen.has_records { now } else { now + ACTIVATION_MS };
-        Self { term, has_records: seen.has_records, record, session: None, check_at }
+        Self {
+            term,
+            has_records: seen.has_records,
+            record,
+            session: None,
+            check_at,
+            was_configured: true,
+        }
     }
 
     pub(crate) fn continues(&self, seen: &Observed) -> bool {

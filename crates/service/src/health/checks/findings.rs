@@ -42,6 +42,7 @@ kinds! {
     UPGRADE_HELD "upgrade-held" "mmapdmixedversions",
     RAFT_SETTINGS_DIFFER "raft-settings-differ" "files-that-differ-between-nodes",
     NO_BACKUPS "no-backups" "mmapdbackupsstopped",
+    BACKUP_URL_REMOVED "backup-url-removed" "backups-without-a-url",
     BACKUP_UNVERIFIED "backup-unverified" "mmapdbackupfailing",
     NO_AUTHENTICATION "no-authentication" "no-authentication",
     CERTIFICATE_EXPIRES "certificate-expires" "mmapdcertificateends",

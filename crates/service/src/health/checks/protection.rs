@@ -57,6 +57,11 @@ fn check_backups(facts: &Facts, found: &mut Findings) {
         found.add(Unknown, findings::NOT_CHECKED, None, observed);
         return;
     };
+    if is_backup_url_removed(facts) {
+        let observed = "backup.url is no longer set, but backups continue at the last URL. Set it \
+                        again, or end them with `mmapctl backups disable`.";
+        found.add(Advice, findings::BACKUP_URL_REMOVED, None, observed);
+    }
     if !backups.restorable && !facts.leader().is_some_and(|it| it.raises(Alarm::Backup)) {
         let observed = "The leader has not found a restorable backup yet.";
         found.add(Unknown, findings::NOT_CHECKED, facts.leader_id(), observed);
@@ -71,6 +76,18 @@ fn check_backups(facts: &Facts, found: &mut Findings) {
         );
         found.add(Advice, findings::BACKUP_UNVERIFIED, facts.leader_id(), observed);
     }
+}
+
+/// Every member must report backups, because the local state may not have a new stored URL yet.
+fn is_backup_url_removed(facts: &Facts) -> bool {
+    const URL: &str = "backup.url";
+    facts.stored.as_ref().is_ok_and(|stored| !stored.setting_names.contains(URL))
+        && facts.reports.values().all(|report| {
+            let observed = report.observed.as_ref().filter(|it| it.backups.is_some());
+            observed
+                .and_then(|it| it.cluster_settings.get(URL))
+                .is_some_and(|url| url.trim().is_empty())
+        })
 }
 
 fn check_certificate(id: u64, validity: Validity, now_ms: u64, found: &mut Findings) {

@@ -276,6 +276,20 @@ fn the_command_for_differing_settings_never_turns_backups_off() {
 }
 
 #[test]
+fn a_node_that_has_not_applied_a_stored_backup_url_does_not_report_it_as_removed() {
+    let unset = |it: &mut Facts| {
+        for id in [1, 2, 3] {
+            it.of(id).cluster_settings.insert("backup.url".into(), String::new());
+        }
+    };
+    expect(&["advice backup-url-removed"], unset);
+    expect(&[], |it| {
+        unset(it);
+        it.of(2).backups = None;
+    });
+}
+
+#[test]
 fn backups_certificates_and_tokens_age() {
     expect(&["advice no-backups"], |it| it.of(1).backups = None);
     expect(&["advice backup-unverified@1"], |it| {
