@@ -42,6 +42,9 @@ pub(super) fn check_without_starting(config: &Config) -> Result<Vec<String>, Fat
     check_paths(config)?;
     check_data(config)?;
     let mut found = warnings(config);
+    // A running node logs this when it opens the archive, whose URL the cluster may store.
+    let destination = Destination::new(&config.backup.url, &config.backup).ok();
+    found.extend(destination.and_then(|it| it.proxy_warning()));
     found.extend(check_addresses(config)?);
     Ok(found)
 }

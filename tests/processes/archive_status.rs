@@ -2,6 +2,8 @@
 //! second writer. Also the commands that manage them.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -378,4 +380,46 @@ fn the_log_and_health_report_backups_that_continue_without_a_url() {
     it.ctl(&["backups", "enable", &it.url], 0);
     restart(&mut it);
     assert_eq!((warnings(&it), advice(&it)), (1, None));
+}
+
+#[test]
+fn the_log_and_check_config_explain_a_proxy_without_its_credentials() {
+    const ADVICE: &str = "http_proxy is set; to connect directly, add s3.test to no_proxy";
+    // Only the proxy would resolve the endpoint's name, and it rejects every request.
+    let proxy = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let proxy_url = format!("http://alice:hunter2@{}", proxy.local_addr().expect("an address"));
+    std::thread::spawn(move || {
+        for mut stream in proxy.incoming().flatten() {
+            drop(BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty));
+            drop(stream.write_all(b"HTTP/1.0 403 Forbidden\r\nContent-Length: 0\r\n\r\n"));
+        }
+    });
+    let env = [
+        ("MMAPD_BACKUP__URL", "s3://bucket/prefix"),
+        ("MMAPD_BACKUP__ENDPOINT", "http://s3.test"),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ("http_proxy", proxy_url.as_str()),
+        ("no_proxy", "other.test"),
+    ];
+    let mut it = Fixture::new(1, "");
+    let check = |no_proxy: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_mmapd"));
+        command.current_dir(it.dir.path()).env_clear().envs(env).env("no_proxy", no_proxy);
+        let output = command.arg("--check-config").output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    assert!(!check("other.test,s3.test").contains("proxy"));
+    let checked = check("other.test");
+
+    it.cluster.nodes[0].env.extend(env.map(|(name, value)| (name.into(), value.into())));
+    it.cluster.start_all();
+    let status = fails_with(&it, "403 Forbidden").to_string();
+    let log =
+        wait("the warning", || Some(log_of(it.node())).filter(|it| it.contains("use a proxy")));
+    for text in [checked, status, log] {
+        has(&text, ADVICE);
+        assert!(!text.contains("alice") && !text.contains("hunter2"), "{text}");
+    }
 }

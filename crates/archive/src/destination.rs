@@ -56,6 +56,13 @@ impl Destination {
         ))
     }
 
+    /// The warning if requests go through a proxy, which may be meant for other programs.
+    #[must_use]
+    pub fn proxy_warning(&self) -> Option<String> {
+        let Service::S3(access) = &self.service else { return None };
+        Some(format!("backups to S3 use a proxy, because {}", access.proxy.as_ref()?.advice))
+    }
+
     /// No error quotes the URL, because it may contain a password.
     fn parse(url: &str, settings: &settings::Backup, env: Lookup<'_>) -> Result<Self, Fault> {
         let service = if let Some(path) = local_path(url) {

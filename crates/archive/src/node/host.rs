@@ -151,7 +151,12 @@ impl NodeHost {
         if let Some((_, bucket)) = opened.as_ref().filter(|(known, _)| *known == settings) {
             return Ok(bucket.clone());
         }
-        let bucket = Bucket::open(Destination::new(&target.url, &settings)?)?;
+        let destination = Destination::new(&target.url, &settings)?;
+        let warning = destination.proxy_warning();
+        let bucket = Bucket::open(destination)?;
+        if let Some(warning) = warning {
+            telemetry::log!(WARN, "{warning}");
+        }
         Ok(opened.insert((settings, bucket.below(&self.node.cluster_id()))).1.clone())
     }
 

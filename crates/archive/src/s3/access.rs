@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::keys::Keys;
-use super::proxy::{Proxies, ip_address};
+use super::proxy::{Proxies, ProxyUse, ip_address};
 use archiver::Fault;
 
 /// Returns the value of a variable, unless it is empty.
@@ -31,8 +31,7 @@ pub(crate) struct Access {
     /// These are trusted in addition to the system's CAs.
     pub(super) authorities: Vec<CertificateDer<'static>>,
     pub(super) proxies: Proxies,
-    /// The proxy for the bucket's requests, without its password.
-    pub(super) proxy_name: Option<String>,
+    pub(crate) proxy: Option<ProxyUse>,
 }
 
 pub(super) fn invalid(why: impl Into<String>) -> Fault {
@@ -64,7 +63,6 @@ impl Access {
             .or_else(|| env("AWS_REGION"))
             .or_else(|| env("AWS_DEFAULT_REGION"))
             .unwrap_or_else(|| "us-east-1".into());
-        let amazon = Url::parse(&format!("https://{bucket}.s3.{region}.amazonaws.com"));
         if !is_name(&region) {
             return Err(invalid("invalid S3 region: use a name such as eu-west-1"));
         }
@@ -73,8 +71,10 @@ impl Access {
         let endpoint = endpoint.map(|it| parse_endpoint(&it, is_virtual_hosted.then_some(bucket)));
         let endpoint = endpoint.transpose()?;
         let proxies = Proxies::new(env);
+        let subdomain = if is_virtual_hosted { format!("{bucket}.") } else { String::new() };
+        let amazon = Url::parse(&format!("https://{subdomain}s3.{region}.amazonaws.com"));
         let target = endpoint.clone().or(amazon.ok());
-        let proxy = target.map_or(Ok(None), |url| proxies.route(&url))?;
+        let proxy = target.as_ref().map_or(Ok(None), |url| proxies.route(url))?;
         let (encryption, kms_key) = encryption(settings, env, keys.is_none())?;
         let checksums = env("AWS_REQUEST_CHECKSUM_CALCULATION").unwrap_or_default();
         let mut access = Self {
@@ -89,7 +89,7 @@ impl Access {
             sends_checksums: !checksums.eq_ignore_ascii_case("when_required"),
             authorities: Vec::new(),
             proxies,
-            proxy_name: proxy.map(|url| url.origin().ascii_serialization()),
+            proxy: proxy.zip(target).map(|(proxy, target)| ProxyUse::new(&proxy, &target, env)),
         };
         if !settings.ca_bundle.as_os_str().is_empty() {
             access.authorities = authorities("backup.ca_bundle", settings.ca_bundle.clone())?;
@@ -219,6 +219,18 @@ mod tests {
             &[remote, ("HTTPS_PROXY", "socks5://id:hunter2@127.0.0.1:1")],
         ] {
             assert!(!parse(variables).unwrap_err().to_string().contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn the_proxy_advice_names_the_host_that_amazon_s3_is_reached_at() {
+        for (style, host) in [("false", " s3.us-east-1."), ("true", " b.s3.us-east-1.")] {
+            let access = parse(&[
+                ("AWS_ENDPOINT_URL", ""),
+                ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", style),
+                ("HTTPS_PROXY", "127.0.0.1:1"),
+            ]);
+            assert!(access.unwrap().proxy.unwrap().advice.contains(host));
         }
     }
 

@@ -21,6 +21,7 @@ use archiver::Fault;
 use archiver::inventory::Listed;
 use failure::{Failure, Kind, causes, root_cause};
 use keys::Keys;
+use proxy::ProxyUse;
 use transport::Transport;
 
 /// Requests are retried only briefly, because callers decide how long an outage may last.
@@ -36,7 +37,7 @@ pub(crate) struct Prefix {
     keys: Option<Arc<Keys>>,
     bucket: String,
     prefix: Path,
-    proxy_name: Option<String>,
+    proxy: Option<ProxyUse>,
 }
 
 impl Prefix {
@@ -72,8 +73,8 @@ impl Prefix {
             .with_http_connector(transport.clone())
             .build()
             .map_err(failed)?;
-        let Access { bucket, prefix, proxy_name, .. } = access;
-        Ok(Self { client, transport, keys, bucket, prefix, proxy_name })
+        let Access { bucket, prefix, proxy, .. } = access;
+        Ok(Self { client, transport, keys, bucket, prefix, proxy })
     }
 
     pub(crate) fn below(&self, name: &str) -> Self {
@@ -155,9 +156,13 @@ impl Prefix {
 
     fn failed(&self, verb: &str, error: &object_store::Error) -> Fault {
         let (kind, why) = classify(error);
-        let proxy = self.proxy_name.as_ref().map(|name| format!(" through the proxy {name}"));
-        let proxy = proxy.unwrap_or_default();
-        let why = format!("cannot {verb} s3://{}/{}{proxy}: {why}", self.bucket, self.prefix);
+        let request = format!("{verb} s3://{}/{}", self.bucket, self.prefix);
+        let why = match &self.proxy {
+            Some(ProxyUse { origin, advice }) => {
+                format!("cannot {request} through the proxy {origin}: {why} ({advice})")
+            }
+            None => format!("cannot {request}: {why}"),
+        };
         let has_new_keys = self.keys.as_ref().is_some_and(|it| it.were_rotated(RETRY_TIMEOUT));
         if kind == Kind::Transient || has_new_keys {
             Fault::Unavailable(why)

@@ -25,6 +25,32 @@ pub(super) struct Proxies {
     direct: String,
 }
 
+/// Describes the proxy that applies to a bucket. It has no credentials.
+#[derive(Clone, Debug)]
+pub(crate) struct ProxyUse {
+    pub(super) origin: String,
+    /// The variable that selects the proxy, and how to bypass it.
+    pub(crate) advice: String,
+}
+
+impl ProxyUse {
+    pub(super) fn new(proxy: &Url, target: &Url, env: Lookup<'_>) -> Self {
+        let cause = spelling(&format!("{}_PROXY", target.scheme().to_ascii_uppercase()), env);
+        let exceptions = spelling("NO_PROXY", env);
+        let host = target.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        Self {
+            origin: proxy.origin().ascii_serialization(),
+            advice: format!("{cause} is set; to connect directly, add {host} to {exceptions}"),
+        }
+    }
+}
+
+/// The lowercase name of a variable takes precedence.
+fn spelling(name: &str, env: Lookup<'_>) -> String {
+    let lowercase = name.to_ascii_lowercase();
+    if env(&lowercase).is_some() { lowercase } else { name.to_owned() }
+}
+
 /// A proxy's URL may contain a password.
 impl fmt::Debug for Proxies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -34,7 +60,7 @@ impl fmt::Debug for Proxies {
 
 impl Proxies {
     pub(super) fn new(env: Lookup<'_>) -> Self {
-        let either = |name: &str| env(&name.to_ascii_lowercase()).or_else(|| env(name));
+        let either = |name: &str| env(&spelling(name, env));
         let metadata = METADATA_URLS.iter().filter_map(|name| {
             let url = Url::parse(&env(name)?).ok()?;
             Some(url.host_str()?.trim_matches(['[', ']']).to_owned())
