@@ -333,9 +333,14 @@ fn mode_2750_lets_the_group_read_the_archive() {
         it.cluster.start_all();
         it.archived(it.put("k", "1"));
         let upload = || {
-            let end = format!("-{:020}-", it.put("k", "2"));
-            let has_write = |path: &std::path::PathBuf| path.to_string_lossy().contains(&end);
-            wait("a log object", || it.objects("log").into_iter().find(has_write))
+            let revision = it.put("k", "2");
+            wait("a log object", || {
+                let status = it.node().client().get("/v1/backups").ok()?.json();
+                let segment =
+                    archive::layout::Segment::parse(status["newest_log_object"].as_str()?, 0)?;
+                let path = Path::new(status["url"].as_str()?).join(&segment.name);
+                (segment.last >= revision).then_some(path)
+            })
         };
         let object = upload();
         let log = object.parent().expect("a directory");
@@ -359,7 +364,7 @@ fn the_log_and_health_report_backups_that_continue_without_a_url() {
         it.archived(it.put("k", "1"));
     };
     let advice = |it: &Fixture| {
-        let health = it.node().client().get("/v1/health").expect("a response").json();
+        let health = it.node().client().get("/v1/cluster/health").expect("a response").json();
         let findings = health["findings"].as_array().expect("findings");
         findings.iter().find(|it| it["name"] == "backup-url-removed").cloned()
     };
