@@ -29,6 +29,7 @@ mod long_reads;
 mod names;
 mod openapi;
 mod owners;
+mod parsing;
 mod pieces;
 mod preflight;
 mod probes;

@@ -10,3 +10,4 @@ pub mod connection;
 pub mod grpc;
 mod platform;
 pub mod request;
+pub mod response;

@@ -13,6 +13,7 @@ use axum::routing::MethodFilter;
 use super::declared::{Declared, routes};
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::accept;
+use mmapd_http::request::extract::has_tag;
 use mmapd_http::request::parameters::query;
 use mmapd_http::request::policy::{Audience, Policy};
 use mmapd_http::request::problem::HttpError;
@@ -42,7 +43,10 @@ fn answer(name: &str, asked: &HeaderMap) -> Result<Response, ApiError> {
     let gzip = file.gzip.filter(|_| accept::takes_gzip(asked));
     let content = gzip.unwrap_or(file.plain);
     let tag = format!("\"{:016x}\"", xxh3_64(content));
-    let is_known = asked.get_all(header::IF_NONE_MATCH).iter().any(|given| is_in(&tag, given));
+    // Weak tags match too (RFC 9110, 13.1.2).
+    let is_known = has_tag(asked, &header::IF_NONE_MATCH, |given| {
+        given == "*" || given.strip_prefix("W/").unwrap_or(given) == tag
+    });
     let mut response = if is_known {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
@@ -60,12 +64,6 @@ fn answer(name: &str, asked: &HeaderMap) -> Result<Response, ApiError> {
     }
     headers.extend(HeaderValue::try_from(tag).map(|tag| (header::ETAG, tag)));
     Ok(response)
-}
-
-/// Whether `tag` is in the client's list. Weak tags match too (RFC 9110, 13.1.2).
-fn is_in(tag: &str, given: &HeaderValue) -> bool {
-    let mut tags = given.to_str().unwrap_or_default().split(',').map(str::trim);
-    tags.any(|one| one == "*" || one.strip_prefix("W/").unwrap_or(one) == tag)
 }
 
 /// Redirects `/ui/` to `/ui`.
@@ -121,16 +119,4 @@ pub(crate) async fn file(context: RequestContext, request: Request) -> Result<Re
     query::<()>(request.uri())?;
     let name = request.uri().path().strip_prefix("/ui/").unwrap_or_default();
     answer(name, request.headers()).map_err(HttpError)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tags_are_compared_weakly() {
-        let given = HeaderValue::from_static("\"a\", W/\"b\"");
-        assert!(is_in("\"a\"", &given) && is_in("\"b\"", &given) && !is_in("\"c\"", &given));
-        assert!(is_in("\"c\"", &HeaderValue::from_static("*")));
-    }
 }

@@ -151,7 +151,11 @@ pub fn conditions(headers: &HeaderMap) -> Result<Conditions, ApiError> {
 }
 
 /// Whether one of the request's headers of this name lists a tag for which `wanted` holds.
-pub fn has_tag(headers: &HeaderMap, name: &header::HeaderName, wanted: fn(&str) -> bool) -> bool {
+pub fn has_tag(
+    headers: &HeaderMap,
+    name: &header::HeaderName,
+    wanted: impl Fn(&str) -> bool,
+) -> bool {
     let lists = headers.get_all(name).iter().filter_map(|list| list.to_str().ok());
     lists.flat_map(|list| list.split(',')).map(str::trim).any(wanted)
 }

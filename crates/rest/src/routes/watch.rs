@@ -24,9 +24,7 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use tokio::time::{Instant, Sleep};
 
-use super::event_source::try_again;
 use super::keys::envelope::{content_type, optional_lease};
-use super::pieces::{LONG, LongValue, Pieces};
 use crate::declared::{Declared, routes};
 use api::answers::{
     WatchChange, WatchDenied, WatchDraining, WatchEvent, WatchKind, WatchLagged, WatchPrev,
@@ -38,6 +36,8 @@ use mmapd_http::request::extract;
 use mmapd_http::request::parameters::{parameters, query};
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::schemas;
+use mmapd_http::response::event_source::{RETRY_MS, try_again};
+use mmapd_http::response::pieces::{LONG, LongValue, Pieces};
 use replica::node::watch::{CachedChange, OmittedValue, PastError, Piece, Revision, Selector};
 use service::admission::Charge;
 use service::watches::{Cursor, CursorError, CutOff};
@@ -53,8 +53,6 @@ pub(crate) fn routes() -> Vec<Declared> {
 const PIECE: usize = 64 << 10;
 /// Rendered changes of at least this length are shared with other watches. Shorter ones are copied.
 const SHARED: usize = 8 << 10;
-/// How long a client should wait before it reconnects, in milliseconds.
-pub(super) const RETRY_MS: u64 = 1000;
 /// Keys and prefixes that one watch may select.
 const SELECTORS_MAX: usize = 1000;
 /// Longer values of a revision that is larger than [`PIECE`] are written in pieces.

@@ -6,20 +6,19 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::search::Search;
 use crate::routes::moment::{self, Moment};
+use mmapd_http::request::list_cursor::{ListCursor, Resume};
 use mmapd_http::request::parameters::{Reading, parameters};
 use mmapd_http::request::schemas;
 use replica::node::Consistency;
 use service::admission::SLICE;
 use service::reads::{ReadOptions, Reader, check_kept};
 use service::{ApiError, RequestContext};
-use state::{ChangedKeys, Item, KEY_MAX, KeyRange, Range, View};
+use state::{ChangedKeys, Item, KeyRange, Range, View};
 use store::StoreError;
 
 parameters! {
@@ -99,14 +98,6 @@ pub(crate) enum ListEntry<'a> {
     Group(&'a [u8]),
 }
 
-/// Where to continue.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Resume {
-    /// Continue after this key, or after all keys with this prefix if `group` is set.
-    key: Vec<u8>,
-    group: bool,
-}
-
 impl Listing {
     pub(crate) fn read(given: ListParameters) -> Result<Self, ApiError> {
         let mut range = range(&given)?;
@@ -127,7 +118,7 @@ impl Listing {
         }
         let mut pinned = None;
         if let Some(cursor) = given.cursor {
-            let cursor = Cursor::decode(&cursor, range.reverse)
+            let cursor = ListCursor::decode(&cursor, range.reverse)
                 .ok_or_else(|| ApiError::BadRequest("this cursor is invalid".into()))?;
             let bound = cursor.resume.bound();
             let same = revision.is_none_or(|revision| revision == cursor.revision);
@@ -244,7 +235,7 @@ impl Listing {
 
     /// The cursor that continues at `resume`.
     pub(crate) fn cursor(&self, resume: Resume, revision: u64) -> String {
-        Cursor { resume, revision }.encode(self.remaining.reverse)
+        ListCursor { resume, revision }.encode(self.remaining.reverse)
     }
 
     /// The part of a key up to and including the first delimiter after the prefix.
@@ -312,57 +303,6 @@ fn is_within(range: &Range, bound: &Bound<Vec<u8>>) -> bool {
     }
 }
 
-impl Resume {
-    /// The start of what is left, or its end in reverse order, which has no groups.
-    fn bound(&self) -> Bound<Vec<u8>> {
-        if !self.group {
-            return Bound::Excluded(self.key.clone());
-        }
-        match Range::prefix(&self.key).end {
-            Bound::Excluded(after) => Bound::Included(after),
-            // All following keys have this prefix, so nothing is left.
-            Bound::Included(_) | Bound::Unbounded => Bound::Excluded(vec![0xff; KEY_MAX + 1]),
-        }
-    }
-}
-
-/// Where to continue, and at which revision.
-#[derive(Debug, PartialEq, Eq)]
-struct Cursor {
-    resume: Resume,
-    revision: u64,
-}
-
-impl Cursor {
-    /// Encodes a format version, the order, the kind, the revision and the key, with a checksum. So
-    /// altered cursors and those of another order are rejected.
-    fn encode(&self, reverse: bool) -> String {
-        let mut bytes = vec![2, u8::from(reverse), u8::from(self.resume.group)];
-        bytes.extend_from_slice(&self.revision.to_le_bytes());
-        bytes.extend_from_slice(&self.resume.key);
-        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
-        URL_SAFE_NO_PAD.encode(bytes)
-    }
-
-    fn decode(text: &str, reverse: bool) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (body, crc) = bytes.split_last_chunk::<4>()?;
-        if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
-            return None;
-        }
-        let (&[shape, order, kind], rest) = body.split_first_chunk::<3>()?;
-        let (revision, key) = rest.split_first_chunk::<8>()?;
-        let group = match kind {
-            0 => false,
-            1 if !reverse => true,
-            _ => return None,
-        };
-        let ours = shape == 2 && order == u8::from(reverse);
-        let resume = Resume { key: key.to_vec(), group };
-        ours.then(|| Self { resume, revision: u64::from_le_bytes(*revision) })
-    }
-}
-
 /// The view to list from, and the revision to show.
 pub(crate) async fn list_view(
     context: &RequestContext,
@@ -391,42 +331,4 @@ pub(crate) async fn list_view(
     check_kept(&view, revision)?;
     context.origin.viewed.set(revision);
     Ok((view, revision))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cursors_survive_and_foreign_ones_are_refused() {
-        let cursor = |key: &[u8], group| Cursor {
-            resume: Resume { key: key.to_vec(), group },
-            revision: 1 << 40 | 7,
-        };
-        let after = cursor(b"a\xff", false).encode(false);
-        assert_eq!(Cursor::decode(&after, false), Some(cursor(b"a\xff", false)));
-        assert_eq!(Cursor::decode(&after, true), None, "another order");
-        let group = cursor(b"a/", true).encode(false);
-        assert_eq!(Cursor::decode(&group, false), Some(cursor(b"a/", true)));
-        assert_eq!(Cursor::decode(&cursor(b"a/", true).encode(true), true), None, "upwards only");
-        for at in 0..after.len() {
-            let mut bad = after.clone().into_bytes();
-            bad[at] = if bad[at] == b'A' { b'B' } else { b'A' };
-            let bad = String::from_utf8(bad).unwrap();
-            assert!(bad == after || Cursor::decode(&bad, false).is_none(), "{bad}");
-        }
-        for bytes in [&b""[..], &[2], &[2, 0, 0], &[2, 0, 0, 1, 2, 3, 4, 5, 6, 7]] {
-            let crc = crc32c::crc32c(bytes).to_le_bytes();
-            let text = URL_SAFE_NO_PAD.encode([bytes, &crc].concat());
-            assert_eq!(Cursor::decode(&text, false), None, "too short");
-        }
-    }
-
-    #[test]
-    fn a_listing_goes_on_after_what_was_shown() {
-        let bound = |key: &[u8], group| Resume { key: key.to_vec(), group }.bound();
-        assert_eq!(bound(b"a", false), Bound::Excluded(b"a".to_vec()));
-        assert_eq!(bound(b"a/", true), Bound::Included(b"a0".to_vec()));
-        assert_eq!(bound(b"\xff", true), Bound::Excluded(vec![0xff; KEY_MAX + 1]), "nothing");
-    }
 }

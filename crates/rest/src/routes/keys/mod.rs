@@ -5,10 +5,8 @@ pub(crate) mod envelope;
 pub(crate) mod lines;
 pub(crate) mod list;
 mod listing;
-mod range;
 pub(crate) mod read;
 mod search;
-mod value;
 mod wait;
 
 use axum::Json;

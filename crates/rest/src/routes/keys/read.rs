@@ -11,15 +11,17 @@ use tokio::time::Instant;
 
 use super::envelope::{BYTES, RawValue, content_type, entry_json};
 use super::wait::{self, Wait};
-use super::{KeyInPath, PREFIX, range, value};
+use super::{KeyInPath, PREFIX};
 use crate::routes::moment::{self, Moment};
 use crate::routes::redirect::leader_redirect;
 use api::answers::Envelope;
+use mmapd_http::request::byte_range;
 use mmapd_http::request::counted_body::counted_response;
 use mmapd_http::request::layer::Waited;
 use mmapd_http::request::parameters::{Reading, parameters, query};
 use mmapd_http::request::problem::{HttpError, etag};
 use mmapd_http::request::{accept, extract};
+use mmapd_http::response::value;
 use service::reads::{check_kept, long_read};
 use service::{ApiError, Reader, RequestContext, admission};
 use state::{Conditions, KeyRange, Record, Tags, View};
@@ -172,7 +174,7 @@ impl KeyLookup {
         // Only GET has ranges (RFC 9110, 14.2).
         let size = record.value.len();
         let part = match self.head.method {
-            Method::GET => range::wanted(headers, record.mod_revision, size)?,
+            Method::GET => byte_range::wanted(headers, record.mod_revision, size)?,
             _ => None,
         };
         let mut response = self.raw(view, &record, part)?;

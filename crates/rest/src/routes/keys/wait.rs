@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use mmapd_http::connection::InFlightPermit;
 use mmapd_http::request::extract::has_tag;
 use mmapd_http::request::layer::Waited;
+use mmapd_http::request::prefer::preferred_wait;
 use mmapd_http::request::problem::HttpError;
 use replica::node::Consistency;
 use service::reads::ReadOptions;
@@ -27,7 +28,7 @@ const ABSENT: &str = "\"absent\"";
 /// The response for a missing key. Only a long poll gets an `ETag`, because other clients may
 /// conclude from one that the key exists.
 pub(super) fn missing_key(headers: &HeaderMap) -> Result<Response, ApiError> {
-    preferred(headers).ok_or(ApiError::NoKey)?;
+    preferred_wait(headers).ok_or(ApiError::NoKey)?;
     Ok(([(header::ETAG, ABSENT)], HttpError(ApiError::NoKey)).into_response())
 }
 
@@ -51,7 +52,7 @@ impl Wait {
         known: &Tags,
         start: Instant,
     ) -> Result<Option<Self>, ApiError> {
-        let Some(preference) = preferred(headers) else { return Ok(None) };
+        let Some(preference) = preferred_wait(headers) else { return Ok(None) };
         let most = context.config.limits.max_timeout;
         let granted = preference.min(context.timeout(Some(timeout.unwrap_or(most)))?);
         let is_absent = |tag: &str| tag.strip_prefix("W/").unwrap_or(tag) == ABSENT;
@@ -111,45 +112,6 @@ impl Wait {
             (_, None) => self.knows_absence,
             (Tags::Any, Some(_)) => true,
             (Tags::Revisions(known), Some(revision)) => known.contains(&revision),
-        }
-    }
-}
-
-/// `wait` of the first `Prefer` that has one. An invalid one is ignored.
-fn preferred(headers: &HeaderMap) -> Option<Duration> {
-    let lists = headers.get_all("prefer").iter().filter_map(|list| list.to_str().ok());
-    let mut preferences = lists.flat_map(|list| list.split(',')).filter_map(|preference| {
-        let (name, value) = preference.split(';').next()?.split_once('=')?;
-        name.trim().eq_ignore_ascii_case("wait").then_some(value.trim())
-    });
-    let value = preferences.next()?;
-    let quoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    let digits = quoted.unwrap_or(value);
-    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    Some(Duration::from_secs(digits.parse().unwrap_or(u64::MAX)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wishes_are_read_as_rfc_7240_says() {
-        let read = |lists: &[&'static str]| {
-            let mut headers = HeaderMap::new();
-            for list in lists {
-                headers.append("prefer", HeaderValue::from_static(list));
-            }
-            preferred(&headers).map(|wait| wait.as_secs())
-        };
-        assert_eq!(read(&["wait=30"]), Some(30));
-        assert_eq!(read(&["respond-async, Wait = \"7\"; x=1"]), Some(7));
-        assert_eq!(read(&["respond-async", "wait=1, wait=2"]), Some(1), "the first counts");
-        assert_eq!(read(&["wait=99999999999999999999999"]), Some(u64::MAX));
-        for none in ["wait", "wait=", "wait=-1", "wait=1.5", "wait=x", "waits=1", ""] {
-            assert_eq!(read(&[none]), None, "{none}");
         }
     }
 }

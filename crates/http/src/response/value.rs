@@ -16,13 +16,13 @@ use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use tokio::time::Instant;
 
-use mmapd_http::request::counted_body::counted_response;
+use crate::request::counted_body::counted_response;
 use service::ApiError;
 use service::admission::ByteShare;
 use state::{Record, View};
 
 /// Values up to this length are copied.
-pub(crate) const COPIED: usize = 64 << 10;
+pub const COPIED: usize = 64 << 10;
 /// How much the connection gets at once. Each slice pins the snapshot until it is sent.
 const SLICE: usize = 256 << 10;
 
@@ -30,12 +30,12 @@ const SLICE: usize = 256 << 10;
 const PIN_LIMIT: Duration = Duration::from_secs(10);
 
 /// Finds the newest state, if the caller can still read it.
-pub(crate) type Newest = Box<dyn Fn() -> Option<View> + Send>;
+pub type Newest = Box<dyn Fn() -> Option<View> + Send>;
 
 /// A response with a part of the value of `key`. `record` is its current record in `view`, or an
 /// earlier one. Earlier values are copied, since only current ones can be pinned. Copies count in
 /// `share`.
-pub(crate) fn response(
+pub fn response(
     view: &View,
     key: &Bytes,
     record: &Record<'_>,

@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use axum::http::{HeaderMap, header};
 
-use mmapd_http::request::problem::etag;
+use crate::request::problem::etag;
 use service::ApiError;
 
 /// The requested range of a value with `size` bytes at `revision`. `None`: the whole value.
-pub(crate) fn wanted(
+pub fn wanted(
     headers: &HeaderMap,
     revision: u64,
     size: usize,

@@ -15,7 +15,7 @@ use service::ApiError;
 use state::View;
 
 /// Values up to this length are written at once.
-pub(crate) const LONG: usize = 64 << 10;
+pub const LONG: usize = 64 << 10;
 /// Bytes of a value that are written at once. Base64 takes them in groups of three.
 const PART: usize = 48 << 10;
 /// The target size of a piece.
@@ -25,7 +25,7 @@ const EMPTY: &[u8] = b"\"value\":\"\"";
 
 /// Text that is not sent yet.
 #[derive(Debug, Default)]
-pub(crate) struct Pieces(VecDeque<Piece>);
+pub struct Pieces(VecDeque<Piece>);
 
 #[derive(Debug)]
 enum Piece {
@@ -35,7 +35,7 @@ enum Piece {
 
 /// The rest of a value, as the inside of a string in JSON.
 #[derive(Clone, Debug)]
-pub(crate) struct LongValue {
+pub struct LongValue {
     key: Bytes,
     /// The value is the one that the key has after this revision.
     revision: u64,
@@ -46,18 +46,18 @@ pub(crate) struct LongValue {
 
 impl LongValue {
     /// The `value` that `key` has after `revision`.
-    pub(crate) fn new(key: &[u8], revision: u64, value: &[u8]) -> Self {
+    pub fn new(key: &[u8], revision: u64, value: &[u8]) -> Self {
         Self::of(key, revision, OmittedValue::of(value))
     }
 
     /// The same for a value that is not in memory.
-    pub(crate) fn of(key: &[u8], revision: u64, value: OmittedValue) -> Self {
+    pub fn of(key: &[u8], revision: u64, value: OmittedValue) -> Self {
         let OmittedValue { len, is_text } = value;
         Self { key: Bytes::copy_from_slice(key), revision, at: 0, len, is_text }
     }
 
     /// Whether the value is written as text, not in base64.
-    pub(crate) fn is_text(&self) -> bool {
+    pub fn is_text(&self) -> bool {
         self.is_text
     }
 
@@ -87,12 +87,12 @@ impl LongValue {
 }
 
 impl Pieces {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The memory of all pieces but the first.
-    pub(crate) fn later_bytes(&self) -> u64 {
+    pub fn later_bytes(&self) -> u64 {
         let bytes = |piece: &Piece| match piece {
             Piece::Text(text) => size_of::<Piece>() + text.len(),
             Piece::Value(value) => size_of::<Piece>() + value.key.len(),
@@ -100,7 +100,7 @@ impl Pieces {
         self.0.iter().skip(1).map(bytes).sum::<usize>() as u64
     }
 
-    pub(crate) fn push(&mut self, text: impl Into<Bytes>) {
+    pub fn push(&mut self, text: impl Into<Bytes>) {
         let text = text.into();
         if !text.is_empty() {
             self.0.push_back(Piece::Text(text));
@@ -109,7 +109,7 @@ impl Pieces {
 
     /// Adds JSON in which some fields named `value` are empty. `values` has one entry for each of
     /// them, in their order. `None`: it stays empty.
-    pub(crate) fn push_json(
+    pub fn push_json(
         &mut self,
         json: impl Into<Bytes>,
         values: impl IntoIterator<Item = Option<LongValue>>,
@@ -131,7 +131,7 @@ impl Pieces {
     }
 
     /// The next text, if it can be sent as it is.
-    pub(crate) fn pop_text(&mut self) -> Option<Bytes> {
+    pub fn pop_text(&mut self) -> Option<Bytes> {
         match self.0.pop_front()? {
             Piece::Text(text) => Some(text),
             value @ Piece::Value(_) => {
@@ -145,7 +145,7 @@ impl Pieces {
     ///
     /// # Errors
     /// `Compacted`: the history no longer has a value. `Damaged`.
-    pub(crate) fn next(&mut self, view: &View) -> Result<Vec<u8>, ApiError> {
+    pub fn next(&mut self, view: &View) -> Result<Vec<u8>, ApiError> {
         let mut out = Vec::new();
         while out.len() < PIECE
             && let Some(first) = self.0.front_mut()

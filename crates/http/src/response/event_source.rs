@@ -4,20 +4,18 @@
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 
-use super::watch::RETRY_MS;
-use mmapd_http::request::accept;
+use crate::request::accept;
 use service::ApiError;
+
+/// How long a client should wait before it reconnects, in milliseconds.
+pub const RETRY_MS: u64 = 1000;
 
 /// Replaces a transient error with an empty stream if the client is a browser's `EventSource`. The
 /// browser then reconnects and asks for the changes after `resume`.
 ///
 /// # Errors
 /// The same error if the client is another one, or if trying again does not help.
-pub(crate) fn try_again(
-    headers: &HeaderMap,
-    resume: u64,
-    error: ApiError,
-) -> Result<Response, ApiError> {
+pub fn try_again(headers: &HeaderMap, resume: u64, error: ApiError) -> Result<Response, ApiError> {
     if !error.is_retryable() || !is_event_source(headers) {
         return Err(error);
     }

@@ -1,0 +1,109 @@
+//! The opaque cursor with which a client requests the next page of a listing.
+
+use std::ops::Bound;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use state::{KEY_MAX, Range};
+
+/// Where to continue.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Resume {
+    /// Continue after this key, or after all keys with this prefix if `group` is set.
+    pub key: Vec<u8>,
+    pub group: bool,
+}
+
+impl Resume {
+    /// The start of what is left, or its end in reverse order, which has no groups.
+    pub fn bound(&self) -> Bound<Vec<u8>> {
+        if !self.group {
+            return Bound::Excluded(self.key.clone());
+        }
+        match Range::prefix(&self.key).end {
+            Bound::Excluded(after) => Bound::Included(after),
+            // All following keys have this prefix, so nothing is left.
+            Bound::Included(_) | Bound::Unbounded => Bound::Excluded(vec![0xff; KEY_MAX + 1]),
+        }
+    }
+}
+
+/// Where to continue, and at which revision.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ListCursor {
+    pub resume: Resume,
+    pub revision: u64,
+}
+
+impl ListCursor {
+    /// Encodes a format version, the order, the kind, the revision and the key, with a checksum. So
+    /// altered cursors and those of another order are rejected.
+    pub fn encode(&self, reverse: bool) -> String {
+        let mut bytes = vec![2, u8::from(reverse), u8::from(self.resume.group)];
+        bytes.extend_from_slice(&self.revision.to_le_bytes());
+        bytes.extend_from_slice(&self.resume.key);
+        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    pub fn decode(text: &str, reverse: bool) -> Option<Self> {
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (body, crc) = bytes.split_last_chunk::<4>()?;
+        if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
+            return None;
+        }
+        let (&[shape, order, kind], rest) = body.split_first_chunk::<3>()?;
+        let (revision, key) = rest.split_first_chunk::<8>()?;
+        let group = match kind {
+            0 => false,
+            1 if !reverse => true,
+            _ => return None,
+        };
+        let ours = shape == 2 && order == u8::from(reverse);
+        let resume = Resume { key: key.to_vec(), group };
+        ours.then(|| Self { resume, revision: u64::from_le_bytes(*revision) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursors_survive_and_foreign_ones_are_refused() {
+        let cursor = |key: &[u8], group| ListCursor {
+            resume: Resume { key: key.to_vec(), group },
+            revision: 1 << 40 | 7,
+        };
+        let after = cursor(b"a\xff", false).encode(false);
+        assert_eq!(ListCursor::decode(&after, false), Some(cursor(b"a\xff", false)));
+        assert_eq!(ListCursor::decode(&after, true), None, "another order");
+        let group = cursor(b"a/", true).encode(false);
+        assert_eq!(ListCursor::decode(&group, false), Some(cursor(b"a/", true)));
+        assert_eq!(
+            ListCursor::decode(&cursor(b"a/", true).encode(true), true),
+            None,
+            "upwards only"
+        );
+        for at in 0..after.len() {
+            let mut bad = after.clone().into_bytes();
+            bad[at] = if bad[at] == b'A' { b'B' } else { b'A' };
+            let bad = String::from_utf8(bad).unwrap();
+            assert!(bad == after || ListCursor::decode(&bad, false).is_none(), "{bad}");
+        }
+        for bytes in [&b""[..], &[2], &[2, 0, 0], &[2, 0, 0, 1, 2, 3, 4, 5, 6, 7]] {
+            let crc = crc32c::crc32c(bytes).to_le_bytes();
+            let text = URL_SAFE_NO_PAD.encode([bytes, &crc].concat());
+            assert_eq!(ListCursor::decode(&text, false), None, "too short");
+        }
+    }
+
+    #[test]
+    fn a_listing_goes_on_after_what_was_shown() {
+        let bound = |key: &[u8], group| Resume { key: key.to_vec(), group }.bound();
+        assert_eq!(bound(b"a", false), Bound::Excluded(b"a".to_vec()));
+        assert_eq!(bound(b"a/", true), Bound::Included(b"a0".to_vec()));
+        assert_eq!(bound(b"\xff", true), Bound::Excluded(vec![0xff; KEY_MAX + 1]), "nothing");
+    }
+}
