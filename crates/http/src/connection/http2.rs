@@ -15,30 +15,32 @@
 //! cannot send the response to a `PING` or to `SETTINGS`.
 
 use std::future::{pending, poll_fn};
-use std::pin::pin;
+use std::ops::ControlFlow;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use axum::http::Request;
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use h2::Reason;
-use h2::server::Builder;
+use h2::server::{Builder, SendResponse};
+use h2::{Reason, RecvStream};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::Routes;
 use super::arrival::{Client, head_bytes};
-use super::batch::Batcher;
-use super::buffered::{Buffered, Metered};
+use super::batch::{Batcher, Job};
+use super::buffered::Metered;
 use super::cork::{Corked, Flusher, cork};
 use super::deadlines::{AHEAD_MAX, LINGER};
 use super::guard::ConnectionGuard;
 use super::limits::ConnectionPermit;
 use super::responder::{RequestBody, Responder, SEND_BUFFER, StreamRequest};
 use super::stream::Stream;
-use super::streams::{Streams, WINDOWS};
+use super::streams::{CONNECTION_WINDOW, STREAM_WINDOW, Streams};
 use super::table::Connection;
 use replica::repoll::repolled;
 use service::admission::{Charge, Purpose};
@@ -46,13 +48,16 @@ use settings::Config;
 
 /// How the preface of a client begins (RFC 9113, 3.4). No method of HTTP/1.1 does.
 pub(super) const PREFACE: &[u8] = b"PRI";
-/// The limits of an unauthenticated connection: concurrent requests, and requests in total. It gets
-/// a GOAWAY after a quarter of those.
-const UNAUTHENTICATED: (usize, usize) = (32, 512);
+/// The most concurrent requests on an unauthenticated connection.
+const UNAUTHENTICATED_CONCURRENT: usize = 32;
+/// The most requests on an unauthenticated connection. It gets a GOAWAY after a quarter of them.
+const UNAUTHENTICATED_TOTAL: usize = 512;
 /// Memory that `h2` may use to buffer small frames. Lease renewals can fill a stream's window.
 const SMALL_FRAMES: usize = 4 << 20;
-/// The memory of a stream with a small request and response, and of each header without its text.
-const STREAM_BYTES: (u64, u64) = (10 << 10, 128);
+/// The memory of a stream with a small request and response.
+const STREAM_BYTES: u64 = 10 << 10;
+/// The memory of a header, without its text.
+const HEADER_BYTES: u64 = 128;
 
 /// Responses are flushed in groups of this size, so the client processes one group while the node
 /// produces the next.
@@ -97,129 +102,266 @@ async fn take_requests(
     permit: ConnectionPermit,
     is_stopped: &AtomicBool,
 ) -> Result<(), h2::Error> {
-    let (limits, http) = (&config.limits, &config.http);
+    let streams = Arc::new(Streams::new(config.limits.streams));
+    client.streams = Some(Arc::clone(&streams));
+    let stream = Metered::new(stream, Arc::clone(&streams.buffered));
+    let handshake = timeout(config.http.header_timeout, builder(&config).handshake(stream));
+    let Ok(connection) = handshake.await else { return Ok(()) };
+    let responder = &Responder { routes, client, config, streams };
+    let Responder { config, streams, .. } = responder;
+    let mut session = Session {
+        incoming: Incoming {
+            connection: connection?,
+            streams,
+            guard: ConnectionGuard::new(&permit.connection, streams, config.limits.streams),
+            window: CONNECTION_WINDOW,
+        },
+        handlers: Handlers {
+            responder,
+            start: |job: Job| job.run(responder),
+            running: FuturesUnordered::new(),
+            batcher: Batcher::default(),
+        },
+        connection: &permit.connection,
+        streams,
+        config,
+        // gRPC clients connect long before their first call.
+        idle_timer: pin!(sleep(config.http.idle_timeout)),
+        is_closing: false,
+        must_flush: false,
+        unauthenticated_requests: 0,
+    };
+    let ending = session.run(flusher, is_stopped).await;
+    // Notify the handlers. The connection keeps its permit until they finish.
+    drop(session.incoming);
+    session.handlers.running.count().await;
+    ending
+}
+
+fn builder(config: &Config) -> Builder {
+    let limits = &config.limits;
     let announced = (limits.streams.saturating_add(limits.watches))
         .saturating_add(config.etcd.streams)
         .min(i32::MAX.cast_unsigned());
-    let streams = Arc::new(Streams::new(limits.streams));
-    client.streams = Some(Arc::clone(&streams));
-    let responder =
-        Responder { routes, client, config: Arc::clone(&config), streams: Arc::clone(&streams) };
-    let handshake = Builder::new()
+    let mut builder = Builder::new();
+    builder
         .max_concurrent_streams(announced)
         .max_pending_accept_reset_streams(limits.streams as usize)
         // Above the configured limit, so that the request layer can reject the headers with a
         // reason.
         .max_header_list_size(u32::try_from(2 * limits.header_bytes).unwrap_or(u32::MAX))
-        .initial_window_size(WINDOWS.0)
-        .initial_connection_window_size(WINDOWS.1)
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .data_frame_budget(SMALL_FRAMES)
-        .max_send_buffer_size(SEND_BUFFER)
-        .handshake(Metered::new(stream, Arc::clone(&streams.buffered)));
-    let Ok(connection) = timeout(http.header_timeout, handshake).await else { return Ok(()) };
-    let (mut connection, mut handlers) = (connection?, FuturesUnordered::new());
-    // Clients of gRPC connect long before their first call.
-    let wait = http.idle_timeout;
-    let (mut idle, mut is_closing) = (pin!(sleep(wait)), false);
-    let mut batcher = Batcher::default();
-    let (mut has_answers, mut window, mut unauthenticated) = (false, WINDOWS.1, 0);
-    let buffered = &streams.buffered;
-    let mut guard = ConnectionGuard::new(&permit.connection, &streams, limits.streams);
-    let ending = loop {
-        permit.connection.note_streams(handlers.len());
-        let is_idle = handlers.is_empty() && batcher.is_empty();
-        let accept = poll_fn(|context| {
-            if streams.window() != window {
-                window = streams.window();
-                connection.set_target_window_size(window);
-            }
-            buffered.begin_poll();
-            let accepted = connection.poll_accept(context);
-            if accepted.is_pending() {
-                buffered.end_poll(!is_idle);
-            }
-            let must_close = !guard.charge_buffers(u64::from(window) + SMALL_FRAMES as u64)
-                || (accepted.is_pending() && guard.blocks_watches(context));
-            if must_close { Poll::Ready(None) } else { accepted }
-        });
-        let run = async {
-            if let Some(job) = batcher.take() {
-                handlers.push(job.run(&responder));
-            }
-            run_group(&mut handlers, buffered).await;
-        };
-        let closes = tokio::select! {
-            biased;
-            () = wait_until(|| is_stopped.load(Ordering::Relaxed)), if !is_closing => true,
-            () = &mut idle, if is_idle => if is_closing { break Ok(()) } else { true },
-            accepted = accept => match accepted {
-                // A stream that the client has reset may still have its handler.
-                Some(Ok((_, mut respond))) if streams.abandoned() / 2 >= limits.streams => {
-                    respond.send_reset(Reason::REFUSED_STREAM);
-                    true
+        .max_send_buffer_size(SEND_BUFFER);
+    builder
+}
+
+/// A connection after its handshake.
+struct Session<'a, S, F> {
+    incoming: Incoming<'a>,
+    handlers: Handlers<'a, S, F>,
+    connection: &'a Connection,
+    streams: &'a Streams,
+    config: &'a Config,
+    idle_timer: Pin<&'a mut Sleep>,
+    /// Whether a GOAWAY was sent.
+    is_closing: bool,
+    /// Whether a group of responses is complete while other handlers still run.
+    must_flush: bool,
+    unauthenticated_requests: usize,
+}
+
+impl<S: Fn(Job) -> F, F: Future<Output = usize>> Session<'_, S, F> {
+    async fn run(
+        &mut self,
+        flusher: &Flusher<Stream>,
+        is_stopped: &AtomicBool,
+    ) -> Result<(), h2::Error> {
+        let buffered = &self.streams.buffered;
+        loop {
+            self.connection.note_streams(self.handlers.running.len());
+            let is_idle = self.handlers.is_empty();
+            tokio::select! {
+                biased;
+                () = wait_until(|| is_stopped.load(Ordering::Relaxed)), if !self.is_closing => {
+                    self.go_away();
                 }
-                Some(Ok((request, mut respond))) if permit.connection.end_wait() => {
-                    if guard.exceeds_resets(&mut respond) {
-                        telemetry::log!(DEBUG, "too many streams were reset before they began");
-                        break Ok(());
+                () = &mut self.idle_timer, if is_idle => {
+                    if self.is_closing {
+                        return Ok(());
                     }
-                    let request = request.map(|body| RequestBody::new(body, buffered));
-                    if !streams.is_authenticated() {
-                        // The requests so far may have credentials, or may be finished at once.
-                        while let Some(count) = handlers.next().now_or_never().flatten() {
-                            buffered.note_responses(count);
+                    self.go_away();
+                }
+                accepted = poll_fn(|context| self.incoming.poll_accept(context, is_idle)) => {
+                    match accepted {
+                        Some(Ok((request, respond))) => {
+                            if self.on_stream(request, respond).is_break() {
+                                return Ok(());
+                            }
                         }
+                        Some(Err(error)) => return Err(error),
+                        None => return Ok(()),
                     }
-                    unauthenticated = if streams.is_authenticated() { 0 } else { unauthenticated + 1 };
-                    let (at_once, total) = UNAUTHENTICATED;
-                    if unauthenticated > 0 && (handlers.len() >= at_once || unauthenticated > total) {
-                        telemetry::log!(DEBUG, "too many requests without credentials on one connection");
-                        break Ok(());
-                    }
-                    let is_alone = handlers.is_empty() && batcher.is_empty();
-                    let memory = stream_charge(&permit.connection, &streams, &request, is_alone);
-                    if let Some(memory) = memory.filter(|_| !streams.is_jammed(limits.streams)) {
-                        let request = StreamRequest::new(request, respond, memory);
-                        if let Some(job) = batcher.push(&responder, request) {
-                            handlers.push(job.run(&responder));
-                        }
-                    } else {
-                        respond.send_reset(Reason::REFUSED_STREAM);
-                        buffered.note_responses(1);
-                    }
-                    unauthenticated > total / 4
                 }
-                Some(Ok(_)) | None => break Ok(()),
-                Some(Err(error)) => break Err(error),
-            },
-            // `accept` has written the responses.
-            () = flusher.flush_now(), if has_answers => {
-                has_answers = false;
-                false
-            }
-            () = run, if !is_idle => {
-                has_answers = !handlers.is_empty();
-                if !has_answers {
-                    permit.connection.begin_wait();
-                    idle.as_mut().reset(Instant::now() + if is_closing { LINGER } else { wait });
+                // `poll_accept` has written the responses.
+                () = flusher.flush_now(), if self.must_flush => self.must_flush = false,
+                () = self.handlers.run_group(), if !is_idle => self.on_group_finished(),
+                () = wait_until(|| buffered.is_round_over()) => {
+                    tokio::task::yield_now().await;
+                    buffered.begin_round();
                 }
-                false
             }
-            () = wait_until(|| buffered.is_round_over()) => {
-                tokio::task::yield_now().await;
-                buffered.begin_round();
-                false
-            }
-        };
-        if closes && !std::mem::replace(&mut is_closing, true) {
-            connection.graceful_shutdown();
-            idle.as_mut().reset(Instant::now() + LINGER);
         }
-    };
-    // Notify the handlers. The connection keeps its permit until they finish.
-    drop(connection);
-    handlers.count().await;
-    ending
+    }
+
+    /// Starts or refuses a new stream. `Break` closes the connection at once.
+    fn on_stream(
+        &mut self,
+        request: Request<RecvStream>,
+        mut respond: SendResponse<Bytes>,
+    ) -> ControlFlow<()> {
+        let streams = self.streams;
+        let slots = self.config.limits.streams;
+        // A stream that the client has reset may still have its handler.
+        if streams.abandoned() / 2 >= slots {
+            respond.send_reset(Reason::REFUSED_STREAM);
+            self.go_away();
+            return ControlFlow::Continue(());
+        }
+        if !self.connection.end_wait() {
+            return ControlFlow::Break(());
+        }
+        if self.incoming.guard.exceeds_resets(&mut respond) {
+            telemetry::log!(DEBUG, "too many streams were reset before they began");
+            return ControlFlow::Break(());
+        }
+        let request = request.map(|body| RequestBody::new(body, &streams.buffered));
+        if self.exceeds_unauthenticated_requests() {
+            telemetry::log!(DEBUG, "too many requests without credentials on one connection");
+            return ControlFlow::Break(());
+        }
+        let memory = stream_charge(self.connection, streams, &request, self.handlers.is_empty());
+        if let Some(memory) = memory.filter(|_| !streams.is_jammed(slots)) {
+            self.handlers.push(StreamRequest::new(request, respond, memory));
+        } else {
+            respond.send_reset(Reason::REFUSED_STREAM);
+            streams.buffered.note_responses(1);
+        }
+        if self.unauthenticated_requests > UNAUTHENTICATED_TOTAL / 4 {
+            self.go_away();
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Counts a new request if the connection is unauthenticated, and returns whether it is one
+    /// too many.
+    fn exceeds_unauthenticated_requests(&mut self) -> bool {
+        if !self.streams.is_authenticated() {
+            // The requests so far may have credentials, or may be finished at once.
+            self.handlers.run_ready();
+        }
+        if self.streams.is_authenticated() {
+            self.unauthenticated_requests = 0;
+            return false;
+        }
+        self.unauthenticated_requests += 1;
+        self.handlers.running.len() >= UNAUTHENTICATED_CONCURRENT
+            || self.unauthenticated_requests > UNAUTHENTICATED_TOTAL
+    }
+
+    fn on_group_finished(&mut self) {
+        self.must_flush = !self.handlers.running.is_empty();
+        if !self.must_flush {
+            self.connection.begin_wait();
+            self.restart_idle_timer();
+        }
+    }
+
+    /// Begins a graceful shutdown, unless one has begun.
+    fn go_away(&mut self) {
+        if !std::mem::replace(&mut self.is_closing, true) {
+            self.incoming.connection.graceful_shutdown();
+            self.restart_idle_timer();
+        }
+    }
+
+    fn restart_idle_timer(&mut self) {
+        let limit = if self.is_closing { LINGER } else { self.config.http.idle_timeout };
+        self.idle_timer.as_mut().reset(Instant::now() + limit);
+    }
+}
+
+type Accepted = Result<(Request<RecvStream>, SendResponse<Bytes>), h2::Error>;
+
+/// The source of new streams.
+struct Incoming<'a> {
+    connection: h2::server::Connection<Metered<Corked<Stream>>, Bytes>,
+    streams: &'a Streams,
+    guard: ConnectionGuard<'a>,
+    /// The connection window that `h2` was last given.
+    window: u32,
+}
+
+impl Incoming<'_> {
+    /// Reads and writes frames until a stream arrives. `None`: the connection has ended, or must end.
+    fn poll_accept(&mut self, context: &mut Context<'_>, is_idle: bool) -> Poll<Option<Accepted>> {
+        if self.streams.window() != self.window {
+            self.window = self.streams.window();
+            self.connection.set_target_window_size(self.window);
+        }
+        self.streams.buffered.begin_poll();
+        let accepted = self.connection.poll_accept(context);
+        if accepted.is_pending() {
+            self.streams.buffered.end_poll(!is_idle);
+        }
+        let must_close = !self.guard.charge_buffers(u64::from(self.window) + SMALL_FRAMES as u64)
+            || (accepted.is_pending() && self.guard.blocks_watches(context));
+        if must_close { Poll::Ready(None) } else { accepted }
+    }
+}
+
+/// The requests in progress.
+struct Handlers<'a, S, F> {
+    responder: &'a Responder,
+    /// Calls [`Job::run`], whose future cannot be named without boxing it.
+    start: S,
+    running: FuturesUnordered<F>,
+    batcher: Batcher,
+}
+
+impl<S: Fn(Job) -> F, F: Future<Output = usize>> Handlers<'_, S, F> {
+    fn is_empty(&self) -> bool {
+        self.running.is_empty() && self.batcher.is_empty()
+    }
+
+    fn push(&mut self, request: Box<StreamRequest>) {
+        if let Some(job) = self.batcher.push(self.responder, request) {
+            self.running.push((self.start)(job));
+        }
+    }
+
+    /// Runs the handlers as far as they get without waiting.
+    fn run_ready(&mut self) {
+        while let Some(responses) = self.running.next().now_or_never().flatten() {
+            self.responder.streams.buffered.note_responses(responses);
+        }
+    }
+
+    /// Closes the open batch, and runs the handlers until they have sent [`ANSWERS`] responses, or
+    /// all are finished.
+    async fn run_group(&mut self) {
+        if let Some(job) = self.batcher.take() {
+            self.running.push((self.start)(job));
+        }
+        let mut sent = 0;
+        while sent < ANSWERS
+            && let Some(responses) = self.running.next().await
+        {
+            sent += responses;
+            self.responder.streams.buffered.note_responses(responses);
+        }
+    }
 }
 
 /// Completes once `condition` holds. It registers no waker, so only this task may make it true.
@@ -236,7 +378,7 @@ fn stream_charge(
     is_alone: bool,
 ) -> Option<(Charge, Option<OwnedSemaphorePermit>)> {
     let headers = request.headers().len() as u64;
-    let bytes = STREAM_BYTES.0 + headers * STREAM_BYTES.1 + head_bytes(request);
+    let bytes = STREAM_BYTES + headers * HEADER_BYTES + head_bytes(request);
     let purpose = if streams.has_queue() { Purpose::Waiting } else { Purpose::Essential };
     let mut charge = connection.charge();
     if charge.try_resize(bytes, purpose).is_ok() {
@@ -245,18 +387,4 @@ fn stream_charge(
     let overdraft = streams.try_overdraft().filter(|_| is_alone || streams.is_authenticated())?;
     charge.resize(bytes);
     Some((charge, Some(overdraft)))
-}
-
-/// Runs the handlers until they have sent [`ANSWERS`] responses, or all are finished.
-async fn run_group(
-    handlers: &mut FuturesUnordered<impl Future<Output = usize>>,
-    buffered: &Buffered,
-) {
-    let mut sent = 0;
-    while sent < ANSWERS
-        && let Some(responses) = handlers.next().await
-    {
-        sent += responses;
-        buffered.note_responses(responses);
-    }
 }

@@ -7,8 +7,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::buffered::Buffered;
 
-/// The flow control windows: per stream, and per connection.
-pub(super) const WINDOWS: (u32, u32) = (128 << 10, 1 << 20);
+/// The flow control window of each stream.
+pub(super) const STREAM_WINDOW: u32 = 128 << 10;
+/// The flow control window of a connection on which no stream waits.
+pub(super) const CONNECTION_WINDOW: u32 = 1 << 20;
 /// The window of the connection grows for at most this many streams that wait for a slot.
 const QUEUED_MAX: u32 = 56;
 /// The most streams that wait for a slot while the client does not read its responses.
@@ -127,7 +129,7 @@ impl Streams {
     pub(super) fn window(&self) -> u32 {
         let queued = self.queued.load(Ordering::Relaxed).min(QUEUED_MAX);
         let waiting = queued + self.paused.load(Ordering::Relaxed);
-        waiting.saturating_mul(WINDOWS.0).saturating_add(WINDOWS.1).min(1 << 30)
+        waiting.saturating_mul(STREAM_WINDOW).saturating_add(CONNECTION_WINDOW).min(1 << 30)
     }
 
     /// Notes that a caller with some permission uses this connection.
