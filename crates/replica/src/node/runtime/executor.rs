@@ -77,8 +77,6 @@ struct Executor<T> {
     left: AtomicBool,
     /// What may wait for a later step, as of the end of the last one: [`COMMANDS`], [`READS`].
     batching: AtomicU8,
-    /// Commands have recently arrived concurrently. This is only a hint for [`Inbox::submit`].
-    has_concurrent_commands: AtomicBool,
     node_thread: OnceLock<Thread>,
 }
 
@@ -113,7 +111,6 @@ impl<T: Runnable> Inbox<T> {
             node: Mutex::new(None),
             left: AtomicBool::new(false),
             batching: AtomicU8::new(0),
-            has_concurrent_commands: AtomicBool::new(false),
             node_thread: OnceLock::new(),
         };
         (Self { sender, executor: Arc::new(executor) }, receiver)
@@ -145,7 +142,6 @@ impl<T: Runnable> Inbox<T> {
     /// Like [`Inbox::try_send`], for tasks that many requests submit at the same time. It yields to
     /// the runtime first, so that one step handles the tasks of all requests that are ready. The
     /// yield costs some thousand instructions. A step, a sync or a round of heartbeats costs more.
-    /// Commands that arrive one at a time do not yield, until one of them has to wait for a sync.
     ///
     /// A request that is dropped while it yields runs no step. No client waits for its task then,
     /// and the next step finds it, after a tick at the latest.
@@ -156,24 +152,14 @@ impl<T: Runnable> Inbox<T> {
         let queued = self.put(task);
         async move {
             queued?;
-            let concurrent = &self.executor.has_concurrent_commands;
-            let is_alone = batch == COMMANDS && !concurrent.load(Ordering::Relaxed);
             if self.can_wait(batch) {
-                if is_alone {
-                    concurrent.store(true, Ordering::Relaxed);
-                }
                 return Ok(());
             }
-            if !is_alone {
-                tokio::task::yield_now().await;
-                match self.sender.max_capacity() - self.sender.capacity() {
-                    // Another thread has taken the task and runs the step.
-                    0 => return Ok(()),
-                    1 if batch == COMMANDS => concurrent.store(false, Ordering::Relaxed),
-                    _ => {}
-                }
+            tokio::task::yield_now().await;
+            // An empty inbox means that another thread has taken the task and runs the step.
+            if self.sender.capacity() < self.sender.max_capacity() {
+                self.run_unless_batched(batch);
             }
-            self.run_unless_batched(batch);
             Ok(())
         }
     }
@@ -417,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_yield_only_while_they_arrive_concurrently() {
+    fn concurrent_commands_share_a_sync() {
         let (toy, inbox, _jobs) = Toy::new();
         *inbox.executor.node.lock().expect("no panic") = Some(toy);
         let submit = || {
@@ -430,15 +416,6 @@ mod tests {
             node.as_ref().expect("the node is there").syncing.len()
         };
 
-        assert_eq!((submit().now_or_never(), syncing()), (Some(Ok(())), 1));
-        assert_eq!(
-            (submit().now_or_never(), syncing()),
-            (Some(Ok(())), 1),
-            "it waits for the sync"
-        );
-        finish_sync();
-        finish_sync();
-
         for count in [3, 2, 1] {
             let mut commands: Vec<_> = (0..count).map(|_| submit()).collect();
             assert!(commands.iter_mut().all(|command| command.now_or_never().is_none()));
@@ -446,7 +423,6 @@ mod tests {
             assert_eq!(syncing(), count, "they share a sync");
             finish_sync();
         }
-        assert_eq!((submit().now_or_never(), syncing()), (Some(Ok(())), 1));
     }
 
     #[test]
