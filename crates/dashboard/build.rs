@@ -42,8 +42,11 @@ fn main() -> Outcome {
         Err(error) => {
             println!("cargo::warning=building without the dashboard, which needs Node.js and npm");
             error.to_string().lines().for_each(|line| println!("cargo::warning={line}"));
-            // There is no such file, so the next build tries again.
-            println!("cargo::rerun-if-changed={}", files.join("app.js").display());
+            println!("cargo::warning=to retry, install them and build with REQUIRE_DASHBOARD=1");
+            // Only after a failure: a working build must not be repeated whenever PATH changes.
+            println!("cargo::rerun-if-env-changed=PATH");
+            println!("cargo::rerun-if-env-changed=REQUIRE_DASHBOARD");
+            fs::copy("page/icon.svg", files.join("icon.svg"))?;
             fs::copy("page/missing.html", files.join("index.html"))?;
         }
     }

@@ -180,7 +180,7 @@ fn whoever_is_not_known_learns_nothing() {
         assert_eq!(ask(&server, "wrong", "GET", probe, "").status(), 200);
     }
     // What is the same on every mmapd, so that a browser can ask for a token.
-    for page in ["/ui", "/ui/app.js", "/docs/", "/openapi.json", "/v1/openapi.json"] {
+    for page in ["/ui", "/ui/icon.svg", "/docs/", "/openapi.json", "/v1/openapi.json"] {
         assert_eq!(ask(&server, "", "GET", page, "").status(), 200, "{page}");
     }
     assert_eq!(ask(&server, "", "GET", "/metrics", "").status(), 401);
@@ -230,7 +230,7 @@ fn where_nothing_is_for_strangers_nothing_is_told_to_them() {
     }
     assert_eq!(announce(&server, "", "POST", "/v1/x").reply(false).expect("one").status(), 401);
     for page in
-        ["/livez", "/readyz", "/ui", "/ui/app.js", "/docs/", "/openapi.json", "/v1/openapi.json"]
+        ["/livez", "/readyz", "/ui", "/ui/icon.svg", "/docs/", "/openapi.json", "/v1/openapi.json"]
     {
         assert_eq!(ask(&server, "", "GET", page, "").status(), 200, "{page}");
     }
@@ -457,8 +457,8 @@ fn pages_embed_nothing_from_here_and_run_no_values() {
         ("/get/a", "worker", 403),
         ("/v1/keys/a", "document", 200),
         ("/v1/keys/a", "empty", 200),
-        ("/ui/app.js", "script", 200),
-        ("/ui/style.css", "style", 200),
+        ("/ui/icon.svg", "script", 200),
+        ("/ui/icon.svg", "style", 200),
         ("/docs/swagger-ui.css", "style", 200),
     ] {
         let headers = format!("{host}Sec-Fetch-Dest: {dest}\r\n");

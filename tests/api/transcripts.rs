@@ -316,7 +316,11 @@ fn the_dashboard_loads_only_its_own_files() {
         );
     }
     assert_eq!(seen.len(), dashboard::FILES.len(), "every file is used: {seen:?}");
-    assert!(seen.contains("/ui/app.js"), "this build has no dashboard: install Node.js and npm");
+    if !seen.contains("/ui/app.js") {
+        assert_eq!(std::env::var_os("REQUIRE_DASHBOARD"), None, "this build has no dashboard");
+        let page = String::from_utf8(server.ask("GET", "/ui").body).expect("HTML");
+        assert!(page.contains("built without the dashboard") && page.contains("npm"), "{page}");
+    }
 }
 
 /// The size of the database is looked at now and then, so it is not said which write is the
@@ -508,7 +512,7 @@ fn a_lock_goes_from_hand_to_hand_in_the_order_of_the_queue() {
 }
 
 #[test]
-fn who_hangs_up_leaves_the_queue() {
+fn disconnected_waiter_leaves_the_lock_queue() {
     let server = Server::start(Config::default());
     let (_, first) = lock_answer(ask_for_lock(&server, r#"{"ttl":"60s"}"#));
     let wish = |owner: &str| format!(r#"{{"ttl":"60s","owner":"{owner}","wait":"60s"}}"#);
