@@ -4,10 +4,7 @@
 
 use std::process::ExitCode;
 
-/// A request makes about fifty small allocations on one thread and frees them on another, which
-/// this allocator does quickly.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use allocator as _;
 
 fn main() -> ExitCode {
     store::share_c_arena();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use allocator as _;
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
 use etcd::messages::{
@@ -27,9 +28,6 @@ use pipeline::Pipeline;
 use server::Server;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// All keys lie between these.
 const PREFIX: &str = "/registry/pods/";

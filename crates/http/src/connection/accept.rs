@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::{HeaderValue, Request, Response, header};
-use futures_util::future::poll_immediate;
+use futures_util::future::{BoxFuture, poll_immediate};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -50,7 +50,22 @@ pub const BEYOND_LIMIT: u32 = SPARE + RESERVED + CLOSING;
 /// Accepts connections until `stopping` turns true. The returned value waits for those still open.
 /// `clients` is the runtime that serves the connections of clients, if it is another one than that of
 /// the caller.
-pub async fn accept(
+///
+/// An `async fn` is compiled in the crate that polls it. The box keeps all connection code in this
+/// crate, which is optimised for speed, while its caller is not.
+#[inline(never)]
+pub fn accept<'a>(
+    listeners: Listeners,
+    config: &'a Config,
+    credentials: &'a Credentials,
+    acceptor: &'a ConnectionAcceptor,
+    stopping: watch::Receiver<bool>,
+    clients: Option<&'a Handle>,
+) -> BoxFuture<'a, GracefulShutdown> {
+    Box::pin(accept_loop(listeners, config, credentials, acceptor, stopping, clients))
+}
+
+async fn accept_loop(
     mut listeners: Listeners,
     config: &Config,
     credentials: &Credentials,

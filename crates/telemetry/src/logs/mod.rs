@@ -2,7 +2,7 @@
 //! which lines are written ([`Filter`], [`Switch`]), the writer that never blocks ([`stderr()`]), and
 //! the audit log ([`Audit`]).
 //!
-//! `cli` installs the subscriber that writes the lines, and opens the audit log. A process without
+//! `cli` calls [`subscribe`], and opens the audit log. A process without
 //! them has no logs, and they cost it nothing.
 
 mod audit;
@@ -10,6 +10,7 @@ mod filter;
 mod queue;
 mod repeated;
 mod stderr;
+mod subscriber;
 mod switch;
 #[doc(hidden)]
 pub mod target;
@@ -18,5 +19,6 @@ mod trace;
 pub use audit::{Audit, Line};
 pub use filter::{Filter, FilterError};
 pub use stderr::{Stderr, finish, stderr};
+pub use subscriber::subscribe;
 pub use switch::{ChangeId, Now, Switch};
 pub use trace::{REQUEST_ID, TRACEPARENT, TRACESTATE, Trace};

@@ -10,16 +10,17 @@ use tracing_subscriber::layer::{Context, Filter as LayerFilter, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, reload};
 
-use crate::config::{Config, Format};
-use crate::logs::{Filter, Switch};
+use super::{Filter, Switch};
 
-pub(super) fn init(config: &Config, log_filter: &Switch) {
+/// Writes the lines that `log_filter` selects to standard error, as text or as JSON.
+pub fn subscribe(log_filter: &Switch, is_json: bool) {
     let (filter, switch) = reload::Layer::new(lines(&log_filter.now().filter));
-    let lines = tracing_subscriber::fmt::layer().with_writer(crate::logs::stderr);
+    let lines = tracing_subscriber::fmt::layer().with_writer(super::stderr);
     let colours = std::io::stderr().is_terminal();
-    let lines = match config.log.format {
-        Format::Text => lines.with_ansi(colours).boxed(),
-        Format::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
+    let lines = if is_json {
+        lines.json().flatten_event(true).with_span_list(false).boxed()
+    } else {
+        lines.with_ansi(colours).boxed()
     };
     let registry = tracing_subscriber::registry().with(lines.with_filter(filter));
     // This fails only if the process has a subscriber already, which then stays.
