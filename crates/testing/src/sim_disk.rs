@@ -16,6 +16,7 @@
 //! The disk can also misbehave on demand. It can stop at a chosen operation, fail a sync and forget
 //! the pages it covered (as file systems do), or report success for a sync that did nothing.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -64,7 +65,8 @@ struct Content {
 }
 
 struct Inode {
-    memory: Mutex<Arc<Memory>>,
+    /// `None` until the file is opened. Page faults are most of the cost of a crash image.
+    memory: Mutex<Option<Arc<Memory>>>,
     content: Mutex<Content>,
 }
 
@@ -166,7 +168,9 @@ impl SimDisk {
         let inode = self.state().names.get(path).cloned().expect("the file exists");
         let mut content = locked(&inode.content);
         assert!(offset + bytes.len() as u64 <= content.len, "inside the file");
-        locked(&inode.memory).store(offset, bytes);
+        if let Some(memory) = locked(&inode.memory).as_ref() {
+            memory.store(offset, bytes);
+        }
         let at = usize::try_from(offset).expect("small");
         for versions in content.pending.values_mut() {
             versions.clear();
@@ -221,7 +225,7 @@ impl SimDisk {
     #[must_use]
     pub fn contents(&self, path: &Path) -> Vec<u8> {
         let inode = self.state().names.get(path).cloned().expect("the file exists");
-        inode.cached()
+        locked(&inode.content).cached().into_owned()
     }
 
     /// Number of unsynced pages.
@@ -353,29 +357,29 @@ impl NameOp {
 }
 
 impl Inode {
-    fn new(disk: Vec<u8>, len: u64) -> io::Result<Self> {
-        let memory = Memory::anonymous((disk.len() as u64).max(PAGE as u64))?;
-        memory.store(0, &disk);
-        let content = Mutex::new(Content { disk, len, ..Content::default() });
-        Ok(Self { memory: Mutex::new(Arc::new(memory)), content })
+    fn new(content: Content) -> Self {
+        Self { memory: Mutex::default(), content: Mutex::new(content) }
     }
 
     /// The memory of the file with at least `reserve` bytes. An earlier, smaller map stays valid,
     /// but its bytes no longer change.
     fn reserve(&self, reserve: u64) -> io::Result<Arc<Memory>> {
         let mut memory = locked(&self.memory);
-        if (memory.reserved() as u64) < reserve {
-            let larger = Memory::anonymous(reserve)?;
-            larger.store(0, &self.cached_locked(&locked(&self.content)));
-            *memory = Arc::new(larger);
+        if let Some(memory) = memory.as_ref().filter(|it| it.reserved() as u64 >= reserve) {
+            return Ok(Arc::clone(memory));
         }
-        Ok(memory.clone())
+        let content = locked(&self.content);
+        let larger = Memory::anonymous(reserve.max(content.len).max(PAGE as u64))?;
+        larger.store(0, &content.cached());
+        Ok(Arc::clone(memory.insert(Arc::new(larger))))
     }
 
     /// Drops the clean pages of the cache, unless the file is mapped.
     fn forget_clean(&self) {
-        let (memory, mut content) = (locked(&self.memory), locked(&self.content));
-        if Arc::strong_count(&memory) == 1 {
+        let memory = locked(&self.memory);
+        let mut content = locked(&self.content);
+        let Some(memory) = memory.as_ref() else { return content.clean.clear() };
+        if Arc::strong_count(memory) == 1 {
             for page in std::mem::take(&mut content.clean).into_keys() {
                 let bytes = content.newest(page);
                 let inside = (page * PAGE) as u64..content.len;
@@ -384,24 +388,6 @@ impl Inode {
                 memory.store(inside.start, &bytes[..len]);
             }
         }
-    }
-
-    fn cached(&self) -> Vec<u8> {
-        self.cached_locked(&locked(&self.content))
-    }
-
-    #[expect(clippy::unused_self, reason = "reads as the other half of `cached`")]
-    fn cached_locked(&self, content: &Content) -> Vec<u8> {
-        let mut bytes = content.disk.clone();
-        bytes.resize(usize::try_from(content.len).expect("small"), 0);
-        for (page, clean) in &content.clean {
-            put_page(&mut bytes, *page, &clean[..]);
-        }
-        for (page, versions) in &content.pending {
-            let Some(newest) = versions.last() else { continue };
-            put_page(&mut bytes, *page, &newest[..]);
-        }
-        bytes
     }
 
     fn image(&self, survival: Survival, place: &mut usize, rng: &mut Rng, tear: bool) -> Self {
@@ -460,9 +446,7 @@ impl Inode {
                 }
             }
         }
-        let image = Self::new(disk, len).expect("memory for a simulated file");
-        locked(&image.content).bad = content.bad.clone();
-        image
+        Self::new(Content { disk, len, bad: content.bad.clone(), ..Content::default() })
     }
 }
 
@@ -489,8 +473,7 @@ impl Disk for SimDisk {
             let exists = io::Error::from(io::ErrorKind::AlreadyExists);
             return Err(StoreError::io("create", path.display().to_string())(exists));
         }
-        let inode = Inode::new(Vec::new(), 0).map_err(StoreError::io("mmap", "memory"))?;
-        let inode = Arc::new(inode);
+        let inode = Arc::new(Inode::new(Content::default()));
         state.names.insert(path.to_owned(), inode.clone());
         state.pending.push(NameOp::Create(path.to_owned(), inode.clone()));
         drop(state);
@@ -749,6 +732,22 @@ impl Region for SimRegion {
 }
 
 impl Content {
+    /// The whole file as reads see it.
+    fn cached(&self) -> Cow<'_, [u8]> {
+        let mut bytes = Cow::from(&self.disk);
+        if bytes.len() as u64 != self.len {
+            bytes.to_mut().resize(usize::try_from(self.len).expect("small"), 0);
+        }
+        for (page, clean) in &self.clean {
+            put_page(bytes.to_mut().as_mut_slice(), *page, &clean[..]);
+        }
+        for (page, versions) in &self.pending {
+            let Some(newest) = versions.last() else { continue };
+            put_page(bytes.to_mut().as_mut_slice(), *page, &newest[..]);
+        }
+        bytes
+    }
+
     /// Fails as the first bad sector of the range does.
     fn check_readable(&self, offset: u64, len: usize) -> io::Result<()> {
         let at = usize::try_from(offset).expect("small");

@@ -1,5 +1,8 @@
 //! The real node on simulated disks and networks, without threads or a clock.
 
+// glibc's allocator returns each disk image to the kernel, and faults its pages in again.
+use allocator as _;
+
 mod addresses;
 mod apply_lag;
 mod automatic;

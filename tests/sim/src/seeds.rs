@@ -2,7 +2,7 @@
 //! broken promises: it must find disks that lie, and `tests/mutants/bugs` brings bugs into the protocol that
 //! it must find, too.
 //!
-//! `SIM_SEED=7 cargo test --release --test sim` runs one seed; `SIM_SECONDS=180` runs
+//! `SIM_SEED=7 cargo test --profile quick --test sim` runs one seed; `SIM_SECONDS=180` runs
 //! seeds for that long, from seed 1 or from `SIM_FIRST`. Without any, 100 seeds run, and 60
 //! with continuous backups.
 
@@ -31,7 +31,7 @@ struct Under(u64);
 impl Drop for Under {
     fn drop(&mut self) {
         if thread::panicking() {
-            eprintln!("SIM_SEED={} cargo test --release --test sim no_seed", self.0);
+            eprintln!("SIM_SEED={} cargo test --profile quick --test sim no_seed", self.0);
         }
     }
 }
@@ -42,7 +42,7 @@ fn run(plan: Plan) -> Report {
     match Sim::new(plan).run() {
         Ok(report) => report,
         Err(violation) => {
-            panic!("SIM_SEED={seed} cargo test --release --test sim no_seed: {}", violation.0)
+            panic!("SIM_SEED={seed} cargo test --profile quick --test sim no_seed: {}", violation.0)
         }
     }
 }

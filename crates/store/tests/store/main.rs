@@ -1,12 +1,15 @@
 //! Tests of the log and the database through their public interface, mostly on simulated disks.
-//! They need no node and no process: `cargo test -p mmapd-store --test store crash_log` runs one
+//! They need no node and no process: `cargo test --test store crash_log` runs one
 //! module. One program, so that a change of the store links once.
 
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
 extern crate mmapd_store as store;
 
-/// Without optimisation the searches for crashes and damage take ten times as long. Such a build
+// glibc's allocator returns each disk image to the kernel, and faults its pages in again.
+use allocator as _;
+
+/// With debug assertions the searches for crashes and corruption take much longer. Such a build
 /// does about a tenth of them, so that `cargo test` stays quick. With `--release`, as in CI, they
 /// are complete.
 const QUICK: bool = cfg!(debug_assertions);
