@@ -8,7 +8,7 @@
 //! * `simulation`, `difftest`: these need whole nodes, or another implementation of Raft. They take
 //!   minutes to build, so `tests/mutants/bugs` runs them.
 //!
-//! `cargo test -p mmapd-raft --test bugs -- --nocapture` prints what noticed which bug, and
+//! `cargo test --profile quick --test bugs -- --nocapture` prints what noticed which bug, and
 //! `BUG=quorum` tries only the bugs with that in their name.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]

@@ -67,8 +67,7 @@ impl One {
                 payloads.push(entry(run.term.0, at));
             }
         }
-        let (from, to, term) = (NodeId(from), NodeId(1), Term(term));
-        self.step(Input::Receive(Envelope { from, to, term, message }), &payloads)
+        self.step(received(from, term, message), &payloads)
     }
 
     pub(crate) fn tick(&mut self, times: u32) -> Vec<Envelope> {
@@ -130,6 +129,11 @@ pub(crate) fn append(prev: LogId, terms: &[u64], commit: u64) -> Message {
 
 pub(crate) fn accepted(matched: u64) -> Message {
     Message::Accepted { matched: Index(matched), read_seq: 0 }
+}
+
+/// A message that arrives at n1.
+pub(crate) fn received(from: u64, term: u64, message: Message) -> Input {
+    Input::Receive(Envelope { from: NodeId(from), to: NodeId(1), term: Term(term), message })
 }
 
 pub(crate) fn heartbeat(commit: u64) -> Message {

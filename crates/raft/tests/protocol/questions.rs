@@ -6,7 +6,7 @@ use raft::config::Config;
 use raft::message::{Input, Message, NodeHealth, ReadOutcome, Refusal, SnapshotMeta};
 use raft::types::{Index, LogId, Membership, NodeId, Term};
 
-use crate::paper::{One, accepted, append, at, heartbeat};
+use crate::paper::{One, accepted, append, at, heartbeat, received};
 
 fn pre_votes(said: &[raft::message::Envelope]) -> usize {
     said.iter().filter(|envelope| matches!(envelope.message, Message::PreVote { .. })).count()
@@ -87,11 +87,7 @@ fn reads_of_a_follower_end_with_its_leader() {
     let mut one = One::new(3, 1, &[1]);
     one.hear(2, 1, heartbeat(0));
     one.step(Input::Read { token: 7 }, &[]);
-    let mut sent = Vec::new();
-    let (from, to, term) = (NodeId(3), NodeId(1), Term(2));
-    let message = heartbeat(0);
-    let input = Input::Receive(raft::message::Envelope { from, to, term, message });
-    let out = one.host.step(input, &[], &mut sent);
+    let out = one.host.step(received(3, 2, heartbeat(0)), &[], &mut Vec::new());
     assert!(matches!(out.reads[..], [(7, ReadOutcome::Refused(_))]), "{:?}", out.reads);
 }
 
@@ -105,10 +101,8 @@ fn reads_of_a_follower_survive_a_snapshot_from_its_leader() {
     let input = Input::SnapshotReceived { from: NodeId(2), term: Term(1), meta };
     let out = one.host.step(input, &[], &mut Vec::new());
     assert!(out.reads.is_empty(), "{:?}", out.reads);
-    let (from, to, term) = (NodeId(2), NodeId(1), Term(1));
-    let message = Message::ReadIndexReply { id, index: Some(Index(3)) };
-    let input = Input::Receive(raft::message::Envelope { from, to, term, message });
-    let out = one.host.step(input, &[], &mut Vec::new());
+    let reply = Message::ReadIndexReply { id, index: Some(Index(3)) };
+    let out = one.host.step(received(2, 1, reply), &[], &mut Vec::new());
     assert!(matches!(out.reads[..], [(7, ReadOutcome::At(Index(3)))]), "{:?}", out.reads);
 }
 

@@ -8,7 +8,7 @@
 //! when committed (I9), reads not older than what was acknowledged before them (I19). At the end
 //! all faults stop, and the cluster must agree and take a write (I18).
 //!
-//! `SIM_SEED=7 cargo test -p mmapd-raft random` replays one seed, `SIM_SECONDS=600` searches for
+//! `SIM_SEED=7 cargo test --test protocol random` replays one seed, `SIM_SECONDS=600` searches for
 //! longer, and `SIM_FIRST=7 SIM_SEEDS=200` runs 200 seeds from seed 7 on, however long that takes.
 
 mod members;

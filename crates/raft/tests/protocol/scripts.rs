@@ -1,4 +1,4 @@
-//! Replays every script in `scripts/`. `UPDATE=1 cargo test -p mmapd-raft scripts` rewrites them.
+//! Replays every script in `scripts/`. `UPDATE=1 cargo test --test protocol scripts` rewrites them.
 //! Review the difference like code, since it *is* the protocol's behaviour. The name of a script
 //! begins with the area and the number of its scenario.
 
