@@ -1,21 +1,12 @@
 //! mmapd: a distributed, strongly consistent key-value store served over plain HTTP.
 //!
-//! This crate is the command line and the wiring. The service, both APIs, the node, the protocol and
-//! the store are crates of their own. `ARCHITECTURE.md` is a tour of all of them.
-//!
-//! | module | what it does |
-//! |---|---|
-//! | [`http`] | serves the REST API and etcd's API on a node's listeners |
-//! | [`node`] | turns the decisions of the protocol into effects, in one fixed order |
-//! | [`peers`] | connections to the other nodes |
-//! | [`auth`], [`tls`] | who a caller is and what it may do |
-//! | [`config`], [`cli`] | settings and the command line |
-//! | [`metrics`], [`logs`] | numbers and log lines |
-//!
-//! Programs use [`client`], the client of the service, and [`linear`], which judges whether a history
-//! of requests is linearizable.
+//! Programs use [`client`], the Rust client, and [`linear`], which checks whether a history of
+//! requests is linearizable. The hidden modules belong to the server, and may change in any release.
+//! `ARCHITECTURE.md` describes them.
 
+#[doc(hidden)]
 pub mod cli;
+#[doc(hidden)]
 pub mod http;
 
 #[doc(inline)]
@@ -23,9 +14,14 @@ pub use ::client;
 #[doc(inline)]
 pub use ::linear;
 use ::service;
+#[doc(hidden)]
 pub use credentials::{Credentials, auth, tls};
 use replica::tasks;
+#[doc(hidden)]
 pub use replica::{node, peers};
+#[doc(hidden)]
 pub use service::Resources;
+#[doc(hidden)]
 pub use settings as config;
+#[doc(hidden)]
 pub use telemetry::{logs, metrics};
