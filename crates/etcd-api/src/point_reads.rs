@@ -2,6 +2,9 @@
 //!
 //! A batch is authenticated once and waits for one read index. Each call still has its own permit,
 //! permission check, charge to a rate quota, request id and metrics.
+//!
+//! A batch produces only successful responses. Every other call takes the ordinary route, as does
+//! each call that must be logged.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,6 +2,8 @@
 //!
 //! A row's name is a node ID in decimal. The entry that removes a member also writes its row, so
 //! there is no moment at which the node could return. The row of a current member has no meaning.
+//!
+//! An automatic replacement removes nobody: one change makes the voter a learner with a new incarnation.
 
 use bytes::Bytes;
 

@@ -1,4 +1,7 @@
 //! What a node remembers between checks: the trend of its disks, and the last result for scrapes.
+//!
+//! The checks run only on request, or while the node is scraped. A scrape reads the last result, and
+//! reports an old one as unknown.
 
 mod trend;
 

@@ -10,6 +10,8 @@
 //!
 //! Out of scope: bitmaps in fixed places that are updated in place. Writing the whole bitmap costs
 //! 32 KiB per GiB and checkpoint, and it needs no extra rule to survive a crash.
+//!
+//! Under heavy writes the file grows although it has free pages, because small holes cost a write each.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

@@ -3,6 +3,8 @@
 //! The layout affects only what is written. Readers follow the flags of each cell, so a file may
 //! have values of both layouts. Nothing outside the store can tell where a value is, except by the
 //! number of pages: members with the same pairs may have different layouts.
+//!
+//! Reading a value that is in both places copies it, and a view keeps such copies until it is dropped.
 
 use super::page::{self, CELL_SPACE, Cell, LEAF_HEAD, OwnedKey, RUN, VALUE_INLINE, Value};
 use crate::disk::map::PAGE;

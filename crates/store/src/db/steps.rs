@@ -1,4 +1,7 @@
 //! The unit in which reads of the trees are charged: one step of a cursor.
+//!
+//! The cursor charges, so no command can scan without paying. The cost depends on the replicated
+//! state and never on pages, so all nodes reject the same entries.
 
 use crate::error::StoreError;
 
