@@ -2,13 +2,12 @@
 
 use serde_json::json;
 
-use crate::support::process::{Cluster, free_port, wait, whole_machine};
+use crate::support::process::{Cluster, free_port, wait};
 
 /// Two of three nodes run. If the leader lost one of them to a mistyped address, nobody could even
 /// take the change back.
 #[test]
 fn a_voter_is_not_sent_to_an_address_where_it_does_not_answer() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let (off, other) = ((leader + 1) % 3, (leader + 2) % 3);

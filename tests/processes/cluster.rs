@@ -15,9 +15,7 @@ use std::time::{Duration, Instant};
 
 use crate::load::Load;
 use rustix::process::{Resource, Signal};
-use support::process::{
-    Client, Cluster, Node, free_port, stays, wait, wait_at_most, whole_machine,
-};
+use support::process::{Client, Cluster, Node, free_port, stays, wait, wait_at_most};
 
 /// A new leader must write within this time. What `api.md` promises is 2 s on a quiet machine;
 /// the figure that was measured is printed.
@@ -44,7 +42,6 @@ fn put(client: &mut Client, key: &str, value: &str) -> u64 {
 
 #[test]
 fn a_write_through_any_node_is_read_through_any_other() {
-    let _machine = whole_machine();
     let cluster = Cluster::start(3, "");
     let mut clients: Vec<Client> = cluster.nodes.iter().map(Node::client).collect();
     let mut last = 0;
@@ -70,7 +67,6 @@ fn a_write_through_any_node_is_read_through_any_other() {
 
 #[test]
 fn a_killed_leader_costs_no_acknowledged_write() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = Load::default();
@@ -124,7 +120,6 @@ fn acknowledge_more(load: &Load, count: u64) {
 
 #[test]
 fn all_killed_at_once_hold_everything_acknowledged() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, TINY_LOG);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = Load::default();
@@ -149,7 +144,6 @@ fn all_killed_at_once_hold_everything_acknowledged() {
 
 #[test]
 fn a_node_whose_log_is_gone_is_caught_up_by_a_snapshot() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, TINY_LOG);
     let (leader, _) = cluster.leader_after(0);
     let down = (leader + 1) % 3;
@@ -216,7 +210,6 @@ fn a_leader_that_slept_has_no_lease() {
 }
 
 fn a_sleeper_serves_no_stale_read(tuning: &str, path: &str) {
-    let _machine = whole_machine();
     let cluster = Cluster::start(3, tuning);
     for round in 0..3 {
         let (old, term) = cluster.leader_after(0);
@@ -260,7 +253,6 @@ fn a_sleeper_serves_no_stale_read(tuning: &str, path: &str) {
 
 #[test]
 fn terminated_nodes_leave_in_order() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = Load::default();
@@ -306,7 +298,6 @@ fn the_first_scrape_has_the_series_of_requests() {
 
 #[test]
 fn one_node_needs_no_configuration_and_forgets_nothing() {
-    let _machine = whole_machine();
     let (_dir, mut node) = alone(&["--port", "PORT"]);
     node.start();
     let mut client = node.client();
@@ -337,7 +328,6 @@ fn one_node_needs_no_configuration_and_forgets_nothing() {
 
 #[test]
 fn it_starts_like_the_seed() {
-    let _machine = whole_machine();
     let (_dir, mut node) = alone(&["-port", "PORT", "-db", "db3001", "-log", "log3001"]);
     node.start();
     assert!(node.dir.join("db3001").exists() && node.dir.join("log3001").exists());
@@ -465,7 +455,6 @@ fn own_copy(client: &mut Client, key: &str) -> Option<String> {
 
 #[test]
 fn a_damaged_database_is_made_anew_from_the_others() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, TINY_LOG);
     let (leader, _) = cluster.leader_after(0);
     let victim = (leader + 1) % 3;
@@ -518,7 +507,6 @@ fn a_damaged_database_is_made_anew_from_the_others() {
 
 #[test]
 fn damaged_entries_of_the_log_are_had_again_from_the_others() {
-    let _machine = whole_machine();
     let tuning = TINY_LOG.replace("log_retain = \"256KiB\"", "log_retain = \"64MiB\"");
     let mut cluster = Cluster::start(3, &tuning);
     let (leader, _) = cluster.leader_after(0);
@@ -614,7 +602,6 @@ fn flip_in_place(path: &std::path::Path, at: usize) {
 
 #[test]
 fn damage_under_a_running_node_is_found_and_repaired() {
-    let _machine = whole_machine();
     let tuning = TINY_LOG.replace("log_retain = \"256KiB\"", "log_retain = \"64MiB\"");
     let cluster = Cluster::start(3, &tuning);
     let (leader, _) = cluster.leader_after(0);
@@ -672,7 +659,6 @@ fn damage_under_a_running_node_is_found_and_repaired() {
 
 #[test]
 fn a_clean_store_is_not_accused() {
-    let _machine = whole_machine();
     let (_dir, mut node) = alone(&["--port", "PORT"]);
     node.start();
     let mut client = node.client();
@@ -689,7 +675,6 @@ fn a_clean_store_is_not_accused() {
 fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
     const LEN: usize = 8 << 20;
     const OVERWRITES: u8 = 20;
-    let _machine = whole_machine();
     let tuning = "[limits]\nvalue = \"8MiB\"\n[storage]\ncheckpoint_interval = \"200ms\"\nhistory_bytes = \"1MiB\"\n";
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
@@ -745,7 +730,6 @@ fn a_slow_reader_gets_the_value_it_asked_for_and_gives_its_pages_back() {
 /// Any node takes the wish; who cannot lead is refused with the reason.
 #[test]
 fn leadership_moves_where_it_is_asked_to() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let move_to = |node: &Node, body: &str| {
         let reply = node.client().ask("POST", "/v1/cluster/leader", &[], body.as_bytes());
@@ -792,7 +776,6 @@ fn leadership_moves_where_it_is_asked_to() {
 /// is quick.
 #[test]
 fn a_dead_leader_is_missed_before_the_election_timeout() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "[raft]\nelection_timeout = \"3s\"\n");
     let quick = (1..=4).any(|round| {
         let (old, term) = cluster.leader_after(0);
@@ -818,7 +801,6 @@ fn post(client: &mut Client, path: &str, body: &str) -> serde_json::Value {
 /// somebody cares.
 #[test]
 fn leases_are_kept_alive_through_a_follower_and_end_by_themselves() {
-    let _machine = whole_machine();
     let cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let mut follower = cluster.nodes[(leader + 1) % 3].client();
@@ -846,7 +828,6 @@ fn leases_are_kept_alive_through_a_follower_and_end_by_themselves() {
 /// Waits go on through any node, and end with a word where the node is shut down.
 #[test]
 fn locks_are_waited_for_through_any_node() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -205,7 +205,7 @@ fn a_silent_connection_does_not_delay_the_end() {
 }
 
 #[test]
-fn work_for_clients_does_not_delay_the_traffic_between_nodes() {
+fn measured_work_for_clients_does_not_delay_the_traffic_between_nodes() {
     const COUNTERS: usize = 24;
     let _machine = whole_machine();
     let cluster = Cluster::start(3, "[http]\nworkers = 1\n[raft]\nelection_timeout = \"1s\"\n");

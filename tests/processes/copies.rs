@@ -7,7 +7,7 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
 
-use crate::support::process::{Cluster, Node, free_port, wait, whole_machine};
+use crate::support::process::{Cluster, Node, free_port, wait};
 
 /// Takes a snapshot of a running node's data, without its config file.
 fn copy_data(original: &Node, copy: &Node) {
@@ -75,7 +75,6 @@ fn assert_never_contacted(listeners: Vec<TcpListener>) {
 
 #[test]
 fn a_copy_of_a_running_member_is_refused_and_stays_out() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     put(&cluster.nodes[0], "original");
     let urls = member_urls(&cluster.nodes[0]);
@@ -131,7 +130,6 @@ fn a_copy_of_a_running_member_is_refused_and_stays_out() {
 
 #[test]
 fn a_member_moves_away_from_a_hung_machine_which_is_refused_when_it_resumes() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     put(&cluster.nodes[0], "original");
     let (leader, _) = cluster.leader_after(0);
@@ -148,7 +146,6 @@ fn a_member_moves_away_from_a_hung_machine_which_is_refused_when_it_resumes() {
 
 #[test]
 fn a_copied_cluster_with_its_own_list_never_contacts_the_original() {
-    let _machine = whole_machine();
     let mut original = Cluster::start(3, "");
     put(&original.nodes[0], "original");
     original.settle();
@@ -176,7 +173,6 @@ fn a_copied_cluster_with_its_own_list_never_contacts_the_original() {
 
 #[test]
 fn members_swap_their_addresses() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     put(&cluster.nodes[0], "before");
     cluster.settle();
@@ -202,7 +198,6 @@ fn members_swap_their_addresses() {
 /// After members have joined, the order of the names no longer says which ID each has.
 #[test]
 fn copies_under_etcd_flags_find_each_other_whatever_their_names() {
-    let _machine = whole_machine();
     let mut original = Cluster::start(3, "");
     put(&original.nodes[0], "original");
     original.settle();

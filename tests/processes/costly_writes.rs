@@ -42,7 +42,7 @@ fn burst(node: &Node, scans: usize) -> Vec<String> {
 }
 
 #[test]
-fn transactions_that_scan_enter_the_log_one_at_a_time() {
+fn measured_transactions_that_scan_enter_the_log_one_at_a_time() {
     let _machine = whole_machine();
     // Without optimisation, one scan can take seconds.
     let timeout = if cfg!(debug_assertions) { "8s" } else { "1s" };

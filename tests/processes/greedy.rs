@@ -306,7 +306,7 @@ fn for_shared_disk() -> &'static str {
 }
 
 #[test]
-fn the_most_expensive_requests_make_nobody_wait() {
+fn measured_expensive_requests_delay_nobody() {
     let _alone = whole_machine();
     let mut cluster = frugal(for_shared_disk());
     cluster.start_all();
@@ -320,7 +320,7 @@ fn disk_size() -> u64 {
 }
 
 #[test]
-fn expensive_requests_cause_no_election_with_the_default_timeout() {
+fn measured_expensive_requests_cause_no_election_with_the_default_timeout() {
     let _alone = whole_machine();
     let root = tempfile::tempdir().expect("a temporary directory");
     let mut undo = Undo::default();
@@ -334,7 +334,7 @@ fn expensive_requests_cause_no_election_with_the_default_timeout() {
 
 /// Somebody else's file leaves a tenth of each disk.
 #[test]
-fn expensive_requests_do_not_block_on_nearly_full_disks() {
+fn measured_expensive_requests_do_not_block_on_nearly_full_disks() {
     let size = disk_size();
     let _alone = whole_machine();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -382,7 +382,6 @@ fn occupy(node: &Node, is_over: impl Fn() -> bool) {
 
 #[test]
 fn what_others_see_is_linearizable_whatever_greedy_clients_do() {
-    let _alone = whole_machine();
     let cluster = Cluster::start(3, &format!("{QUOTA}{}", for_shared_disk()));
     let revision = prepare(&cluster);
     let load = Load::default();

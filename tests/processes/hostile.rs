@@ -179,7 +179,7 @@ fn setting(name: &str) -> u64 {
 }
 
 #[test]
-fn a_quiet_team_notices_nothing_of_a_hostile_one() {
+fn measured_quiet_team_notices_nothing_of_a_hostile_one() {
     let _alone = whole_machine();
     let accounts = Accounts::new();
     let cluster = Cluster::start(1, &format!("{SETTINGS}{}", accounts.settings));

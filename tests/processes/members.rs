@@ -14,7 +14,7 @@ use std::thread;
 
 use crate::load::Load;
 use serde_json::{Value as Json, json};
-use support::process::{Client, Cluster, Node, Reply, free_port, wait, whole_machine};
+use support::process::{Client, Cluster, Node, Reply, free_port, wait};
 
 /// A node that is given nothing but its place.
 fn bare(id: u64, dir: &Path, more: &[&str]) -> Node {
@@ -74,7 +74,6 @@ fn put_many(client: &mut Client, prefix: &str, count: usize) {
 
 #[test]
 fn one_node_grows_to_three_and_they_come_back_without_flags() {
-    let _machine = whole_machine();
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = vec![bare(1, dir.path(), &[])];
     nodes[0].start();
@@ -167,7 +166,6 @@ fn the_second_member_votes_with_the_third_or_when_it_is_told_to() {
 
 #[test]
 fn a_dead_machine_is_replaced_under_load() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let dir = tempfile::tempdir().expect("a directory");
@@ -213,7 +211,6 @@ fn more(load: &Load, count: u64) {
 
 #[test]
 fn a_wiped_machine_counts_for_nothing_until_it_is_let_in_again() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     put_many(&mut cluster.nodes[0].client(), "k", 20);
     cluster.settle();
@@ -271,7 +268,6 @@ fn a_wiped_machine_counts_for_nothing_until_it_is_let_in_again() {
 
 #[test]
 fn all_machines_are_replaced_in_one_step() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let dir = tempfile::tempdir().expect("a directory");
     put_many(&mut cluster.nodes[0].client(), "k", 20);
@@ -310,7 +306,6 @@ fn all_machines_are_replaced_in_one_step() {
 
 #[test]
 fn the_leader_is_removed_and_another_one_goes_on() {
-    let _machine = whole_machine();
     let cluster = Cluster::start(3, "");
     let (leader, term) = cluster.leader_after(0);
     let other = (leader + 1) % 3;
@@ -330,7 +325,6 @@ fn the_leader_is_removed_and_another_one_goes_on() {
 
 #[test]
 fn what_would_harm_the_cluster_is_refused_with_the_reason() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let (leader, _) = cluster.leader_after(0);
     let (down, up) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -383,7 +377,6 @@ fn what_would_harm_the_cluster_is_refused_with_the_reason() {
 /// end, and never makes one of its own.
 #[test]
 fn a_joining_node_may_be_killed_at_any_moment() {
-    let _machine = whole_machine();
     let dir = tempfile::tempdir().expect("a directory");
     let mut first = bare(1, dir.path(), &[]);
     first.start();
@@ -464,7 +457,6 @@ fn pass(mut from: TcpStream, mut to: TcpStream, limit: usize, cuts: &AtomicUsize
 /// The connection that brings a snapshot breaks again and again; what came is not sent twice.
 #[test]
 fn a_snapshot_goes_on_where_its_connection_broke() {
-    let _machine = whole_machine();
     let dir = tempfile::tempdir().expect("a directory");
     let mut first = bare(1, dir.path(), &[]);
     fs::write(
@@ -548,7 +540,6 @@ fn write_some(node: &Node, name: &str) {
 
 #[test]
 fn a_member_whose_disk_was_set_back_stays_and_catches_up() {
-    let _machine = whole_machine();
     // The leader must still lead when the other one is back, or it forgets what that one has
     // acknowledged.
     let mut cluster = Cluster::start(3, "[raft]\nelection_timeout = \"4s\"\n");
@@ -579,7 +570,6 @@ fn a_member_whose_disk_was_set_back_stays_and_catches_up() {
 
 #[test]
 fn a_node_whose_committed_entries_were_replaced_tells_all_others() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     write_some(&cluster.nodes[0], "early");
     cluster.settle();

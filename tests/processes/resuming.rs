@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::etcd::{Http2, gateway, message, number};
-use crate::support::process::{Cluster, wait, whole_machine};
+use crate::support::process::{Cluster, wait};
 
 fn watch(key: &str) -> WatchRequest {
     message(json!({"create_request": {"key": key}}))
@@ -76,7 +76,6 @@ fn a_renewal_goes_to_the_next_leader_if_the_old_one_hangs() {
 
 #[test]
 fn leases_end_although_the_leader_changes_every_second() {
-    let _machine = whole_machine();
     let cluster = Cluster::start(3, "");
     let mut client = cluster.nodes[0].client();
     let locked = client.ask("POST", "/v1/locks/job", &[], br#"{"ttl":"2s"}"#);

@@ -10,9 +10,7 @@ use rustix::process::Signal;
 
 use crate::database_disk::Mounted;
 use crate::skip::require;
-use crate::support::process::{
-    Client, Cluster, Node, free_port, stays, wait, wait_at_most, whole_machine,
-};
+use crate::support::process::{Client, Cluster, Node, free_port, stays, wait, wait_at_most};
 
 /// Files so small that the log is soon compacted away.
 const TINY_LOG: &str = r#"
@@ -36,7 +34,6 @@ fn write_mebibytes(client: &mut Client, count: usize) {
 /// nodes run. They can write only when the new leader's snapshot has replaced the old one's.
 #[test]
 fn a_leader_that_hangs_while_it_sends_a_snapshot_is_replaced() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, TINY_LOG);
     let (leader, term) = cluster.leader_after(0);
     let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -109,7 +106,6 @@ const STALL: Duration = Duration::from_secs(12);
 
 #[test]
 fn a_snapshot_goes_on_after_the_disk_of_its_receiver_has_stalled() {
-    let _machine = whole_machine();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let disk = dir.path().join("disk");
     let Some(stalling) = Stalling::new(&disk, 1 << 30) else { return };
@@ -153,7 +149,6 @@ fn has_alarm(node: &Node, name: &str) -> Option<bool> {
 
 #[test]
 fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_later() {
-    let _machine = whole_machine();
     let cluster = Cluster::start(1, TINY_LOG);
     let first = &cluster.nodes[0];
     write_mebibytes(&mut first.client(), 60);

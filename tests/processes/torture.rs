@@ -22,7 +22,7 @@ use crate::skip::require;
 use linear::{Action, History, Operation, Outcome};
 use nemesis::{Fault, Nemesis};
 use rustix::process::Signal;
-use support::process::{Client, Cluster, Node, wait, whole_machine};
+use support::process::{Client, Cluster, Node, wait};
 
 /// Files so small that segments are rolled and checkpoints made all the time, and whoever was
 /// away for long needs a snapshot.
@@ -52,7 +52,6 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn what_clients_see_is_linearizable_whatever_happens() {
-    let _machine = whole_machine();
     let ops = env_or("TORTURE_OPS", 20_000);
     let seed = env_or("TORTURE_SEED", 1);
     let size = u8::try_from(env_or("TORTURE_NODES", 3)).expect("few nodes");
@@ -151,7 +150,6 @@ fn lost_write(ops: &[Operation]) -> Option<(u64, Action, Outcome)> {
 
 #[test]
 fn one_stale_read_and_one_lost_write_among_thousands_are_found() {
-    let _machine = whole_machine();
     let cluster = Cluster::start(3, "");
     let addrs: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.addr).collect();
     let load = Load::default();
@@ -212,7 +210,6 @@ fn caught_up(cluster: &Cluster, at: usize) {
 #[test]
 fn twenty_killed_leaders_cost_time_and_no_write() {
     const KILLS: usize = 20;
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let addrs: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.addr).collect();
     let load = Load::long(2_000, &[]);
@@ -299,7 +296,6 @@ impl Drop for Relieve<'_> {
 #[test]
 fn a_rolling_restart_fails_no_request_of_the_others() {
     const ROUNDS: usize = 15;
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let mut failed = Vec::new();
     let (mut answered, mut leaders) = (0, 0);

@@ -308,7 +308,7 @@ fn who_takes_nothing_is_cut_off() {
 
 /// A follower sleeps until the others no longer have the log that it needs.
 #[test]
-fn a_state_that_arrives_whole_leaves_no_gap() {
+fn watch_has_no_gap_after_a_snapshot() {
     let small = "[storage]\nsegment = \"256KiB\"\ncheckpoint_log = \"256KiB\"\n\
         checkpoint_interval = \"200ms\"\nlog_retain = \"256KiB\"\n\
         [raft]\nmax_batch = \"64KiB\"\nmax_inflight_bytes = \"128KiB\"\n";

@@ -70,9 +70,13 @@ pub(crate) fn stays(range: Duration, what: &str, mut holds: impl FnMut() -> bool
     }
 }
 
-/// Tests that load the whole machine run one after the other.
+/// Serializes the tests that measure latency or memory under load. `.ci/run` selects them by name,
+/// and runs nothing beside them.
 pub(crate) fn whole_machine() -> MutexGuard<'static, ()> {
     static MACHINE: Mutex<()> = Mutex::new(());
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or_default();
+    assert!(test.contains("::measured_"), "the name of {test} must begin with measured_");
     MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

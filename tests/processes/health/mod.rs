@@ -94,18 +94,18 @@ fn run_table(lists: &[&[Fault]], patience: Duration) {
 }
 
 #[test]
-fn each_fault_is_named_and_cured() {
+fn measured_each_fault_is_named_and_cured() {
     run_table(&faults::QUICK, PATIENCE);
 }
 
 #[test]
 #[ignore = "takes over a minute; the stage `health` of .ci/long runs it"]
-fn slow_faults_are_named_and_cured() {
+fn measured_slow_faults_are_named_and_cured() {
     run_table(&faults::SLOW, 6 * PATIENCE);
 }
 
 #[test]
-fn a_cluster_under_load_has_no_finding() {
+fn measured_cluster_under_load_has_no_finding() {
     let _machine = whole_machine();
     let mut scene = Scene::new();
     // Beside other tests, nodes can starve until they hold real elections. The long run has the

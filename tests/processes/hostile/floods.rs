@@ -197,7 +197,7 @@ fn bound(limit_mib: u64) -> u64 {
 }
 
 #[test]
-fn paused_readers_stay_within_the_memory_limit() {
+fn measured_paused_readers_stay_within_the_memory_limit() {
     let _alone = whole_machine();
     raise_own_limit();
     let accounts = Accounts::new();
@@ -216,7 +216,7 @@ fn paused_readers_stay_within_the_memory_limit() {
 
 #[test]
 #[ignore = "takes minutes: `.ci/long hostile`"]
-fn three_nodes_serve_everyone_else_within_the_memory_limit() {
+fn measured_three_nodes_serve_everyone_else_within_the_memory_limit() {
     let _alone = whole_machine();
     raise_own_limit();
     let accounts = Accounts::new();
@@ -239,7 +239,7 @@ fn three_nodes_serve_everyone_else_within_the_memory_limit() {
 /// Shows that the floods are large enough.
 #[test]
 #[ignore = "needs the release in MMAPD_RELEASED: `.ci/long hostile`"]
-fn the_release_without_a_memory_limit_exceeds_the_bound() {
+fn measured_release_without_a_memory_limit_exceeds_the_bound() {
     let _alone = whole_machine();
     raise_own_limit();
     let accounts = Accounts::new();

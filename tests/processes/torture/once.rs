@@ -164,7 +164,6 @@ fn storm(cluster: &mut Cluster, each: u64, forgetful: bool) -> (Vec<Tally>, u64,
 
 #[test]
 fn writes_with_a_name_happen_once_though_leaders_are_killed() {
-    let _machine = whole_machine();
     let each = (env_or("TORTURE_OPS", 6_000) / 10 / CLIENTS).max(60);
     let mut cluster = Cluster::start(3, SMALL_FILES);
     let (tallies, versions, kills) = storm(&mut cluster, each, false);
@@ -183,7 +182,6 @@ fn writes_with_a_name_happen_once_though_leaders_are_killed() {
 /// The control: without names the same clients write more often than they mean to.
 #[test]
 fn writes_without_a_name_happen_twice() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, SMALL_FILES);
     let (_, versions, _) = storm(&mut cluster, 40, true);
     assert!(versions > 40 * CLIENTS, "{versions} versions");
