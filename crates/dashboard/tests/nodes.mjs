@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } from "node:fs";
-import { createServer, request } from "node:http";
+import { createServer, get, request } from "node:http";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { pipeline } from "node:stream/promises";
@@ -54,7 +54,12 @@ class Node {
 
   start() {
     this.spawn("node.toml");
-    return until(async () => (await this.ask("GET", "/readyz")).ok);
+    // A node closes its connections when it has bootstrapped. In Node.js 20, the first `fetch` of a process
+    // never settles if its connection is closed at once.
+    return until(async () => {
+      const [response] = await once(get(`${this.base}/readyz`, { agent: false }), "response");
+      return response.resume().statusCode;
+    }, 200);
   }
 
   async kill() {
