@@ -6,16 +6,13 @@
 import base64
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 from tests.archive.harness import (
     DOMAIN,
@@ -38,7 +35,7 @@ from tests.archive.proxy import (
     create_certificates,
 )
 from tests.support.commands import run
-from tests.support.nodes import Mmapd, free_port, wait_for
+from tests.support.nodes import ManagedCluster, Mmapd, free_port, wait_for
 
 KMS_KEY = "arn:aws:kms:eu-west-1:111122223333:key/backups"
 FAST = {"MMAPD_BACKUP__INTERVAL": "100ms"}
@@ -77,60 +74,17 @@ class Site:
             shutil.rmtree(cluster.folder)
 
 
-class Production:
-    """Three nodes from `mmapd init` and `mmapd join`, with TLS and authentication."""
+def put_and_archive(cluster: ManagedCluster, key: str, value: str) -> int:
+    revision = int(json.loads(cluster.ctl("put", key, value, "-o=json"))["revision"])
 
-    def __init__(self, site: Site) -> None:
-        self.site = site
-        self.home = Path(tempfile.mkdtemp(dir=site.directory))
-        self.addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-        self.processes: list[subprocess.Popen[bytes]] = []
-        self.login = {"MMAPD_ENDPOINTS": ",".join(f"https://{address}" for address in self.addresses),
-                      "MMAPD_CACERT": str(self.home / "0/tls/ca.pem")}
+    def is_archived() -> bool:
+        status = cluster.call("GET", "/v1/backups")
+        if status["error"]:
+            raise OSError(status["error"])
+        return any(span["to_revision"] >= revision for span in status["ranges"])
 
-    @contextmanager
-    def running(self, settings: Variables) -> Iterator[None]:
-        try:
-            printed = self.add(settings, "init")
-            self.login["MMAPD_TOKEN"] = re.findall(r"--token (\S+)", printed)[0]
-            for token in re.findall(r"mmapd join (\S+)", printed):
-                self.add(settings, "join", token)
-            wait_for(lambda: sum(it["voter"] for it in self.json("cluster")["members"]) == 3, "all nodes vote")
-            yield
-        finally:
-            for process in self.processes:
-                process.kill()
-                process.wait()
-
-    def add(self, settings: Variables, *command: str) -> str:
-        node = len(self.processes)
-        printed = self.site.execute(self.site.binary, *command, f"--advertise={self.addresses[node]}",
-                                    f"--dir={self.home}/{node}", "--no-start", env={})
-        with (self.home / "log").open("ab") as log:
-            self.processes.append(subprocess.Popen([self.site.binary, f"--config={self.home}/{node}/mmapd.toml"],
-                                                   env={**os.environ, **settings}, stdout=log, stderr=log))
-        wait_for(lambda: (self.home / "log").read_text().count("serving") > node, "the node serves")
-        return printed
-
-    def json(self, *arguments: str) -> Any:
-        """Ignores the exit code, which reports the cluster's health."""
-        done = subprocess.run([self.site.binary, *arguments, "-o=json"], capture_output=True, text=True, check=False,
-                              env={**os.environ, "HOME": str(self.home), **self.login})
-        if not done.stdout:
-            raise OSError(done.stderr)
-        return json.loads(done.stdout)
-
-    def archive(self, key: str, value: str) -> int:
-        revision = int(self.json("put", key, value)["revision"])
-
-        def is_archived() -> bool:
-            status = self.json("backups")
-            if status["error"]:
-                raise OSError(status["error"])
-            return any(span["to_revision"] >= revision for span in status["ranges"])
-
-        wait_for(is_archived, f"revision {revision} is archived")
-        return revision
+    wait_for(is_archived, f"revision {revision} is archived")
+    return revision
 
 
 def write_keys(file: Path, key_id: str) -> None:
@@ -151,7 +105,6 @@ def a_strict_bucket_works_for_the_cluster_and_every_command(site: Site) -> None:
     url = "s3://backups/strict"
     keys = site.directory / "keys.env"
     write_keys(keys, KEY_ID)
-    cluster = Production(site)
     with Proxy(site.directory) as proxy, Tunnel(proxy) as tunnel:
         proxy.latency = 0.01
         proxy.object_lock = True
@@ -161,22 +114,23 @@ def a_strict_bucket_works_for_the_cluster_and_every_command(site: Site) -> None:
         named = {"url": url, "endpoint": f"https://{host}", "region": "eu-west-1", "virtual_hosted": "true",
                  "ca_bundle": site.ca, "kms_key_id": KMS_KEY, "credentials": keys}
         settings = {f"MMAPD_BACKUP__{name.upper()}": str(value) for name, value in named.items()}
-        with cluster.running(settings | FAST | {"HTTPS_PROXY": tunnel.url}):
-            good = cluster.archive("color", "blue")
+        settings |= FAST | {"HTTPS_PROXY": tunnel.url}
+        with ManagedCluster(site.binary, settings=settings, logs=site.directory) as cluster:
+            good = put_and_archive(cluster, "color", "blue")
             keys.write_text("AWS_ACCESS_KEY_ID=")
-            cluster.archive("color", "green")
+            put_and_archive(cluster, "color", "green")
             write_keys(keys, "next-id")
             proxy.rule = lambda it: None if it.key_id == "next-id" else Fault(403, "InvalidAccessKeyId")
-            site.execute(site.binary, "leader", "--transfer=2", env=cluster.login)
-            cluster.archive("color", "red")
+            cluster.ctl("leader", "--transfer=2")
+            put_and_archive(cluster, "color", "red")
             assert set(tunnel.hosts) == {f"backups.{host}"}, tunnel.hosts
 
             env = {"AWS_ENDPOINT_URL": f"https://{host}", "AWS_DEFAULT_REGION": "eu-west-1",
                    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST": "true", "AWS_CA_BUNDLE": str(site.ca),
                    "AWS_SSE_KMS_KEY_ID": KMS_KEY, "MMAPD_BACKUP__CREDENTIALS": str(keys), "https_proxy": tunnel.url}
-            site.execute(site.binary, "revert", "color", f"--from={url}", f"--revision={good}", env=env | cluster.login)
-            assert site.execute(site.binary, "get", "color", env=cluster.login).strip() == "blue"
-            cluster.archive("size", "large")
+            site.execute(site.binary, "revert", "color", f"--from={url}", f"--revision={good}", env=env | cluster.login())
+            assert cluster.ctl("get", "color").strip() == "blue"
+            put_and_archive(cluster, "size", "large")
         assert site.restored(url, env) == {"color": "blue", "size": "large"}
         site.execute(site.binary, "backups", "verify", f"--from={url}", env=env)
         for no_proxy in ("", DOMAIN):
@@ -187,7 +141,7 @@ def a_strict_bucket_works_for_the_cluster_and_every_command(site: Site) -> None:
         wrong = site.failed_restore(url, env | {"https_proxy": tunnel.url.replace("user", "other")}, 74)
         assert "through the proxy http://127.0.0.1" in wrong and "authorization required" in wrong, wrong
         assert len(tunnel.hosts) == 1, "it was retried"
-        assert "tunnel-password" not in wrong + (cluster.home / "log").read_text()
+        assert "tunnel-password" not in wrong + "".join(cluster.log(node).read_text() for node in range(3))
         assert all("/eu-west-1/s3/" in it.headers["authorization"] for it in proxy.requests)
 
 

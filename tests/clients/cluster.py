@@ -1,16 +1,10 @@
 """Three nodes of `mmapd init` and `mmapd join`, each in its own network namespace. Run it under `isolated`."""
 
-import json
-import re
 import signal
-import ssl
-import subprocess
-import urllib.request
 from pathlib import Path
-from typing import Any
 
 from tests.support.commands import run
-from tests.support.nodes import environment, wait_for
+from tests.support.nodes import ManagedCluster
 
 NODES = range(3)
 # The clients' place on the bridge, beside the nodes.
@@ -25,29 +19,12 @@ def ip(host: int, arguments: str) -> None:
     run("ip", *([] if host == CLIENTS else ["-n", f"n{host}"]), *arguments.split())
 
 
-class Cluster:
-    def __init__(self, binary: Path, folder: Path) -> None:
-        self.binary = binary
-        self.folder = folder
-        self.urls = [f"https://{address(node)}:3001" for node in NODES]
-        self.env = {**environment(), "XDG_CONFIG_HOME": str(folder)}
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self.cuts: list[tuple[int, int]] = []
+class Cluster(ManagedCluster):
+    def __init__(self, binary: Path) -> None:
         self.wire()
-
-        printed = self.set_up(0, "init")
-        *joins, pin, self.token = re.findall(r"(?:mmapd join|--ca-pin|--token) (\S+)", printed)
-        self.ca = folder / "ca.pem"
-        self.ctl("login", "--endpoint", self.urls[0], "--ca-pin", pin, "--token", self.token, "--timeout", "60s")
-        self.ca.write_text(self.ctl("ca", "cert"))
-        tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=self.ca))
-        self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
-        for node, join in enumerate(joins, 1):
-            self.set_up(node, "join", join)
-        wait_for(lambda: sum(member["voter"] for member in self.call(0, "GET", "cluster")["members"]) == 3, "3 voters")
-        self.ctl("role", "set", "app", "--prefix", "app/")
-        self.app_token = re.findall(r"mmapd_\S+", self.ctl("token", "create", "app", "--role", "app"))[0]
-        self.heal()
+        super().__init__(binary, len(NODES), settings={"MMAPD_WATCH__PROGRESS": "500ms"})
+        self.urls = [f"https://{address(node)}:{self.ports[node]}" for node in NODES]
+        self.cuts: list[tuple[int, int]] = []
 
     def wire(self) -> None:
         # `ip netns` keeps its names in /run, and this mount is visible only here.
@@ -62,43 +39,8 @@ class Cluster:
             ip(host, "link set eth0 up")
             ip(host, "link set lo up")
 
-    def ctl(self, *arguments: object) -> str:
-        return run(self.binary.with_name("mmapctl"), *arguments, env=self.env)
-
-    def command(self, node: int) -> list[str]:
+    def launcher(self, node: int) -> list[str]:
         return ["ip", "netns", "exec", f"n{node}", str(self.binary)]
-
-    def set_up(self, node: int, *arguments: str) -> str:
-        printed = run(*self.command(node), *arguments, "--advertise", address(node), "--dir", f"n{node}", "--no-start",
-                      cwd=self.folder, env=self.env)
-        self.start(node)
-        return printed
-
-    def start(self, node: int) -> None:
-        with (self.folder / f"n{node}.log").open("ab") as log:
-            self.processes[node] = subprocess.Popen(
-                [*self.command(node), "--config", f"n{node}/mmapd.toml"], cwd=self.folder,
-                env={**self.env, "MMAPD_WATCH__PROGRESS": "500ms"}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def call(self, node: int, method: str, path: str, body: object = None) -> Any:
-        """Retries at this node until the request succeeds, so it must be idempotent."""
-        data = None if body is None else json.dumps(body).encode()
-        headers = {"Authorization": f"Bearer {self.token}"}
-        request = urllib.request.Request(f"{self.urls[node]}/v1/{path}", data, headers, method=method)
-
-        def attempt() -> list[Any]:
-            with self.opener.open(request, timeout=3) as response:
-                return [json.load(response)]
-
-        return wait_for(attempt, f"{method} {path} succeeds")[0]
-
-    def leader(self) -> int:
-        return self.urls.index(self.call(0, "GET", "cluster/leader")["url"])
-
-    def kill(self, node: int) -> None:
-        process = self.processes.pop(node)
-        process.kill()
-        process.wait()
 
     def freeze(self, node: int) -> None:
         self.processes[node].send_signal(signal.SIGSTOP)
@@ -122,10 +64,10 @@ class Cluster:
         while self.cuts:
             source, target = self.cuts.pop()
             ip(source, f"neigh del {address(target)} dev eth0")
+        for process in self.processes.values():
+            process.send_signal(signal.SIGCONT)
         for node in NODES:
-            if node in self.processes:
-                self.processes[node].send_signal(signal.SIGCONT)
-            else:
+            if node not in self.processes:
                 self.start(node)
         for node in NODES:
-            self.call(node, "POST", "txn", {})
+            self.call("POST", "/v1/txn", {}, node)

@@ -24,7 +24,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -48,9 +47,9 @@ POOL = ThreadPoolExecutor(64)
 
 
 class Driver:
-    def __init__(self, name: str, command: str, cluster: Cluster) -> None:
+    def __init__(self, name: str, command: str, cluster: Cluster, token: str) -> None:
         self.name = name
-        env = {**cluster.env, "MMAPD_CACERT": str(cluster.ca), "MMAPD_TOKEN": cluster.app_token}
+        env = {**cluster.env, "MMAPD_CACERT": str(cluster.ca), "MMAPD_TOKEN": token}
         self.process = subprocess.Popen(shlex.split(command), env=env, text=True,
                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
@@ -76,10 +75,10 @@ class Driver:
 class Team:
     """Three processes with the same client. The holder also has a cache and a registration."""
 
-    def __init__(self, name: str, command: str, cluster: Cluster) -> None:
+    def __init__(self, name: str, command: str, cluster: Cluster, token: str) -> None:
         self.name = name
         self.cluster = cluster
-        self.holder, self.rival, self.counter = (Driver(name, command, cluster) for _ in range(3))
+        self.holder, self.rival, self.counter = (Driver(name, command, cluster, token) for _ in range(3))
 
     def begin(self, first: int, ttl: int, *, only_first: bool = False, rival_ttl: int = LONG_TTL) -> None:
         """All three use this node first. The rival queues behind the holder."""
@@ -101,7 +100,7 @@ class Team:
         wait_for(lambda: self.call("GET", f"locks/{self.key}")["queue"], f"{self.name} has queued")
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        return self.cluster.call(self.observer, method, path, body)
+        return self.cluster.call(method, f"/v1/{path}", body, self.observer)
 
     def read(self, name: str) -> Any:
         items = self.call("GET", f"keys?prefix={self.key}/{name}")["items"]
@@ -244,7 +243,8 @@ def paused_holder(cluster: Cluster, teams: list[Team]) -> None:
     each(teams, lambda team: team.begin(0, SHORT_TTL), lambda team: team.holder.process.send_signal(signal.SIGSTOP))
     cluster.kill(0)
     each(teams, Team.hand_over, Team.change, Team.change, Team.wait_until_deregistered)
-    cluster.call(1, "DELETE", f"history?before={cluster.call(1, 'POST', 'txn', {})['revision']}")
+    revision = cluster.call("POST", "/v1/txn", {})["revision"]
+    cluster.call("DELETE", f"/v1/history?before={revision}")
     cluster.heal()
     each(teams, lambda team: team.holder.process.send_signal(signal.SIGCONT), Team.check_fenced, Team.converge)
     each(teams, Team.wait_until_registered)
@@ -304,9 +304,11 @@ def lone_cache(cluster: Cluster, teams: list[Team], fault: Callable[[int], None]
 
 
 def main(binary: str, *drivers: str) -> None:
-    with tempfile.TemporaryDirectory(prefix="mmapd-clients-", ignore_cleanup_errors=True) as folder:
-        cluster = Cluster(Path(binary).resolve(), Path(folder))
-        teams = [Team(name, command, cluster) for name, _, command in (driver.partition("=") for driver in drivers)]
+    with Cluster(Path(binary)) as cluster:
+        cluster.ctl("role", "set", "app", "--prefix=app/")
+        token = cluster.create_token("app")
+        commands = dict(driver.split("=", 1) for driver in drivers)
+        teams = [Team(name, command, cluster, token) for name, command in commands.items()]
         assert teams, __doc__
         scenarios: dict[str, Callable[[Cluster, list[Team]], None]] = {}
         for fault in [cluster.kill, cluster.freeze, cluster.partition, cluster.unplug]:
@@ -320,8 +322,6 @@ def main(binary: str, *drivers: str) -> None:
         for name in chosen:
             print(name)
             scenarios[name](cluster, teams)
-        for node in NODES:
-            cluster.kill(node)
         print(f"{len(chosen)} scenarios passed for {', '.join(team.name for team in teams)}")
 
 

@@ -3,6 +3,9 @@
     with Mmapd(binary, nodes=3) as store:    # or Etcd(install.etcd(), nodes=3)
         store.post("/v3/kv/put", {"key": b"a", "value": b"1"})
         store.kill(store.leader())
+
+    with ManagedCluster(binary, nodes=3) as cluster:    # with TLS and authentication
+        cluster.ctl("put", "color", "blue")
 """
 
 import base64
@@ -10,16 +13,20 @@ import http.client
 import json
 import os
 import random
+import re
 import shutil
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
 import urllib.request
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar
+
+from tests.support.commands import run
 
 T = TypeVar("T")
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -63,6 +70,11 @@ def environment() -> dict[str, str]:
             if not name.startswith(("ETCD", "MMAPD_")) and not name.lower().endswith("_proxy")}
 
 
+def tls_opener(ca: Path) -> urllib.request.OpenerDirector:
+    https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca))
+    return urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
+
+
 def get(url: str, seconds: float = 5, opener: urllib.request.OpenerDirector = DIRECT) -> bytes:
     with opener.open(url, timeout=seconds) as answer:
         return bytes(answer.read())
@@ -82,15 +94,21 @@ class Store(ABC):
     ready_path: str
     # Has the CA and the credentials, if the nodes need any.
     opener = DIRECT
+    ready_seconds = 60
 
     def __init__(self, binary: str | Path, nodes: int = 1, *, first_port: int | None = None,
-                 settings: Mapping[str, str] | None = None, logs: Path | None = None) -> None:
-        """`settings` are variables of the environment. Logs are removed with the data, unless `logs` names a folder."""
+                 settings: Mapping[str, str] | None = None, logs: Path | None = None, parent: Path | None = None) -> None:
+        """`settings` are environment variables.
+
+        The data is in a temporary directory below `parent`. Logs are removed with it, unless `logs` names a directory.
+        """
         self.binary = Path(binary).resolve()
         self.ports = [first_port + node if first_port else free_port() for node in range(nodes)]
         self.urls = [f"http://127.0.0.1:{port}" for port in self.ports]
         self.settings = settings or {}
-        self.folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-"))
+        # Additional variables of single nodes.
+        self.node_settings: dict[int, Mapping[str, str]] = {}
+        self.folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=parent))
         self.logs = logs or self.folder
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
@@ -113,13 +131,18 @@ class Store(ABC):
     def log(self, node: int) -> Path:
         return self.logs / f"{self.name}-{node}.log"
 
+    def launcher(self, node: int) -> list[str]:
+        """The command that precedes a node's arguments."""
+        return [str(self.binary)]
+
     def start(self, node: int) -> None:
         """The start of the last missing node waits until all are ready; fewer may not be able to serve."""
         if not is_free(self.ports[node]):
             raise RuntimeError(f"somebody else listens at {self.urls[node]}")
         with self.log(node).open("ab") as log:
             self.processes[node] = subprocess.Popen(
-                [self.binary, *self.arguments(node)], cwd=self.folder, env={**environment(), **self.settings},
+                [*self.launcher(node), *self.arguments(node)], cwd=self.folder,
+                env={**environment(), **self.settings, **self.node_settings.get(node, {})},
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         if len(self.processes) == len(self.urls):
             self.wait_until_ready()
@@ -143,7 +166,7 @@ class Store(ABC):
                 get(self.urls[node] + self.ready_path, opener=self.opener)
             return True
 
-        wait_for(ready, f"{self.name} is ready")
+        wait_for(ready, f"{self.name} is ready", self.ready_seconds)
 
     def leader(self) -> int:
         """Waits until exactly one running node says that it leads."""
@@ -195,3 +218,79 @@ class Mmapd(Store):
 
     def leads(self, node: int) -> bool:
         return bool(json.loads(get(f"{self.urls[node]}/v1/status", opener=self.opener))["role"] == "leader")
+
+
+class ManagedCluster(Mmapd):
+    """A cluster of `mmapd init` and `mmapd join`, with TLS and authentication. Node N has the ID N + 1.
+
+    All nodes vote once the `with` block is entered. Requests and commands use the administrator's token.
+    """
+
+    init_options: Sequence[str] = ()
+    # For `init`, `join` and the running nodes.
+    common_options: Sequence[str] = ()
+
+    def __init__(self, binary: str | Path, nodes: int = 3, *, settings: Mapping[str, str] | None = None,
+                 logs: Path | None = None, parent: Path | None = None) -> None:
+        super().__init__(binary, nodes, settings=settings, logs=logs, parent=parent)
+        self.urls = [url.replace("http:", "https:") for url in self.urls]
+        self.ca = self.folder / "0/tls/ca.pem"
+        self.admin_token = ""
+        # The environment of commands, which must not find the user's saved logins.
+        self.env = {**environment(), "XDG_CONFIG_HOME": str(self.folder)}
+
+    def arguments(self, node: int) -> list[str]:
+        return [*self.common_options, f"--config={node}/mmapd.toml"]
+
+    def start(self, node: int) -> None:
+        is_new = not (self.folder / str(node)).exists()
+        if is_new:
+            self.enroll(node)
+        super().start(node)
+        if is_new and len(self.processes) == len(self.urls):
+            wait_for(lambda: len(self.voter_urls()) == len(self.urls), "all nodes vote")
+
+    def enroll(self, node: int) -> None:
+        address = self.urls[node].removeprefix("https://")
+        options = [*self.common_options, f"--advertise={address}", f"--dir={node}", "--no-start"]
+        if node == 0:
+            printed = self.command(*self.launcher(node), "init", *self.init_options, *options)
+            self.admin_token = re.findall(r"--token (\S+)", printed)[0]
+            self.opener = tls_opener(self.ca)
+            self.opener.addheaders = [("Authorization", f"Bearer {self.admin_token}")]
+        else:
+            self.wait_until_ready()
+            token = self.call("POST", "/v1/cluster/join-tokens", {})["token"]
+            self.command(*self.launcher(node), "join", token, *options)
+
+    def command(self, *words: object) -> str:
+        return run(*words, cwd=self.folder, env=self.env)
+
+    def login(self, node: int | None = None) -> dict[str, str]:
+        """The variables with which a client reaches this node, or all nodes."""
+        endpoints = ",".join(self.urls) if node is None else self.urls[node]
+        return {"MMAPD_ENDPOINTS": endpoints, "MMAPD_CACERT": str(self.ca), "MMAPD_TOKEN": self.admin_token}
+
+    def ctl(self, *arguments: object, node: int | None = None, binary: Path | None = None) -> str:
+        """Runs a client command, and returns its standard output."""
+        return run(binary or self.binary, *arguments, "--timeout=60s", cwd=self.folder, env=self.env | self.login(node))
+
+    def call(self, method: str, path: str, body: object = None, node: int | None = None) -> Any:
+        """Retries a request until it succeeds, so it must be safe to retry. The default is the first running node."""
+        url = self.urls[min(self.processes) if node is None else node] + path
+        request = urllib.request.Request(url, None if body is None else json.dumps(body).encode(), method=method)
+
+        def attempt() -> bytes:
+            with self.opener.open(request, timeout=3) as response:
+                return bytes(response.read())
+
+        return json.loads(wait_for(attempt, f"{method} {path} succeeds"))
+
+    def create_token(self, role: str) -> str:
+        """Returns a new token that is named after its role."""
+        # Not `call`: a retry would find the name taken.
+        url = f"{self.urls[self.leader()]}/v1/auth/tokens"
+        return str(post(url, {"name": role, "roles": [role]}, 60, self.opener)["token"])
+
+    def voter_urls(self) -> list[str]:
+        return [member["url"] for member in self.call("GET", "/v1/cluster")["members"] if member["voter"]]

@@ -6,12 +6,11 @@ import re
 import signal
 import ssl
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from tests.support.commands import run
-from tests.support.nodes import Mmapd, environment, wait_for
+from tests.support.nodes import ManagedCluster, wait_for
 
 NODES = range(3)
 PATIENCE = 120
@@ -84,68 +83,33 @@ class Client:
         return self.call(method, path, body, {"Idempotency-Key": uuid.uuid4().hex, **(headers or {})})
 
 
-class Cluster(Mmapd):
-    """Node N has the ID N + 1. All start with the binary that is given here."""
+class Cluster(ManagedCluster):
+    """All nodes start with the binary that is given here."""
+
+    # Certificates are renewed after 40 s, which is during the upgrade.
+    init_options = ("--cert-lifetime=2m",)
+    common_options = ("--config=site.toml",)
+    ready_seconds = PATIENCE
 
     def __init__(self, binary: Path, logs: Path) -> None:
         super().__init__(binary, len(NODES), logs=logs)
-        self.urls = [url.replace("http:", "https:") for url in self.urls]
+        self.binaries = dict.fromkeys(NODES, self.binary)
         self.archive = self.folder / "archive"
-        self.ca = self.folder / "0/tls/ca.pem"
-        self.admin = ""
-        self.join_tokens: list[str] = []
-        # Each node's binary and variables.
-        self.programs: dict[int, tuple[Path, Mapping[str, str]]] = {}
         self.archive.mkdir()
         (self.folder / "site.toml").write_text(SITE.format(archive=self.archive))
 
-    def command(self, binary: Path, *arguments: object) -> str:
-        return run(binary, *arguments, cwd=self.folder, env={**environment(), "XDG_CONFIG_HOME": str(self.folder)})
-
-    def ctl(self, binary: Path, *arguments: object, nodes: Iterable[int] = NODES) -> str:
-        endpoints = ",".join(self.urls[node] for node in nodes)
-        return self.command(binary, *arguments, f"--endpoint={endpoints}", f"--cacert={self.ca}",
-                            f"--token={self.admin}", "--timeout=60s")
+    def launcher(self, node: int) -> list[str]:
+        return [str(self.binaries[node])]
 
     def client(self, token: str | None, first: int = 0) -> Client:
         return Client(self.ports[first:] + self.ports[:first], self.ca, token)
 
     def at(self, node: int, token: str | None = None) -> Client:
         """A client of one node, by default the administrator."""
-        return Client([self.ports[node]], self.ca, self.admin if token is None else token)
-
-    def arguments(self, node: int) -> list[str]:
-        return ["--config=site.toml", f"--config={node}/mmapd.toml"]
-
-    def start(self, node: int) -> None:
-        if node not in self.programs:
-            self.enroll(node)
-        self.binary, self.settings = self.programs[node]
-        super().start(node)
-
-    def enroll(self, node: int) -> None:
-        self.programs[node] = (self.binary, {})
-        options = [f"--advertise=127.0.0.1:{self.ports[node]}", f"--dir={node}", "--config=site.toml", "--no-start"]
-        if node == 0:
-            # Certificates are renewed after 40 s, which is during the upgrade.
-            printed = self.command(self.binary, "init", "--cert-lifetime=2m", *options)
-            *self.join_tokens, self.admin = re.findall(r"(?:mmapd join|--token) (\S+)", printed)
-        else:
-            self.wait_until_ready()
-            self.command(self.binary, "join", self.join_tokens.pop(), *options)
-
-    def wait_until_ready(self) -> None:
-        def ready(node: int) -> bool:
-            self.check_alive()
-            return self.at(node).open("GET", "/readyz").status == 200
-
-        wait_for(lambda: all(map(ready, self.processes)), "the nodes are ready", PATIENCE)
+        return Client([self.ports[node]], self.ca, self.admin_token if token is None else token)
 
     def status(self, node: int) -> Any:
         return self.at(node).get("/v1/status")
-
-    def leads(self, node: int) -> bool:
-        return bool(self.status(node)["role"] == "leader")
 
     def metric(self, node: int, name: str) -> float:
         text = self.at(node).request("GET", "/metrics")[1].decode()
@@ -182,7 +146,7 @@ class Cluster(Mmapd):
 
     def compact(self, node: int) -> None:
         """Rewrites every page, in the layout of the cluster's feature version."""
-        self.ctl(self.programs[node][0], "compact", nodes=[node])
+        self.ctl("compact", node=node, binary=self.binaries[node])
 
     def digest(self, node: int) -> str:
         """Covers the node's entire state, including the history."""

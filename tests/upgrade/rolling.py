@@ -24,7 +24,7 @@ from tests.upgrade.load import PREFIX, Change, Load, events
 # From 200,000 keys on, the database stores small overwrites as patches.
 LARGE_STORE = 201_000
 HOLD = {"MMAPD_CLUSTER__HOLD_UPGRADE": "true"}
-# `mmapctl backups now` needs the new feature version.
+# `mmapctl backups now` needs feature version 7, which 0.3.0 lacks.
 FULL_BACKUPS = {"MMAPD_BACKUP__FULL_INTERVAL": "20s"}
 PASSWORD = "a password of the previous release"
 
@@ -42,7 +42,7 @@ class Upgrade:
         self.load = load
         self.unchanged = unchanged
         self.rng = random.Random(load.seed)
-        self.admin = cluster.client(cluster.admin)
+        self.admin = cluster.client(cluster.admin_token)
         self.previous_rules = cluster.status(0)["rules"]
         self.tokens: list[str] = []
         self.phases: dict[str, int] = {}
@@ -55,7 +55,8 @@ class Upgrade:
         # Writes during a slow check would make the node replace these files with a snapshot.
         with self.load.paused():
             self.cluster.command(binary, "check", *self.cluster.arguments(node))
-        self.cluster.programs[node] = (binary, settings or {})
+        self.cluster.binaries[node] = binary
+        self.cluster.node_settings[node] = settings or {}
         self.cluster.start(node)
 
     def check(self, phase: str, *, is_final: bool = False) -> None:
@@ -173,11 +174,10 @@ class Upgrade:
 def loaded(name: str, previous: Path, seed: int, keys: int) -> Iterator[Upgrade]:
     """A cluster of the previous release with this many keys, beside those that the application keeps changing."""
     with Cluster(previous, ROOT / "target/upgrade" / name) as cluster:
-        admin = cluster.client(cluster.admin)
-        wait_for(lambda: [member["voter"] for member in admin.get("/v1/cluster")["members"]] == [True] * 3, "all vote")
-        cluster.ctl(previous, "role", "set", "app", "--prefix=app/")
+        admin = cluster.client(cluster.admin_token)
+        cluster.ctl("role", "set", "app", "--prefix=app/")
         admin.call("POST", "/v1/auth/users", {"name": "user", "password": PASSWORD, "roles": ["app"]})
-        token = admin.call("POST", "/v1/auth/tokens", {"name": "app", "roles": ["app"]})["token"]
+        token = cluster.create_token("app")
         puts = [{"key": f"app/bulk/{nth:06}", "value": str(nth)} for nth in range(keys)]
         for start in range(0, keys, 1000):
             admin.write("POST", "/v1/txn", {"then": [{"put": put} for put in puts[start:start + 1000]]})
@@ -201,7 +201,7 @@ def direct(current: Path, previous: Path, seed: int) -> None:
         upgrade.check("two nodes upgraded")
         upgrade.install(2, current)
         upgrade.check("upgraded", is_final=True)
-        assert "the upgrade is complete" in cluster.ctl(current, "cluster", "upgrade")
+        assert "the upgrade is complete" in cluster.ctl("cluster", "upgrade", binary=current)
         cluster.catch_up_by_snapshot(1)
         upgrade.check("after a snapshot", is_final=True)
         upgrade.check_history(1)
@@ -234,7 +234,7 @@ def rolled_back(current: Path, previous: Path, seed: int) -> None:
         for node in NODES:
             upgrade.install(node, current, HOLD)
         upgrade.check("held again")
-        cluster.ctl(current, "cluster", "upgrade", "--finalize")
+        cluster.ctl("cluster", "upgrade", "--finalize", binary=current)
         upgrade.check("finalized", is_final=True)
         cluster.catch_up_by_snapshot(2)
         cluster.compact(1)
