@@ -2,24 +2,19 @@
 
 import base64
 import json
-import re
-import ssl
 import subprocess
-import urllib.request
+import sys
 from pathlib import Path
 from typing import Any
 
 from systems import EtcdGrpc, Mmapd, ask, await_that, free_ports
 
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from tests.support.nodes import ManagedCluster, tls_opener
+
 # All keys of benches/grpc have this prefix.
 PREFIX = "/registry/pods/"
 TEAM = "team"
-ADMIN_TOKEN = re.compile(r"--token (mmapd_\S+)\s")
-
-
-def tls_opener(ca: Path) -> urllib.request.OpenerDirector:
-    https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca))
-    return urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
 
 
 def require(service: Any, holds: object, what: str) -> None:
@@ -58,47 +53,36 @@ def verify_security(service: Any, generator: Path) -> None:
 class SecuredMmapd(Mmapd):
     """A cluster of `mmapd init` and `mmapd join`, as in the production guide."""
 
+    # The team may read and write these.
+    prefixes: tuple[str, ...] = (PREFIX,)
+
     def start(self) -> None:
-        self.bases = {node: base.replace("http:", "https:") for node, base in self.bases.items()}
-        self.ca = self.folder / "1/tls/ca.pem"
-        self.set_up(1, "init")
-        log = self.folder / "1.log"
-        admin = await_that("init prints the admin token", lambda: self.all_run() and ADMIN_TOKEN.search(log.read_text()))
-        self.opener = tls_opener(self.ca)
-        self.headers = {"Authorization": f"Bearer {admin[1]}"}
-        await_that("the first node leads", lambda: self.all_run() and self.leader())
-        for node in range(2, self.count + 1):
-            self.set_up(node, "join", self.call("POST", "/v1/cluster/join-tokens", {})["token"])
-            await_that(f"node {node} runs", lambda node=node: self.all_run() and self.status(node))
-        await_that("all nodes vote", lambda: self.all_run() and len(self.voter_urls()) == self.count)
-        rights = [{"verbs": ["read", "write"], "prefix": PREFIX}, {"verbs": ["lease"]}]
-        self.call("PUT", f"/v1/auth/roles/{TEAM}", {"rights": rights})
-        self.token: str = self.call("POST", "/v1/auth/tokens", {"name": TEAM, "roles": [TEAM]})["token"]
+        assert self.binary
+        cluster = ManagedCluster(self.binary, self.count, settings=self.settings, parent=self.folder)
+        # The benchmarks count nodes from 1.
+        cluster.node_settings = {node - 1: self.environment(node) for node in self.bases}
+        self.bases = dict(enumerate(cluster.urls, 1))
+        # `stop` ends the processes and removes the directory.
+        self.cluster = cluster.__enter__()
+        self.processes = {node + 1: process for node, process in cluster.processes.items()}
+        self.opener = cluster.opener
+        rights = [{"verbs": ["read", "write"], "prefix": prefix} for prefix in self.prefixes]
+        cluster.call("PUT", f"/v1/auth/roles/{TEAM}", {"rights": [*rights, {"verbs": ["lease"]}]})
+        self.token = cluster.create_token(TEAM)
 
     def environment(self, node: int) -> dict[str, str]:
         return {"MMAPD_LOG__LEVEL": "warn"}
-
-    def set_up(self, node: int, *command: str) -> None:
-        address = self.bases[node].removeprefix("https://")
-        self.spawn(node, [self.binary, *command, "--advertise", address, "--dir", node], self.environment(node))
-
-    def call(self, method: str, path: str, body: object = None) -> Any:
-        """Sends an administrator's request, which has to succeed."""
-        data = None if body is None else json.dumps(body).encode()
-        url = self.bases[await_that("there is a leader", self.leader)] + path
-        status, response = ask(url, method, data, self.headers, opener=self.opener)
-        require(self, 200 <= status < 300, f"{method} {path} succeeds, but got {status}: {response[:300]!r}")
-        return json.loads(response)
 
     def requests(self, what: str, node: int) -> Any:
         base, (*request, headers) = super().requests(what, node)
         return base, (*request, {**headers, "Authorization": f"Bearer {self.token}"})
 
     def voter_urls(self) -> list[str]:
-        return [member["url"] for member in self.call("GET", "/v1/cluster")["members"] if member["voter"]]
+        return self.cluster.voter_urls()
 
-    def grpc_target(self) -> list[str]:
-        return [self.bases[self.leader()].removeprefix("https://"), f"--cacert={self.ca}", f"--token={self.token}"]
+    def grpc_target(self, node: int | None = None) -> list[str]:
+        address = self.bases[node or self.leader()].removeprefix("https://")
+        return [address, f"--cacert={self.cluster.ca}", f"--token={self.token}"]
 
 
 class AuditedMmapd(SecuredMmapd):
@@ -113,7 +97,7 @@ class AuditedMmapd(SecuredMmapd):
     def start(self) -> None:
         (self.folder / "archive").mkdir()
         super().start()
-        await_that("the first full backup exists", lambda: self.call("GET", "/v1/backups")["full"])
+        await_that("the first full backup exists", lambda: self.cluster.call("GET", "/v1/backups")["full"])
 
     def audited_writes(self) -> int:
         lines = (line for path in self.folder.glob("*.audit") for line in path.read_bytes().splitlines())
@@ -127,7 +111,7 @@ class AuditedMmapd(SecuredMmapd):
         revision = self.metrics(self.leader())["mmapd_kv_revision"]
 
         def is_archived() -> bool:
-            return any(span["to_revision"] >= revision for span in self.call("GET", "/v1/backups")["ranges"])
+            return any(span["to_revision"] >= revision for span in self.cluster.call("GET", "/v1/backups")["ranges"])
 
         await_that(f"revision {revision:.0f} is restorable", is_archived, pause=0.2)
 
@@ -178,5 +162,5 @@ class SecuredEtcd(EtcdGrpc):
         members = post(self, "/v3/cluster/member/list", {}, self.token)[1]["members"]
         return [url for member in members for url in member["peerURLs"]]
 
-    def grpc_target(self) -> list[str]:
-        return [self.grpc[self.leader()], f"--cacert={self.ca}", f"--token={self.token}"]
+    def grpc_target(self, node: int | None = None) -> list[str]:
+        return [self.grpc[node or self.leader()], f"--cacert={self.ca}", f"--token={self.token}"]

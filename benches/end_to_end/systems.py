@@ -205,16 +205,15 @@ class Clustered(Service):
     counter = ""
     # How requests for the status and the metrics connect and authenticate.
     opener = DIRECT
-    headers: dict[str, str] | None = None
 
-    def grpc_target(self):
-        """The arguments with which benches/grpc reaches the leader."""
-        return [self.bases[self.leader()].removeprefix("http://")]
+    def grpc_target(self, node=None):
+        """The arguments with which benches/grpc reaches a node, by default the leader."""
+        return [self.bases[node or self.leader()].removeprefix("http://")]
 
     def leader(self):
         path, field, leads = self.role
         for node in self.processes:
-            status, body = ask(f"{self.bases[node]}{path}", headers=self.headers, timeout=1, opener=self.opener)
+            status, body = ask(f"{self.bases[node]}{path}", timeout=1, opener=self.opener)
             if status == 200 and json.loads(body)[field] == leads:
                 return node
         return None
@@ -222,7 +221,7 @@ class Clustered(Service):
     def metrics(self, node):
         """All series by name with labels, summed by name as well. Nothing of a node that does not answer."""
         found = {}
-        status, body = ask(f"{self.bases[node]}/metrics", headers=self.headers, opener=self.opener)
+        status, body = ask(f"{self.bases[node]}/metrics", opener=self.opener)
         for line in body.decode().splitlines() if status == 200 else []:
             series, _, value = line.rpartition(" ")
             name = series.partition("{")[0]
@@ -261,7 +260,7 @@ class Mmapd(Clustered):
                           "--log", f"{node}/log", "--log-level", "warn"], env)
 
     def status(self, node):
-        status, body = ask(f"{self.bases[node]}/v1/status", headers=self.headers, timeout=1, opener=self.opener)
+        status, body = ask(f"{self.bases[node]}/v1/status", timeout=1, opener=self.opener)
         return json.loads(body) if status == 200 else {}
 
     def caught_up(self, node):

@@ -20,11 +20,10 @@ import tempfile
 from itertools import product
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from load import put_many, wrk
 from run import built
-from secured import PREFIX, TEAM, SecuredMmapd
+from secured import SecuredMmapd
 from systems import DEADLINE, Mmapd, ask, await_that
 from watch import Burst
 from writes import batches
@@ -36,6 +35,10 @@ KEYS = 50_000
 LARGE_KEYS = 400_000
 MANY = "/v1/keys/many"
 TEAM_KEYS = 100
+
+
+class TrainingMmapd(SecuredMmapd):
+    prefixes = (*SecuredMmapd.prefixes, "many/")
 
 
 def build(flag: str, target: Path) -> Path:
@@ -75,8 +78,7 @@ def over_rest(service: Any, node: int, keys: int) -> None:
 
 def over_grpc(service: Any, node: int, grpc: Path) -> None:
     def drive(work: str, *options: str) -> None:
-        _, *credentials = service.grpc_target()
-        command = [grpc, urlsplit(service.bases[node]).netloc, *credentials, work, f"--keys={KEYS}", *options]
+        command = [grpc, *service.grpc_target(node), work, f"--keys={KEYS}", *options]
         subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
 
     drive("fill", "--clients=4")
@@ -133,10 +135,8 @@ def common_requests(service: Any, grpc: Path, keys: int) -> None:
 
 def secured_work(service: Any, grpc: Path) -> None:
     """A team's requests to a cluster of `mmapd init`, which has TLS and checks tokens."""
-    rights = [{"verbs": ["read", "write"], "prefix": prefix} for prefix in (PREFIX, "many/")]
-    service.call("PUT", f"/v1/auth/roles/{TEAM}", {"rights": [*rights, {"verbs": ["lease"]}]})
     for number in range(TEAM_KEYS):
-        service.call("PUT", f"{MANY}/{number:08}", number)
+        service.cluster.call("PUT", f"{MANY}/{number:08}", number)
     common_requests(service, grpc, TEAM_KEYS)
 
 
@@ -154,7 +154,7 @@ def plain_work(service: Any, grpc: Path) -> None:
 def train(program: Path, grpc: Path, profdata: str) -> None:
     Mmapd.binary = program
     with tempfile.TemporaryDirectory(dir=PROFILE.parent) as folder:
-        for (kind, work), nodes in product([(SecuredMmapd, secured_work), (Mmapd, plain_work)], (1, 3)):
+        for (kind, work), nodes in product([(TrainingMmapd, secured_work), (Mmapd, plain_work)], (1, 3)):
             # A process writes its counts when it ends in order.
             service = kind(nodes, folder, {"LLVM_PROFILE_FILE": f"{folder}/%p.profraw"})
             try:
