@@ -80,4 +80,5 @@ def main():
     print("deploy: all checks passed")
 
 
-main()
+if __name__ == "__main__":
+    main()
