@@ -1,18 +1,29 @@
 # shellcheck shell=bash
 # The stage runner and the helpers that .ci/run and .ci/long share.
 #
-# A script declares each stage with `stage NAME DESCRIPTION`, defines it as the function stage_NAME with `_` for
-# `-`, and ends with `run_stages "$@"`. A stage installs and builds what it needs, so it can run alone.
+# A script declares each stage with `stage NAME DESCRIPTION [LANE]`, defines it as the function stage_NAME with `_`
+# for `-`, and ends with `run_stages "$@"`. A stage installs and builds what it needs, so it can run alone.
+#
+# Stages that are named on the command line run one at a time. In a run of all stages, lanes run concurrently. Each
+# starts when the run reaches its first stage:
+#
+#   main     the default
+#   spare    at the lowest priority, on the CPU time that the other lanes leave. Its stages start no server
+#   side     for stages that mostly wait. They start their servers through `isolated`, so that no ports collide
+#   alone    waits until the other lanes have finished
 set -euo pipefail
 exec </dev/null
-export CARGO_TERM_COLOR=never RUST_BACKTRACE=1 PYTHONDONTWRITEBYTECODE=1
+export CARGO_TERM_COLOR=never RUST_BACKTRACE=1 PYTHONDONTWRITEBYTECODE=1 REQUIRE_DASHBOARD=1
 
 root=$PWD
 out=$root/target/ci
 venv=$out/venv/bin
-mmapd=$root/target/release/mmapd
+profile=${PROFILE:-release}
+mmapd=$root/target/$profile/mmapd
 stages=()
-declare -A descriptions
+declare -A descriptions lanes
+# The process group of each running lane.
+declare -A lane_pids=()
 current=
 server=
 
@@ -24,6 +35,7 @@ fail() {
 stage() {
     stages+=("$1")
     descriptions[$1]=$2
+    lanes[$1]=${3:-main}
 }
 
 # skip PREREQUISITE REASON: the current stage cannot run. This fails unless ALLOW_SKIP lists the prerequisite.
@@ -36,7 +48,7 @@ skip() {
 }
 
 run_stages() {
-    local name start summary=
+    local name
     if [ "${1:-}" = --list ]; then
         for name in "${stages[@]}"; do printf '%-16s %s\n' "$name" "${descriptions[$name]}"; done
         return
@@ -44,7 +56,7 @@ run_stages() {
     for name in "$@"; do
         [[ -v descriptions[$name] ]] || fail "there is no stage '$name'. Usage: $0 [--list | STAGE...]"
     done
-    [ $# -gt 0 ] || set -- "${stages[@]}"
+    [[ $profile == @(release|quick) ]] || fail "PROFILE must be release or quick, not '$profile'"
 
     mkdir -p "$out"
     work=$(mktemp -d)
@@ -52,21 +64,16 @@ run_stages() {
     trap finish EXIT
     local tree
     tree=$(git status --porcelain)
-    for current in "$@"; do
-        printf '\n=== %s\n' "$current"
-        start=$SECONDS result=ok
-        "stage_${current//-/_}"
-        printf '=== %s: %s in %ss\n' "$current" "$result" "$((SECONDS - start))"
-        summary+=$(printf '%6ss  %-8s %s' "$((SECONDS - start))" "$result" "$current")$'\n'
-    done
+    [ $# -gt 0 ] || run_lanes
+    for name in "$@"; do run_stage "$name"; done
     # A contributor may edit files while the stages run.
     if [ -n "${CI:-}" ] && [ "$(git status --porcelain)" != "$tree" ]; then
         git status --short
         fail "the checks changed the working tree"
     fi
-    current=
 
-    printf '\n%s' "$summary"
+    echo
+    cat "$work/summary"
     if [ -s "$SKIP_LOG" ]; then
         sed 's/^/skipped: /' "$SKIP_LOG"
         echo "no stage failed in ${SECONDS}s; $(wc -l <"$SKIP_LOG") checks were skipped, as ALLOW_SKIP allows"
@@ -75,8 +82,86 @@ run_stages() {
     fi
 }
 
+run_stage() {
+    local start=$SECONDS result=ok
+    current=$1
+    printf '\n=== %s\n' "$current"
+    "stage_${current//-/_}"
+    printf '=== %s: %s in %ss\n' "$current" "$result" "$((SECONDS - start))"
+    printf '%6ss  %-8s %s\n' "$((SECONDS - start))" "$result" "$current" >>"$work/summary"
+    current=
+}
+
+run_lanes() {
+    local name
+    for name in "${stages[@]}"; do
+        case ${lanes[$name]} in
+        main)
+            collect_lanes finished
+            run_stage "$name"
+            ;;
+        alone)
+            collect_lanes all
+            run_stage "$name"
+            ;;
+        *) [ -e "$work/${lanes[$name]}.lane" ] || start_lane "${lanes[$name]}" ;;
+        esac
+    done
+    collect_lanes all
+}
+
+# Runs the stages of a lane in a new process group. The file LANE.lane names the stage that is running.
+start_lane() {
+    local name
+    touch "$work/$1.lane"
+    set -m
+    (
+        set +m
+        [ "$1" != spare ] || renice -n 19 -p "$BASHPID" >/dev/null
+        for name in "${stages[@]}"; do
+            [ "${lanes[$name]}" = "$1" ] || continue
+            echo "$name" >"$work/$1.lane"
+            run_stage "$name"
+        done
+    ) >"$out/$1-lane.log" 2>&1 &
+    lane_pids[$1]=$!
+    set +m
+}
+
+# collect_lanes finished|all: prints the output of those lanes, and ends the run if one has failed.
+collect_lanes() {
+    local lane code
+    for lane in "${!lane_pids[@]}"; do
+        if [ "$1" = finished ] && kill -0 "${lane_pids[$lane]}" 2>/dev/null; then continue; fi
+        code=0
+        wait "${lane_pids[$lane]}" || code=$?
+        cat "$out/$lane-lane.log"
+        [ "$code" -eq 0 ] || { current=$(cat "$work/$lane.lane"); exit 1; }
+        unset "lane_pids[$lane]"
+    done
+}
+
+# isolated COMMAND...: runs it in a network namespace that has only loopback, if this user can create one.
+isolated() {
+    if unshare --net true 2>/dev/null; then
+        need ip=iproute2
+        # shellcheck disable=SC2016
+        unshare --net sh -c 'PATH=$PATH:/usr/sbin:/sbin ip link set lo up && exec "$@"' - "$@"
+    else
+        "$@"
+    fi
+}
+
+# lock NAME: waits for a lock between the lanes, and holds it until the calling subshell ends.
+lock() {
+    exec 9>"$work/$1.lock"
+    flock 9
+}
+
 # Also runs after a signal. The cause of a failure comes last, because CI often shows only the last lines.
 finish() {
+    local pid
+    for pid in "${lane_pids[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
     if [ -n "$server" ]; then
         kill -9 "$server" 2>/dev/null || true
         echo "--- the server's last warnings; its whole log is target/ci/server.log:"
@@ -87,27 +172,34 @@ finish() {
 }
 
 # need COMMAND[=PACKAGE]...: installs the Debian package of each command that is missing.
-need() {
+need() (
     local one missing=()
+    # A command can exist before another lane has finished installing its libraries.
+    lock need
     for one in "$@"; do
         PATH=$PATH:/usr/sbin:/sbin command -v "${one%=*}" >/dev/null || missing+=("${one#*=}")
     done
     [ ${#missing[@]} -eq 0 ] || apt_install "${missing[@]}"
-}
+)
 
-apt_install() {
-    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"; } \
-        >"$out/apt.log" 2>&1 || { tail -n 20 "$out/apt.log"; fail "could not install $*"; }
-}
+apt_install() (
+    lock apt
+    # A service that a package starts must not inherit the lock.
+    {
+        { [ -e "$work/apt-updated" ] || apt-get update -qq; } && touch "$work/apt-updated" &&
+            DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
+    } >"$out/apt.log" 2>&1 9>&- || { tail -n 20 "$out/apt.log"; fail "could not install $*"; }
+)
 
 # Installs .ci/requirements.txt into $venv, unless an earlier run did.
-need_venv() {
+need_venv() (
+    lock venv
     cmp -s .ci/requirements.txt "$out/venv/installed" && return
     python3 -c 'import venv, ensurepip' 2>/dev/null || apt_install python3-venv
     python3 -m venv --clear "$out/venv"
     "$venv/pip" install -q --disable-pip-version-check -r .ci/requirements.txt
     cp .ci/requirements.txt "$out/venv/installed"
-}
+)
 
 NPM_TOOLS=(playwright-core@1.64.1)
 modules=$out/npm/node_modules
@@ -121,7 +213,7 @@ need_npm_tools() {
 
 need_binaries() {
     need npm
-    REQUIRE_DASHBOARD=1 cargo build --quiet --release --locked
+    cargo build --quiet --profile "$profile" --locked
 }
 
 # Builds the wheel and the npm package, and installs them with their tests in $clients, outside of the checkout.
@@ -149,10 +241,10 @@ need_fault_tools() {
     need npm curl faketime ip=iproute2 mkfs.ext4=e2fsprogs mksquashfs=squashfs-tools
 }
 
-# `cargo test --release`, except that it fails if its arguments select no test.
+# `cargo test` with PROFILE, except that it fails if its arguments select no test.
 cargo_test() {
-    cargo test --release --locked "$@" | tee "$work/tests.log"
-    grep -q '^test result: ok\. [1-9]' "$work/tests.log" || fail "no test ran: cargo test $*"
+    cargo test --profile "$profile" --locked "$@" | tee "$work/$current.tests"
+    grep -q '^test result: ok\. [1-9]' "$work/$current.tests" || fail "no test ran: cargo test $*"
 }
 
 # Starts one node in an empty directory, at the URL $base.
