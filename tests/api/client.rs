@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use client::{
-    Batch, ChangeKind, Client, Cmp, Compare, Consistency, Done, Error, Event, If, Line,
-    LockOptions, Meta, Op, OpResult, Outcome, Reason, Role, Watch,
+    Batch, ChangeKind, Client, Cmp, Compare, ConnectFailure, Consistency, Done, Error, Event, If,
+    Line, LockOptions, Meta, Op, OpResult, Outcome, Reason, Role, Watch,
 };
 use mmapd::config::Config;
 use support::http::Server;
@@ -764,6 +764,39 @@ fn only_what_has_a_name_is_sent_again_when_its_outcome_is_unknown() {
         let client = client.pause(Duration::from_millis(1)).attempts(2).build().expect("URLs");
         let error = client.put("k", "v").await.expect_err("nobody answers");
         assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+    });
+}
+
+#[test]
+fn a_lost_quorum_is_reported_even_if_the_last_attempt_reaches_no_node() {
+    let mut cluster = Cluster::start(2, "");
+    let (leader, _) = cluster.leader_after(0);
+    cluster.nodes[leader].kill();
+    let survivor = &cluster.nodes[1 - leader];
+    wait("the leader is missed", || survivor.status()?["leader"].is_null().then_some(()));
+    let urls = [survivor, &cluster.nodes[leader]].map(|node| format!("http://{}", node.addr));
+    let client = Client::builder(urls).attempts(2).build().expect("URLs");
+    let error = run(client.leader()).expect_err("there is no quorum");
+    assert!(error.is("no-leader"), "{error}");
+}
+
+#[test]
+fn connect_failures_are_classified_for_each_endpoint() {
+    run(async {
+        let (_server, client) = alone();
+        let plain = client.leader().await.expect("it leads").url.replace("http:", "https:");
+        let closed = format!("http://127.0.0.1:{}", free_port());
+        // The kernel accepts the connection, but the handshake gets no response.
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let hung = format!("https://{}", listener.local_addr().expect("bound"));
+        let client = Client::builder([&plain, &closed, &hung]).attempts(3).build().expect("URLs");
+        let error = client.put("k", "v").await.expect_err("no endpoint works");
+        let expected = [
+            (&*plain, ConnectFailure::ServerLacksTls),
+            (&*closed, ConnectFailure::Refused),
+            (&*hung, ConnectFailure::TimedOut),
+        ];
+        assert_eq!(error.connect_failures(), expected, "{error}");
     });
 }
 

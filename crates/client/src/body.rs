@@ -6,8 +6,8 @@ use bytes::Bytes;
 use reqwest::Response;
 use tokio::time::{Instant, timeout};
 
+use super::connect::root_cause;
 use super::error::Error;
-use super::transport::cause;
 
 /// The unread part of a response body.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Body {
                 self.rest = None;
                 Ok(None)
             }
-            Err(error) => Err(Error::Broken(cause(&error))),
+            Err(error) => Err(Error::Broken(root_cause(&error))),
         }
     }
 }

@@ -115,6 +115,7 @@ pub enum Error {
     #[error("{} ({}): {}", .0.code, .0.status, .0.detail)]
     Refused(Box<Problem>),
     /// No node could be reached in any attempt. Nothing was changed.
+    /// [`Error::connect_failures`] returns the causes.
     #[error("no node could be reached: {0}")]
     Unreachable(String),
     /// The request was sent, and no response arrived. A write may have been applied.

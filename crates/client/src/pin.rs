@@ -1,12 +1,24 @@
 //! Verifies a server against a CA of which only a hash is known.
 
+use std::sync::Arc;
+
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme};
 use sha2::{Digest, Sha256};
+
+#[derive(Debug, thiserror::Error)]
+#[error("no certificate in the server's chain has the pinned key")]
+pub(super) struct PinMismatch;
+
+impl From<PinMismatch> for Error {
+    fn from(mismatch: PinMismatch) -> Self {
+        Self::Other(OtherError(Arc::new(mismatch)))
+    }
+}
 
 /// Finds the pinned CA in the server's chain, and runs the usual checks with it as the only root.
 #[derive(Debug)]
@@ -38,7 +50,7 @@ impl ServerCertVerifier for PinnedCa {
             }
         }
         if roots.is_empty() {
-            return Err(Error::General("the node's CA does not match the pin".into()));
+            return Err(PinMismatch.into());
         }
         let own = ParsedCertificate::try_from(own)?;
         verify_server_cert_signed_by_trust_anchor(&own, &roots, chain, now, self.algorithms.all)?;

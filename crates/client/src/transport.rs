@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::body::Body;
 use super::clock;
+use super::connect::{self, ConnectFailure, root_cause};
 use super::error::{Error, Outcome, Problem};
 use super::names::Names;
 use super::path::escape;
@@ -570,25 +571,33 @@ impl Client {
         let mut pause = settings.pause;
         let (mut unknown, mut attempt) = (false, 0);
         let mut causes = BTreeMap::new();
-        loop {
+        // The endpoints whose latest attempt ended with `no-leader`.
+        let mut leaderless = BTreeMap::new();
+        let last = loop {
             attempt += 1;
             let node = self.inner.node.load(Ordering::Relaxed);
+            let endpoint = node % settings.endpoints.len();
             let error = match self.try_once(&call, node, whole).await {
                 Ok(answer) => return Ok(answer),
                 // Each endpoint may be unreachable for a different reason.
                 Err(Error::Unreachable(why)) => {
-                    causes.insert(node % settings.endpoints.len(), why);
-                    Error::Unreachable(causes.values().cloned().collect::<Vec<_>>().join("; "))
+                    causes.insert(endpoint, why);
+                    connect::combine(causes.values().cloned())
                 }
                 Err(error) => error,
             };
+            if error.is("no-leader") {
+                leaderless.insert(endpoint, error.clone());
+            } else {
+                leaderless.remove(&endpoint);
+            }
             unknown |= error.outcome() == Outcome::Unknown;
             if !matches!(error, Error::Unreachable(_)) {
                 end = start + settings.deadline + call.wait;
             }
             let may_again = error.outcome() == Outcome::NotApplied || is_safe;
             if !error.is_retryable() || !may_again || attempt >= settings.attempts {
-                return Err(keep_unknown_outcome(error, unknown));
+                break error;
             }
             self.switch_from(node);
             // Try all nodes once before the first pause.
@@ -605,10 +614,14 @@ impl Client {
                 pause = (pause * 2).min(PAUSE_MAX);
             }
             if Instant::now() + rest >= end {
-                return Err(keep_unknown_outcome(error, unknown));
+                break error;
             }
             tokio::time::sleep(rest).await;
-        }
+        };
+        // Without a quorum, a surviving node explains the failure better than a dead one.
+        let survivor =
+            leaderless.into_values().next().filter(|_| matches!(last, Error::Unreachable(_)));
+        Err(keep_unknown_outcome(survivor.unwrap_or(last), unknown))
     }
 
     /// Adds the headers for the idempotency key, the token and the fence.
@@ -640,9 +653,9 @@ impl Client {
         let Some(host) = parsed.as_ref().and_then(reqwest::Url::host_str) else { return Ok(()) };
         let found = tokio::time::timeout(settings.deadline, Names::shared().addresses(host)).await;
         let url = url_without_user(url);
-        let failed = |why: String| Error::Unreachable(format!("{url}: {why}"));
-        let found = found.map_err(|_| failed("no DNS server responds".into()))?;
-        found.map(drop).map_err(|error| failed(error.to_string()))
+        let failed = |why: &str| ConnectFailure::Other.at(&url, why);
+        let found = found.map_err(|_| failed("no DNS server responds"))?;
+        found.map(drop).map_err(|error| failed(&error.to_string()))
     }
 
     /// Makes one attempt, at this node.
@@ -678,7 +691,7 @@ impl Client {
                     end += time_for(bytes.len());
                 }
                 Ok(None) => break,
-                Err(error) => return Err(Error::Broken(format!("{url}: {}", cause(&error)))),
+                Err(error) => return Err(Error::Broken(format!("{url}: {}", root_cause(&error)))),
             }
         }
         if is_good {
@@ -715,43 +728,11 @@ pub fn url_without_user(url: &str) -> String {
 /// Converts the error of a request to this URL.
 fn failure(url: &str, error: &reqwest::Error) -> Error {
     let url = url_without_user(url);
-    let cause = cause(error);
-    let scheme = error.url().map(reqwest::Url::scheme).unwrap_or_default();
-    // The libraries report these errors when the server speaks the other protocol. Such a server
-    // cannot have processed the request.
-    let other = match scheme {
-        "https" if cause.contains("InvalidContentType") => Some("http"),
-        "http" if cause.contains("invalid HTTP version") => Some("https"),
-        _ => None,
-    };
-    if let Some(other) = other {
-        let remedy = format!("this port does not speak {scheme}; write {other}:// in its URL");
-        Error::Unreachable(format!("{url}: {remedy}"))
-    } else if let Some(why) = cause.strip_prefix("invalid peer certificate: ") {
-        // A CA that has the issuer's name but another key yields a bad signature.
-        let why = if matches!(why, "UnknownIssuer" | "BadSignature") { "unknown CA" } else { why };
-        Error::Unreachable(format!("{url}: TLS verification failed: {why}"))
-    } else if let Some(alert) = cause.strip_prefix("received fatal alert: ")
-        && (alert.contains("Certificate") || alert == "UnknownCA")
-    {
-        // In TLS 1.3 this arrives after the request was sent, but the server has not read it.
-        Error::Unreachable(format!("{url}: the node requires a valid client certificate ({alert})"))
-    } else if error.is_connect() {
-        Error::Unreachable(format!("{url}: {cause}"))
-    } else if error.is_builder() {
-        Error::Invalid(cause)
-    } else {
-        Error::Broken(format!("{url}: {cause}"))
+    match connect::unreachable(&url, error) {
+        Some(unreachable) => unreachable,
+        None if error.is_builder() => Error::Invalid(root_cause(error)),
+        None => Error::Broken(format!("{url}: {}", root_cause(error))),
     }
-}
-
-/// The innermost cause of an error. The outer messages only repeat the URL.
-pub(super) fn cause(error: &reqwest::Error) -> String {
-    let mut last: &dyn std::error::Error = error;
-    while let Some(source) = last.source() {
-        last = source;
-    }
-    last.to_string()
 }
 
 /// Converts an unsuccessful response into an error.

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use client::{Error, Outcome};
+use client::{ConnectFailure, Error, Outcome};
 
 const FAILURE: u8 = 1;
 /// The command line is invalid.
@@ -167,14 +167,15 @@ const START_THE_CLUSTER: &str = "Check that the nodes are running. \
 
 /// The option or command that helps with an error.
 fn advice(error: &Error) -> Option<&'static str> {
-    let causes = if let Error::Unreachable(causes) = error { causes.as_str() } else { "" };
-    if causes.contains("unknown CA") {
+    let (urls, failures): (Vec<_>, Vec<_>) = error.connect_failures().into_iter().unzip();
+    if failures.contains(&ConnectFailure::UnknownCa) {
         Some("Pass the cluster's CA certificate with --cacert FILE or MMAPD_CACERT.")
-    } else if causes.contains("client certificate") {
+    } else if failures.contains(&ConnectFailure::ClientCertificate) {
         Some("Pass a certificate signed by the cluster's CA with --cert FILE and --key FILE.")
-    } else if causes.split("; ").all(|cause| cause.contains("Connection refused")) {
+    } else if !failures.is_empty() && failures.iter().all(|it| *it == ConnectFailure::Refused) {
         // Without options, `mmapd` starts an empty node that has no TLS.
-        Some(if causes.contains("https://") { START_THE_CLUSTER } else { START_A_NODE })
+        let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
+        Some(if uses_tls { START_THE_CLUSTER } else { START_A_NODE })
     } else if error.is("unauthenticated") {
         Some("Pass a valid token with --token or MMAPD_TOKEN, or with --cert and --key.")
     } else if error.is("forbidden") {

@@ -7,9 +7,15 @@ use serde_json::json;
 use super::cluster::{STATUS_TIMEOUT, role, version};
 use super::endpoints::{Clusters, node_client, node_clients};
 use super::{Common, Failure, Output, show};
-use client::{Client, Error, Program, Running, url_without_user};
+use client::{Client, ConnectFailure, Error, Program, Running, url_without_user};
 
 const UNAVAILABLE: &str = "unavailable";
+const TLS_ERRORS: [ConnectFailure; 4] = [
+    ConnectFailure::ServerLacksTls,
+    ConnectFailure::ServerUsesTls,
+    ConnectFailure::UnknownCa,
+    ConnectFailure::ServerCertificate,
+];
 const HEAD: [&str; 13] = [
     "ENDPOINT", "ID", "ROLE", "TERM", "LEADER", "REVISION", "APPLIED", "KEYS", "DB", "LOG",
     "VERSION", "RULES", "ALARMS",
@@ -95,8 +101,7 @@ pub(super) async fn status(common: &Common) -> Result<(), Failure> {
 
 /// What the table shows in place of the role of an endpoint that failed.
 fn state(error: &Error) -> &'static str {
-    let has = |cause: &str| matches!(error, Error::Unreachable(why) if why.contains(cause));
-    if has("TLS verification failed") || has("does not speak") {
+    if error.connect_failures().iter().any(|(_, failure)| TLS_ERRORS.contains(failure)) {
         return "tls-error";
     }
     ["forbidden", "unauthenticated"].into_iter().find(|code| error.is(code)).unwrap_or(UNAVAILABLE)

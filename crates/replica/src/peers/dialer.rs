@@ -4,7 +4,7 @@ use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use client::Names;
+use client::{ConnectFailure, Names};
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 
@@ -165,18 +165,17 @@ impl Dialer {
 
 /// Why a request failed, for operators.
 pub(super) fn describe(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| (*error).source());
-    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-    // rustls and hyper report these when only one side uses TLS.
-    if cause.contains("InvalidContentType") {
+    let failure = ConnectFailure::of(error);
+    if failure == ConnectFailure::ServerLacksTls {
         "it does not use TLS, but this node does: restart it with TLS, or set tls.also_plain here \
          until all nodes have certificates"
             .into()
-    } else if cause.contains("invalid HTTP version") {
+    } else if failure == ConnectFailure::ServerUsesTls {
         "it uses TLS, but this node does not: restart this node with TLS, or set tls.also_plain \
          there until all nodes have certificates"
             .into()
     } else {
-        cause
+        let causes = std::iter::successors(Some(error), |error| (*error).source());
+        causes.last().map(ToString::to_string).unwrap_or_default()
     }
 }

@@ -17,6 +17,7 @@ use credentials::enrollment::{Creator, EnrollmentError, Records};
 pub use credentials::enrollment::{token_hash, token_id};
 use credentials::pki::{PrivateKey, Roster, random};
 pub use enroll::{check_enrollment, enroll};
+pub use reachability::unreachable_reason;
 pub use records::{read_records, store_records, stored_roster, update_records};
 use replica::node::{Consistency, NodeId, wall_ms};
 use state::View;

@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use crate::ApiError;
 use api::answers::Problem;
 use api::enrollment::Enrollment;
-use client::{Client, Error};
+use client::{Client, ConnectFailure, Error};
 use credentials::enrollment::JoinRequest;
 use credentials::pki::Roster;
 use replica::node::{Handle, NodeId};
@@ -20,6 +20,14 @@ use replica::node::{Handle, NodeId};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Released servers report this conflict without a code of its own, so these words must not change.
+const CANNOT_REACH: &str = "cannot reach the new node at";
+
+/// If a check of an enrollment failed only because a member cannot connect, returns the reason.
+pub fn unreachable_reason(error: &Error) -> Option<&str> {
+    let conflict = error.problem().filter(|it| it.status == 409)?;
+    conflict.detail.contains(CANNOT_REACH).then_some(conflict.detail.as_str())
+}
 
 /// Connects from every member. One that is down or has an older version does not prevent the join.
 pub(super) async fn check_all(
@@ -56,22 +64,18 @@ pub(super) async fn check_own(handle: &Handle, request: &JoinRequest) -> Result<
         .build()
         .map_err(|error| ApiError::BadRequest(format!("url: {error}")))?;
     let Err(error) = client.get_text("/livez").await else { return Ok(()) };
+    let is_other_server = matches!(
+        error.connect_failures()[..],
+        [(_, ConnectFailure::PinMismatch | ConnectFailure::ServerLacksTls)]
+    );
     let why = match error {
+        Error::Unreachable(_) if is_other_server => "another server responds there".into(),
         Error::Unreachable(why) | Error::Broken(why) => why,
         other @ (Error::Refused(_) | Error::Unexpected(_) | Error::Invalid(_)) => other.to_string(),
     };
     let why = why.strip_prefix(&format!("{url}: ")).unwrap_or(&why);
-    let mentions = |words: &[&str]| words.iter().any(|it| why.contains(it));
-    let why = if mentions(&["match the pin", "does not speak"]) {
-        "another server responds there"
-    } else if mentions(&["timed out", "deadline"]) {
-        "the connection timed out"
-    } else {
-        why
-    };
     Err(ApiError::Conflict(format!(
-        "member {} cannot reach the new node at {}: {why}; check --advertise, --listen and the \
-         firewall",
+        "member {} {CANNOT_REACH} {}: {why}; check --advertise, --listen and the firewall",
         handle.id(),
         url.trim_start_matches("https://")
     )))
