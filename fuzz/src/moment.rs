@@ -17,8 +17,9 @@ pub fn run(data: &[u8]) {
     if let Ok(ms) = parsed {
         assert_eq!(CLOCK.parse(&moment::utc(ms)), Ok(ms.min(moment::LATEST_MS)));
     }
-    if let Ok(ms) = CLOCK.parse_past(&text) {
-        assert!(parsed == Ok(ms) && ms <= NOW_MS + 1_000);
+    if let Ok((ms, warning)) = CLOCK.parse_past(&text) {
+        assert_eq!(parsed, Ok(ms));
+        assert_eq!(warning.is_some(), ms > NOW_MS + 1_000);
     }
 }
 

@@ -17,7 +17,6 @@ mod exit;
 mod export;
 mod help;
 mod import;
-mod logs;
 mod managed;
 mod memory;
 pub mod mmapctl;
@@ -106,8 +105,6 @@ enum Command {
     /// Create a cluster with TLS and an administrator, and start its first node
     Init(managed::InitArgs),
     /// Join a cluster with a join token, and start the node
-    #[command(override_usage = "mmapd join [OPTIONS] --advertise <HOST[:PORT]> <TOKEN>\n       \
-                                mmapd join [OPTIONS] --advertise <HOST[:PORT]> --token-file <FILE>")]
     Join(managed::JoinArgs),
     /// Change the address of a node that `init` or `join` has set up
     Move(managed::MoveArgs),
@@ -164,6 +161,7 @@ fn print_etcd_help() {
 /// Executes the command line. Returns when the process should end.
 // Not generic, like `mmapctl::run`: each program would compile everything below it once more.
 pub fn run(args: Vec<OsString>) -> ExitCode {
+    ctl::set_program("mmapd");
     let args = as_etcd::by_program_name(args);
     let is_own = |arg: &OsString| Args::command().find_subcommand(arg).is_some();
     let name = args.iter().skip(1).find(|arg| *arg != "help");

@@ -38,7 +38,7 @@ pub(crate) struct RestoreArgs {
     from: Option<String>,
     /// Restore the state at this time, such as 14:05, "2026-12-26 14:05" (local), "5 minutes ago"
     /// or Unix seconds, instead of the archive's latest
-    #[arg(long, value_name = "TIME", value_parser = moment::parse_local, requires = "from")]
+    #[arg(long, value_name = "TIME", value_parser = ctl::parse_at, requires = "from")]
     at: Option<u64>,
     /// Restore the state at this revision
     #[arg(long, value_name = "N", conflicts_with = "at", requires = "from")]

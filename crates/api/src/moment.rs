@@ -58,16 +58,12 @@ fn wall_ms() -> u64 {
 }
 
 /// Parses a time or an age on this machine. A time without a zone is local.
-pub fn parse_local(text: &str) -> Result<u64, String> {
-    Clock::local(|clock| clock.parse(text))
-}
-
-/// Like [`parse_local`], but rejects a time in the future.
-pub fn parse_past(text: &str) -> Result<u64, String> {
+/// Also returns a warning if the time is in the future.
+pub fn parse_past(text: &str) -> Result<(u64, Option<String>), String> {
     Clock::local(|clock| clock.parse_past(text))
 }
 
-/// Like [`parse_local`], for a server, which does not know its client's zone.
+/// Parses a time or an age for a server, which does not know its client's zone.
 pub fn parse_zoned(text: &str) -> Result<u64, String> {
     Clock { now_ms: wall_ms(), zone: None }.parse(text)
 }
@@ -89,7 +85,7 @@ impl Clock {
 
     /// Runs `parse` in this machine's zone. chrono, which [`local`] uses, finds the same one, but
     /// ignores an invalid `TZ`.
-    fn local(parse: impl FnOnce(&Self) -> Result<u64, String>) -> Result<u64, String> {
+    fn local<T>(parse: impl FnOnce(&Self) -> Result<T, String>) -> Result<T, String> {
         let system = || TimeZone::from_posix_tz(&iana_time_zone::get_timezone().ok()?).ok();
         let zone = match std::env::var("TZ").as_deref() {
             // These need no zone database.
@@ -135,18 +131,24 @@ impl Clock {
         ms.try_into().map_err(|_| "the time is before 1970".to_owned())
     }
 
-    /// Like [`Self::parse`], but rejects a time in the future.
-    pub fn parse_past(&self, text: &str) -> Result<u64, String> {
+    /// Like [`Self::parse`], but also returns a warning if the time is in the future. Such a time is
+    /// not clamped, because the nodes' clocks may be ahead of this one.
+    pub fn parse_past(&self, text: &str) -> Result<(u64, Option<String>), String> {
         let ms = self.parse(text)?;
         if ms <= self.now_ms.saturating_add(CLOCK_SKEW_MS) {
-            return Ok(ms);
+            return Ok((ms, None));
         }
         let yesterday = format!("yesterday {}", text.trim());
         let advice = match self.parse(&yesterday) {
             Ok(_) => format!("did you mean {yesterday:?}?"),
             Err(_) => "check the date and the zone".to_owned(),
         };
-        Err(format!("{} is in the future (it is now {}): {advice}", utc(ms), utc(self.now_ms)))
+        let warning = format!(
+            "{} is in the future (it is now {}), so it means the present; {advice}",
+            utc(ms),
+            utc(self.now_ms)
+        );
+        Ok((ms, Some(warning)))
     }
 }
 

@@ -52,6 +52,7 @@ use client::{Builder, Client};
 pub use endpoints::check_same_cluster;
 pub use exit::{Failure, HELP, USAGE, program, set_program};
 pub use load::ShapeArgs;
+pub use past::parse_at;
 
 /// A command's boxed future. An `async fn` is compiled in the crate that polls it, with everything
 /// it awaits. Boxing keeps that work in this crate, which builds in parallel with the server.

@@ -9,13 +9,16 @@ use super::{Common, Failure, Output, changes, show};
 use api::moment;
 use client::{Client, Difference, Entry, List};
 
-/// The start of the year 2100 in the earliest time zone.
-const FAR_FUTURE_MS: u64 = 4_102_394_400_000;
-
-/// Rejects a future time as a mistake, except one so distant that a script must mean "the newest".
-pub(super) fn parse_at(text: &str) -> Result<u64, String> {
-    let far_future = || moment::parse_local(text).ok().filter(|ms| *ms >= FAR_FUTURE_MS);
-    moment::parse_past(text).or_else(|why| far_future().ok_or(why))
+/// Parses the option `--at` of any command, and prints a warning if the time is in the future.
+///
+/// # Errors
+/// The text is not a time, or is ambiguous.
+pub fn parse_at(text: &str) -> Result<u64, String> {
+    let (ms, warning) = moment::parse_past(text)?;
+    if let Some(warning) = warning {
+        show::aside(&format!("warning: {warning}"));
+    }
+    Ok(ms)
 }
 
 /// How many rows are collected before the widths of the columns are set.

@@ -66,8 +66,20 @@ fn commands_and_routes_read_the_state_at_a_time() {
     let words: Vec<_> = diff.split_whitespace().skip(5).collect();
     assert_eq!(words.join(" "), "changed a old new - deleted b old - -");
     assert_eq!(ctl.says(&["diff", "--prefix", "b", "--at", &time, "-o=raw"]), "b\n");
-    assert_eq!(ctl.fails(&["history", "a", "--at=2099-01-01"]).0, USAGE);
-    assert_eq!(ctl.says(&["history", "a", "--at=2100-01-01"]), ctl.says(&["history", "a"]));
+    for command in
+        ["get a", "ls", "history a", "history --prefix a", "diff", "revert --prefix a --dry-run"]
+    {
+        let run = |at: &str| {
+            let output = ctl.run(&command.split(' ').chain(["--at", at]).collect::<Vec<_>>());
+            assert!(output.status.success(), "{command} --at {at}: {output:?}");
+            (text(&output.stdout), text(&output.stderr).matches("is in the future").count())
+        };
+        let (present, warnings) = run("now");
+        assert_eq!(warnings, 0, "{command}");
+        for future in ["tomorrow 12:00", "9999-12-31"] {
+            assert_eq!(run(future), (present.clone(), 1), "{command} --at {future}");
+        }
+    }
     for (time, code, message) in [
         ("2020-07-01 14:05", NOT_FOUND, "2020-07-01 14:05:00 +02:00 is revision 0"),
         ("2020-10-25 02:30", USAGE, "add an offset"),
@@ -75,7 +87,6 @@ fn commands_and_routes_read_the_state_at_a_time() {
         ("Sun Oct 25 02:30:00 AM CET 2020", NOT_FOUND, "2020-10-25 02:30:00 +01:00 is revision 0"),
         ("1600000000", NOT_FOUND, "2020-09-13 14:26:40 +02:00 is revision 0"),
         ("1w", NOT_FOUND, "is revision 0"),
-        ("tomorrow 12:00", USAGE, "in the future"),
     ] {
         let mut get = ctl.command(&["get", "a", "--at", time]);
         let output = get.env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3").output().expect("it runs");
@@ -104,6 +115,26 @@ fn commands_and_routes_read_the_state_at_a_time() {
     let compact = format!("/v1/history?before={last}");
     cluster.nodes[0].client().ask("DELETE", &compact, &[], b"").expect("a response");
     assert_eq!(get("keys/a?").status, 410);
+}
+
+#[test]
+fn a_future_time_selects_the_latest_state_of_an_archive() {
+    let it = Fixture::start(1, "");
+    it.archived(it.put("a", "new"));
+    let dir = tempfile::tempdir().expect("a directory");
+    for (command, result) in
+        [("revert a", "1 overwritten"), ("backups verify", "1 key"), ("restore --dir new", "1 key")]
+    {
+        let output = Command::new(env!("CARGO_BIN_EXE_mmapd"))
+            .args(command.split(' ').chain(["--from", &it.url, "--at=9999-12-31"]))
+            .env("MMAPD_ENDPOINTS", Ctl::of(&it.cluster).endpoints.join(","))
+            .current_dir(&dir)
+            .output()
+            .expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        has(&(text(&output.stdout) + &text(&output.stderr)), result);
+        has(&text(&output.stderr), "mmapd: warning: 9999-12-3");
+    }
 }
 
 #[test]

@@ -18,14 +18,15 @@ fn clock(now: &str, zone: &str) -> Clock {
 #[track_caller]
 fn accepts(clock: &Clock, expected: &str, texts: &[&str]) {
     for text in texts {
-        assert_eq!(clock.parse_past(text).map(utc), Ok(utc(ms(expected))), "{text}");
+        let result = clock.parse_past(text).map(|(ms, warning)| (utc(ms), warning));
+        assert_eq!(result, Ok((utc(ms(expected)), None)), "{text}");
     }
 }
 
 #[track_caller]
 fn rejects(clock: &Clock, cause: &str, texts: &[&str]) {
     for text in texts {
-        let result = clock.parse_past(text).map(utc);
+        let result = clock.parse(text).map(utc);
         assert!(result.as_ref().is_err_and(|why| why.contains(cause)), "{text}: {result:?}");
     }
 }
@@ -148,14 +149,22 @@ fn a_rejection_names_the_cause() {
         ("is a Tuesday", &["Mon Dec 29 07:34:00 UTC 2026"]),
         ("does not exist", &["2026-02-30T00:00Z", "Feb 30"]),
         ("before 1970", &["1969-01-01T00:00Z"]),
-        ("future", &["tomorrow", "2027-01-01", "Dec 30 07:34:00", "Jan 2", "1898526040"]),
-        ("did you mean \"yesterday 13:01\"", &["13:01"]),
         ("expected a time", &["", "ago", "@", "UTC", "monday", "24:00", "13:00 PM", "Dec 2026"]),
         ("expected a time", &["07:34 UTC+1", "2026-12-26-14", "yesterday Dec 28", "07:34 2025"]),
         ("expected a time", &["in 5 minutes", "now 5m", "1 2m", "Dec 28 07:34:00 host mmapd[1]:"]),
     ] {
         rejects(&berlin, cause, texts);
     }
+}
+
+#[test]
+fn a_future_time_is_accepted_with_a_warning() {
+    let berlin = clock(NOW, BERLIN);
+    let warning = |text| berlin.parse_past(text).unwrap().1.expect(text);
+    for text in ["tomorrow", "2027-01-01", "9999-01-01", "Dec 30 07:34:00", "Jan 2", "1898526040"] {
+        assert!(warning(text).contains("in the future"), "{text}");
+    }
+    assert!(warning("13:01").contains("did you mean \"yesterday 13:01\""));
     assert_eq!(berlin.parse("2027-01-01"), Ok(ms("2026-12-31T23:00:00Z")));
     accepts(&berlin, "2026-12-29T12:00:01Z", &["13:00:01"]);
 }
@@ -175,7 +184,7 @@ proptest! {
         text in "(Dec|Tue|yesterday|CET|PM|Z|T|w|m=|262142-12-31|[-+:/.,@ \u{2212}]|[0-9]{1,4}| ){0,12}"
     ) {
         let berlin = clock(NOW, BERLIN);
-        if let Ok(ms) = berlin.parse_past(&text) {
+        if let Ok((ms, None)) = berlin.parse_past(&text) {
             prop_assert_eq!(berlin.parse(&utc(ms)), Ok(ms));
         }
     }
