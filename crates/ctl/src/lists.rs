@@ -1,6 +1,7 @@
 //! The commands `ls` and `watch` of `mmapctl`.
 
 use std::ffi::{OsStr, OsString};
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
@@ -153,6 +154,10 @@ pub struct Watch {
     /// Include the previous values; only -o json prints them.
     #[arg(long)]
     prev: bool,
+    /// Append "(by NAME)" to each change, as on a terminal; -o json always has the author, and -o raw
+    /// never.
+    #[arg(long)]
+    show_author: bool,
     /// Exit after this many revisions.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
@@ -175,6 +180,8 @@ impl Watch {
             watch = watch.after(revision);
         }
         let mut watch = watch.start().await.map_err(Failure::of_read)?;
+        // A script would take the author for a part of the value.
+        let show_author = self.show_author || io::stdout().is_terminal();
         let mut seen = 0;
         while self.count.is_none_or(|count| seen < count) && !show::gone() {
             let event = watch.next().await.map_err(Failure::of_read)?;
@@ -191,8 +198,8 @@ impl Watch {
                 }
                 Output::Table => {
                     for (change, by) in event.changes.iter().zip(watch.by()) {
-                        let by =
-                            by.as_ref().map(|by| format!(" (by {})", show::text(by.as_bytes())));
+                        let by = by.as_ref().filter(|_| show_author);
+                        let by = by.map(|by| format!(" (by {})", show::text(by.as_bytes())));
                         show::line(&(said(change) + &by.unwrap_or_default()))?;
                     }
                 }

@@ -1,5 +1,7 @@
 //! Who changed a key: the field `by`, the column `BY`, and `history --prefix`.
 
+use std::process::Command;
+
 use etcd::messages::{PutRequest, PutResponse};
 use serde_json::{Value, json};
 
@@ -21,6 +23,16 @@ fn rows(table: &str) -> Vec<String> {
         words.collect::<Vec<_>>().join(" ")
     };
     table.lines().skip(1).map(row).collect()
+}
+
+/// What `mmapctl` prints to a pseudoterminal, which util-linux's `script` provides.
+fn on_terminal(ctl: &Ctl, args: &str) -> String {
+    let output = Command::new("script")
+        .args(["-qec", &format!("\"$PROGRAM\" {args}"), "/dev/null"])
+        .envs([("PROGRAM", env!("CARGO_BIN_EXE_mmapctl")), ("SHELL", "/bin/sh"), ("NO_COLOR", "1")])
+        .env("MMAPD_ENDPOINTS", ctl.endpoints.join(","))
+        .output();
+    text(&output.expect("script is installed").stdout)
 }
 
 #[test]
@@ -134,9 +146,15 @@ fn history_and_diff_show_who_changed_a_prefix() {
     assert_eq!(rows(&says("--token=ann history --prefix app/none")), [""; 0]);
 
     let watch = format!("--token=ann watch --key=app/color --key=app/xenon --after={start} -n2");
-    let lines = says(&watch);
-    let changes: Vec<_> = lines.lines().filter_map(|it| Some(it.split_once(' ')?.1)).collect();
-    assert_eq!(changes, ["put app/color red (by bob)", "delete app/xenon"]);
+    let changes = |lines: String| -> Vec<String> {
+        lines.lines().filter_map(|it| Some(it.split_once(' ')?.1.to_owned())).collect()
+    };
+    assert_eq!(changes(says(&watch)), ["put app/color red", "delete app/xenon"]);
+    let attributed = ["put app/color red (by bob)", "delete app/xenon"];
+    assert_eq!(changes(says(&format!("{watch} --show-author"))), attributed);
+    if cfg!(target_os = "linux") {
+        assert_eq!(changes(on_terminal(&ctl, &watch)), attributed);
+    }
     let events = ctl.json_lines(&watch.split(' ').collect::<Vec<_>>());
     let by: Vec<_> = events.iter().map(|it| it["changes"][0].get("by")).collect();
     assert_eq!(by, [Some(&json!("bob")), None]);
@@ -164,7 +182,7 @@ fn history_and_diff_show_who_changed_a_prefix() {
 
 #[test]
 fn a_held_upgrade_records_no_caller() {
-    let mut cluster = Cluster::new(1, "[cluster]\nhold_upgrade = true\n");
+    let mut cluster = crate::upgrade::held_at_version_6(1);
     set_tokens(&mut cluster.nodes[0], &["admin"]);
     cluster.start_all();
     let node = &cluster.nodes[0];
