@@ -14,7 +14,7 @@ use crate::cli::exit::{Exit, Fatal};
 use crate::cli::{print, print_warnings};
 use crate::config::Sources;
 use crate::node::bootstrap::{StartupAction, startup_action};
-use crate::service::enrollment::token_hash;
+use crate::service::enrollment::{token_hash, unreachable_reason};
 use api::enrollment::{Enrolled, Enrollment, JoinToken};
 use api::text::{credentials, read_text};
 use client::Client;
@@ -44,6 +44,9 @@ pub(in crate::cli) struct JoinArgs {
     /// Do not check that the members reach this machine, for example while preparing a container
     #[arg(long)]
     no_check: bool,
+    /// With --no-start, fail instead of warning if a member cannot reach this machine
+    #[arg(long, conflicts_with = "no_check")]
+    require_reachable: bool,
 }
 
 /// Moves the token directly after `mmapd join`, where no usage error quotes it. Returns how many
@@ -102,7 +105,8 @@ pub(in crate::cli) fn join(args: &JoinArgs) -> Result<Option<Sources>, Fatal> {
     if args.setup.systemd {
         let mut command = vec!["join".into()];
         command.extend(args.replace.map(|id| format!("--replace={id}")));
-        command.extend(args.no_check.then(|| "--no-check".into()));
+        // The child runs with --no-start, but the service starts right after it.
+        command.push(if args.no_check { "--no-check" } else { "--require-reachable" }.into());
         Service::check()?.install(&args.setup, |child| {
             child.env(TOKEN_VARIABLE, &token.encode()).run(&command, Stdio::inherit()).map(drop)
         })?;
@@ -149,7 +153,7 @@ pub(in crate::cli) fn join(args: &JoinArgs) -> Result<Option<Sources>, Fatal> {
         member: setup.existing.as_ref().map(|it| it.node.id),
     };
     let Enrolled { id, certificate, roster, issuer } =
-        block_on(enroll(&setup, token, &key, &request, args.no_check))?;
+        block_on(enroll(&setup, token, &key, &request, args))?;
     let roster = Roster::decode(roster.as_bytes()).ok_or_else(|| {
         Fatal::failure("cannot decode the response; use the cluster's version of mmapd")
     })?;
@@ -178,7 +182,7 @@ async fn enroll(
     token: JoinToken,
     key: &PrivateKey,
     request: &Enrollment,
-    no_check: bool,
+    args: &JoinArgs,
 ) -> Result<Enrolled, Fatal> {
     let failed = |error| Fatal::failure(format!("cannot join: {error}"));
     // The TLS handshake verifies the pin, so the token reaches no other server.
@@ -189,11 +193,12 @@ async fn enroll(
         .build()
         .map_err(failed)?;
     let check = client.check_enrollment(request);
-    let checked = if no_check {
+    let checked = if args.no_check {
         Ok(())
     } else {
         responder::during(check, setup.bind()?, key, &request.url).await?
     };
+    let may_be_unreachable = args.setup.no_start && !args.require_reachable;
     match checked {
         Ok(()) => {}
         // Version 0.3.0 lacks the route, and asks for credentials before it says so.
@@ -203,7 +208,12 @@ async fn enroll(
                 request.url
             )]);
         }
-        Err(error) => return Err(failed(error)),
+        Err(error) => match unreachable_reason(&error) {
+            Some(why) if may_be_unreachable => {
+                print_warnings(&[format!("{why} before you start the node")])
+            }
+            Some(_) | None => return Err(failed(error)),
+        },
     }
     // The key is saved first, because the cluster recognizes a retry by it.
     files::write(&setup.tls.key, &key.pem())?;

@@ -5,14 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use toml::{Table, Value};
 
 use super::files::{self, io_failure};
 use super::integrity::{with_checksum, with_includes};
-use super::setup::{conflict, default_listen, parse_advertise};
-use crate::auth::without_quotes;
+use super::setup::{conflict, default_listen, parse_advertise, parse_config};
 use crate::cli::exit::Fatal;
 use crate::cli::node_files::CONFIG_FILE;
 use crate::cli::print;
@@ -55,7 +54,7 @@ pub(in crate::cli) fn relocate(args: &MoveArgs) -> Result<(), Fatal> {
         return Err(not_generated());
     }
     let text = files::read(&path)?;
-    let config: Config = parse(&path, &text)?;
+    let config: Config = parse_config(&path, &text)?;
     if !config.tls.managed {
         return Err(not_generated());
     }
@@ -71,7 +70,7 @@ pub(in crate::cli) fn relocate(args: &MoveArgs) -> Result<(), Fatal> {
     let listen = args.listen(&config)?;
     let peers = args.members(&config)?;
 
-    let mut file: Table = parse(&path, &text)?;
+    let mut file: Table = parse_config(&path, &text)?;
     if let Some(Value::Table(node)) = file.get_mut("node") {
         node.insert("advertise".into(), args.advertise.as_str().into());
         node.insert("listen".into(), listen.to_string().into());
@@ -97,11 +96,6 @@ pub(in crate::cli) fn relocate(args: &MoveArgs) -> Result<(), Fatal> {
         "Node {} will advertise {} and listen on {listen}. Start or restart it now.\n",
         config.node.id, args.advertise
     ))
-}
-
-fn parse<T: serde::de::DeserializeOwned>(path: &Path, text: &str) -> Result<T, Fatal> {
-    toml::from_str(text)
-        .map_err(|error| conflict(format!("{}: {}", path.display(), without_quotes(text, &error))))
 }
 
 impl MoveArgs {

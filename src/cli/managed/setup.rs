@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use super::files::{self, io_failure};
@@ -46,7 +47,7 @@ pub(super) struct SetupArgs {
     config: Vec<PathBuf>,
     /// Write the files without starting the node
     #[arg(long)]
-    no_start: bool,
+    pub(super) no_start: bool,
     /// Set up /var/lib/mmapd and start the systemd service instead of running in the foreground
     #[arg(long, conflicts_with_all = ["dir", "config", "no_start"])]
     pub(super) systemd: bool,
@@ -81,6 +82,11 @@ pub(super) fn default_listen(url: &str) -> SocketAddr {
 
 pub(super) fn conflict(message: impl Into<String>) -> Fatal {
     Fatal { exit: Exit::Config, message: message.into() }
+}
+
+pub(super) fn parse_config<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Fatal> {
+    toml::from_str(text)
+        .map_err(|error| conflict(format!("{}: {}", path.display(), without_quotes(text, &error))))
 }
 
 pub(super) fn block_on<T>(work: impl Future<Output = Result<T, Fatal>>) -> Result<T, Fatal> {
@@ -187,12 +193,9 @@ impl<'a> Setup<'a> {
             || (parent == real(&self.dir) && path.ends_with(CONFIG_FILE))
     }
 
-    fn read_config<T: serde::de::DeserializeOwned>(&self) -> Result<T, Fatal> {
+    fn read_config<T: DeserializeOwned>(&self) -> Result<T, Fatal> {
         let path = self.config_path();
-        let text = files::read(&path)?;
-        toml::from_str(&text).map_err(|error| {
-            conflict(format!("{}: {}", path.display(), without_quotes(&text, &error)))
-        })
+        parse_config(&path, &files::read(&path)?)
     }
 
     pub(super) fn listen(&self) -> SocketAddr {

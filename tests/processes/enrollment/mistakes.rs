@@ -83,7 +83,8 @@ fn a_failed_join_changes_neither_the_directory_nor_the_cluster() {
         (format!("{token} --advertise $M3 --config audit.toml"), "log.audit"),
         (format!("{token} --advertise $M3 --replace 1"), "still running"),
         (format!("{token} --advertise $M4 --listen $M3"), &closed),
-        (format!("{token} --advertise $M4 --listen $M3 --no-start"), &closed),
+        (format!("{token} --advertise $M4 --listen $M3 --no-start --require-reachable"), &closed),
+        (format!("{token} --advertise $M3 --replace 1 --no-start"), "still running"),
         (format!("{token} --advertise $M2 --listen $M3"), "another server responds there"),
     ] {
         site.fails(&format!("timeout 60 mmapd join {options}"), cause);
@@ -113,19 +114,31 @@ fn a_failed_join_changes_neither_the_directory_nor_the_cluster() {
 }
 
 #[test]
+fn join_without_start_warns_if_the_node_is_not_reachable_yet() {
+    let mut site = Site::new().bootstrap(1, "");
+    let join = format!("join {}", site.join_token());
+    let options = "--no-start --dir 1/data --advertise $M1 --listen $M2";
+    let joined = site.ok(&format!("mmapd {join} {options} 2>warnings"));
+    assert!(joined.starts_with("Joined") && joined.ends_with("as node 2."), "{joined}");
+    let warnings = site.read("warnings");
+    assert!(warnings.contains("warning: member 1 cannot reach the new node"), "{warnings}");
+
+    site.start(1, &format!("{join} --listen {}", site.places[1].1));
+    site.login(0);
+    wait("the learner has its data", || site.run("mmapctl --endpoint $M1 put a 1").ok());
+}
+
+#[test]
 fn every_member_must_reach_the_new_node() {
     let Some(mut net) = require("netns", Net::new(3)) else { return };
     std::thread::scope(|scope| {
         scope.spawn(|| {
             net.enter();
-            let mut site = Site::new();
-            site.places =
-                net.places().into_iter().map(|(space, address)| (Some(space), address)).collect();
-            let mut site = site.bootstrap(2, "");
+            let mut site = Site::in_network(&net).bootstrap(2, "");
             site.ok("mmapctl --endpoint $M1 put a 1");
             let token = &site.printed(0, "mmapd-join-")[1];
             let (space, address) = &net.places()[2];
-            let join = format!("ip netns exec {space} mmapd join {token} --no-start --advertise");
+            let join = format!("ip netns exec {space} mmapd join {token} --no-start --require-reachable --advertise");
             let before = membership(&site);
             site.fails(&format!("{join} typo.invalid"), "the new node at typo.invalid:3001");
             net.cut(1, 2);

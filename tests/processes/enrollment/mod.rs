@@ -25,10 +25,7 @@ fn six_commands_create_a_secure_cluster_and_one_replaces_a_machine() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             net.enter();
-            let mut site = Site::new();
-            site.places =
-                net.places().into_iter().map(|(space, address)| (Some(space), address)).collect();
-            let mut site = site.bootstrap(3, "");
+            let mut site = Site::in_network(&net).bootstrap(3, "");
             site.ok("mmapctl role set payments --prefix payments/");
             let team = site.ok("mmapctl token create payments --role payments");
 

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use serde_json::Value as Json;
 
+use crate::net::Net;
 use crate::support::process::{Node, free_port, wait};
 
 pub(super) struct Site {
@@ -21,6 +22,12 @@ impl Site {
     pub(super) fn new() -> Self {
         let places = (0..6).map(|_| (None, ([127, 0, 0, 1], free_port()).into())).collect();
         Self { nodes: Vec::new(), places, home: tempfile::tempdir().expect("a directory") }
+    }
+
+    /// Puts each machine into one of the network's namespaces.
+    pub(super) fn in_network(net: &Net) -> Self {
+        let places = net.places().into_iter().map(|(space, address)| (Some(space), address));
+        Self { places: places.collect(), ..Self::new() }
     }
 
     /// Runs `init`, and the commands that it prints, on this many machines.

@@ -34,6 +34,7 @@ mount --bind /var/lib/bin/mmapd /var/lib/private/mmapd
 refused 'hides /var/tmp' /var/tmp/mmapd "$@"
 refused 'the user mmapd cannot execute it' /var/lib/private/mmapd "$@"
 refused 'cannot listen' mmapd "$@" --listen 192.0.2.1:1
+[ "$1" != join ] || refused 'cannot reach the new node' mmapd "$@" --listen "127.0.0.2:${address##*:}"
 umount /var/tmp/mmapd /var/tmp
 
 mmapd "$@" --systemd --advertise "$address"
