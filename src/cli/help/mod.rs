@@ -13,7 +13,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command};
 
 use crate::config::etcd::help_sections;
-use page::{Page, Row, plain};
+use page::{Page, Row, WIDTH, plain};
 
 const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}{after-help}";
 
@@ -70,11 +70,22 @@ pub(super) fn with_pages(parser: Command, mut all: Command) -> Command {
 /// `built` is `command` with the options that it inherits. `invocation` is how users call it.
 fn with_page(command: Command, page: Page, invocation: &str, built: &Command) -> Command {
     let command = without_markdown(command).help_template(TEMPLATE).after_help(page.finish());
-    command.mut_subcommands(|child| {
+    with_wrapped_usage(command, built).mut_subcommands(|child| {
         let built = built.find_subcommand(child.get_name()).expect("it has all commands");
         let invocation = examples::invocation(invocation, built);
         with_page(child, subcommand_page(&invocation, built), &invocation, built)
     })
+}
+
+/// clap never wraps a usage line. Moves the last argument or group of a long one to a second line.
+fn with_wrapped_usage(command: Command, built: &Command) -> Command {
+    let line = built.clone().render_usage().to_string();
+    match line.trim_start_matches("Usage: ").rsplit_once("> <") {
+        Some((start, last)) if line.len() > WIDTH => {
+            command.override_usage(format!("{start}>\n           <{last}"))
+        }
+        Some(_) | None => command,
+    }
 }
 
 fn subcommand_page(invocation: &str, command: &Command) -> Page {

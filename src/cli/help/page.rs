@@ -3,7 +3,7 @@
 use clap::Command;
 use clap::builder::Styles;
 
-const WIDTH: usize = 100;
+pub(super) const WIDTH: usize = 100;
 /// A longer name gets a line of its own.
 const NAME_MAX: usize = 32;
 

@@ -55,7 +55,8 @@ fn check_page(help: &str, program: &clap::Command, path: &[&str], command: &clap
         let is_markdown = line.starts_with(['|', '#'])
             || ["`", "**", "](", "<http"].iter().any(|mark| line.contains(mark));
         assert!(!is_markdown && !line.contains('\x1b'), "{path:?}: {line}");
-        assert!(line.len() <= 100 || !line.starts_with(' '), "{path:?}: too long: {line}");
+        let is_description = !line.starts_with(' ') && !line.starts_with("Usage: ");
+        assert!(line.len() <= 100 || is_description, "{path:?}: too long: {line}");
     }
     let mut sections = help.trim_end().split("\n\n").skip_while(|it| !it.starts_with("Usage: "));
     let examples = sections.nth(1).and_then(|it| it.strip_prefix("Examples:\n"));
@@ -108,9 +109,8 @@ fn all_ways_to_ask_for_help_show_the_same_page() {
     }
     let help = says(env!("CARGO_BIN_EXE_mmapctl"), &["--help"]);
     assert!(help.contains("\n  Keys\n    get ") && help.contains("[env: MMAPD_CACERT]"), "{help}");
-    let table = says(env!("CARGO_BIN_EXE_mmapd"), &["etcd", "--help"]);
-    assert!(table.contains("\n| `--name` | `default` |"), "a pipe gets the table: {table}");
     let help = says(env!("CARGO_BIN_EXE_mmapd"), &["help", "etcd"]);
+    assert_eq!(says(env!("CARGO_BIN_EXE_mmapd"), &["etcd", "--help"]), help);
     for part in ["--initial-cluster-token", "[default: etcd-cluster]", "--proxy", "--pre-vote"] {
         assert!(help.contains(part), "{part}: {help}");
     }
