@@ -15,7 +15,7 @@ use super::endpoints::read_pem_file;
 use super::{CONNECT_TIMEOUT, Common, Failure, Output, check_same_cluster, show};
 use api::node_url;
 use api::text::{read_pem, read_text};
-use client::{ClusterCa, url_without_user};
+use client::{Client, ClusterCa, url_without_user};
 
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:3001";
 const FILE: &str = "contexts.json";
@@ -151,6 +151,20 @@ fn is_file_old() -> bool {
     age().is_none_or(|age| age >= LEARN_INTERVAL)
 }
 
+/// The members' URLs, if the context follows the membership.
+async fn member_urls(client: &Client, known: &Context) -> Option<Vec<String>> {
+    if known.discovered {
+        return Some(client.ca().await.ok()?.endpoints);
+    }
+    let members = client.programs().await.ok()?.members;
+    // Nothing may ever have responded at a learner's address, so it gets no credentials.
+    let members = members.into_iter().map(|it| it.member);
+    let proven = members.filter(|it| it.voter || known.endpoints.contains(&it.url));
+    let urls: Vec<_> = proven.map(|it| it.url).collect();
+    let follows = known.follows_members || known.endpoints.iter().all(|it| urls.contains(it));
+    follows.then_some(urls)
+}
+
 /// Makes the endpoints of the context in use equal to the cluster's members. A context that names
 /// anything else, such as a load balancer, stays as it is. Errors are ignored, since the command does
 /// not depend on this.
@@ -158,19 +172,8 @@ pub(super) async fn learn_members(common: &Common) -> Option<()> {
     let name = common.context.as_ref()?;
     let known = Saved::load().ok()?.contexts.remove(name)?;
     let client = common.client().ok()?;
-    let list = async {
-        if known.discovered {
-            return Some(client.ca().await.ok()?.endpoints);
-        }
-        let members = client.programs().await.ok()?.members;
-        // Nothing may ever have responded at a learner's address, so it gets no credentials.
-        let members = members.into_iter().map(|it| it.member);
-        let proven = members.filter(|it| it.voter || known.endpoints.contains(&it.url));
-        let urls: Vec<_> = proven.map(|it| it.url).collect();
-        let follows = known.follows_members || known.endpoints.iter().all(|it| urls.contains(it));
-        follows.then_some(urls)
-    };
-    let members = tokio::time::timeout(LEARN_TIMEOUT, list).await.ok()??;
+    let members =
+        tokio::time::timeout(LEARN_TIMEOUT, member_urls(&client, &known)).await.ok()??;
     // Commands for a single node use the first endpoint, so the order is kept.
     let mut endpoints = known.endpoints.clone();
     endpoints.retain(|url| members.contains(url));
