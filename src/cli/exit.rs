@@ -138,7 +138,7 @@ impl From<StoreError> for Fatal {
                 "keep the files; `mmapd check` says what is lost, and what can be done",
             ),
             // Changing cluster.id instead would create a second cluster that serves clients.
-            StoreError::Foreign { wanted, .. } if wanted.contains("cluster.id") => (
+            StoreError::Foreign { from_cluster_id: true, .. } => (
                 Exit::Config,
                 "mount its volume, or correct storage.db and storage.log; change cluster.id only if \
                  `mmapctl cluster id` prints another one for the other nodes",
@@ -207,8 +207,12 @@ mod tests {
     fn every_kind_of_storage_failure_has_its_code() {
         let file = || "data/log".to_owned();
         let io = StoreError::io("msync", file())(io::Error::other("EIO"));
-        let foreign =
-            StoreError::Foreign { file: file(), found: "node 2".into(), wanted: "node 1".into() };
+        let foreign = StoreError::Foreign {
+            file: file(),
+            found: "node 2".into(),
+            wanted: "node 1".into(),
+            from_cluster_id: false,
+        };
         for (error, exit) in [
             (io, Exit::Io),
             (foreign, Exit::Config),

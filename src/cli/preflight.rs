@@ -77,7 +77,8 @@ fn check_data(config: &Config) -> Result<(), Fatal> {
     if identity.node.0 != config.node.id {
         let found = format!("node {}", identity.node.0);
         let wanted = format!("node {}", config.node.id);
-        return Err(StoreError::Foreign { file: db.display().to_string(), found, wanted }.into());
+        let file = db.display().to_string();
+        return Err(StoreError::Foreign { file, found, wanted, from_cluster_id: false }.into());
     }
     Ok(check_cluster_id(identity.cluster, config)?)
 }

@@ -36,6 +36,8 @@ pub enum StoreError {
         found: String,
         /// The node, cluster or version that opened it.
         wanted: String,
+        /// Whether `wanted` comes from the setting `cluster.id`.
+        from_cluster_id: bool,
     },
     #[error(
         "entries {first} to {last} were committed, and the other nodes have replaced them: a \

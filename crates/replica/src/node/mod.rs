@@ -324,6 +324,7 @@ pub fn check_cluster_id(cluster: u128, config: &Config) -> Result<(), StoreError
         file: config.storage.log.display().to_string(),
         found: format!("cluster {found}"),
         wanted: format!("cluster {wanted}, which cluster.id names"),
+        from_cluster_id: true,
     })
 }
 

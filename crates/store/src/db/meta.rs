@@ -218,7 +218,12 @@ impl Meta {
             let why = format!("it has format {version}, but this binary supports {known}");
             StoreError::Outdated { what: file, why }
         } else {
-            StoreError::Foreign { file, found, wanted: format!("this one, which knows {known}") }
+            StoreError::Foreign {
+                file,
+                found,
+                wanted: format!("this one, which knows {known}"),
+                from_cluster_id: false,
+            }
         })
     }
 

@@ -450,7 +450,12 @@ fn open_file(
     if (wanted.cluster, wanted.node) != (found.cluster, found.node) {
         let of = |who: Identity| format!("node {} of cluster {:032x}", who.node.0, who.cluster);
         let file = region.name().to_owned();
-        return Err(StoreError::Foreign { file, found: of(found), wanted: of(wanted) });
+        return Err(StoreError::Foreign {
+            file,
+            found: of(found),
+            wanted: of(wanted),
+            from_cluster_id: false,
+        });
     }
     let previous = metas.pop().filter(|older| older.seq + 1 == newest.seq);
     // The older checkpoint is only a spare. Without an intact bitmap it is ignored.

@@ -296,6 +296,7 @@ impl Receiver {
                 file: self.path.display().to_string(),
                 found: of(meta.identity.cluster),
                 wanted: of(self.cluster),
+                from_cluster_id: false,
             });
         }
         let capacity = self.out.writer.map().capacity();

@@ -224,6 +224,7 @@ impl Log {
                 file: options.dir.display().to_string(),
                 found: format!("node {}", hard.saved.identity.node.0),
                 wanted: format!("node {}", node.0),
+                from_cluster_id: false,
             });
         }
         let (mut found, lost, quarantined) = salvage::recover(&*disk, &options, &mut hard)?;

@@ -206,6 +206,7 @@ fn check_header(
             file: map.name().to_owned(),
             found: format!("another incarnation of node {}", header.identity.node.0),
             wanted: format!("node {}", saved.identity.node.0),
+            from_cluster_id: false,
         });
     }
     if header.sequence != sequence {
