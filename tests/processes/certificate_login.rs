@@ -1,5 +1,7 @@
 //! When the CN of a client certificate is a user: with etcd's flags, and with mmapd's settings.
 
+use rustix::process::Signal;
+
 use crate::client_certificates::check;
 use crate::support::process::{Node, free_port};
 
@@ -38,7 +40,9 @@ fn check_login(arguments: &str, is_user: bool) {
         true,
         "enabled",
     );
-    check(dir, &format!("{ctl} put a blue"), is_user, "");
+    for _ in 0..3 {
+        check(dir, &format!("{ctl} put a blue"), is_user, "");
+    }
     if is_user {
         check(dir, &format!("{ctl} history a -o json"), true, r#""by":"root""#);
     }
@@ -48,6 +52,9 @@ fn check_login(arguments: &str, is_user: bool) {
         true,
         "created",
     );
+    node.signal(Signal::TERM);
+    assert_eq!(node.exit_code(), Some(0));
+    assert_eq!(node.log_tail().matches("pass --client-cert-auth").count(), usize::from(!is_user));
 }
 
 const ETCD: &str = "etcd --name=a --data-dir=data --initial-cluster=a=http://127.0.0.1:PEER \

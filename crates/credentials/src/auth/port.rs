@@ -35,6 +35,13 @@ impl AuthStore {
         self.certificate_login
     }
 
+    /// The user that the certificate would log in as, if certificate login were not off.
+    #[must_use]
+    pub fn ignored_user<'a>(&self, certificate: &'a Certificate) -> Option<&'a str> {
+        let name = certificate.common_name().filter(|_| !self.certificate_login)?;
+        self.accounts().users.contains_key(name).then_some(name)
+    }
+
     /// Like [`Self::identify`], for a request on this port.
     pub fn identify_on(
         &self,
