@@ -1,13 +1,12 @@
 //! `mmapd etcd`, and the binary under the name `etcd`: runs a node from etcd's configuration.
 
 use std::ffi::OsString;
-use std::io::{IsTerminal as _, stdout};
 use std::path::Path;
 
 use super::etcdutl::RestoredDir;
 use super::exit::{Exit, Fatal};
 use super::{environment, print, serve, warn};
-use crate::config::etcd::{Options, table};
+use crate::config::etcd::Options;
 use crate::config::{Flag, Loaded, load};
 use crate::http::ETCD_VERSION;
 use crate::metrics::VERSION;
@@ -35,13 +34,6 @@ pub(super) fn run(args: &EtcdArgs, print_help: fn()) -> Result<(), Fatal> {
     let flags = Options::parse(&args.flags)
         .map_err(|error| Fatal { exit: Exit::Usage, message: error.to_string() })?;
     if flags.is_on("--help") || flags.is_on("--h") {
-        // Scripts read the supported flags from the table that 0.3.0 printed.
-        if !stdout().is_terminal() {
-            return print(&format!(
-                "Usage: mmapd etcd [FLAGS] (see 'mmapd help etcd')\n\n{}",
-                table()
-            ));
-        }
         print_help();
         return Ok(());
     }
@@ -77,6 +69,7 @@ pub(super) fn run(args: &EtcdArgs, print_help: fn()) -> Result<(), Fatal> {
     }
     loaded.config.etcd.peer_urls = options.peer_urls();
     loaded.config.etcd.data_dir = Some(dir.dir);
+    loaded.config.etcd.implied_ipv6 = options.implied_ipv6;
     loaded.warnings.extend(options.warnings);
     if only_prints {
         warn(&loaded);

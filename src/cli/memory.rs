@@ -4,27 +4,61 @@ use std::fs;
 use std::path::Path;
 
 use super::platform::total_memory;
-use crate::config::{Config, MEMORY_MIN, show_size};
+use crate::config::{Config, Loaded, MEMORY_MIN, show_size};
+use service::admission::Memory;
 
-/// Resolves `limits.memory`, and lowers the node's caches to what fits into it.
-pub(super) fn limit(config: &mut Config) {
-    if config.limits.memory == 0 {
-        let total = total_memory();
-        let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let cgroup = cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup"));
-        config.limits.memory = default_for(total.min(cgroup.unwrap_or(u64::MAX)));
+/// Resolves `limits.memory`, and lowers the node's caches to what fits into it. Explicit settings
+/// take precedence over an automatic limit, and each one that exceeds it yields a warning.
+pub(super) fn limit(loaded: &Loaded) -> (Config, Vec<String>) {
+    let mut config = loaded.config.clone();
+    let is_automatic = config.limits.memory == 0;
+    if is_automatic {
+        config.limits.memory = automatic_limit();
     }
     let limit = config.limits.memory;
-    config.limits.pinned_bytes = config.limits.pinned_bytes.min(limit / 8);
-    config.watch.recent = config.watch.recent.min(limit / 8);
+    let takes_precedence = |setting| is_automatic && loaded.is_explicit(setting);
+    let mut exceeding = Vec::new();
+    for (setting, cache) in [
+        ("limits.pinned_bytes", &mut config.limits.pinned_bytes),
+        ("watch.recent", &mut config.watch.recent),
+    ] {
+        let fitted = (*cache).min(limit / 8);
+        if fitted < *cache && takes_precedence(setting) {
+            exceeding.push(setting);
+        } else {
+            *cache = fitted;
+        }
+    }
+    // Requests are also charged to the memory limit, so these settings need a higher one.
+    for (setting, required) in Memory::required_limits(&config) {
+        if required > limit && takes_precedence(setting) {
+            exceeding.push(setting);
+            config.limits.memory = config.limits.memory.max(required);
+        }
+    }
+    let warning = |setting| {
+        format!(
+            "{setting} overrides the automatic memory limit of {}, so the node can run out of \
+             memory; lower or remove the setting, or set limits.memory",
+            show_size(limit)
+        )
+    };
+    (config, exceeding.into_iter().map(warning).collect())
+}
+
+fn automatic_limit() -> u64 {
+    let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let cgroup = cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup"));
+    default_for(total_memory().min(cgroup.unwrap_or(u64::MAX)))
 }
 
 /// Logs the settings that are lower than in `loaded`, to fit into `limits.memory`.
-pub(super) fn log_lowered(loaded: &Config, config: &Config, in_flight_bytes: u64) {
+pub(super) fn log_lowered(loaded: &Config, config: &Config, memory: &Memory) {
     for (setting, configured, used) in [
         ("limits.pinned_bytes", loaded.limits.pinned_bytes, config.limits.pinned_bytes),
         ("watch.recent", loaded.watch.recent, config.watch.recent),
-        ("limits.in_flight_bytes", loaded.limits.in_flight_bytes, in_flight_bytes),
+        ("limits.in_flight_bytes", loaded.limits.in_flight_bytes, memory.in_flight_bytes(config)),
+        ("etcd.answer_bytes", loaded.etcd.answer_bytes, memory.answer_bytes(config)),
     ] {
         if used < configured {
             tracing::info!(

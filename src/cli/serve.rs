@@ -32,7 +32,7 @@ use super::notify::notify;
 use super::reload::Reloader;
 use super::{open_files, preflight, private, trim};
 use crate::auth::{AdminSecrets, Port};
-use crate::config::{Config, Loaded, Sources};
+use crate::config::{Config, Format, Loaded, Sources};
 use crate::http::{Listeners, Probes, serve_apart};
 use crate::metrics::{self, Metrics};
 use crate::node::bootstrap::{
@@ -69,14 +69,14 @@ enum Stop {
 /// Runs a node until a signal stops it.
 pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     let origins = loaded.cluster_origins();
-    let Loaded { mut config, credentials, admin_secrets, warnings, .. } = loaded;
-    let as_loaded = config.clone();
-    super::memory::limit(&mut config);
+    let (mut config, memory_warnings) = super::memory::limit(&loaded);
+    let Loaded { config: as_loaded, credentials, admin_secrets, warnings, .. } = loaded;
     let resources = Resources { origins, ..Resources::new(&config, credentials) };
     super::audit::start(&config, &resources.audit)?;
-    super::logs::init(&config, &resources.log_filter);
+    crate::logs::subscribe(&resources.log_filter, config.log.format == Format::Json);
     warn_of_settings(&warnings);
-    super::memory::log_lowered(&as_loaded, &config, resources.memory.in_flight_bytes(&config));
+    warn_of_settings(&memory_warnings);
+    super::memory::log_lowered(&as_loaded, &config, &resources.memory);
     open_files::limit_connections(&mut config)?;
     let workers = match config.http.workers {
         0 => std::thread::available_parallelism().map_or(2, usize::from),
@@ -331,19 +331,42 @@ fn bind(config: &mut Config, credentials: &Credentials) -> Result<Listeners, Fat
     let listener = listen(address, config).map_err(problem)?;
     config.bound_to(listener.local_addr().map_err(problem)?);
     let port = if config.clients.listen.is_empty() { Port::Shared } else { Port::Peer };
-    let open = |address, setting| {
-        listen(address, config).map_err(|error| cannot_listen(address, &error, setting))
-    };
     let mut listeners = Listeners::default();
     listeners.add(listener, port, &credentials.certificates);
     for address in &config.node.also_listen {
-        listeners.add(open(*address, "node.also_listen")?, port, &credentials.certificates);
+        if let Some(listener) = listen_also(*address, "node.also_listen", config)? {
+            listeners.add(listener, port, &credentials.certificates);
+        }
     }
     for url in &config.clients.listen {
         let tls = if url.is_tls { &credentials.client_certificates } else { &Tls::default() };
-        listeners.add(open(url.address, "clients.listen")?, Port::Client, tls);
+        if let Some(listener) = listen_also(url.address, "clients.listen", config)? {
+            listeners.add(listener, Port::Client, tls);
+        }
     }
     Ok(listeners)
+}
+
+/// Listens on a further address. Returns `None` if the address is unavailable and only implied by
+/// etcd's `0.0.0.0`.
+fn listen_also(
+    address: SocketAddr,
+    setting: &str,
+    config: &Config,
+) -> Result<Option<TcpListener>, Fatal> {
+    let listener = listen(address, config);
+    if !config.etcd.implied_ipv6.contains(&address) {
+        return listener.map(Some).map_err(|error| cannot_listen(address, &error, setting));
+    }
+    match &listener {
+        Ok(_) => tracing::warn!(
+            %address,
+            "0.0.0.0 also opens IPv6, as in etcd; check the firewall's IPv6 rules, or listen on \
+             specific addresses"
+        ),
+        Err(error) => tracing::warn!(%address, %error, "cannot listen on IPv6; using only IPv4"),
+    }
+    Ok(listener.ok())
 }
 
 /// Listens with a large backlog.
@@ -363,13 +386,14 @@ fn listen(address: SocketAddr, config: &Config) -> std::io::Result<TcpListener> 
 /// Answers probes on `http.probe_listen`, if it is set.
 fn start_probes(config: &Config) -> Result<Option<Probes>, Fatal> {
     let Some(address) = config.http.probe_listen else { return Ok(None) };
-    let open = |address: &SocketAddr| {
-        listen(*address, config)
-            .and_then(TcpListener::into_std)
-            .map_err(|error| cannot_listen(*address, &error, "http.probe_listen"))
-    };
-    let sockets = std::iter::once(&address).chain(&config.http.probe_also_listen).map(open);
-    Probes::start(sockets.collect::<Result<_, _>>()?, config).map(Some).map_err(port_failure)
+    let setting = "http.probe_listen";
+    let first = listen(address, config).map_err(|error| cannot_listen(address, &error, setting))?;
+    let mut listeners = vec![first];
+    for address in &config.http.probe_also_listen {
+        listeners.extend(listen_also(*address, "http.probe_also_listen", config)?);
+    }
+    let sockets: Result<_, _> = listeners.into_iter().map(TcpListener::into_std).collect();
+    sockets.and_then(|sockets| Probes::start(sockets, config)).map(Some).map_err(port_failure)
 }
 
 fn cannot_listen(address: SocketAddr, error: &std::io::Error, setting: &str) -> Fatal {

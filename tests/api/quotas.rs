@@ -249,6 +249,20 @@ fn leases_locks_and_waiters_are_bounded_for_each_caller() {
 }
 
 #[test]
+fn a_small_quota_does_not_lower_the_default_lease_allowance() {
+    let teams = Teams::start();
+    for (quota, allowance) in [("1GiB", 64 << 20), ("1MiB", 100_000 * 128)] {
+        let body = json!({"storage.quota": quota}).to_string();
+        teams.expect(200, "admin", "PATCH /v1/settings", &body);
+        assert_eq!(teams.0.handle.lease_allowance(), allowance);
+    }
+    // A sixteenth of this quota holds 512 leases.
+    for _ in 0..600 {
+        teams.expect(201, "red", "POST /v1/leases", r#"{"ttl":"1h"}"#);
+    }
+}
+
+#[test]
 fn invalid_quotas_change_nothing() {
     let teams = Teams::start();
     for (status, target, body) in [

@@ -1,6 +1,6 @@
-//! The memory of a node whose load has ended.
+//! The memory of a node whose load has ended, and the automatic memory limit.
 
-use crate::support::process::{Cluster, PATIENCE, wait_at_most};
+use crate::support::process::{Cluster, Node, PATIENCE, free_port, metric, wait, wait_at_most};
 
 const KEYS: u64 = 200_000;
 const LINES: u64 = 2000;
@@ -25,4 +25,53 @@ fn an_idle_node_gives_back_what_its_load_has_taken() {
     let has_shrunk = || (node.anonymous_bytes() < AT_REST).then_some(());
     wait_at_most(4 * PATIENCE, "the node gives its memory back", has_shrunk);
     assert_eq!(node.client().read("000001").unwrap().text(), value);
+}
+
+/// Starts a node whose own mount namespace shows a cgroup of 240 MiB. Returns its log too.
+fn in_small_container(dir: &std::path::Path, settings: &str) -> (Node, String) {
+    const SCRIPT: &str = r#"cgroup=/sys/fs/cgroup
+        mount -t tmpfs none $cgroup; mkdir $cgroup/memory
+        echo $((240 << 20)) | tee $cgroup/memory.max >$cgroup/memory/memory.limit_in_bytes
+        exec "$0" --config node.toml --port $1"#;
+    let port = free_port();
+    let args = ["-rm", "sh", "-ec", SCRIPT, env!("CARGO_BIN_EXE_mmapd"), &port.to_string()];
+    let mut node = Node::new(1, port, dir, &args);
+    node.program = "unshare".into();
+    std::fs::write(dir.join("node.toml"), settings).expect("a file");
+    node.start();
+    let log = wait("the startup log", || Some(node.log_tail()).filter(|it| it.contains("serving")));
+    (node, log)
+}
+
+#[test]
+fn explicit_sizes_override_only_the_automatic_memory_limit() {
+    let sizes = ["limits.pinned_bytes", "limits.in_flight_bytes", "etcd.answer_bytes"];
+    let explicit = sizes.map(|name| format!("{name} = '100MiB'\n")).concat();
+    let limited = format!("{explicit}limits.memory = '160MiB'");
+    for (settings, overrides) in [("", false), (&explicit, true), (&limited, false)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (node, log) = in_small_container(dir.path(), settings);
+        for name in sizes {
+            let warning = format!("{name} overrides the automatic memory limit of 160MiB");
+            assert_eq!(log.contains(&warning), overrides, "{name}");
+            let is_lowered = log.lines().any(|it| it.contains("lowered") && it.contains(name));
+            assert_eq!(is_lowered, !overrides, "{name}");
+        }
+        let mut client = node.client().with_timeout(PATIENCE);
+        for key in ["a", "b", "c", "d", "e"] {
+            assert_eq!(client.put(key, &"v".repeat(7 << 20)).unwrap().status, 201);
+        }
+        let all = br#"{"key": "AA==", "range_end": "AA=="}"#;
+        let status = client.ask("POST", "/v3/kv/range", &[], all).unwrap().status;
+        assert_eq!(status, if overrides { 200 } else { 429 }, "{settings}");
+    }
+}
+
+#[test]
+fn only_counts_above_their_defaults_raise_the_automatic_memory_limit() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let settings = "limits.watches = 200000\netcd.streams = 100000\nwatch.recent = '1MiB'";
+    let (node, log) = in_small_container(dir.path(), settings);
+    assert!(log.contains("limits.watches overrides") && log.matches("overrides").count() == 1);
+    assert!(metric(node.addr, "mmapd_client_memory_limit_bytes") > Some(200_000.0 * 4096.0));
 }

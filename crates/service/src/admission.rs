@@ -24,7 +24,7 @@ use super::error::ApiError;
 use super::reads::while_wanted;
 use super::timings::Phase;
 use long_reads::LongReads;
-use memory::BODY_COPIES;
+use memory::{BODY_COPIES, RESPONSE_COPIES};
 use passwords::Passwords;
 use pool::{Pool, counter, counter_with_reserve};
 use queue::{Cost, Queue, Turn};
@@ -43,8 +43,10 @@ pub use tenant::{Tenant, TenantId, address_group};
 
 /// The least capacity for each [`Class`] other than data.
 const RESERVE: u64 = 64;
-/// The memory of an idle watch, and of each of its selectors without the key.
-const WATCH_BYTES: (u64, u64) = (2 << 10, 512);
+/// The memory of an idle watch.
+const WATCH_BYTES: u64 = 2 << 10;
+/// The memory of each of a watch's selectors, without the key.
+const SELECTOR_BYTES: u64 = 512;
 /// The memory of a transaction's comparison or step, in all its decoded forms.
 const TXN_PART_BYTES: u64 = 1 << 10;
 
@@ -104,8 +106,7 @@ impl Budgets {
             probes: counter(reserve),
             shutdown: counter(u64::MAX),
             bytes: bytes("limits.in_flight_bytes", limits.in_flight_bytes, BODY_COPIES),
-            // As read, and as encoded.
-            etcd_bytes: bytes("etcd.answer_bytes", etcd.answer_bytes, 2),
+            etcd_bytes: bytes("etcd.answer_bytes", etcd.answer_bytes, RESPONSE_COPIES),
             etcd_streams: counter_with_reserve(etcd.streams),
             rest_streams: counter(2 * u64::from(limits.connections)),
             watches: counter_with_reserve(limits.watches),
@@ -388,8 +389,8 @@ pub fn watch_permit(
     })?;
     // The request, the permission and the index of watches each have a copy of the keys.
     let key_bytes = |it: KeyRange| 3 * (it.start.len() + it.end.map_or(0, |end| end.len())) as u64;
-    let bytes: u64 = selectors.iter().map(|it| WATCH_BYTES.1 + key_bytes(it.range())).sum();
-    let _charge = charge(context, WATCH_BYTES.0 + bytes)?;
+    let bytes: u64 = selectors.iter().map(|it| SELECTOR_BYTES + key_bytes(it.range())).sum();
+    let _charge = charge(context, WATCH_BYTES + bytes)?;
     let memory = Arc::clone(&context.budgets.memory);
     let first = selectors.first().map(|it| it.range().start).unwrap_or_default();
     let _counted = context.activity.watch(&context.origin.tenant, &first);

@@ -171,7 +171,7 @@ pub struct Storage {
     #[serde(with = "units::size")]
     pub quota: u64,
     /// Space for [one caller's](sharing.md#fair-shares) leases, locks and lock waiters. `0` means
-    /// 1/16 of `storage.quota`.
+    /// 1/16 of `storage.quota`, but at least 100,000 leases.
     #[serde(with = "units::size")]
     pub lease_bytes: u64,
     /// Virtual address space reserved for the database. It caps `storage.quota`.
@@ -274,7 +274,7 @@ pub struct Cluster {
     /// [Allow a rollback](operations.md#roll-back-an-upgrade) until
     /// `mmapctl cluster upgrade --finalize`.
     ///
-    /// The cluster keeps the formats of the previous release. Set it on all nodes before you
+    /// The cluster keeps its feature version and formats. Set it on all nodes before you
     /// upgrade them.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub hold_upgrade: bool,
@@ -382,7 +382,7 @@ pub struct Limits {
     /// Limit on the node's anonymous [memory](sharing.md#memory), at least 160MiB. `0B`: two thirds
     /// of the cgroup's or machine's.
     ///
-    /// The other limits apply within it.
+    /// The other limits apply within it. With `0B`, those that you set take precedence.
     #[serde(with = "units::size")]
     pub memory: u64,
     /// Maximum value size, at most 16MiB minus 64KiB. Larger values get 413.
@@ -590,6 +590,9 @@ pub struct Etcd {
     /// The `--data-dir` of `mmapd etcd`. This is no setting.
     #[serde(skip)]
     pub data_dir: Option<PathBuf>,
+    /// The `[::]` addresses that `mmapd etcd` has added for `0.0.0.0`. This is no setting.
+    #[serde(skip)]
+    pub implied_ipv6: Vec<SocketAddr>,
 }
 
 /// `[http]`
@@ -1001,7 +1004,9 @@ impl Storage {
     /// `lease_bytes`, or what its default stands for.
     #[must_use]
     pub fn lease_allowance(&self) -> u64 {
-        if self.lease_bytes == 0 { self.quota / 16 } else { self.lease_bytes }
+        /// The charge for 100,000 leases.
+        const DEFAULT_MIN: u64 = 100_000 * 128;
+        if self.lease_bytes == 0 { (self.quota / 16).max(DEFAULT_MIN) } else { self.lease_bytes }
     }
 }
 
@@ -1088,6 +1093,7 @@ impl Default for Etcd {
             access_rules: false,
             peer_urls: Vec::new(),
             data_dir: None,
+            implied_ipv6: Vec::new(),
         }
     }
 }

@@ -367,6 +367,12 @@ impl Loaded {
         self.origins.get(key).map_or(DEFAULT, String::as_str)
     }
 
+    /// Whether a file, variable or flag sets this key.
+    #[must_use]
+    pub fn is_explicit(&self, key: &str) -> bool {
+        self.origin(key) != DEFAULT
+    }
+
     /// The origin for display. For a derived default it names the source.
     fn display_origin(&self, key: &str) -> &str {
         match (key, self.origin(key)) {

@@ -22,6 +22,14 @@ use settings::Config;
 const PROCESS: u64 = 350 << 20;
 /// The copies of a request body: as received, as a command, and as a log entry.
 pub(super) const BODY_COPIES: u64 = 3;
+/// The copies of an etcd response: as read, and as encoded.
+pub(super) const RESPONSE_COPIES: u64 = 2;
+/// The charge for a typical watch, rounded up.
+const PER_WATCH: u64 = 4 << 10;
+/// The charge for an HTTP/2 stream with one watch, rounded up.
+const PER_STREAM: u64 = 16 << 10;
+/// The charge for a connection with one such stream, rounded up.
+const PER_CONNECTION: u64 = 64 << 10;
 /// The limit of a node that has none.
 const UNLIMITED: u64 = 1 << 50;
 /// How often a congested caller's next watch checks whether it may continue.
@@ -61,13 +69,39 @@ pub struct Memory {
     overdrawn: Notify,
 }
 
+/// What the node reserves for itself, if that is at most half of the limit.
+fn own_bytes(config: &Config) -> u64 {
+    PROCESS.saturating_add(config.limits.pinned_bytes).saturating_add(config.watch.recent)
+}
+
 impl Memory {
     #[must_use]
     pub fn new(config: &Config) -> Arc<Self> {
         let limit = Some(config.limits.memory).filter(|limit| *limit > 0).unwrap_or(UNLIMITED);
-        let caches = config.limits.pinned_bytes.saturating_add(config.watch.recent);
-        let own = PROCESS.saturating_add(caches).min(limit / 2);
+        let own = own_bytes(config).min(limit / 2);
         Self::with_limit((limit - own).min(UNLIMITED))
+    }
+
+    /// For each setting, the `limits.memory` with which a lone caller can use all of it.
+    #[must_use]
+    pub fn required_limits(config: &Config) -> [(&'static str, u64); 5] {
+        let Config { limits, etcd, .. } = config;
+        let defaults = Config::default();
+        // A count up to its default is a cap, and does not ask for memory.
+        let raised = |count: u32, default| if count > default { u64::from(count) } else { 0 };
+        let connections = raised(limits.connections, defaults.limits.connections);
+        [
+            ("limits.in_flight_bytes", limits.in_flight_bytes, BODY_COPIES),
+            ("etcd.answer_bytes", etcd.answer_bytes, RESPONSE_COPIES),
+            ("limits.connections", connections, PER_CONNECTION),
+            ("limits.watches", raised(limits.watches, defaults.limits.watches), PER_WATCH),
+            ("etcd.streams", raised(etcd.streams, defaults.etcd.streams), PER_STREAM),
+        ]
+        .map(|(setting, amount, factor)| {
+            // The inverse of `fit`, and then of `new`.
+            let pool = amount.saturating_mul(factor).min(UNLIMITED).div_ceil(2) * 3;
+            (setting, (pool + own_bytes(config).min(pool)).next_multiple_of(1 << 20))
+        })
     }
 
     pub(super) fn with_limit(limit: u64) -> Arc<Self> {
@@ -95,6 +129,11 @@ impl Memory {
     /// `limits.in_flight_bytes`, or less if this limit requires it.
     pub fn in_flight_bytes(&self, config: &Config) -> u64 {
         self.fit(config.limits.in_flight_bytes, BODY_COPIES)
+    }
+
+    /// `etcd.answer_bytes`, or less if this limit requires it.
+    pub fn answer_bytes(&self, config: &Config) -> u64 {
+        self.fit(config.etcd.answer_bytes, RESPONSE_COPIES)
     }
 
     /// What all callers hold.
@@ -282,6 +321,19 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn the_required_limit_is_the_lowest_that_keeps_a_budget() {
+        for bytes in [(8 << 20) + 1, 95 << 20, 96 << 20, 1 << 40] {
+            let mut config = Config::default();
+            config.limits.in_flight_bytes = bytes;
+            let [(_, required), ..] = Memory::required_limits(&config);
+            config.limits.memory = required;
+            assert_eq!(Memory::new(&config).in_flight_bytes(&config), bytes);
+            config.limits.memory -= 1 << 20;
+            assert!(Memory::new(&config).in_flight_bytes(&config) < bytes);
+        }
+    }
 
     #[test]
     fn a_caller_keeps_memory_for_small_requests() {

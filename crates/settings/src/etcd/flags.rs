@@ -157,30 +157,35 @@ pub fn help_sections() -> [(&'static str, Vec<(String, String)>); 3] {
     ]
 }
 
-/// All flags as a Markdown table, for the manual and for scripts.
-#[must_use]
-pub fn table() -> String {
-    let code = |words: &str| {
-        words.split_whitespace().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
-    };
-    let mut text = String::from("| etcd's flag | default | in mmapd |\n|---|---|---|\n");
-    for (flag, default, settings) in MAPPED {
-        text += &format!("| `{flag}` | {} | {} |\n", code(default), code(&settings.join(" ")));
-    }
-    for (flags, off, alternative) in REJECTED {
-        text += &format!("| {} | {} | unsupported: {alternative} |\n", code(flags), code(off));
-    }
-    text += &format!("| `{ENABLE_V2}` | `false` | {NO_V2} |\n");
-    text + &format!("| {}, {} | | ignored with a note |\n", code(IGNORED), code(IGNORED_SWITCHES))
-}
-
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    /// All flags as a Markdown table.
+    fn table() -> String {
+        let code = |words: &str| {
+            words.split_whitespace().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
+        };
+        let mut text = String::from("| etcd's flag | default | in mmapd |\n|---|---|---|\n");
+        for (flag, default, settings) in MAPPED {
+            text += &format!("| `{flag}` | {} | {} |\n", code(default), code(&settings.join(" ")));
+        }
+        for (flags, off, alternative) in REJECTED {
+            text += &format!("| {} | {} | unsupported: {alternative} |\n", code(flags), code(off));
+        }
+        text += &format!("| `{ENABLE_V2}` | `false` | {NO_V2} |\n");
+        text + &format!(
+            "| {}, {} | | ignored with a note |\n",
+            code(IGNORED),
+            code(IGNORED_SWITCHES)
+        )
+    }
+
     #[test]
     fn the_manual_has_the_table_of_flags() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/replace-etcd.md");
         let page = std::fs::read_to_string(path).unwrap();
-        let new = page[..page.find("| etcd's flag |").unwrap()].to_owned() + &super::table();
+        let new = page[..page.find("| etcd's flag |").unwrap()].to_owned() + &table();
         if std::env::var_os("UPDATE").is_some() {
             return std::fs::write(path, new).unwrap();
         }

@@ -2,6 +2,7 @@
 //! an option must not be both a flag and a variable.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use yaml_rust2::{Yaml, YamlLoader};
@@ -16,6 +17,8 @@ pub struct Options {
     pub(super) values: BTreeMap<&'static str, String>,
     /// Notes for the operator.
     pub warnings: Vec<String>,
+    /// The `[::]` addresses that [`Self::translate`] has added for `0.0.0.0`.
+    pub implied_ipv6: Vec<SocketAddr>,
 }
 
 pub(super) fn invalid(flag: &str, why: impl std::fmt::Display) -> ConfigError {

@@ -5,6 +5,6 @@ mod input;
 mod members;
 mod translate;
 
-pub use flags::{help_sections, table};
+pub use flags::help_sections;
 pub use input::{Options, unquoted};
 pub use members::{DataDir, InitialCluster};

@@ -69,14 +69,20 @@ impl Options {
             .filter(|(name, it)| name.starts_with("MMAPD_") && !bare(it).is_empty())
             .cloned()
             .collect();
-        let mut out =
-            Translation { options: self, env: &env, flags: mode.into(), warnings: Vec::new() };
+        let mut out = Translation {
+            options: self,
+            env: &env,
+            flags: mode.into(),
+            warnings: Vec::new(),
+            implied_ipv6: Vec::new(),
+        };
         out.identity(stored_id)?;
         out.listeners()?;
         out.cipher_suites()?;
         out.storage()?;
         out.tuning()?;
-        let Translation { mut flags, warnings, .. } = out;
+        let Translation { mut flags, warnings, implied_ipv6, .. } = out;
+        self.implied_ipv6 = implied_ipv6;
         self.warnings.extend(warnings);
         flags
             .retain(|flag| !matches!(flag.kind, FlagKind::Key(key, _) if is_overridden(&env, key)));
@@ -108,8 +114,8 @@ fn distinct(urls: &[ListenUrl]) -> Vec<ListenUrl> {
     (0..urls.len()).filter(|at| !urls[..*at].contains(&urls[*at])).map(|at| urls[at]).collect()
 }
 
-/// Adds `[::]` for each `0.0.0.0`, which in Go means all addresses of both families.
-fn with_ipv6(urls: &[ListenUrl]) -> Vec<ListenUrl> {
+/// `[::]` for each `0.0.0.0`, which in Go means all addresses of both families.
+fn ipv6_counterparts(urls: &[ListenUrl]) -> Vec<ListenUrl> {
     let has_ipv6 = |port| urls.iter().any(|it| it.address.is_ipv6() && it.address.port() == port);
     let added = urls.iter().filter_map(|url| {
         let port = url.address.port();
@@ -119,7 +125,7 @@ fn with_ipv6(urls: &[ListenUrl]) -> Vec<ListenUrl> {
         let address = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
         is_possible.then_some(ListenUrl { address, ..*url })
     });
-    urls.iter().copied().chain(added).collect()
+    added.collect()
 }
 
 fn is_overridden(env: &[(String, String)], key: &str) -> bool {
@@ -137,6 +143,7 @@ struct Translation<'a> {
     env: &'a [(String, String)],
     flags: Vec<Flag>,
     warnings: Vec<String>,
+    implied_ipv6: Vec<SocketAddr>,
 }
 
 impl Translation<'_> {
@@ -212,7 +219,8 @@ impl Translation<'_> {
         {
             return Err(invalid("--advertise-client-urls", "required with --listen-client-urls"));
         }
-        self.set("--listen-client-urls", &[&joined(with_ipv6(&clients))]);
+        let bound = self.with_ipv6("--listen-client-urls", &clients);
+        self.set("--listen-client-urls", &[&joined(bound)]);
         self.copy(&["--advertise-client-urls"]);
         self.tls("--", &clients)?;
         let peers = self.addresses("--listen-peer-urls")?;
@@ -235,11 +243,21 @@ impl Translation<'_> {
         Ok(())
     }
 
+    /// The flag's URLs and their IPv6 counterparts.
+    fn with_ipv6(&mut self, flag: &str, urls: &[ListenUrl]) -> Vec<ListenUrl> {
+        // A variable that replaces an address must not leave its IPv6 counterpart open.
+        let (_, _, keys) = mapping(flag);
+        if keys.iter().any(|key| is_overridden(self.env, key)) {
+            return urls.to_vec();
+        }
+        let added = ipv6_counterparts(urls);
+        self.implied_ipv6.extend(added.iter().map(|url| url.address));
+        [urls, &added].concat()
+    }
+
     fn addresses(&mut self, flag: &str) -> Result<Vec<ListenUrl>, ConfigError> {
         let urls = self.options.urls(flag)?;
-        // A variable that replaces the first address must not leave its IPv6 counterpart open.
-        let is_replaced = is_overridden(self.env, mapping(flag).2[0]);
-        let bound = if is_replaced { urls.clone() } else { with_ipv6(&urls) };
+        let bound = self.with_ipv6(flag, &urls);
         if let Some((first, others)) = bound.split_first() {
             self.set(flag, &[&first.address, &joined(others.iter().map(|it| it.address))]);
         }
