@@ -4,6 +4,7 @@ The checks run in a network namespace of their own, because nodes listen on all 
 """
 
 import argparse
+import contextlib
 import json
 import socket
 import ssl
@@ -21,6 +22,7 @@ from tests.support.commands import ROOT, isolated, raise_loopback
 from tests.support.nodes import free_port, get, wait_for
 
 READY = "ready to serve client requests"
+HELD = {"MMAPD_CLUSTER__HOLD_UPGRADE": "true"}
 ETCDUTL = """etcdutl snapshot restore snapshot.db --data-dir "$ETCD_DATA_DIR" --name "$ETCD_NAME" \\
     --initial-cluster "$ETCD_INITIAL_CLUSTER" --initial-advertise-peer-urls "$ETCD_INITIAL_ADVERTISE_PEER_URLS" """
 
@@ -69,27 +71,38 @@ def etcd_put_back(mmapd: Path) -> None:
 
 def held_upgrade(mmapd: Path, previous: Path | None = None) -> None:
     """Without a previous release, the current one with a held upgrade takes its place."""
-    held = {"MMAPD_CLUSTER__HOLD_UPGRADE": "true"}
+    old_settings = {} if previous else HELD
     store = Deployment(mmapd, previous or mmapd, 1)
-    store.settings = {} if previous else held
+    store.settings = old_settings
     with store:
-        member = store.folder / "0/member"
         store.ctl("put color blue")
         store.install(mmapd)
-        store.settings = held
+        store.settings = HELD
         restart(store)
+        store.ctl("put size large")
+        store.install(previous or mmapd)
+        store.settings = old_settings
+        restart(store)
+        assert store.ctl("get --prefix ''")["count"] == 2
+        store.install(mmapd)
+        store.settings = HELD
+        restart(store)
+        store.shell(f"mmapctl --endpoint {store.urls[0]} cluster upgrade --finalize")
+        wait_for((store.folder / "0/member").is_file, "the file `member` exists")
+
+
+def held_at_version_6(mmapd: Path) -> None:
+    """The file `member` would prevent a rollback to 0.3.0."""
+    store = Deployment(mmapd, mmapd, 1)
+    store.settings = HELD
+    with store:
+        member = store.folder / "0/member"
+        backup = ROOT / "tests/released/feature-version-6.backup"
+        restart(store, f"rm -r 0; mmapd restore '{backup}' --data-dir 0")
         store.shell(f"etcdctl put size large; {SAVE}\nmmapd restore snapshot.db --data-dir restored")
         assert not member.exists() and not (store.folder / "restored/member").exists()
         restart(store, "touch 0/member")
         wait_for(lambda: not member.exists(), "the file of earlier data is removed")
-        if previous:
-            store.install(previous)
-            store.settings = {}
-            restart(store)
-            assert store.ctl("get --prefix ''")["count"] == 2
-            store.install(mmapd)
-            store.settings = held
-            restart(store)
         store.shell(f"mmapctl --endpoint {store.urls[0]} cluster upgrade --finalize")
         wait_for(member.is_file, "the file `member` exists")
 
@@ -234,6 +247,37 @@ def options_of_distributions(mmapd: Path) -> None:
         store.shell("""mmapd restore snapshot.db --data-dir '"data"'; test -f '"data"/db.mmapd' """)
 
 
+def implied_ipv6(mmapd: Path) -> None:
+    with Deployment(mmapd, mmapd, 1) as store, contextlib.ExitStack() as sockets:
+        ports = {"CLIENT": store.ports[0], "PEER": int(store.peers[0].rsplit(":", 1)[1]), "METRICS": free_port()}
+        for kind, port in ports.items():
+            store.shell(f"echo ETCD_LISTEN_{kind}_URLS=http://0.0.0.0:{port} >>0.env")
+
+        def starts_with(warning: str) -> None:
+            store.log(0).unlink()
+            store.start(0)
+            wait_for(lambda: READY in store.log(0).read_text(), "the node logs that it is ready")
+            lines = [line for line in store.log(0).read_text().splitlines() if "WARN" in line and warning in line]
+            for port in ports.values():
+                assert sum(f"[::]:{port}" in line for line in lines) == 1, lines
+                assert get(f"http://127.0.0.1:{port}/livez")
+            store.kill(0)
+
+        store.kill(0)
+        starts_with("also opens IPv6")
+        for port in ports.values():
+            sockets.enter_context(socket.create_server(("::1", port), family=socket.AF_INET6))
+        starts_with("using only IPv4")
+        explicit = f"http://0.0.0.0:{store.ports[0]},http://[::]:{store.ports[0]}"
+        for variable in "ETCD_LISTEN_CLIENT_URLS", "MMAPD_CLIENTS__LISTEN":
+            refuses_to_start(store, f"env '{variable}={explicit}' ./etcd", f"cannot listen on [::]:{store.ports[0]}")
+
+
+def piped_help(mmapd: Path) -> None:
+    page = subprocess.check_output([mmapd, "etcd", "--help"])
+    assert b"--data-dir" in page and page == subprocess.check_output([mmapd, "help", "etcd"])
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("mmapd", type=lambda path: Path(path).resolve())
@@ -247,7 +291,8 @@ def main() -> None:
     raise_loopback()
     checks: dict[str, Callable[[Path], None]] = {
         check.__name__: check
-        for check in (etcd_put_back, restored_cluster, restored_member, oversized_role, options_of_distributions)}
+        for check in (etcd_put_back, restored_cluster, restored_member, oversized_role, options_of_distributions,
+                      implied_ipv6, held_at_version_6, piped_help)}
     checks["held_upgrade"] = lambda mmapd: held_upgrade(mmapd, args.previous)
     for name in args.checks or checks:
         began = time.monotonic()

@@ -288,6 +288,7 @@ fn a_secret_file_waits_for_the_feature_version_that_can_record_it() {
     let mut pods = Pods::new(1);
     pods.set("CLUSTER__AUTOMATIC", "false");
     pods.set("CLUSTER__HOLD_UPGRADE", "true");
+    crate::upgrade::restore_version_6(&pods.node(1).dir, &[]);
     pods.spawn(&[1]);
     pods.waits(1, "need feature version 7");
     pods.node(1).kill();

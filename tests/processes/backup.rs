@@ -226,6 +226,7 @@ fn nodes_restored_from_full_backups_with_and_without_the_history_are_one_cluster
     let settings = format!("[backup]\nurl = '{url}'\ninterval = '100ms'\nfull_interval = '100ms'");
     let mut old = Cluster::new(1, &settings);
     let node = &mut old.nodes[0];
+    crate::upgrade::restore_version_6(&node.dir, &["--config", "node.toml"]);
     node.env.push(("MMAPD_CLUSTER__HOLD_UPGRADE".into(), "true".into()));
     node.start();
     write_and_archive(node, "a");

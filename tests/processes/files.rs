@@ -115,11 +115,13 @@ fn verify_rejects_corrupt_data_inside_valid_checksums() {
     check_corruption_inside_valid_checksums(false, "digest");
 }
 
-/// A backup consists of pages while an upgrade is held, and otherwise of pairs.
+/// A backup consists of pages up to feature version 6, and then of pairs.
 fn check_corruption_inside_valid_checksums(has_pages: bool, finding: &str) {
-    let cluster = Cluster::start(1, &format!("[cluster]\nhold_upgrade = {has_pages}"));
+    let mut cluster =
+        if has_pages { crate::upgrade::held_at_version_6(1) } else { Cluster::new(1, "") };
+    cluster.start_all();
     let node = &cluster.nodes[0];
-    let rules = u64::from(state::RULES.0) - u64::from(has_pages);
+    let rules = if has_pages { 6 } else { u64::from(state::RULES.0) };
     wait("the feature version", || node.number("rules").filter(|it| *it == rules));
     node.client().put("color", "ultramarine").expect("a response");
     let mut file = node.client().get("/v1/backup").expect("a response").body;

@@ -19,7 +19,7 @@ use raft::types::{NodeId, Rules};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
-use support::process::{Cluster, Node, free_port, metric, wait, whole_machine};
+use support::process::{Cluster, Node, free_port, metric, wait};
 use wire::{Address, Maintenance};
 
 /// The rules that today's program begins.
@@ -31,6 +31,23 @@ const SHORT_LOG: &str =
 
 fn recorded() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
+}
+
+/// Gives a node an empty store of feature version 6, which `cluster.hold_upgrade` then keeps. The
+/// backup is from a held node of 0.4.0.
+pub(crate) fn restore_version_6(dir: &Path, args: &[&str]) {
+    fs::create_dir_all(dir).expect("a directory");
+    let mut restore = Command::new(today());
+    restore.arg("restore").arg(recorded().join("feature-version-6.backup"));
+    let output = restore.args(args).current_dir(dir).output().expect("mmapd runs");
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// A cluster that holds feature version 6. It is not started yet.
+pub(crate) fn held_at_version_6(size: u64) -> Cluster {
+    let cluster = Cluster::new(size, "[cluster]\nhold_upgrade = true\n");
+    cluster.nodes.iter().for_each(|node| restore_version_6(&node.dir, &["--config", "node.toml"]));
+    cluster
 }
 
 /// Answers by the path that was asked, of each store.
@@ -99,7 +116,6 @@ fn rules(node: &Node) -> Option<u64> {
 /// Twice: the first start moves the store on to the rules of today.
 #[test]
 fn what_the_released_version_stored_is_all_there() {
-    let _machine = whole_machine();
     let (dir, facts) = (tempfile::tempdir().expect("a folder"), facts());
     unpack(dir.path());
     for (id, name) in (1..).zip(["alone", "killed"]) {
@@ -126,7 +142,6 @@ fn what_the_released_version_stored_is_all_there() {
 
 #[test]
 fn a_backup_of_the_released_version_becomes_a_cluster() {
-    let _machine = whole_machine();
     let (dir, mut facts) = (tempfile::tempdir().expect("a folder"), facts());
     unpack(dir.path());
     let port = free_port();
@@ -154,7 +169,6 @@ fn a_backup_of_the_released_version_becomes_a_cluster() {
 
 #[test]
 fn a_cluster_of_the_released_version_goes_on() {
-    let _machine = whole_machine();
     let (dir, facts) = (tempfile::tempdir().expect("a folder"), facts());
     unpack(dir.path());
     let ports: Vec<(u64, u16)> = [1, 2, 4].map(|id| (id, free_port())).into();
@@ -184,7 +198,6 @@ fn a_cluster_of_the_released_version_goes_on() {
 /// A node of a later version speaks for a cluster that has gone on.
 #[test]
 fn a_program_that_is_too_old_for_its_cluster_ends_and_says_so() {
-    let _machine = whole_machine();
     let mut cluster = Cluster::start(3, "");
     let node = &mut cluster.nodes[0];
     let id = node.status().expect("it serves")["cluster_id"].as_str().map(str::to_owned);
@@ -206,11 +219,10 @@ struct Release {
     rules: u64,
 }
 
-const RELEASES: [Release; 3] = [
-    Release { version: "0.1.0", rules: 1 },
-    Release { version: "0.2.0", rules: 5 },
-    Release { version: "0.3.0", rules: 6 },
-];
+const V0_3: Release = Release { version: "0.3.0", rules: 6 };
+const V0_4: Release = Release { version: "0.4.0", rules: 7 };
+const RELEASES: [Release; 4] =
+    [Release { version: "0.1.0", rules: 1 }, Release { version: "0.2.0", rules: 5 }, V0_3, V0_4];
 
 impl Release {
     fn binary(self) -> PathBuf {
@@ -231,7 +243,6 @@ impl Release {
 
 /// Runs a test with each release.
 fn with_releases(test: fn(Release)) {
-    let _machine = whole_machine();
     for release in RELEASES {
         println!("from version {}", release.version);
         test(release);
@@ -391,7 +402,7 @@ fn upgrade_with_a_tokens_file(release: Release) {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn cluster_settings_wait_for_members_of_an_older_release() {
-    let [.., release] = RELEASES;
+    let release = V0_3;
     let mut cluster = of_released(release, 3, "");
     let node = &mut cluster.nodes[0];
     node.env.push(("MMAPD_STORAGE__QUOTA".into(), "3GiB".into()));
@@ -406,7 +417,7 @@ fn cluster_settings_wait_for_members_of_an_older_release() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn the_health_of_members_of_an_older_release_is_unknown() {
-    let [.., release] = RELEASES;
+    let release = V0_3;
     let mut cluster = of_released(release, 3, "");
     restart(&mut cluster.nodes[0], today());
     let health = wait("a result with the leader", || {
@@ -425,7 +436,7 @@ fn the_health_of_members_of_an_older_release_is_unknown() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn leases_of_operators_get_an_owner_once_the_upgrade_is_complete() {
-    let [.., release] = RELEASES;
+    let release = V0_3;
     let mut cluster = Cluster::new(3, "");
     for node in &mut cluster.nodes {
         set_secret(node);
@@ -468,6 +479,49 @@ fn finalize(cluster: &Cluster) -> Output {
 }
 
 #[test]
+fn a_new_member_holds_the_feature_version_of_its_cluster() {
+    let mut cluster = held_at_version_6(1);
+    cluster.start_all();
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut late = late_comer(today(), &cluster.nodes[0], dir.path());
+    hold(&mut late, true);
+    late.start();
+    wait("the new member announces version 6", || {
+        let all = cluster.nodes[0].client().get("/v1/cluster").ok()?.json();
+        (all["members"][1]["knows_rules"] == 6).then_some(())
+    });
+    let output = mmapctl(&cluster, &["cluster", "upgrade"]).output().expect("mmapctl runs");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("feature version 6: the upgrade is held"), "{text}");
+    assert!(text.contains(&format!("activates version {NEWEST}")), "{text}");
+    assert!(finalize(&cluster).status.success());
+    wait_for_completion(&cluster);
+}
+
+#[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn a_hold_across_two_releases_can_roll_back_to_the_first() {
+    let mut cluster = of_released(V0_3, 3, "");
+    wait_for_rules(&cluster, V0_3.rules);
+    for node in &mut cluster.nodes {
+        hold(node, true);
+        restart(node, V0_4.binary());
+    }
+    restart(&mut cluster.nodes[0], today());
+    wait("finalizing is rejected", || {
+        let reply = ask(&cluster.nodes[0], "", "POST /v1/cluster/upgrade");
+        reply.text().find("node 3 runs version 0.4.0")
+    });
+    cluster.nodes.iter_mut().for_each(|node| restart(node, today()));
+    cluster.settle();
+    for node in &mut cluster.nodes {
+        hold(node, false);
+        restart(node, V0_3.binary());
+    }
+    cluster.settle();
+}
+
+#[test]
 fn a_held_upgrade_is_finalized_only_with_all_members() {
     let mut cluster = Cluster::start(3, "[cluster]\nhold_upgrade = true\n");
     wait_for_rules(&cluster, NEWEST - 1);
@@ -494,8 +548,10 @@ fn a_held_upgrade_is_finalized_only_with_all_members() {
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
 fn a_held_upgrade_is_rolled_back_and_then_finalized_under_load() {
-    let _machine = whole_machine();
-    let [.., release] = RELEASES;
+    [V0_3, V0_4].into_iter().for_each(roll_back_and_finalize);
+}
+
+fn roll_back_and_finalize(release: Release) {
     let mut cluster = of_released(release, 3, SHORT_LOG);
     let torture = Torture::start(&cluster);
     let switch = |cluster: &mut Cluster, is_new: bool| {
@@ -544,8 +600,11 @@ fn a_held_upgrade_is_rolled_back_and_then_finalized_under_load() {
 
 #[test]
 #[ignore = "runs released binaries: .ci/long upgrades"]
-fn an_archive_of_the_last_release_is_continued_and_stays_readable_while_the_upgrade_is_held() {
-    let [.., release] = RELEASES;
+fn an_archive_of_a_release_is_continued_and_stays_readable_while_the_upgrade_is_held() {
+    [V0_3, V0_4].into_iter().for_each(continue_archive);
+}
+
+fn continue_archive(release: Release) {
     let mut it = Fixture::new(3, "");
     it.cluster.nodes.iter_mut().for_each(|node| node.program = release.binary());
     it.cluster.start_all();
@@ -570,12 +629,14 @@ fn an_archive_of_the_last_release_is_continued_and_stays_readable_while_the_upgr
         assert!(is_restored && reached.and_then(|it| it.parse().ok()) >= revisions.last().copied());
     }
     assert!(finalize(&it.cluster).status.success());
-    it.until("a compressed full backup", |status| status["full"][1].is_object());
+    if release.rules < V0_4.rules {
+        it.until("a compressed full backup", |status| status["full"][1].is_object());
+    }
     revisions.push(it.archived(it.put("k", "finalized")));
     for revision in revisions {
         it.restores(&["--revision", &revision.to_string()], revision);
     }
-    // It would skip the compressed log, so it must not restore at all.
+    // The release cannot replay the newer log, so it must not restore at all.
     let (is_restored, output) = release_restores(&it);
     assert!(!is_restored && output.contains("newer mmapd"), "{output}");
 }
@@ -627,13 +688,13 @@ fn upgrade_outdated(cluster: &mut Cluster, release: Release) {
     node.start();
 }
 
-/// Node 4, with the released program, which asks `via` to be taken in.
-fn late_comer(release: Release, via: &Node, dir: &Path) -> Node {
+/// Node 4, which joins through `via`.
+fn late_comer(program: PathBuf, via: &Node, dir: &Path) -> Node {
     let port = free_port();
     let (port_text, join) = (port.to_string(), format!("http://{}", via.addr));
     let args = ["--id", "4", "--port", &port_text, "--db", "db.mmapd", "--log", "log"];
     let mut node = Node::new(4, port, &dir.join("late"), &[&args[..], &["--join", &join]].concat());
-    node.program = release.binary();
+    node.program = program;
     node
 }
 
@@ -649,7 +710,7 @@ fn join_after_the_upgrade(release: Release) {
     wait_for_rules(&cluster, NEWEST);
     let (leader, _) = cluster.leader_after(0);
     let dir = tempfile::tempdir().expect("a folder");
-    let mut late = late_comer(release, &cluster.nodes[leader], dir.path());
+    let mut late = late_comer(release.binary(), &cluster.nodes[leader], dir.path());
     late.spawn();
     for key in 0..50 {
         let reply = cluster.nodes[leader].client().put(&format!("late/{key}"), "1");
@@ -695,7 +756,7 @@ fn snapshots_in_a_mixed_cluster(release: Release) {
     wait("it has the keys", || (cluster.nodes[2].number("keys")? == 400).then_some(()));
     got_a_snapshot(&cluster.nodes[2]);
     let dir = tempfile::tempdir().expect("a folder");
-    let mut late = late_comer(release, &cluster.nodes[0], dir.path());
+    let mut late = late_comer(release.binary(), &cluster.nodes[0], dir.path());
     late.start();
     wait("it has the keys", || (late.number("keys")? == 400).then_some(()));
     got_a_snapshot(&late);

@@ -107,6 +107,8 @@ async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
     let rows: Vec<_> = all.members.iter().map(row).collect();
     show::table(&["ID", "VERSION", "KNOWS RULES", "STATE"], &rows)?;
     let rules = upgrade.rules;
+    let held = all.members.iter().filter(|it| it.upgrade_held);
+    let newest_held = held.filter_map(|it| it.knows_rules).max();
     show::line(&match upgrade.next {
         None if upgrade.outdated.is_empty() => {
             format!("feature version {rules}: the upgrade is complete")
@@ -114,8 +116,9 @@ async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
         None => format!("feature version {rules}: upgrade the members that are too old"),
         Some(next) if !upgrade.held.is_empty() => format!(
             "feature version {rules}: the upgrade is held; `{} cluster upgrade --finalize` \
-             activates version {next}",
-            program()
+             activates version {}",
+            program(),
+            newest_held.map_or(next, |held| held.saturating_add(1))
         ),
         Some(next) => {
             format!("feature version {rules}; version {next} activates when all members support it")

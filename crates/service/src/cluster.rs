@@ -33,6 +33,7 @@ pub fn own_status(context: &RequestContext) -> StatusBody {
         duplicates: context.handle.duplicate_members(),
         version: api::VERSION.to_owned(),
         rules: status.rules,
+        // Even if the hold is at older rules: readers add one to learn what the binary supports.
         knows_rules: if status.upgrade_held { PREVIOUS_RULES.0 } else { RULES.0 },
         upgrade_held: status.upgrade_held,
         uptime_seconds: status.uptime_ms / 1000,

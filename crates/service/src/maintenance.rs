@@ -10,7 +10,7 @@ use super::peer_requests::{StatusRequest, ask_others};
 use super::writes::{Committed, WriteOptions, propose, typed};
 use replica::node::{DefragError, DefragRequestError, Defragmented, ScrubError, Scrubbed};
 use replica::tasks;
-use state::{Applied, Command, RULES, View, rules};
+use state::{Applied, Command, PREVIOUS_RULES, RULES, View, rules};
 use telemetry::logs::Filter;
 
 /// Drops the changes up to and including `revision`. The state at that revision stays readable.
@@ -89,7 +89,9 @@ pub async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), ApiError>
     operation.confirm().await?;
     if context.handle.status().rules < RULES.0 {
         let others = ask_others(context, StatusRequest).await;
-        let old = others.responses.iter().filter(|it| !it.upgrade_held && it.knows_rules < RULES.0);
+        // A member with an older binary may hold its own upgrade.
+        let current = |is_held| if is_held { PREVIOUS_RULES.0 } else { RULES.0 };
+        let old = others.responses.iter().filter(|it| it.knows_rules < current(it.upgrade_held));
         let old = old.map(|it| format!("node {} runs version {}", it.id, it.version));
         let missing = others.failures.iter().map(|(id, why)| format!("node {id} {why}"));
         let reasons: Vec<String> = old.chain(missing).collect();

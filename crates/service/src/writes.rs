@@ -14,7 +14,7 @@ use super::timings::Phase;
 use super::{admission, audit, lease_access};
 use raft::types::Rules;
 use replica::node::{Handle, WriteError, WriteReceipt};
-use state::{Applied, Command, Fence, Idempotency, PREVIOUS_RULES, Request};
+use state::{Applied, Command, Fence, Idempotency, Request};
 
 /// What a write has beside its command.
 #[derive(Debug)]
@@ -141,7 +141,7 @@ pub(super) async fn wait_for_rules(
     }
     let status = handle.status();
     status.leader.ok_or(WriteError::NoLeader)?;
-    let remedy = if status.upgrade_held && rules > PREVIOUS_RULES {
+    let remedy = if status.upgrade_held && status.rules > Rules::FIRST.0 {
         "the upgrade is held until `mmapctl cluster upgrade --finalize`"
     } else {
         "upgrade and start all members first"

@@ -19,6 +19,7 @@
 //! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
 //! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once; the numbers of `marks.rs`; renewals have a credit; the catalog; quotas; events of rarely written keys have no jumps |
 //! | 7 | 0.4.0 | a request names the owner of its leases separately from its access to other leases; a CA rotation replaces the members' keys; tokens with client certificates; cluster settings; the archive's record; backups without the history; lookups in the history cost no steps; requests, events and deferred deletions name their caller; removed node IDs are recorded; allowances for leases and locks; replies to forwarded commands report their steps; the store's compact layout; renewals have no credit |
+//! | 8 | 0.5.0 | |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -26,10 +27,10 @@ use raft::types::Rules;
 use store::DbState;
 
 /// The newest rules that this binary knows.
-pub const RULES: Rules = Rules(7);
+pub const RULES: Rules = Rules(8);
 
-/// The newest rules of the previous release. A node that holds an upgrade announces these.
-pub const PREVIOUS_RULES: Rules = Rules(6);
+/// The newest rules of the previous release. A node that holds an upgrade announces at most these.
+pub const PREVIOUS_RULES: Rules = Rules(7);
 
 /// The [`fingerprint`] covers the state outside the trees.
 pub const FULL_FINGERPRINT: Rules = Rules(2);

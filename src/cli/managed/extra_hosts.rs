@@ -30,7 +30,9 @@ impl ExtraHostArgs {
         if self.extra_host.len() > EXTRA_HOSTS_MAX {
             return Err(conflict(format!("--extra-host: use at most {EXTRA_HOSTS_MAX} hosts")));
         }
-        if config.cluster.hold_upgrade && !self.extra_host.is_empty() {
+        // Existing data may be held at a feature version without cluster settings.
+        if config.cluster.hold_upgrade && config.storage.db.exists() && !self.extra_host.is_empty()
+        {
             return Err(conflict(
                 "--extra-host cannot be stored with cluster.hold_upgrade; set tls.extra_hosts in \
                  each node's config file instead",

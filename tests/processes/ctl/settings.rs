@@ -168,7 +168,8 @@ fn invalid_and_unauthorized_changes_store_nothing_and_reveal_no_secret() {
 
 #[test]
 fn a_held_upgrade_stores_no_setting() {
-    let cluster = Cluster::start(1, "[cluster]\nhold_upgrade = true\n");
+    let mut cluster = crate::upgrade::held_at_version_6(1);
+    cluster.start_all();
     let ctl = Ctl::of(&cluster);
     let (_, error) = ctl.fails(&["settings", "set", "storage.history=5"]);
     assert!(error.contains("cluster upgrade --finalize"), "{error}");

@@ -156,6 +156,7 @@ fn a_rotation_ends_once_its_dead_member_is_replaced_or_removed() {
 #[test]
 fn a_held_upgrade_rotates_the_ca_and_keeps_the_node_keys() {
     let mut site = Site::new();
+    crate::upgrade::restore_version_6(&site.path("0"), &[]);
     site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
     site = site.bootstrap(1, "--config ../hold.toml");
     let old_keys = node_keys(&site);

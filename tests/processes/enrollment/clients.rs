@@ -247,6 +247,7 @@ fn the_rest_api_certifies_a_public_key_and_accepts_retries() {
 #[test]
 fn a_failed_command_leaves_neither_a_token_nor_files() {
     let mut site = Site::new();
+    crate::upgrade::restore_version_6(&site.path("0"), &[]);
     site.ok(r#"printf '[cluster]\nhold_upgrade = true' >hold.toml"#);
     site = site.bootstrap(1, "--config ../hold.toml");
     let create = "mmapctl token create app --cert-dir";

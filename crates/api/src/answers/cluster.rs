@@ -61,7 +61,7 @@ pub struct StatusBody {
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub rules: u8,
-    /// The newest feature version that this node announces. Its binary supports a newer one while
+    /// The newest feature version that this node's binary supports, or the one before it while
     /// `upgrade_held` is true.
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]

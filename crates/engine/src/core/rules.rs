@@ -11,10 +11,11 @@
 //! needs. Before a node writes the entry to its log, its database records that older binaries must
 //! not open it.
 //!
-//! A node that *holds* an upgrade announces the rules of the previous release, so no newer ones
-//! begin. To finalize the upgrade, an operator has all members announce what they really know, for
-//! a short time. So a failed attempt leaves the hold in place, and a successful one needs no other
-//! record than the entry that begins the rules.
+//! A node that *holds* an upgrade announces its cluster's active rules, so no newer ones begin, even
+//! if the hold spans several releases. In a new cluster it announces those of the previous release.
+//! To finalize the upgrade, an operator has all members announce what they really know, for a short
+//! time. So a failed attempt leaves the hold in place, and a successful one needs no other record
+//! than the entry that begins the rules.
 
 use std::collections::BTreeMap;
 
@@ -35,16 +36,24 @@ const FINALIZE_TICKS: u64 = 40;
 /// An upgrade that this node holds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hold {
-    /// The rules to announce while the upgrade is held.
-    rules: Rules,
+    /// The rules of the previous release. Newer ones end the hold.
+    previous: Rules,
+    /// The newest rules that the cluster is known to have begun.
+    begun: Rules,
     /// Until this tick, the node announces the newest rules it supports instead.
     lifted_until: u64,
 }
 
+impl Hold {
+    fn announced(self) -> Rules {
+        if self.begun == Rules::FIRST { self.previous } else { self.begun }
+    }
+}
+
 impl<W> Core<W> {
-    /// Announces these rules until an operator finalizes the upgrade, unless newer ones have begun.
-    pub fn hold_upgrade(&mut self, rules: Rules) {
-        self.hold = Some(Hold { rules, lifted_until: 0 });
+    /// Holds the upgrade until an operator finalizes it, unless rules after `previous` have begun.
+    pub fn hold_upgrade(&mut self, previous: Rules) {
+        self.hold = Some(Hold { previous, begun: Rules::FIRST, lifted_until: 0 });
         self.announce_rules();
     }
 
@@ -72,17 +81,27 @@ impl<W> Core<W> {
     /// Handles the notice that the cluster has begun rules that this node has not announced.
     pub(super) fn adopt_rules(&mut self, rules: Rules) -> Result<(), StoreError> {
         refuse_newer(rules, self.program_rules, "the cluster")?;
-        self.hold.take_if(|hold| hold.rules < rules);
+        self.advance_hold(rules);
         self.announce_rules();
         Ok(())
     }
 
+    /// Moves the hold to rules that the cluster has begun, or ends it.
+    fn advance_hold(&mut self, begun: Rules) {
+        self.hold.take_if(|hold| hold.previous < begun);
+        if let Some(hold) = &mut self.hold {
+            hold.begun = hold.begun.max(begun);
+        }
+    }
+
     /// Decides which rules the packets of this node announce.
     pub(super) fn announce_rules(&mut self) {
-        let begun = self.db.promised().max(self.db.state().rules);
-        self.hold.take_if(|hold| hold.rules < begun);
+        // A database that is being rebuilt from the log has not promised the log's rules yet.
+        let logged = self.log.rules().values().next_back().copied().unwrap_or_default();
+        let begun = self.db.promised().max(self.db.state().rules).max(logged);
+        self.advance_hold(begun);
         let hold = self.hold.filter(|hold| self.ticks >= hold.lifted_until);
-        self.us.rules = hold.map_or(self.program_rules, |hold| hold.rules);
+        self.us.rules = hold.map_or(self.program_rules, Hold::announced);
     }
 
     /// The newest rules that a member's binary knows; `None` if no packet came from it yet.

@@ -1,6 +1,8 @@
 //! Checks every request before its route runs: is it valid, who sends it, and may that caller use
 //! this node at all? Bodies are read later, so the body of an unknown caller is never read.
 
+use std::time::Duration;
+
 use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
@@ -8,7 +10,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 use super::policy::Policy;
 use crate::connection::Arrival;
 use credentials::auth::{
-    AuthStore, Bearer, Caller, Hash, bearer_token, is_account_token, is_same_host,
+    AuthStore, Bearer, Caller, Hash, Port, bearer_token, is_account_token, is_same_host,
 };
 use replica::node::wall_ms;
 use service::{ApiError, RequestContext, accounts, admission};
@@ -157,11 +159,33 @@ pub(crate) fn caller(
         return Err(ApiError::ACCOUNTS_BEHIND);
     }
     let caller = caller.map_err(|()| refused("unknown credentials"))?;
+    if matches!(caller, Caller::Anonymous) && access.is_enabled() && !policy.is_public() {
+        warn_of_ignored_certificate(access, request);
+    }
     if access.has_no_rights(&caller) && !policy.is_public() {
         let why = if has_unknown_certificate { "unknown credentials" } else { "no credentials" };
         return Err(refused(why));
     }
     Ok(caller)
+}
+
+/// Logs why a client with a user's certificate is anonymous, at most once a minute.
+fn warn_of_ignored_certificate(access: &AuthStore, request: &Request) {
+    if let Some(Arrival { client, .. }) = request.extensions().get()
+        && client.port == Port::Client
+        && let Some(user) = client.certificate.as_ref().and_then(|it| access.ignored_user(it))
+        && let Some(skipped) = admission::sample("clients.cert_login", Duration::from_mins(1))
+    {
+        telemetry::log!(
+            parent: None,
+            WARN,
+            user,
+            client = %client.address,
+            requests = skipped + 1,
+            "a client with a user's certificate is anonymous because certificate login is off; \
+             pass --client-cert-auth to `mmapd etcd`, or set clients.cert_login"
+        );
+    }
 }
 
 /// Marks a request for which this node has caught up.

@@ -3,6 +3,7 @@
 use super::*;
 use crate::leases::allowance::{LEASE_BYTES, claim_bytes};
 use crate::meta_prefix::MetaPrefix;
+use crate::rules::ALLOWANCES;
 
 const LIMIT: u64 = 3 * LEASE_BYTES + 3;
 
@@ -53,10 +54,10 @@ fn every_way_to_create_a_lease_or_claim_is_charged_until_it_ends() {
 
 #[test]
 fn older_rules_have_no_allowances() {
-    let mut machine = Machine::with_rules(PREVIOUS_RULES);
+    let mut machine = Machine::with_rules(ALLOWANCES.prev());
     let mut request = paid_by(1, grant(70));
     assert_eq!(machine.ask(request.clone()), Applied::Unknown);
-    request.restrict_to(PREVIOUS_RULES);
+    request.restrict_to(ALLOWANCES.prev());
     assert!(matches!(machine.ask(request), Applied::Granted(_)));
     machine.begin_rules(RULES);
     assert!(matches!(machine.run(Command::Revoke { id: 70 }), Applied::Revoked { .. }));

@@ -4,6 +4,7 @@ use super::model::Model;
 use super::random::request;
 use super::*;
 use crate::backup::{WITHOUT_HISTORY, drop_archive, drop_history, stream};
+use crate::rules::COMPACT_BACKUPS;
 use store::{DbState, PairHeader, PairReceiver, Pairs, PinnedCheckpoint};
 use testing::{Rng, checkpoint};
 
@@ -93,9 +94,9 @@ fn a_replay_does_not_depend_on_the_backup_that_it_begins_with() {
         // With the smaller budgets, many transactions are rejected.
         let limits =
             Limits { steps: 20 + 10 * seed, steps_per_part: 10 + 5 * seed, ..SMALL_LIMITS };
-        let mut original = Machine { limits, ..Machine::with_rules(PREVIOUS_RULES) };
+        let mut original = Machine { limits, ..Machine::with_rules(COMPACT_BACKUPS.prev()) };
         let mut model = Model::default();
-        model.rules = PREVIOUS_RULES;
+        model.rules = COMPACT_BACKUPS.prev();
         let mut log = Vec::new();
         let mut backups = Vec::new();
         for nth in 0..400 {
