@@ -1,6 +1,6 @@
 """Measures the size of backups and of the archive:  python3 -m tests.archive.size_bench PATH_TO_MMAPD
 
-Compares with a cluster that holds its upgrade, and so writes the formats of 0.3.0. Fails if a backup's size depends on
+Compares with a cluster that holds feature version 6, and so the formats of 0.3.0. Fails if a backup's size depends on
 the history, if a full backup of random values exceeds twice their size, or if a day of overwrites takes more than a
 third of the old space.
 """
@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.archive.harness import archived
+from tests.support.commands import ROOT, run
 from tests.support.nodes import Mmapd, get
 
 MIB = 1 << 20
@@ -26,6 +27,13 @@ STORE_BYTES = 4 * MIB
 WRITES_PER_SECOND = 195
 OLD = {"MMAPD_CLUSTER__HOLD_UPGRADE": "true"}
 NEW: dict[str, str] = {}
+
+
+def new_node(binary: Path, settings: dict[str, str]) -> Mmapd:
+    node = Mmapd(binary, settings=settings)
+    if settings == OLD:
+        run(binary, "restore", ROOT / "tests/released/feature-version-6.backup", "--db=0/db", "--log=0/log", cwd=node.folder)
+    return node
 
 
 def key(number: int) -> bytes:
@@ -75,7 +83,7 @@ def file_sizes(binary: Path, settings: dict[str, str]) -> tuple[int, int]:
     """The size of a backup file before and after each key is overwritten five times."""
     rng = random.Random(1)
     sizes = []
-    with Mmapd(binary, settings=settings) as cluster:
+    with new_node(binary, settings) as cluster:
         for rounds in (1, 5):
             for _ in range(rounds):
                 write(cluster, (rng.randbytes(1100) for _ in range(STORE_BYTES // 1100)))
@@ -87,7 +95,7 @@ def full_ratio(binary: Path, settings: dict[str, str], length: int) -> float:
     """The size of a full backup in the archive, relative to its random values."""
     rng = random.Random(1)
     keys = STORE_BYTES // length
-    with Mmapd(binary, settings=settings) as cluster:
+    with new_node(binary, settings) as cluster:
         write(cluster, (rng.randbytes(length) for _ in range(keys)))
         with archiving(cluster) as archive:
             return (size(archive, "full") + size(archive, "parts")) / (keys * length)
@@ -98,7 +106,7 @@ def day_bytes(binary: Path, settings: dict[str, str], items: int, seconds: int) 
     rng = random.Random(1)
     keys = STORE_BYTES // len(order(rng, items))
     writes = seconds * WRITES_PER_SECOND
-    with Mmapd(binary, settings=settings) as cluster:
+    with new_node(binary, settings) as cluster:
         write(cluster, (order(rng, items) for _ in range(keys)))
         with (archiving(cluster) as archive,
               contextlib.closing(http.client.HTTPConnection("127.0.0.1", cluster.ports[0])) as connection):
