@@ -30,7 +30,7 @@ use store::StoreError;
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     /// The backup, or a snapshot of etcd; - for standard input. Omit it with --from
-    #[arg(value_name = "FILE", required = true)]
+    #[arg(value_name = "FILE", required_unless_present = "from")]
     #[arg(conflicts_with_all = ["from", "at", "revision", "identity"])]
     file: Option<PathBuf>,
     /// Restore from this archive of continuous backups: s3://BUCKET/PREFIX or a directory
