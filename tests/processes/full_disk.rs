@@ -4,6 +4,7 @@
 //! The disks are small file systems in memory. Mounting them needs root.
 #![expect(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -63,12 +64,8 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     node.kill();
 }
 
-/// The reserve of this disk is smaller than the usual step by which the database file grows.
-#[test]
-fn the_first_checkpoint_fits_the_reserve_of_a_small_disk() {
-    let root = tempfile::tempdir().unwrap();
-    let at = root.path().join("full");
-    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return };
+/// Starts a node whose first checkpoint finds the disk full. Also returns its keys and values.
+fn on_its_reserve(at: &Path, tuning: &str) -> (Node, BTreeMap<String, String>) {
     let mut node = node_in(&at.join("node"));
     node.env.push(("MMAPD_STORAGE__CHECKPOINT_INTERVAL".into(), "1h".into()));
     node.start();
@@ -78,12 +75,39 @@ fn the_first_checkpoint_fits_the_reserve_of_a_small_disk() {
     let size = || fs::metadata(at.join("node/db.mmapd")).unwrap().len();
     assert!(size() < 1 << 20, "there was no checkpoint yet");
     node.env.clear();
+    node.tune(tuning);
     fill(&at.join("filler"));
     node.start();
     wait("a checkpoint", || (node.checkpoints() > 0).then_some(()));
+    (node, kept)
+}
+
+/// The reserve of this disk is smaller than the usual step by which the database file grows.
+#[test]
+fn the_first_checkpoint_fits_the_reserve_of_a_small_disk() {
+    let root = tempfile::tempdir().unwrap();
+    let at = root.path().join("full");
+    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return };
+    let (node, kept) = on_its_reserve(&at, "");
     let mut client = node.client();
     for key in kept.keys() {
         assert_eq!(client.delete(key).unwrap().status, 200, "{}", node.log_tail());
+    }
+}
+
+#[test]
+fn a_burst_of_writes_within_one_tick_leaves_the_reserve_to_deletes() {
+    let root = tempfile::tempdir().unwrap();
+    let at = root.path().join("full");
+    let Some(_disk) = Mounted::new(&at, 64 << 20) else { return };
+    let slow_ticks = "[raft]\ntick = '1s'\nheartbeat = '1s'\nelection_timeout = '5s'\n";
+    let (node, mut kept) = on_its_reserve(&at, slow_ticks);
+    let mut client = node.client();
+    assert_eq!(put_until_refused(&mut client, 30_000, 5_000, &mut kept), Some(507));
+    for key in kept.keys().take(2) {
+        let checkpoints = node.checkpoints();
+        assert_eq!(client.delete(key).unwrap().status, 200, "{}", node.log_tail());
+        wait("the next checkpoint", || (node.checkpoints() > checkpoints).then_some(()));
     }
 }
 

@@ -402,8 +402,11 @@ impl NodeLoop {
         }
         let is_status_due = self.ticks.take_status_due(ticks);
         self.context.recorder.record_step(&self.core, &actions.measured, is_status_due);
+        // On a full disk, the sizes in the status admit writes. A tick of writes could otherwise use
+        // up the space that deletes need.
+        let has_used_space = actions.measured.applied > 0 && self.context.throttle.no_space();
         actions.measured = Measured::default();
-        self.publish(is_status_due);
+        self.publish(is_status_due || has_used_space);
         let remaining = match (actions.again, full) {
             (true, _) => Remaining::Work,
             (false, true) => Remaining::Tasks,
