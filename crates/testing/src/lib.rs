@@ -6,6 +6,7 @@
 
 mod empty_db;
 mod hooked;
+mod memory_pool;
 mod rng;
 mod sim_disk;
 mod values;

@@ -23,7 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::Rng;
+use super::{Rng, memory_pool};
 use store::disk::map::Memory;
 use store::disk::{Disk, FileKind, Region, read_around};
 use store::error::StoreError;
@@ -60,12 +60,14 @@ struct Content {
     clean: BTreeMap<usize, Page>,
     /// Length of the file in the cache.
     len: u64,
+    /// The greatest length before a truncation, which leaves the bytes in memory.
+    former_len: u64,
     /// Pages in bad sectors, and the error that each read of them gets until they are written.
     bad: BTreeMap<usize, i32>,
 }
 
 struct Inode {
-    /// `None` until the file is opened. Page faults are most of the cost of a crash image.
+    /// `None` until the file is opened.
     memory: Mutex<Option<Arc<Memory>>>,
     content: Mutex<Content>,
 }
@@ -356,6 +358,15 @@ impl NameOp {
     }
 }
 
+impl Drop for Inode {
+    fn drop(&mut self) {
+        if let Some(memory) = locked(&self.memory).take() {
+            let content = locked(&self.content);
+            memory_pool::release(memory, content.len.max(content.former_len));
+        }
+    }
+}
+
 impl Inode {
     fn new(content: Content) -> Self {
         Self { memory: Mutex::default(), content: Mutex::new(content) }
@@ -369,9 +380,9 @@ impl Inode {
             return Ok(Arc::clone(memory));
         }
         let content = locked(&self.content);
-        let larger = Memory::anonymous(reserve.max(content.len).max(PAGE as u64))?;
-        larger.store(0, &content.cached());
-        Ok(Arc::clone(memory.insert(Arc::new(larger))))
+        let larger =
+            memory_pool::acquire(reserve.max(content.len).max(PAGE as u64), &content.cached())?;
+        Ok(Arc::clone(memory.insert(larger)))
     }
 
     /// Drops the clean pages of the cache, unless the file is mapped.
@@ -722,6 +733,7 @@ impl Region for SimRegion {
         content.disk.truncate(bytes);
         content.pending.retain(|page, _| page * PAGE < bytes);
         content.clean.retain(|page, _| page * PAGE < bytes);
+        content.former_len = content.former_len.max(content.len);
         content.len = len;
         Ok(())
     }
