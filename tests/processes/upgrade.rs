@@ -522,6 +522,18 @@ fn a_hold_across_two_releases_can_roll_back_to_the_first() {
 }
 
 #[test]
+#[ignore = "runs released binaries: .ci/long upgrades"]
+fn finalize_fails_through_a_member_with_the_previous_binary() {
+    let mut cluster = of_released(V0_4, 3, "");
+    wait_for_rules(&cluster, V0_4.rules);
+    hold(&mut cluster.nodes[2], true);
+    restart(&mut cluster.nodes[2], today());
+    let output = finalize(&cluster);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("still held"), "{output:?}");
+}
+
+#[test]
 fn a_held_upgrade_is_finalized_only_with_all_members() {
     let mut cluster = Cluster::start(3, "[cluster]\nhold_upgrade = true\n");
     wait_for_rules(&cluster, NEWEST - 1);

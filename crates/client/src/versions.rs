@@ -20,7 +20,7 @@ pub struct Running {
     pub rules: u8,
     /// The newest feature version that the node supports, or 1 if it reports none.
     pub knows_rules: u8,
-    /// Whether `cluster.hold_upgrade` keeps the node at the previous release's feature version.
+    /// Whether `cluster.hold_upgrade` keeps the node at an older feature version.
     pub upgrade_held: bool,
     /// The entries that caused the alarm `entries-replaced`.
     pub replaced: Vec<Replaced>,

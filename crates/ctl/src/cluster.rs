@@ -58,14 +58,14 @@ impl Cluster {
                     show::text(id.as_bytes())
                 })
             }
-            Some(About::Upgrade { .. }) => upgrade(common, all).await,
+            Some(About::Upgrade { finalize }) => upgrade(common, all, finalize).await,
         }
     }
 }
 
 /// Prints the members' versions and which members block the next feature version. Queries each
 /// member, and falls back to the leader's view for those that are unreachable from here.
-async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
+async fn upgrade(common: &Common, mut all: Programs, finalize: bool) -> Result<(), Failure> {
     let node = |url: &str| {
         let client =
             common.client_of([url.to_owned()])?.timeout(STATUS_TIMEOUT).deadline(STATUS_TIMEOUT);
@@ -88,6 +88,14 @@ async fn upgrade(common: &Common, mut all: Programs) -> Result<(), Failure> {
         }
     }
     let upgrade = all.upgrade();
+    // A node with the previous binary reports success, because it knows no newer feature version.
+    let is_mixed = all.members.iter().any(|it| it.version != all.members[0].version);
+    if finalize && is_mixed && upgrade.next.is_some() && !upgrade.held.is_empty() {
+        return Err(Failure::other(
+            "the upgrade is still held, because the members run different versions; upgrade all \
+             members first",
+        ));
+    }
     if common.output == Output::Json {
         return show::json(&upgrade);
     }
