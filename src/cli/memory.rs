@@ -16,7 +16,7 @@ pub(super) fn limit(loaded: &Loaded) -> (Config, Vec<String>) {
         config.limits.memory = automatic_limit();
     }
     let limit = config.limits.memory;
-    let takes_precedence = |setting| is_automatic && loaded.is_explicit(setting);
+    let takes_precedence = |setting| is_automatic && is_changed(loaded, setting);
     let mut exceeding = Vec::new();
     for (setting, cache) in [
         ("limits.pinned_bytes", &mut config.limits.pinned_bytes),
@@ -36,14 +36,27 @@ pub(super) fn limit(loaded: &Loaded) -> (Config, Vec<String>) {
             config.limits.memory = config.limits.memory.max(required);
         }
     }
+    let raised = if config.limits.memory > limit {
+        format!(" (raised to {})", show_size(config.limits.memory))
+    } else {
+        String::new()
+    };
     let warning = |setting| {
         format!(
-            "{setting} overrides the automatic memory limit of {}, so the node can run out of \
-             memory; lower or remove the setting, or set limits.memory",
+            "{setting} overrides the automatic memory limit of {}{raised}, so the node can run out \
+             of memory; lower or remove the setting, or set limits.memory",
             show_size(limit)
         )
     };
     (config, exceeding.into_iter().map(warning).collect())
+}
+
+/// Whether the operator has chosen a value other than the default. A copy of `config.toml` sets all
+/// defaults, and must not cost a small node its limit.
+fn is_changed(loaded: &Loaded, setting: &str) -> bool {
+    let path = format!("/{}", setting.replace('.', "/"));
+    let value = |config: &Config| serde_json::to_value(config).ok()?.pointer(&path).cloned();
+    loaded.is_explicit(setting) && value(&loaded.config) != value(&Config::default())
 }
 
 fn automatic_limit() -> u64 {

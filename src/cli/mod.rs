@@ -259,6 +259,8 @@ fn daemon(args: &Args) -> Result<(), Fatal> {
         return print(&loaded.print());
     }
     print_warnings(&preflight::check_without_starting(&loaded.config)?);
+    let (_, memory_warnings) = memory::limit(&loaded);
+    print_warnings(&memory_warnings);
     print(&summary(&loaded))
 }
 

@@ -48,7 +48,10 @@ fn explicit_sizes_override_only_the_automatic_memory_limit() {
     let sizes = ["limits.pinned_bytes", "limits.in_flight_bytes", "etcd.answer_bytes"];
     let explicit = sizes.map(|name| format!("{name} = '100MiB'\n")).concat();
     let limited = format!("{explicit}limits.memory = '160MiB'");
-    for (settings, overrides) in [("", false), (&explicit, true), (&limited, false)] {
+    let defaults = include_str!("../../config.toml");
+    for (settings, overrides) in
+        [("", false), (defaults, false), (&explicit, true), (&limited, false)]
+    {
         let dir = tempfile::tempdir().expect("a directory");
         let (node, log) = in_small_container(dir.path(), settings);
         for name in sizes {
@@ -59,12 +62,23 @@ fn explicit_sizes_override_only_the_automatic_memory_limit() {
         }
         let mut client = node.client().with_timeout(PATIENCE);
         for key in ["a", "b", "c", "d", "e"] {
-            assert_eq!(client.put(key, &"v".repeat(7 << 20)).unwrap().status, 201);
+            assert_eq!(client.put(key, "v".repeat(7 << 20)).unwrap().status, 201);
         }
         let all = br#"{"key": "AA==", "range_end": "AA=="}"#;
         let status = client.ask("POST", "/v3/kv/range", &[], all).unwrap().status;
         assert_eq!(status, if overrides { 200 } else { 429 }, "{settings}");
     }
+}
+
+#[test]
+fn check_config_warns_of_a_setting_that_overrides_the_memory_limit() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_mmapd"));
+    check.arg("--check-config").env("MMAPD_LIMITS__WATCHES", "400000000").current_dir(dir.path());
+    let output = check.output().expect("mmapd runs");
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{warnings}");
+    assert!(warnings.contains("watches overrides") && warnings.contains("raised to"), "{warnings}");
 }
 
 #[test]
