@@ -72,6 +72,9 @@ pub(super) fn run(args: &EtcdArgs, print_help: fn()) -> Result<(), Fatal> {
     loaded.config.etcd.implied_ipv6 = options.implied_ipv6;
     loaded.warnings.extend(options.warnings);
     if only_prints {
+        loaded.warnings.extend(loaded.config.etcd.implied_ipv6.iter().map(|address| {
+            format!("0.0.0.0 also opens IPv6, as in etcd; remove {address} if you do not want that")
+        }));
         warn(&loaded);
         return print(&loaded.print());
     }

@@ -265,6 +265,7 @@ def implied_ipv6(mmapd: Path) -> None:
 
         store.kill(0)
         starts_with("also opens IPv6")
+        store.shell("set -a; . ./0.env; ./etcd --print-config 2>warnings; grep 'also opens IPv6' warnings")
         for port in ports.values():
             sockets.enter_context(socket.create_server(("::1", port), family=socket.AF_INET6))
         starts_with("using only IPv4")
