@@ -160,8 +160,13 @@ lock() {
 
 # Also runs after a signal. The cause of a failure comes last, because CI often shows only the last lines.
 finish() {
-    local pid
-    for pid in "${lane_pids[@]}"; do kill -- "-$pid" 2>/dev/null || true; done
+    local lane
+    for lane in "${!lane_pids[@]}"; do
+        # An interrupted apt-get would fail the next run.
+        if (lock apt && kill -- "-${lane_pids[$lane]}" 2>/dev/null); then
+            echo "stopped the stage $(cat "$work/$lane.lane"); its log is target/ci/$lane-lane.log"
+        fi
+    done
     if [ -n "$server" ]; then
         kill -9 "$server" 2>/dev/null || true
         echo "--- the server's last warnings; its whole log is target/ci/server.log:"

@@ -52,6 +52,8 @@ jobs:
           rustup default 1.95
           ulimit -Sn 10240
           cargo test --release --locked --no-fail-fast
+        env:
+          REQUIRE_DASHBOARD: 1
 
   # Not a stage of .ci/run, because it downloads the RustSec advisory database.
   advisories:

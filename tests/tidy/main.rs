@@ -161,6 +161,20 @@ fn files_are_ascii_and_begin_with_what_they_are() {
 }
 
 #[test]
+fn crates_without_a_test_target_have_no_unit_tests() {
+    let mut complaints = Vec::new();
+    for source in sources("crates").iter().filter(|it| it.text.contains("#[cfg(test)]")) {
+        let Some((package, _)) = source.path.split_once("/src/") else { continue };
+        let manifest = fs::read_to_string(root().join(package).join("Cargo.toml")).expect("a file");
+        let manifest: toml::Table = manifest.parse().expect("TOML");
+        if manifest.get("lib").and_then(|lib| lib.get("test")?.as_bool()) == Some(false) {
+            complaints.push(format!("{}: these tests never run; see Cargo.toml", source.path));
+        }
+    }
+    tidy(&complaints);
+}
+
+#[test]
 fn unsafe_is_counted() {
     let mut found = BTreeMap::new();
     let sources = product();
