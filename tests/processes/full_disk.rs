@@ -31,7 +31,10 @@ fn a_full_file_system_stops_what_needs_room_and_nothing_else() {
     let at = root.path().join("full");
     let Some(_disk) = Mounted::new(&at, 64 << 20) else { return };
     let mut node = node_in(&at.join("node"));
+    // The log must find the disk full before a checkpoint does.
+    node.env.push(("MMAPD_STORAGE__CHECKPOINT_INTERVAL".into(), "1h".into()));
     node.start();
+    node.env.clear();
     let mut client = node.client();
     let mut kept = put_some(&mut client);
     let reserve = at.join("node/db.mmapd.reserve");
@@ -95,19 +98,22 @@ fn the_first_checkpoint_fits_the_reserve_of_a_small_disk() {
     }
 }
 
+/// The status decides whether a write fits.
 #[test]
-fn a_burst_of_writes_within_one_tick_leaves_the_reserve_to_deletes() {
+fn status_follows_every_write_on_a_full_disk() {
     let root = tempfile::tempdir().unwrap();
     let at = root.path().join("full");
     let Some(_disk) = Mounted::new(&at, 64 << 20) else { return };
     let slow_ticks = "[raft]\ntick = '1s'\nheartbeat = '1s'\nelection_timeout = '5s'\n";
-    let (node, mut kept) = on_its_reserve(&at, slow_ticks);
+    let (node, kept) = on_its_reserve(&at, slow_ticks);
     let mut client = node.client();
-    assert_eq!(put_until_refused(&mut client, 30_000, 5_000, &mut kept), Some(507));
-    for key in kept.keys().take(2) {
-        let checkpoints = node.checkpoints();
-        assert_eq!(client.delete(key).unwrap().status, 200, "{}", node.log_tail());
-        wait("the next checkpoint", || (node.checkpoints() > checkpoints).then_some(()));
+    let mut previous = None;
+    for key in kept.keys() {
+        let reply = client.delete(key).unwrap();
+        assert_eq!(reply.status, 200, "{}", node.log_tail());
+        // A step sends its responses before it publishes the status.
+        assert!(node.number("last_log_index") >= previous);
+        previous = Some(reply.json()["revision"].as_u64().unwrap());
     }
 }
 
