@@ -620,6 +620,7 @@ fn continue_archive(release: Release) {
     let mut it = Fixture::new(3, "");
     it.cluster.nodes.iter_mut().for_each(|node| node.program = release.binary());
     it.cluster.start_all();
+    it.until("a verified backup", |status| status["verified"].is_object());
     let mut revisions = vec![it.archived(it.put("k", "released"))];
     let release_restores = |it: &Fixture| {
         let dir = tempfile::tempdir().expect("a directory");
