@@ -105,7 +105,7 @@ pub(crate) async fn page(context: RequestContext, request: Request) -> Result<Re
 #[utoipa::path(
     get, path = "/ui/{file}", operation_id = "dashboardFile", tag = "operations",
     params(
-        ("file" = String, Path, description = "the name of the file", example = "style.css"),
+        ("file" = String, Path, description = "the name of the file", example = "icon.svg"),
         ("If-None-Match" = Option<String>, Header, description = "`ETag`s of the versions that the client has"),
     ),
     responses(

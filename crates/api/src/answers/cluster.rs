@@ -66,8 +66,7 @@ pub struct StatusBody {
     #[serde(default = "first_rules")]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub knows_rules: u8,
-    /// Whether `cluster.hold_upgrade` keeps this node at the feature version of the previous
-    /// release.
+    /// Whether `cluster.hold_upgrade` keeps this node at an older feature version.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]
     pub upgrade_held: bool,
