@@ -9,7 +9,7 @@ use super::node_files::{Counted, NodeFiles, bar};
 use super::rollback::Rollback;
 use crate::config::Config;
 use crate::node::offline::import::{ImportError, Importer, leftovers};
-use api::exported::{ReadError, Refusal, Shape, read_exported};
+use api::exported::{ReadError, Shape};
 use api::text::not_text;
 use ctl::ShapeArgs;
 
@@ -181,22 +181,13 @@ fn build(
 }
 
 fn fill(
-    input: impl Read,
+    mut input: impl Read,
     importer: &mut Importer,
     args: &ImportArgs,
     others: &mut Others,
 ) -> Result<(), Problem> {
-    let read = read_exported(input, args.shape.preferred(), &mut |key| {
-        if key.leased && !args.leased {
-            others.leased += 1;
-            return Ok(());
-        }
-        let put = importer.put(&key.key, &key.value, &key.content_type, key.ttl);
-        put.map_err(|error| match error {
-            ImportError::Limit(why) => Refusal::Unfit(why),
-            error @ (ImportError::NotEmpty(_) | ImportError::Store(_)) => Refusal::Failed(error),
-        })
-    })?;
+    let (read, leased) = importer.read(&mut input, args.shape.preferred(), args.leased)?;
+    others.leased = leased;
     others.flagged = read.flagged;
     others.guessed = read.guessed;
     let why = match read.missing {

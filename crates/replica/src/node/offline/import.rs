@@ -5,6 +5,7 @@
 //! configured ones, and renamed when everything is durable: the database first and `hard.state`
 //! last. A node that starts in between finds files that do not belong together, and rejects them.
 
+use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 
 use crate::node::clock::Clock;
 use crate::node::options::{Locks, core_options, lock, open_options};
+use api::exported::{ReadError, Refusal, Shape, Summary, read_exported};
 use engine::{Actions, Answer, Core, Event};
 use settings::Config;
 use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, TTL_MAX_MS};
@@ -179,6 +181,31 @@ impl Importer {
         };
         importer.tick_until(|core| core.raft().is_leader() && core.is_caught_up())?;
         Ok(importer)
+    }
+
+    /// Puts the keys of an export. Also returns the number of leased keys that were skipped.
+    ///
+    /// Not generic, so that the parser is compiled with this crate's optimisation.
+    pub fn read(
+        &mut self,
+        input: &mut dyn Read,
+        prefer: Option<Shape>,
+        includes_leased: bool,
+    ) -> Result<(Summary, u64), ReadError<ImportError>> {
+        let mut skipped = 0;
+        let summary = read_exported(input, prefer, &mut |key| {
+            if key.leased && !includes_leased {
+                skipped += 1;
+                return Ok(());
+            }
+            self.put(&key.key, &key.value, &key.content_type, key.ttl).map_err(
+                |error| match error {
+                    ImportError::Limit(why) => Refusal::Unfit(why),
+                    ImportError::NotEmpty(_) | ImportError::Store(_) => Refusal::Failed(error),
+                },
+            )
+        })?;
+        Ok((summary, skipped))
     }
 
     /// Stores a key that expires after `ttl`, if there is one. A later value for the same key
