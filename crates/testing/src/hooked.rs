@@ -167,6 +167,10 @@ impl<D: Disk> Disk for HookedDisk<D> {
     fn lock(&self, path: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
         self.disk.lock(path)
     }
+
+    fn displaced(&self) -> Option<PathBuf> {
+        self.disk.displaced()
+    }
 }
 
 #[derive(Debug)]

@@ -95,6 +95,9 @@ struct State {
     lie_at: Option<u64>,
     fail_at: Option<u64>,
     file_limit: Option<u64>,
+    /// A path that no longer leads to what the process has open.
+    displaced: Option<PathBuf>,
+    deleted: Option<PathBuf>,
     rng: u64,
 }
 
@@ -160,6 +163,22 @@ impl SimDisk {
     /// what fits, as a file system does.
     pub fn limit(&self, file_limit: Option<u64>) {
         self.state().file_limit = file_limit;
+    }
+
+    /// Deletes the file or directory `path`, as `rm -r` does under a running process. Open files
+    /// stay usable, and no file can be created in a deleted directory.
+    pub fn delete_externally(&self, path: &Path) {
+        let mut state = self.state();
+        state.pending.clear();
+        state.names.retain(|name, _| !name.starts_with(path));
+        state.durable = state.names.clone();
+        state.displaced = Some(path.to_owned());
+        state.deleted = Some(path.to_owned());
+    }
+
+    /// Hides `path` under a mount, or ends that. The process keeps reaching its own files.
+    pub fn mount_over(&self, path: Option<&Path>) {
+        self.state().displaced = path.map(Path::to_owned);
     }
 
     /// Changes bytes of a file in both layers, as a failing disk does.
@@ -480,6 +499,10 @@ impl Disk for SimDisk {
         reserve: u64,
     ) -> Result<Box<dyn Region>, StoreError> {
         let mut state = self.operation("create", path)?;
+        if state.deleted.as_ref().is_some_and(|dir| store::disk::parent(path).starts_with(dir)) {
+            let missing = io::Error::from(io::ErrorKind::NotFound);
+            return Err(StoreError::io("create", path.display().to_string())(missing));
+        }
         if state.names.contains_key(path) {
             let exists = io::Error::from(io::ErrorKind::AlreadyExists);
             return Err(StoreError::io("create", path.display().to_string())(exists));
@@ -580,6 +603,10 @@ impl Disk for SimDisk {
 
     fn lock(&self, _: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
         Ok(Box::new(()))
+    }
+
+    fn displaced(&self) -> Option<PathBuf> {
+        self.state().displaced.clone()
     }
 }
 

@@ -8,6 +8,7 @@
 //!
 //! Out of scope: retries. A failed operation is reported and ends the process.
 
+mod anchor;
 pub(crate) mod heap;
 pub mod map;
 pub mod marker;
@@ -21,16 +22,19 @@ pub(crate) mod unreadable;
 
 use std::cell::Cell;
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use rustix::fs::{OFlags, RenameFlags};
+
 use super::error::{StoreError, is_no_space};
 use crate::platform::{allocate, drop_cache, open_direct};
+use anchor::Anchors;
 use map::Memory;
 pub use owner::give_to_folder;
 pub use unreadable::read_around;
@@ -99,6 +103,14 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// one: in the other order a crash could lose both names.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), StoreError>;
 
+    /// As [`Disk::rename`], but never replaces a file.
+    ///
+    /// # Errors
+    /// `Io`, with the kind `AlreadyExists` if `to` exists.
+    fn rename_new(&self, from: &Path, to: &Path) -> Result<(), StoreError> {
+        rename_if_absent(self, from, to)
+    }
+
     /// Removes a file; maps of it stay valid. Durable after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> Result<(), StoreError>;
 
@@ -132,6 +144,22 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// # Errors
     /// `Locked` if another process holds the lock, and `BeingRead` if it only reads the files.
     fn lock(&self, path: &Path) -> Result<Box<dyn Send + Sync>, StoreError>;
+
+    /// An anchored directory, or a file that is open or locked in one, whose path now leads
+    /// elsewhere or nowhere. A path that cannot be examined counts as unchanged.
+    fn displaced(&self) -> Option<PathBuf> {
+        None
+    }
+}
+
+/// Not atomic, so it relies on the directory's lock. A link followed by an unlink would be, but a
+/// crash between the two would leave both names.
+fn rename_if_absent<D: Disk + ?Sized>(disk: &D, from: &Path, to: &Path) -> Result<(), StoreError> {
+    if disk.exists(to)? {
+        let exists = std::io::ErrorKind::AlreadyExists.into();
+        return Err(StoreError::io("rename to", to.display().to_string())(exists));
+    }
+    disk.rename(from, to)
 }
 
 /// One open file.
@@ -234,6 +262,7 @@ pub trait Observer: Send + Sync + fmt::Debug {
 /// The file system of this machine.
 #[derive(Clone, Debug)]
 pub struct LinuxDisk {
+    anchors: Arc<Anchors>,
     observer: Option<Arc<dyn Observer>>,
 }
 
@@ -241,7 +270,28 @@ impl LinuxDisk {
     /// The file system; `observer` is called for every sync and every map.
     #[must_use]
     pub fn new(observer: Option<Arc<dyn Observer>>) -> Self {
-        Self { observer }
+        Self { anchors: Arc::default(), observer }
+    }
+
+    /// As [`LinuxDisk::new`], but opens the existing directories `dirs` once. Every operation on a
+    /// path in or below one of them reaches that directory, wherever the path leads later.
+    pub fn anchored(
+        observer: Option<Arc<dyn Observer>>,
+        dirs: &[&Path],
+    ) -> Result<Self, StoreError> {
+        let mut anchors = Anchors::default();
+        for dir in dirs {
+            anchors.add(dir).map_err(StoreError::io("open", dir.display().to_string()))?;
+        }
+        Ok(Self { anchors: Arc::new(anchors), observer })
+    }
+
+    fn open_file(&self, path: &Path) -> Result<Option<Arc<File>>, StoreError> {
+        match self.anchors.open_file(path, OFlags::empty()) {
+            Ok(file) => Ok(Some(file)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(StoreError::io("open", path.display().to_string())(error)),
+        }
     }
 
     fn region(
@@ -249,11 +299,11 @@ impl LinuxDisk {
         path: &Path,
         kind: FileKind,
         reserve: u64,
-        file: File,
+        file: Arc<File>,
     ) -> Result<Box<dyn Region>, StoreError> {
         let name = path.display().to_string();
         let len = file.metadata().map_err(StoreError::io("stat", &name))?.len();
-        let (reserve, file) = (reserve.max(len).max(4096), Arc::new(file));
+        let reserve = reserve.max(len).max(4096);
         let memory =
             Memory::of_file(&file, reserve, &name).map_err(StoreError::io("mmap", &name))?;
         if let Some(observer) = &self.observer {
@@ -277,12 +327,10 @@ fn cannot_sync(error: &std::io::Error) -> bool {
     [libc::EINVAL, libc::EROFS].map(Some).contains(&error.raw_os_error())
 }
 
-fn open_file(path: &Path) -> Result<Option<File>, StoreError> {
-    match OpenOptions::new().read(true).write(true).open(path) {
-        Ok(file) => Ok(Some(file)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StoreError::io("open", path.display().to_string())(error)),
-    }
+/// Whether this is how NFS, some FUSE file systems and sandboxes reject the flags of a rename.
+fn lacks_rename_flags(error: &std::io::Error) -> bool {
+    let codes = [libc::EINVAL, libc::ENOSYS, libc::ENOTSUP, libc::EPERM];
+    codes.map(Some).contains(&error.raw_os_error())
 }
 
 impl Disk for LinuxDisk {
@@ -292,14 +340,10 @@ impl Disk for LinuxDisk {
         kind: FileKind,
         reserve: u64,
     ) -> Result<Box<dyn Region>, StoreError> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)
+        let file = self
+            .anchors
+            .open_file(path, OFlags::CREATE | OFlags::EXCL)
             .map_err(StoreError::io("create", path.display().to_string()))?;
-        give_to_folder(path);
         self.region(path, kind, reserve, file)
     }
 
@@ -309,7 +353,7 @@ impl Disk for LinuxDisk {
         kind: FileKind,
         reserve: u64,
     ) -> Result<Option<Box<dyn Region>>, StoreError> {
-        let Some(file) = open_file(path)? else { return Ok(None) };
+        let Some(file) = self.open_file(path)? else { return Ok(None) };
         // After a failed sync the kernel marks the pages clean, although the disk never got them.
         // An earlier process may have left such pages in the cache.
         drop_cache(&file, 0, 0).map_err(StoreError::io("fadvise", path.display().to_string()))?;
@@ -322,31 +366,23 @@ impl Disk for LinuxDisk {
         kind: FileKind,
         reserve: u64,
     ) -> Result<Option<Box<dyn Region>>, StoreError> {
-        let file = open_file(path)?;
+        let file = self.open_file(path)?;
         file.map(|file| self.region(path, kind, reserve, file)).transpose()
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, StoreError> {
-        let failed = || StoreError::io("list", dir.display().to_string());
-        let entries = match fs::read_dir(dir) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(failed()(error)),
-        };
-        let mut names = Vec::new();
-        for entry in entries {
-            names.push(entry.map_err(failed())?.file_name().to_string_lossy().into_owned());
+        match self.anchors.list(dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed.map_err(StoreError::io("list", dir.display().to_string())),
         }
-        names.sort_unstable();
-        Ok(names)
     }
 
     fn make_dir(&self, dir: &Path) -> Result<(), StoreError> {
         let above = parent(dir);
-        if dir.is_dir() || dir.as_os_str().is_empty() {
+        if self.anchors.is_dir(dir) {
             // A process that was killed may have created `dir` without syncing its parent. If the
             // parent cannot even be opened, this program did not create `dir` in it.
-            return match File::open(&above).map(|_| self.sync_dir(&above)) {
+            return match self.anchors.open_dir(&above).map(|_| self.sync_dir(&above)) {
                 // The same holds if the parent is on a read-only file system, such as a container
                 // image. `dir` is then a separate volume.
                 Ok(Err(StoreError::Io { source, .. })) if cannot_sync(&source) => Ok(()),
@@ -354,57 +390,63 @@ impl Disk for LinuxDisk {
                 Err(_) => Ok(()),
             };
         }
-        if dir.exists() {
+        if self.anchors.exists(dir) {
             return Err(StoreError::Invalid {
                 file: dir.display().to_string(),
                 why: "is a file, but a directory is required; move it away or use another path"
                     .into(),
             });
         }
-        if !above.is_dir() {
+        if !self.anchors.is_dir(&above) {
             self.make_dir(&above)?;
         }
-        match fs::DirBuilder::new().mode(0o700).create(dir) {
+        match self.anchors.make_dir(dir) {
             // Another process has just created it. The lock decides which of the two uses it.
-            Err(_) if dir.is_dir() => {}
+            Err(_) if self.anchors.is_dir(dir) => {}
             made => made.map_err(StoreError::io("mkdir", dir.display().to_string()))?,
         }
-        give_to_folder(dir);
         self.sync_dir(&above)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), StoreError> {
-        fs::rename(from, to).map_err(StoreError::io("rename", from.display().to_string()))
+        self.anchors
+            .rename(from, to, RenameFlags::empty())
+            .map_err(StoreError::io("rename", from.display().to_string()))
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> Result<(), StoreError> {
+        match self.anchors.rename(from, to, RenameFlags::NOREPLACE) {
+            Err(error) if lacks_rename_flags(&error) => rename_if_absent(self, from, to),
+            renamed => renamed.map_err(StoreError::io("rename to", to.display().to_string())),
+        }
     }
 
     fn remove(&self, path: &Path) -> Result<(), StoreError> {
-        fs::remove_file(path).map_err(StoreError::io("unlink", path.display().to_string()))
+        self.anchors.remove(path).map_err(StoreError::io("unlink", path.display().to_string()))
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), StoreError> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-        File::open(dir)
+        self.anchors
+            .open_dir(dir)
             .and_then(|dir| dir.sync_all())
             .map_err(StoreError::io("fsync", dir.display().to_string()))
     }
 
     fn free_bytes(&self, dir: &Path) -> Option<u64> {
-        let found = rustix::fs::statvfs(dir).ok()?;
+        let found = rustix::fs::fstatvfs(self.anchors.open_dir(dir).ok()?).ok()?;
         found.f_bavail.checked_mul(found.f_frsize)
     }
 
     fn total_bytes(&self, dir: &Path) -> Option<u64> {
-        let found = rustix::fs::statvfs(dir).ok()?;
+        let found = rustix::fs::fstatvfs(self.anchors.open_dir(dir).ok()?).ok()?;
         found.f_blocks.checked_mul(found.f_frsize)
     }
 
     /// The file system allocates the blocks without writing them, if it can.
     fn occupy(&self, path: &Path, len: u64) -> Result<(), StoreError> {
         let failed = |action| StoreError::io(action, path.display().to_string());
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(false).mode(0o600);
-        let file = options.open(path).map_err(failed("create"))?;
-        give_to_folder(path);
+        let file = self.anchors.open_file(path, OFlags::CREATE).map_err(failed("create"))?;
         if !allocate(&file, len).map_err(failed("fallocate"))? {
             let zeros = vec![0; 1 << 20];
             for at in (0..len).step_by(zeros.len()) {
@@ -417,15 +459,8 @@ impl Disk for LinuxDisk {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Send + Sync>, StoreError> {
         let name = path.display().to_string();
-        let mut file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path)
-            .map_err(StoreError::io("open", &name))?;
-        give_to_folder(path);
+        let file =
+            self.anchors.open_file(path, OFlags::CREATE).map_err(StoreError::io("open", &name))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => {
@@ -433,7 +468,7 @@ impl Disk for LinuxDisk {
                 if file.try_lock_shared().is_ok() {
                     return Err(StoreError::BeingRead { file: name });
                 }
-                let holder = fs::read_to_string(path).unwrap_or_default().trim().to_owned();
+                let holder = std::io::read_to_string(&*file).unwrap_or_default().trim().to_owned();
                 return Err(StoreError::Locked { file: name, holder });
             }
             Err(fs::TryLockError::Error(error)) => {
@@ -441,9 +476,13 @@ impl Disk for LinuxDisk {
             }
         }
         file.set_len(0)
-            .and_then(|()| writeln!(file, "pid {}", std::process::id()))
+            .and_then(|()| writeln!(&*file, "pid {}", std::process::id()))
             .map_err(StoreError::io("write", name))?;
         Ok(Box::new(file))
+    }
+
+    fn displaced(&self) -> Option<PathBuf> {
+        self.anchors.displaced()
     }
 }
 
