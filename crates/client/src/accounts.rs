@@ -2,9 +2,10 @@
 
 use reqwest::Method;
 
+use super::call::{Call, Kind};
 use super::error::Error;
 use super::path::escape;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 pub use api::accounts::{
     AccountChange, AccountInfo, AuthStatus, IssuedCertificate, NewCertificate, NewToken, NewUser,
     RoleChange, RoleInfo, Secret,

@@ -4,9 +4,10 @@ use bytes::BytesMut;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use super::call::{Call, Kind};
 use super::error::{Error, Problem};
 use super::ranges::JsonLines;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use super::txn::Op;
 use api::answers::BatchAnswer;
 

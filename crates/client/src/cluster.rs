@@ -7,8 +7,9 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
 use super::body::Body;
+use super::call::{Call, Kind};
 use super::error::Error;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use api::answers::{
     self, CallerBody, ClusterBody, Compaction, Finding, Leader, LogBody, Role, ScrubBody,
     StatusBody,
@@ -364,7 +365,17 @@ impl Client {
     /// # }
     /// ```
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let call = || Call::new(Method::GET, "/v1/backup", Kind::Read);
+        self.backup_with(crate::Consistency::Linearizable).await
+    }
+
+    /// Like [`Client::backup`], with a choice of consistency. A stale backup needs no quorum, but
+    /// may lack the latest writes.
+    pub async fn backup_with(&self, consistency: crate::Consistency) -> Result<Backup, Error> {
+        let call = || {
+            let call = Call::new(Method::GET, "/v1/backup", Kind::Read);
+            let is_default = consistency == crate::Consistency::Linearizable;
+            if is_default { call } else { call.query("consistency", consistency.as_str()) }
+        };
         let mut answer = self.stream(call()).await;
         // Corruption is local to a node, so another one may be able to serve the backup.
         for _ in 1..self.endpoint_count() {

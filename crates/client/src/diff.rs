@@ -4,8 +4,9 @@ use percent_encoding::percent_decode_str;
 use reqwest::Method;
 use serde::Serialize;
 
+use super::call::{Call, Kind};
 use super::error::Error;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use super::types::Entry;
 use api::answers::{self, DiffPage, Reason};
 

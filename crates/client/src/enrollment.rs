@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use reqwest::Method;
 
+use super::call::{Call, Kind};
 use super::error::Error;
 use super::path::escape;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 pub use api::enrollment::{ClusterCa, Enrolled, Enrollment, JoinTokenBody};
 use api::enrollment::{JoinTokenList, NewJoinToken};
 

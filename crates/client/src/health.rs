@@ -2,8 +2,9 @@
 
 use reqwest::Method;
 
+use super::call::{Call, Kind};
 use super::error::Error;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use api::health::Health;
 
 impl Client {

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use reqwest::Method;
 
+use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::Answer;
 use super::path;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use super::types::{Consistency, Entry, value_of};
 use api::answers::{self, ChangeKind, PastChange, Reason, RevisionPage};
 

@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::{Method, StatusCode};
 
+use super::call::{Answer as Reply, Call, Kind};
 use super::error::Error;
 use super::path;
-use super::transport::{Answer as Reply, Call, Client, Kind};
+use super::transport::Client;
 use super::types::{Consistency, Deleted, Entry, Touched, Written};
 use api::requests::Patch;
 use api::show_duration;

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
+use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::none_if_missing;
 use super::show;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use super::types::{Deleted, bytes_of, duration_of, ttl_of};
 use api::answers::{self, KeptAlive, LeasePage, MaybeAlive};
 use api::requests::{KeepAliveRequest, LeaseRequest};

@@ -7,10 +7,11 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::none_if_missing;
 use super::path;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use super::types::bytes_of;
 use api::answers::{self, LockHeld, LockPage};
 use api::requests::LockRequest;

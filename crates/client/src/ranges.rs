@@ -7,9 +7,10 @@ use reqwest::Method;
 use serde::Deserialize;
 
 use super::body::Body;
+use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::Answer;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use super::types::{Consistency, Deleted, Entry, bytes_of};
 use api::answers::{self, ListLine};
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
+use super::call::Call;
 use super::clock;
 use super::error::Error;
 use super::keys::none_if_missing;
 use super::leases::{Lease, grant, keep_alive};
 use super::releases::Release;
-use super::transport::{Call, Client};
+use super::transport::Client;
 
 impl Client {
     /// Creates a lease and renews it in a background task until the session ends.

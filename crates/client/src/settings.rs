@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use reqwest::Method;
 
+use super::call::{Call, Kind};
 use super::error::Error;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use api::settings::{SettingChanges, Settings};
 
 /// How long the members may take to test a new backup destination.

@@ -6,9 +6,10 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::call::{Call, Kind};
 use super::error::Error;
 use super::leases::Lease;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use super::types::{Consistency, Entry, Written, duration_of};
 use api::answers::{Envelope, LeaseMade, StepDeleted, StepItems, StepResult, TxnAnswer};
 use api::encoding::{encode, encode_key};

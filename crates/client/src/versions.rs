@@ -3,9 +3,10 @@
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
+use super::call::{Call, Kind};
 use super::cluster::{Member, Members, Status};
 use super::error::Error;
-use super::transport::{Call, Client, Kind};
+use super::transport::Client;
 use api::answers::{self, ClusterBody, Duplicate, Replaced, StatusBody};
 
 /// A node's status with its feature versions.

@@ -12,11 +12,12 @@ use reqwest::Method;
 use serde::Deserialize;
 
 use super::body::Body;
+use super::call::{Answer, Call, Kind};
 use super::clock;
 use super::error::Error;
 use super::history::Change;
 use super::task::Task;
-use super::transport::{Answer, Call, Client, Kind};
+use super::transport::Client;
 use super::types::{Entry, bytes_of, value_of};
 use api::answers::{WatchChange, WatchEvent};
 

@@ -1,0 +1,114 @@
+//! A request before it is sent, and its successful response.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use reqwest::header::HeaderMap;
+use reqwest::{Method, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::body::Body;
+use super::error::Error;
+use super::path::escape;
+
+/// Whether a request is safe to retry when its outcome is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Safe to retry, because it changes nothing.
+    Read,
+    /// Safe to retry, because it is idempotent.
+    Repeatable,
+    /// A write that is safe to retry if it has an idempotency key.
+    Write,
+    /// A write that accepts no idempotency key.
+    SendOnce,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    pub(super) method: Method,
+    /// The path and the query, without `timeout`.
+    pub(super) path: String,
+    pub(super) headers: Vec<(&'static str, String)>,
+    pub(super) body: Bytes,
+    pub(super) kind: Kind,
+    /// How long the server may wait before responding, as in a long poll.
+    pub(super) wait: Duration,
+    /// A per-attempt timeout below [`crate::Builder::timeout`], for requests whose response is useless if
+    /// late. It leaves time to try the next node.
+    pub(super) attempt: Option<Duration>,
+    /// Does the route accept `timeout`?
+    pub(super) timed: bool,
+    /// Does the route accept `Mmapd-Fence`?
+    pub(super) fenced: bool,
+}
+
+impl Call {
+    pub(super) fn new(method: Method, path: impl Into<String>, kind: Kind) -> Self {
+        let (headers, body, wait) = (Vec::new(), Bytes::new(), Duration::ZERO);
+        let (attempt, fenced) = (None, kind != Kind::Read);
+        Self { method, path: path.into(), headers, body, kind, wait, attempt, timed: true, fenced }
+    }
+
+    /// A request about a node or the cluster. It writes no keys, so it takes neither a timeout nor
+    /// a fence.
+    pub(super) fn of_node(method: Method, path: impl Into<String>, kind: Kind) -> Self {
+        Self { timed: false, fenced: false, ..Self::new(method, path, kind) }
+    }
+
+    pub(super) fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.headers.retain(|(given, _)| *given != name);
+        self.headers.push((name, value.into()));
+        self
+    }
+
+    pub(super) fn json(self, body: &impl Serialize) -> Self {
+        self.json_as("application/json", body)
+    }
+
+    pub(super) fn json_as(self, content_type: &str, body: &impl Serialize) -> Self {
+        let body = serde_json::to_vec(body).expect("plain data");
+        Self { body: body.into(), ..self }.header("content-type", content_type)
+    }
+
+    pub(super) fn query(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
+        self.path.push(if self.path.contains('?') { '&' } else { '?' });
+        self.path.push_str(name);
+        self.path.push('=');
+        self.path.push_str(&escape(value.as_ref(), false));
+        self
+    }
+
+    pub(super) fn number(self, name: &str, value: u64) -> Self {
+        self.query(name, value.to_string())
+    }
+}
+
+/// A successful response.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    /// The whole body; empty if it is streamed.
+    pub(super) body: Bytes,
+    pub(super) rest: Option<Body>,
+    /// The node that sent it; see [`crate::Client::switch_from`].
+    pub(super) node: usize,
+    /// When the request was sent, by [`crate::clock::now`].
+    pub(super) asked: Duration,
+}
+
+impl Answer {
+    pub(super) fn text(&self, header: &str) -> Option<&str> {
+        self.headers.get(header)?.to_str().ok()
+    }
+
+    pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        serde_json::from_slice(&self.body).map_err(|error| {
+            let body = String::from_utf8_lossy(&self.body);
+            let start: String = body.chars().take(200).collect();
+            Error::Unexpected(format!("{error}: {start}"))
+        })
+    }
+}
