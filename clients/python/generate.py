@@ -19,6 +19,7 @@ SCHEMAS = [
     "LockHeld",
     "LockRequest",
     "Page",
+    "Past",
     "Problem",
     "TxnAnswer",
     "TxnRequest",
@@ -29,8 +30,9 @@ BLOCKING = {
     r"\b(async|await) ": "",
     r"\b__a(enter|exit|iter|next)__": r"__\1__",
     r"\ba(next|close|read|iter_bytes)\(": r"\1(",
-    r"Async(?=Client|Iterator|Iteration|ExitStack)": "",
+    r"Async(?=HTTPTransport|Iterator|Iteration|ExitStack)": "",
     r"\bpush_async_callback\b": "callback",
+    r"\bhandle_async_request\b": "handle_request",
 }
 
 

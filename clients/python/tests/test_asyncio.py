@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import httpx
 import pytest
+from support import Proxy, evict, text, until
 
 import mmapd
 from mmapd.testing import Node
@@ -71,3 +72,69 @@ def test_closing_the_client_ends_everything(mmapd_node: Node, mmapd_client: mmap
 
     run(mmapd_node, test)
     assert set(mmapd_client.list()) == {"n"}
+
+
+def test_a_client_moves_to_the_next_event_loop(mmapd_node: Node, mmapd_client: mmapd.Client) -> None:
+    db = mmapd.aio.Client(mmapd_node.url)
+    cache = asyncio.run(db.cache("a"))
+    watch = asyncio.run(db.watch("a"))
+    registration = asyncio.run(db.register("web", "here"))
+    lock = asyncio.run(db.lock("jobs"))
+    assert cache.error and lock.lost
+
+    async def use() -> None:
+        revision = await db.put("a", 1)
+        assert await cache.wait_for(revision, 30) and not cache.error
+        assert (await anext(watch)).revision == revision
+        assert registration.active and await watch.next(timeout=0) is None
+
+    async def use_from_two_loops() -> None:
+        await use()
+        assert "mmapd registration" in [task.get_name() for task in asyncio.all_tasks()]
+        await asyncio.to_thread(asyncio.run, use())
+        await use()
+
+    with asyncio.Runner() as paused:
+        paused.run(use())
+        asyncio.run(use_from_two_loops())
+        paused.run(use())
+    asyncio.run(db.close())
+    assert mmapd_client.lock("jobs", timeout=0) and not mmapd_client.get("web")
+
+
+def test_requests_queue_for_connections_and_fail_together(proxy: Proxy) -> None:
+    async def main() -> None:
+        async with mmapd.aio.Client(proxy.url, max_connections=2, deadline=0) as db:
+            assert await asyncio.gather(*(db.get("a") for _ in range(100))) == [None] * 100
+            assert proxy.accepted == 2
+            proxy.errors = [502] * 100
+            results = await asyncio.gather(*(db.get("a") for _ in range(100)), return_exceptions=True)
+            assert all(isinstance(result, mmapd.Unavailable) for result in results)
+            assert len(proxy.errors) == 98
+            proxy.errors = []
+            await db.watch()
+            await asyncio.to_thread(until, lambda: not proxy.open)
+
+    asyncio.run(main())
+
+
+def test_async_callbacks_may_close_their_owners(mmapd_node: Node) -> None:
+    async def test(db: mmapd.aio.Client) -> None:
+        async def on_change(_: mmapd.Event) -> None:
+            await cache.close()
+            calls.put_nowait(text(await db.get("a")))
+
+        async def on_lost(lock: mmapd.aio.Lock) -> None:
+            await lock.close()
+            calls.put_nowait(lock.name)
+
+        calls: asyncio.Queue[str | None] = asyncio.Queue()
+        cache = await db.cache("", on_change=on_change)
+        await db.put("a", "changed")
+        assert await calls.get() == "changed"
+        with pytest.raises(mmapd.LockLost):
+            async with db.lock("jobs", strict=True, on_lost=on_lost) as held:
+                evict(mmapd_node, held)
+        assert await calls.get() == "jobs"
+
+    run(mmapd_node, test)

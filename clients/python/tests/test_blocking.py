@@ -1,9 +1,9 @@
 """The blocking client against a real node."""
 
+import itertools
 import json
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -12,29 +12,12 @@ from typing import Any
 
 import httpx
 import pytest
+from support import text, until
 
 import mmapd
 from mmapd import Compare, Op
 from mmapd._protocol import EventParser
 from mmapd.testing import Node
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
-def text(entry: mmapd.Entry | None) -> str | None:
-    return entry.text if entry else None
-
-
-@pytest.fixture
-def db(mmapd_client: mmapd.Client) -> Iterator[mmapd.Client]:
-    yield mmapd_client
-    mmapd_client.close()
-    assert not [thread for thread in threading.enumerate() if thread.name.startswith("mmapd")]
 
 
 @pytest.fixture
@@ -95,10 +78,119 @@ def test_arguments_are_checked(db: mmapd.Client) -> None:
 def test_listings_span_pages_at_one_revision(db: mmapd.Client) -> None:
     for name in "abcd":
         db.put(f"big/{name}", "x" * 600_000)
+    assert list(db.list("big/", limit=3)) == ["big/a", "big/b", "big/c"]
     scan = db.scan("big/", reverse=True)
     assert next(scan).key == "big/d"
     assert len(db.list("big/")) == db.delete_prefix("big/") == 4
     assert [entry.key for entry in scan] == ["big/c", "big/b", "big/a"]
+
+
+def test_listings_take_ranges_and_limits(db: mmapd.Client) -> None:
+    keys = [b"a", b"b/", b"b/1", b"b/2", b"b0", b"\xff", b"\xff\xff"]
+    db.txn(then=[Op.put(key, key) for key in keys])
+    bounds = [None, b"", b"b/2", b"\xff\xff"]
+    for prefix, start, end in itertools.product([b"", b"b/", b"\xff"], bounds, bounds):
+        wanted = [
+            key for key in keys if key.startswith(prefix) and key >= (start or b"") and (end is None or key < end)
+        ]
+        assert [entry.value for entry in db.scan(prefix, start=start, end=end)] == wanted
+        assert db.count(prefix, start=start, end=end) == len(wanted)
+    last = db.list("b/", limit=2, reverse=True, keys_only=True)
+    assert (list(last), last.more, last["b/2"].value) == (["b/2", "b/1"], True, b"")
+    assert not db.list("b/", limit=3).more
+    with pytest.raises(mmapd.Error, match="at least 1"):
+        db.list(limit=0)
+
+
+def test_previous_values_and_history(db: mmapd.Client) -> None:
+    key, large = "a/..", "x" * 100_000
+    watch = db.watch_key(key, previous=True)
+    assert watch.next(timeout=0.01) is None
+    assert db.swap(key, large) is None
+    for is_replay in (False, True):
+        result = db.txn(then=[Op.put(key, large, previous=True)], idempotency_key="txn").results[0]
+        assert (len(result.previous), result.more) == (int(not is_replay), is_replay)
+        assert text(db.swap(key, "small", idempotency_key="swap")) == large
+    assert [text(db.pop(key)), db.pop(key)] == ["small", None]
+    assert [text(next(watch).changes[0].previous) for _ in range(4)] == [None, large, large, "small"]
+    versions = list(db.history(key))
+    assert [text(version.entry) for version in versions] == [None, "small", large, large]
+    assert versions[0].changed_at and versions[0].changed_at.tzinfo
+    assert [one.entry for one in db.history(key, before=versions[0].revision, limit=1)] == [versions[1].entry]
+    assert watch.next(timeout=0) is None
+    watch.close()
+
+
+def test_a_scoped_client_uses_relative_keys(db: mmapd.Client) -> None:
+    db.put("a", "outside")
+    outer = db.lock("leader")
+    with db.scoped("\u00e4/").scoped(b"x/") as app:
+        cache, watch = app.cache(""), app.watch()
+        leader = app.elect("leader", "me", strict=True)
+        app.register("web", "here")
+        leader.update("a", lambda _: 1)
+        result = app.txn([Compare.value("a", "==", 1)], [Op.put("a", 2, previous=True), Op.get_prefix("w")])
+        assert [result.results[0].previous[0].key, result.results[1].entries[0].key] == ["a", "web"]
+        assert cache.wait_for(result.revision, 30)
+        assert set(cache) == set(app.list(start="a")) == {"a", "leader", "web"}
+        assert next(watch).changes[0].entry == next(app.observe("leader")) == app.get("leader")
+        assert next(app.history("a")).entry == cache["a"]
+        with pytest.raises(mmapd.Error, match="bad-request"):
+            app.delete_prefix("")
+    assert set(db.list()) == {"a", "\u00e4/x/a"} and not outer.lost
+    with pytest.raises(mmapd.Closed):
+        app.get("a")
+
+
+def test_plausible_slips_do_no_harm(db: mmapd.Client) -> None:
+    document = {"id": 2**63 + 1, "debug": 1}
+    db.put("a", document)
+    with pytest.raises(TypeError, match="returned None"):
+        db.update("a", lambda old: old.update(debug=True))
+    assert db.update("a", dict) == db.list()["a"].json() == document
+    assert db.txn([Compare.exists("a")]) and not db.txn([Compare.exists("b")])
+    nothing: Any = None
+    for compare in (Compare.revision("a", "==", nothing), Compare.exists("a", nothing)):
+        with pytest.raises(mmapd.Error):
+            db.txn([compare], [Op.delete("a")])
+
+
+def test_iterating_a_cache_sees_one_revision(db: mmapd.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def change(*steps: Op) -> None:
+        revision = db.txn(then=steps).revision
+        until(lambda: cache.revision >= revision)
+
+    def snapshot_and_change() -> mmapd.Snapshot:
+        snapshot = mmapd.Cache.snapshot(cache)
+        change(Op.put("a", 3))
+        return snapshot
+
+    cache = db.cache("")
+    change(Op.put("a", 1), Op.put("b", 1))
+    for key in cache:
+        change(Op.put("a", 2), Op.delete("b"))
+        assert cache[key].text == "1"
+    assert cache["a"].text == "2" and "b" not in cache
+    monkeypatch.setattr(cache, "snapshot", snapshot_and_change)
+    assert dict(cache)["a"].text == "2"
+    assert cache["a"].text == "3"
+
+
+def test_a_cache_callback_may_fail_or_close_the_cache(db: mmapd.Client, caplog: pytest.LogCaptureFixture) -> None:
+    def on_change(event: mmapd.Event) -> None:
+        if "a" not in cache:
+            cache.close()
+        seen.append((text(event.changes[0].previous), text(cache.get("a"))))
+        raise ValueError("a bug in the callback")
+
+    seen: list[object] = []
+    db.put("a", 1)
+    cache = db.cache("", on_change=on_change)
+    db.put("a", 2)
+    db.delete("a")
+    until(lambda: all(thread.name != "mmapd cache" for thread in threading.enumerate()))
+    assert seen == [("1", "2"), ("2", None)]
+    assert "a bug in the callback" in caplog.text
 
 
 def test_transactions_and_updates(db: mmapd.Client) -> None:
@@ -221,19 +313,24 @@ def test_a_registration_returns_after_its_lease_is_gone(db: mmapd.Client, mmapd_
 def test_a_context_is_used_only_for_its_endpoints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def settings(endpoints: str | None = None) -> tuple[list[str], str | None]:
         with mmapd.connect(endpoints) as db:
-            return db._transport.urls, db._transport._http.headers.get("authorization")
+            return db._transport.urls, db._transport._credentials(check_now=False)[0]
 
     saved = {"endpoints": ["http://127.0.0.1:1", "http://127.0.0.1:2"], "ca": "", "token": "saved"}
     (tmp_path / "mmapd").mkdir()
     (tmp_path / "mmapd/contexts.json").write_text(json.dumps({"current": "one", "contexts": {"one": saved}}))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    for name in ("ENDPOINTS", "CONTEXT", "TOKEN", "CACERT", "CERT", "KEY"):
+    for name in ("ENDPOINTS", "CONTEXT", "TOKEN", "TOKEN_FILE", "CACERT", "CERT", "KEY"):
         monkeypatch.setenv(f"MMAPD_{name}", "")
-    assert settings() == (saved["endpoints"], "Bearer saved")
-    assert settings("127.0.0.1:2") == (["http://127.0.0.1:2"], "Bearer saved")
-    assert settings("127.0.0.1:2,127.0.0.1:3")[1] is None
+    assert settings() == (saved["endpoints"], "saved")
+    assert settings("127.0.0.1:2") == (["http://127.0.0.1:2"], "saved")
+    assert settings("127.0.0.1:2,127.0.0.1:3")[1] == ""
+    monkeypatch.setenv("MMAPD_TOKEN_FILE", str(tmp_path / "token"))
+    with pytest.raises(mmapd.ConfigError, match="token file"):
+        settings()
+    (tmp_path / "token").write_text("mounted\n")
+    assert settings()[1] == "mounted"
     monkeypatch.setenv("MMAPD_TOKEN", "given\r\n")
-    assert settings()[1] == "Bearer given"
+    assert settings()[1] == "given"
     monkeypatch.setenv("MMAPD_CONTEXT", "one")
     for endpoints, message in [(":3", "outside of context"), ("db1", "HOST:PORT"), ("http://a:b@c", "password")]:
         with pytest.raises(mmapd.ConfigError, match=message):

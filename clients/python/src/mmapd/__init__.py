@@ -24,7 +24,7 @@ from ._sync.leases import Lease, Registration
 from ._sync.locks import Lock, Observer
 from ._sync.watch import Watch
 from ._txn import Compare, Op, OpResult, TxnResult
-from ._values import Change, Entry, Event, Key, Snapshot, Value
+from ._values import Change, Entry, Event, Key, Snapshot, Value, Version
 
 __all__ = [
     "Cache",
@@ -54,6 +54,7 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Value",
+    "Version",
     "Watch",
     "aio",
     "connect",

@@ -6,13 +6,12 @@ import re
 import ssl
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import httpx
 
+from ._credentials import File, Reloaded, Token, tls_from
 from ._errors import ConfigError
-
-File: TypeAlias = str | os.PathLike[str]
 
 
 def node_urls(endpoints: str | Sequence[str], scheme: str) -> list[str]:
@@ -50,43 +49,25 @@ def _saved_context(name: str | None) -> dict[str, Any]:
         raise ConfigError(f"{path} is invalid; fix or delete the file") from None
 
 
-def _no_passphrase() -> str:
-    raise ConfigError("the private key is encrypted; decrypt it with `openssl pkey`")
-
-
-def _tls(cacert: File | None, saved_ca: str, cert: File | None, key: File | None) -> ssl.SSLContext:
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    try:
-        pem = Path(cacert).read_text("ascii", "ignore") if cacert else saved_ca
-        if cacert or pem:
-            tls.load_verify_locations(cadata=pem)
-        else:
-            tls.load_default_certs()
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"cannot load a PEM CA certificate from {cacert or 'the context'}: {error}") from error
-    if key and not cert:
-        raise ConfigError("a private key needs a client certificate; set `cert` or MMAPD_CERT")
-    try:
-        if cert:
-            tls.load_cert_chain(cert, key, _no_passphrase)
-    except OSError as error:
-        raise ConfigError(f"cannot load the client certificate {cert} with the key {key}: {error}") from error
-    return tls
-
-
 def resolve(
     endpoints: str | Sequence[str] | None,
     context: str | None,
-    token: str | None,
+    token: Token | None,
+    token_file: File | None,
     cacert: File | None,
     cert: File | None,
     key: File | None,
-) -> tuple[list[str], str | None, ssl.SSLContext | None]:
-    """Returns the URLs, the token and the TLS settings. Arguments override variables, which override the context."""
+) -> tuple[list[str], Token | None, File | None, Reloaded[ssl.SSLContext] | None]:
+    """Returns the URLs, the token, its file and the TLS settings.
+
+    Arguments override variables, which override the context.
+    """
     if endpoints is None:
         endpoints = os.environ.get("MMAPD_ENDPOINTS", "")
     context = context or os.environ.get("MMAPD_CONTEXT")
-    token = token or os.environ.get("MMAPD_TOKEN")
+    if not token and not token_file:
+        token = os.environ.get("MMAPD_TOKEN")
+        token_file = os.environ.get("MMAPD_TOKEN_FILE")
     cacert = cacert or os.environ.get("MMAPD_CACERT")
     cert = cert or os.environ.get("MMAPD_CERT")
     key = key or os.environ.get("MMAPD_KEY") or None
@@ -99,8 +80,9 @@ def resolve(
         saved = {}
     if not cert and not key:
         cert, key = saved.get("cert"), saved.get("key")
-        token = token or saved.get("token")
+        if not token_file:
+            token = token or saved.get("token")
     scheme = "https" if cacert or saved.get("ca") else "http"
     urls = node_urls(endpoints, scheme) or node_urls(saved.get("endpoints") or "127.0.0.1:3001", scheme)
     needs_tls = any(url.startswith("https:") for url in urls)
-    return urls, token, _tls(cacert, saved.get("ca", ""), cert, key) if needs_tls else None
+    return urls, token, token_file, tls_from(cacert, saved.get("ca", ""), cert, key) if needs_tls else None

@@ -1,4 +1,8 @@
-"""The client's exceptions."""
+"""The client's exceptions, and the logger for failures that no call can raise."""
+
+import logging
+
+log = logging.getLogger("mmapd")
 
 
 class Error(Exception):
@@ -6,6 +10,8 @@ class Error(Exception):
 
     code: str | None = None
     """The server's error code, such as "over-quota". None if the error is not from a node."""
+    reason: str | None = None
+    """Refines some codes: for example, "fence" or "condition" for "precondition-failed"."""
     status: int | None = None
     request_id: str | None = None
     """The request's ID in the node's log."""
@@ -13,6 +19,13 @@ class Error(Exception):
     """Whether the write may have happened, or still may. If false, it did not and will not."""
     idempotency_key: str | None = None
     """Pass it to the same call to retry the write safely."""
+    _cluster: str | None = None
+
+
+def recast(error: Error, kind: type[Error]) -> Error:
+    other = kind(*error.args)
+    vars(other).update(vars(error))
+    return other
 
 
 class Unavailable(Error):
@@ -34,11 +47,11 @@ class PreconditionFailed(Error):
 
 
 class LockLost(PreconditionFailed):
-    """A fenced write was rejected, because the lock is no longer held."""
+    """The lock is no longer held: a fenced write was rejected, or a block was not protected."""
 
 
 class Compacted(Error):
-    """The revision is not in the cluster's history. Read the keys again."""
+    """The revision is not in the cluster's history, or is from another cluster. Read the keys again."""
 
 
 class Unauthenticated(Error):

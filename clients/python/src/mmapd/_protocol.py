@@ -1,18 +1,25 @@
 """Requests, error responses and event streams, without I/O."""
 
+import math
 import random
 import ssl
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from typing import TypeAlias
 from urllib.parse import quote
 
 import httpx
 
 from . import _errors, _schema
+from ._clusters import SUPERSEDED_CLUSTER, cluster_of
 from ._errors import ConfigError, Error, Unavailable
 from ._values import key_bytes
 
+Query: TypeAlias = dict[str, str | bytes | int | None]
+
+# A proxy rejects the request itself with these, so a retry cannot help.
+_TOO_LARGE = (413, 414, 431)
 _BY_CODE: dict[str, type[Error]] = {
     "not-found": _errors.NotFound,
     "conflict": _errors.Conflict,
@@ -30,7 +37,7 @@ class Request:
 
     method: str
     path: str
-    query: Mapping[str, str | bytes | int | None] = field(default_factory=dict)
+    query: Query = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
     body: bytes | None = None
     timeout: float | None = None
@@ -39,10 +46,30 @@ class Request:
     """Replaces the client's deadline."""
     wait: float = 0
     """How long the server may hold the request in a queue."""
+    end: float = math.inf
+    """When the caller stops waiting, even during an attempt."""
+    queued: bool = True
+    """Whether the request counts against `max_connections`."""
+    stream: bool = False
+    origin: str | None = None
+    """The cluster that the request's revision, cursor, lease or fence came from."""
+    if_other_cluster: type[Error] = _errors.Compacted
 
     def as_write(self, idempotency_key: str | None = None) -> "Request":
         self.headers["idempotency-key"] = idempotency_key or uuid.uuid4().hex
         return self
+
+    def advance(self, cluster: str | None, received: int, **position: str | int | None) -> None:
+        """Turns the request for a page into that for the next one."""
+        self.origin = self.origin or cluster
+        self.query.update(position)
+        if isinstance(limit := self.query["limit"], int):
+            self.query["limit"] = limit - received
+
+    def unsent(self, message: str) -> Unavailable:
+        error = Unavailable(message)
+        error.idempotency_key = self.headers.get("idempotency-key")
+        return error
 
     def target(self, timeout: str) -> str:
         given = {name: value for name, value in self.query.items() if value is not None}
@@ -57,8 +84,27 @@ def escape(name: str | bytes) -> str:
 def named(method: str, route: str, name: str | bytes, **query: str | int | None) -> Request:
     """A request for a key or a lock. Names with dot segments go in the query, because URLs normalize them."""
     if {b".", b".."} & set(key_bytes(name).split(b"/")):
-        return Request(method, f"/v1/{route}/", {"key" if route == "keys" else "name": name, **query})
-    return Request(method, f"/v1/{route}/{escape(name)}", query)
+        return Request(method, f"/v1/{route}/", {"name" if route == "locks" else "key": name, **query})
+    return Request(method, f"/v1/{route}/{escape(name)}", {**query})
+
+
+def flag(value: bool) -> str | None:
+    return "true" if value else None
+
+
+def key_range(prefix: bytes, start: bytes | None, end: bytes | None) -> Query:
+    """The keys with a prefix from `start` to `end`. The server takes either a prefix or a range."""
+    if start is None and end is None:
+        return {"prefix": prefix}
+    # The first possible key is a zero byte.
+    first = prefix or b"\0"
+    start = max(first, start or b"")
+    if stem := prefix.rstrip(b"\xff"):
+        after_prefix = stem[:-1] + bytes([stem[-1] + 1])
+        end = after_prefix if end is None else min(end, after_prefix)
+    if end is not None and end <= start:
+        return {"start": first, "end": first}
+    return {"start": start, "end": end}
 
 
 def backoff(failures: int) -> float:
@@ -78,7 +124,19 @@ def transport_error(url: str, cause: httpx.RequestError) -> Error:
     return error
 
 
-def response_error(url: str, response: httpx.Response) -> Error:
+def _reason(problem: _schema.Problem) -> str | None:
+    if isinstance(reason := problem.get("reason"), str):
+        return reason
+    # Servers before 0.5.0 tell these errors apart only in words.
+    if problem["detail"].startswith("there is no route "):
+        return "route"
+    if problem["code"] == "precondition-failed":
+        return "fence" if "the lock" in problem["detail"] else "condition"
+    return None
+
+
+def response_error(url: str, response: httpx.Response, *, has_worked: bool) -> Error:
+    """If the endpoint has worked before, a foreign response comes from a proxy in trouble, not from a wrong URL."""
     error: Error
     try:
         problem: _schema.Problem = response.json()
@@ -86,15 +144,19 @@ def response_error(url: str, response: httpx.Response) -> Error:
         is_unknown = problem["outcome"] == "unknown"
     except (ValueError, KeyError, TypeError):
         is_transient = response.status_code >= 500 or response.status_code == 429
+        is_transient = is_transient or (has_worked and response.status_code not in _TOO_LARGE)
         kind = Unavailable if is_transient else ConfigError
         error = kind(f"{url} responded with {response.status_code}, and not as an mmapd node")
         error.may_have_applied = is_transient or response.is_success
     else:
         # An unknown route must not pass for a missing key.
-        if detail.startswith("there is no route "):
+        if (reason := _reason(problem)) == "route":
             return ConfigError(f"{url}: {detail}; correct the endpoint's path")
-        error = (Unavailable if problem["retryable"] or is_unknown else _BY_CODE.get(code, Error))(f"{code}: {detail}")
+        is_transient = problem["retryable"] or is_unknown or code == SUPERSEDED_CLUSTER
+        error = (Unavailable if is_transient else _BY_CODE.get(code, Error))(f"{code}: {detail}")
         error.code = code
+        error.reason = reason
+        error._cluster = cluster_of(response.headers)
         error.request_id = problem["request_id"]
         error.may_have_applied = is_unknown
     error.status = response.status_code

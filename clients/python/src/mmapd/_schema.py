@@ -77,6 +77,37 @@ class Page(TypedDict):
     revision: int
 
 
+PastReason: TypeAlias = Literal["request", "ttl", "lease"]
+PastKind: TypeAlias = Literal["put", "delete"]
+
+
+class PastChange(TypedDict):
+    at: NotRequired[str | None]
+    by: NotRequired[str | None]
+    content_type: NotRequired[str | None]
+    create_revision: NotRequired[int | None]
+    encoding: NotRequired[Encoding | None]
+    lease: NotRequired[int | None]
+    lease_text: NotRequired[str | None]
+    prev_revision: NotRequired[int | None]
+    reason: PastReason
+    revision: int
+    size: NotRequired[int | None]
+    type: PastKind
+    value: NotRequired[str | None]
+    version: NotRequired[int | None]
+
+
+class Past(TypedDict):
+    items: list[PastChange]
+    key: NotRequired[str | None]
+    key_b64: NotRequired[str | None]
+    more: bool
+    next_before: NotRequired[int | None]
+    oldest_revision: int
+    revision: int
+
+
 Outcome: TypeAlias = Literal["not_applied", "unknown"]
 
 

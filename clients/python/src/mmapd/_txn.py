@@ -1,11 +1,12 @@
 """The parts of a transaction."""
 
 import base64
-from dataclasses import dataclass
-from typing import Literal, Self, TypeAlias, cast
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal, Self, TypeAlias, cast
 
 from . import _schema
-from ._values import Entry, Key, Value, duration, encode, key_bytes
+from ._values import Entry, Key, Value, duration, encode, key_bytes, to_json
 
 Operator: TypeAlias = Literal["==", "!=", "<", ">"]
 _OPERATORS = {"==": "eq", "!=": "ne", "<": "lt", ">": "gt"}
@@ -60,6 +61,7 @@ class Op:
         lease: int | None = None,
         content_type: str | None = None,
         keep_lifetime: bool = False,
+        previous: bool = False,
     ) -> Self:
         """With `keep_lifetime`, the key must exist, and keeps its TTL or lease."""
         data, kind = encode(value)
@@ -72,6 +74,8 @@ class Op:
             "lease": lease,
             "keep_lifetime": keep_lifetime,
         }
+        if previous:
+            step["prev"] = True
         return cls({"put": step})
 
     @classmethod
@@ -83,14 +87,20 @@ class Op:
         return cls({"get": {"prefix_b64": _base64(prefix), "limit": limit}})
 
     @classmethod
-    def delete(cls, key: Key) -> Self:
-        return cls({"delete": {"key_b64": _base64(key)}})
+    def delete(cls, key: Key, *, previous: bool = False) -> Self:
+        return cls._delete({"key_b64": _base64(key)}, previous)
 
     @classmethod
-    def delete_prefix(cls, prefix: Key) -> Self:
+    def delete_prefix(cls, prefix: Key, *, previous: bool = False) -> Self:
         if not prefix:
             raise ValueError("the prefix must not be empty")
-        return cls({"delete": {"prefix_b64": _base64(prefix)}})
+        return cls._delete({"prefix_b64": _base64(prefix)}, previous)
+
+    @classmethod
+    def _delete(cls, step: _schema.DeleteStep, previous: bool) -> Self:
+        if previous:
+            step["prev"] = True
+        return cls({"delete": step})
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,14 +108,21 @@ class OpResult:
     entries: list[Entry]
     """The keys that a get has read."""
     more: bool
-    """Whether a get omitted keys, because of its limit or the size of the response."""
+    """Whether `entries` or `previous` omits keys, because of a limit or the size of the response."""
     deleted: int
+    previous: list[Entry] = field(default_factory=list)
+    """The entries that a step with `previous=True` has replaced or deleted."""
 
     @classmethod
-    def _parse(cls, body: _schema.StepResult) -> Self:
-        read = cast(_schema.StepItems, body.get("get", {"items": [], "more": False}))
-        deleted = cast(_schema.StepDeleted, body.get("delete", {"deleted": 0}))
-        return cls([Entry._parse(item) for item in read["items"]], read["more"], deleted["deleted"])
+    def _parse(cls, step: Mapping[str, Any], body: _schema.StepResult, prefix: bytes) -> Self:
+        if read := cast(_schema.StepItems | None, body.get("get")):
+            return cls([Entry._parse(item, prefix) for item in read["items"]], read["more"], 0)
+        if written := cast(_schema.Written | None, body.get("put")):
+            previous = [Entry._parse(item, prefix)] if (item := written.get("prev")) else []
+            return cls([], "prev" in step["put"] and not previous and not written["created"], 0, previous)
+        deleted = cast(_schema.StepResultDelete, body)["delete"]
+        previous = [Entry._parse(item, prefix) for item in deleted.get("prev") or []]
+        return cls([], "prev" in step["delete"] and len(previous) < deleted["deleted"], deleted["deleted"], previous)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,3 +132,39 @@ class TxnResult:
     revision: int
     results: list[OpResult]
     """One result for each step of the branch that ran."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+
+class Transaction:
+    """A whole transaction, with the client's prefix before its keys."""
+
+    def __init__(self, when: Iterable[Compare], then: Iterable[Op], otherwise: Iterable[Op], prefix: bytes) -> None:
+        self._prefix = prefix
+        self._when = [self._prefixed(compare._body) for compare in when]
+        self._then = [self._prefixed(op._body) for op in then]
+        self._otherwise = [self._prefixed(op._body) for op in otherwise]
+        steps = self._then + self._otherwise
+        revisions = (number for compare in self._when for number in compare.get("mod_revision", {}).values())
+        self.is_read = all("get" in step for step in steps)
+        # The first numbers that tie the transaction to a cluster.
+        self.revision: int | None = next(filter(None, revisions), None)
+        self.lease: int | None = next(filter(None, (step["put"]["lease"] for step in steps if "put" in step)), None)
+
+    def _prefixed(self, part: Mapping[str, Any]) -> dict[str, Any]:
+        prefixed = dict(part)
+        for name, value in part.items():
+            if name in ("key_b64", "prefix_b64"):
+                prefixed[name] = _base64(self._prefix + base64.b64decode(value))
+            elif isinstance(value, dict):
+                prefixed[name] = self._prefixed(value)
+        return prefixed
+
+    def encode(self) -> bytes:
+        return to_json({"if": self._when, "then": self._then, "else": self._otherwise})
+
+    def result(self, answer: _schema.TxnAnswer) -> TxnResult:
+        steps = zip(self._then if answer["succeeded"] else self._otherwise, answer["results"], strict=True)
+        results = [OpResult._parse(step, body, self._prefix) for step, body in steps]
+        return TxnResult(answer["succeeded"], answer["revision"], results)

@@ -4,6 +4,7 @@ import base64
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, Literal, Self, TypeAlias
 
 from . import _schema
@@ -52,8 +53,10 @@ def duration(seconds: float) -> str:
     return f"{round(seconds * 1000)}ms"
 
 
-def _key_of(body: _schema.Envelope | _schema.WatchEvent) -> str:
-    return body.get("key") or key_text(base64.b64decode(body.get("key_b64") or ""))
+def _key_of(body: _schema.Envelope | _schema.WatchEvent, prefix: bytes) -> str:
+    """The key, relative to the client's prefix."""
+    key = body.get("key") or base64.b64decode(body.get("key_b64") or "")
+    return key_text(key_bytes(key).removeprefix(prefix) if prefix else key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,13 +81,22 @@ class Entry:
         return json.loads(self.value)
 
     @classmethod
-    def _parse(cls, body: _schema.Envelope | _schema.WatchEvent) -> Self:
+    def _parse(cls, body: _schema.Envelope | _schema.WatchEvent, prefix: bytes) -> Self:
+        return cls._of(_key_of(body, prefix), body["mod_revision"], body)
+
+    @classmethod
+    def _of(
+        cls,
+        key: str,
+        revision: int,
+        body: _schema.Envelope | _schema.WatchEvent | _schema.WatchPrev | _schema.PastChange,
+    ) -> Self:
         value = body.get("value") or ""
         return cls(
-            _key_of(body),
+            key,
             base64.b64decode(value) if body.get("encoding") == "base64" else value.encode(),
             body.get("content_type") or "",
-            body["mod_revision"],
+            revision,
             body.get("create_revision") or 0,
             body.get("version") or 0,
             body.get("lease"),
@@ -97,10 +109,34 @@ class Change:
     entry: Entry | None
     """None if the key was deleted."""
     reason: Literal["request", "ttl", "lease"]
+    previous: Entry | None = None
+    """The entry before the change, in a cache's callback and in a watch with `previous=True`."""
 
     @classmethod
-    def _parse(cls, body: _schema.WatchEvent) -> Self:
-        return cls(_key_of(body), Entry._parse(body) if body["type"] == "put" else None, body["reason"])
+    def _parse(cls, body: _schema.WatchEvent, prefix: bytes) -> Self:
+        key = _key_of(body, prefix)
+        entry = Entry._of(key, body["mod_revision"], body) if body["type"] == "put" else None
+        previous = body.get("prev")
+        return cls(key, entry, body["reason"], Entry._of(key, previous["mod_revision"], previous) if previous else None)
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """A change in a key's history."""
+
+    revision: int
+    entry: Entry | None
+    """None if the key was deleted."""
+    reason: Literal["request", "ttl", "lease"]
+    by: str | None
+    """The token, user or certificate that made the change."""
+    changed_at: datetime | None
+
+    @classmethod
+    def _parse(cls, key: str, body: _schema.PastChange) -> Self:
+        entry = Entry._of(key, body["revision"], body) if body["type"] == "put" else None
+        at = body.get("at")
+        return cls(body["revision"], entry, body["reason"], body.get("by"), datetime.fromisoformat(at) if at else None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,8 +150,11 @@ class Event:
 class Snapshot(Mapping[str, Entry]):
     """An immutable mapping from full keys to their entries at one revision."""
 
-    def __init__(self, revision: int, entries: Mapping[str, Entry]) -> None:
+    def __init__(self, revision: int, entries: Mapping[str, Entry], more: bool = False) -> None:
         self.revision = revision
+        self.more = more
+        """Whether a listing's `limit` omitted keys."""
+        self._origin: str | None = None
         self._entries = entries
 
     def __getitem__(self, key: Key) -> Entry:

@@ -1,21 +1,24 @@
 # Generated from _async/cache.py by generate.py. Do not edit.
 """A copy of a prefix in memory, which a watch keeps current."""
 
-import threading
-from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import Callable
 
 from .._clock import now
-from .._errors import Closed, Compacted, Error
-from .._values import Entry, Event, Key, Snapshot, key_text
+from .._errors import Closed, Compacted, Error, log
+from .._mirror import Mirror
+from .._process import mutex
+from .._values import Event, Key
 from .keys import Keys
-from .runtime import Signal, Task, check_cancelled, sleep
-from .transport import Resource, Transport, log
-from .watch import Watch
+from .runtime import Signal, Task, caller, check_cancelled, sleep
+from .scope import Resource, Scope, call_back, check_callback
+from .watch import Feed
 
 _PAUSE = 0.5
+# A new child may be about to call exec, or to close all of its descriptors.
+_PAUSE_AFTER_FORK = 0.05
 
 
-class Cache(Resource, Mapping[str, Entry]):
+class Cache(Resource, Mirror):
     """A read-only mapping from full keys to entries. Reads never wait for the network.
 
     Each lookup or iteration shows one revision. Use `snapshot` to read several keys at the same one.
@@ -24,120 +27,119 @@ class Cache(Resource, Mapping[str, Entry]):
 
     __hash__ = object.__hash__
 
-    def __init__(self, transport: Transport, prefix: Key) -> None:
-        super().__init__(transport)
+    def __init__(self, scope: Scope, prefix: Key, on_change: Callable[[Event], object] | None) -> None:
+        check_callback("on_change", on_change)
+        Resource.__init__(self, scope)
+        Mirror.__init__(self)
         self._prefix = prefix
-        self._mutex = threading.Lock()
-        self._entries: dict[str, Entry] = {}
-        # Whether a snapshot uses `_entries`, so that the next change must copy them.
-        self._is_shared = False
-        self._revision = 0
-        self._listed_at = 0.0
-        self._watch = Watch(transport, "prefix", prefix, 0)
+        self._on_change = on_change
+        self._feed = Feed(scope, {}, None, None)
         self._error: Error | None = None
         self._changed = Signal()
         self._task: Task | None = None
 
     @property
-    def revision(self) -> int:
-        return self._revision
-
-    @property
     def age(self) -> float:
         """An upper bound on staleness: the cache has every write that was acknowledged more seconds ago."""
-        return now() - max(self._listed_at, self._watch._current_at)
+        self._resume()
+        return now() - self._feed.current_at
 
     @property
     def error(self) -> Error | None:
         """Why the cache cannot follow the cluster, if its last attempt failed."""
-        return self._error or self._watch._error
-
-    def snapshot(self) -> Snapshot:
-        with self._mutex:
-            self._is_shared = True
-            return Snapshot(self._revision, self._entries)
+        self._resume()
+        if not self._closed and self._task and not self._task.is_running:
+            return Error("the cache is not being updated, because its task or event loop has stopped")
+        return self._error or self._feed.error
 
     def wait_for(self, revision: int, timeout: float | None = None) -> bool:
         """Waits until the cache has a revision, such as that of a write to its prefix.
 
         Returns false after the timeout, or if the cache is closed first.
         """
-        self._changed.wait(lambda: self._closed or self._revision >= revision, timeout)
-        return self._revision >= revision
 
-    def __getitem__(self, key: Key) -> Entry:
-        with self._mutex:
-            return self._entries[key_text(key)]
+        def has_revision() -> bool:
+            # If the client has reached another cluster before the cache, their revisions are not comparable.
+            origin = self._feed.origin
+            return self._revision >= revision and (origin in (None, cluster, self._transport.clusters.current))
 
-    def __len__(self) -> int:
-        with self._mutex:
-            return len(self._entries)
+        cluster = self._transport.clusters.current
+        self._resume()
+        self._visits.pop(caller(), None)
+        self._changed.wait(lambda: self._closed or has_revision(), timeout)
+        return has_revision()
 
-    def __iter__(self) -> Iterator[str]:
-        return iter(self.snapshot())
+    def _caller(self) -> object:
+        return caller()
 
-    def keys(self) -> KeysView[str]:
-        return self.snapshot().keys()
-
-    def values(self) -> ValuesView[Entry]:
-        return self.snapshot().values()
-
-    def items(self) -> ItemsView[str, Entry]:
-        return self.snapshot().items()
+    def _resume(self) -> None:
+        with mutex():
+            if not self._closed and (orphan := self._task) and orphan.is_left_behind:
+                self._task = None
+                orphan.cancel()
+                self._replace_feed(self._feed.origin, self._feed.current_at)
+                pause = _PAUSE_AFTER_FORK if orphan.home.is_inherited else 0
+                self._task = Task(lambda: self._follow(pause), "mmapd cache")
 
     def _start(self) -> None:
         self._list()
-        self._task = Task(self._follow, "mmapd cache")
+        self._task = Task(lambda: self._follow(0), "mmapd cache")
 
     def _stop(self) -> None:
         self._changed.notify()
+        self._feed.stop()
         if self._task:
             self._task.cancel()
-            self._watch.close()
             self._task.join()
-            # The task may have replaced the watch meanwhile.
-            self._watch.close()
 
-    def _list(self) -> None:
+    def _replace_feed(self, origin: str | None, current_at: float) -> None:
+        feed = Feed(self._scope, {"prefix": self._scope.full(self._prefix)}, self._revision, origin)
+        feed.current_at = current_at
+        self._feed.stop()
+        self._feed = feed
+
+    def _list(self) -> Event:
         asked = now()
-        listed = Keys(self._transport).list(self._prefix)
-        with self._mutex:
-            self._entries = dict(listed)
-            self._is_shared = False
-            self._revision = listed.revision
-        self._listed_at = asked
-        self._watch = Watch(self._transport, "prefix", self._prefix, listed.revision)
-        self._changed.notify()
+        listed = Keys(self._scope).list(self._prefix)
+        check_cancelled()
+        with mutex():
+            difference = self._replace(listed)
+            self._replace_feed(listed._origin, asked)
+        return difference
 
-    def _apply(self, event: Event) -> None:
-        with self._mutex:
-            if event.changes and self._is_shared:
-                self._entries = self._entries.copy()
-                self._is_shared = False
-            for change in event.changes:
-                if change.entry:
-                    self._entries[change.key] = change.entry
-                else:
-                    self._entries.pop(change.key, None)
-            self._revision = event.revision
-        self._changed.notify()
-
-    def _follow(self) -> None:
+    def _follow(self, pause: float) -> None:
+        sleep(pause)
         must_list = False
-        while True:
-            check_cancelled()
+        while not self._closed:
             try:
                 if must_list:
-                    self._list()
+                    self._publish(self._list())
                     must_list = False
-                else:
-                    self._apply(self._watch._reader.call())
-                self._error = None
+                self._consume(self._feed)
             except Closed:
                 return
-            except Error as error:
-                must_list = must_list or isinstance(error, Compacted)
-                if not self._error and not isinstance(error, Compacted):
-                    log.warning("the cache of %r is not being updated: %s", self._prefix, error)
-                self._error = error
+            except Exception as error:
+                is_expected = isinstance(error, Error)
+                is_news = not self._error or isinstance(self._error, Compacted)
+                must_list = must_list or isinstance(error, Compacted) or not is_expected
+                if not isinstance(error, Compacted) and is_news and not self._closed:
+                    log.warning(
+                        "the cache of %r is not being updated: %s", self._prefix, error, exc_info=not is_expected
+                    )
+                self._error = error if isinstance(error, Error) else Error(repr(error))
                 sleep(_PAUSE)
+
+    def _consume(self, feed: Feed) -> None:
+        try:
+            while not self._closed:
+                event = feed.read()
+                check_cancelled()
+                self._publish(self._apply(event))
+        finally:
+            feed.disconnect()
+
+    def _publish(self, event: Event) -> None:
+        self._error = None
+        self._changed.notify()
+        if self._on_change and event.changes:
+            call_back(self._on_change, event)

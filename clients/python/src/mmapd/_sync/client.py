@@ -1,17 +1,21 @@
 # Generated from _async/client.py by generate.py. Do not edit.
 """The client."""
 
+import copy
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Self
 
-from .._config import File, node_urls, resolve
-from .._values import Key, Value
+from .._config import node_urls, resolve
+from .._credentials import File, Reloaded, Token, tls_from, token_from
+from .._protocol import Query, flag
+from .._values import Event, Key, Value
 from .cache import Cache
 from .keys import Keys
 from .leases import Lease, Registration
 from .locks import Lock, Observer, acquire
 from .runtime import opener
+from .scope import Scope
 from .transport import Transport
 from .watch import Watch
 
@@ -22,68 +26,119 @@ class Client(Keys):
     All times are in seconds. `timeout` limits one attempt at one node, and no retry starts after `deadline`.
     `timeout` must not exceed the server's `limits.max_timeout`.
     A watch leaves a node that is silent for `idle_timeout`, which must exceed the server's `watch.progress`.
+    Requests queue for `max_connections`; watches, leases and waits for locks use further connections.
+    `token` may be a function, which is called before each attempt. It takes precedence over `token_file`.
     """
 
     def __init__(
         self,
         endpoints: str | Sequence[str],
         *,
-        token: str | None = None,
-        tls: ssl.SSLContext | None = None,
+        token: Token | None = None,
+        token_file: File | None = None,
+        tls: ssl.SSLContext | Reloaded[ssl.SSLContext] | None = None,
         timeout: float = 5,
         deadline: float = 30,
         idle_timeout: float = 30,
+        max_connections: int = 32,
     ) -> None:
         urls = node_urls(endpoints, "https" if tls else "http")
-        super().__init__(Transport(urls, token, tls, timeout, deadline, idle_timeout))
+        transport = Transport(
+            urls,
+            token or (token_from(token_file) if token_file else ""),
+            _tls_source(tls, urls),
+            timeout=timeout,
+            deadline=deadline,
+            idle_timeout=idle_timeout,
+            max_connections=max_connections,
+        )
+        super().__init__(Scope(transport))
+
+    def scoped(self, prefix: Key) -> Self:
+        """Returns a client whose keys and lock names are relative to a prefix, in arguments and in results.
+
+        It shares this client's connections. Closing it closes only what it has opened.
+        """
+        client = copy.copy(self)
+        client._scope = Scope(self._transport, self._scope.full(prefix), self._scope)
+        return client
 
     @opener
-    def watch(self, prefix: Key = "", *, after: int | None = None) -> Watch:
-        """Watches a prefix from now on, or after a revision that was read earlier."""
-        return Watch(self._transport, "prefix", prefix, after)._open()
+    def watch(self, prefix: Key = "", *, after: int | None = None, previous: bool = False) -> Watch:
+        """Watches a prefix from now on, or after a revision that was read earlier.
+
+        With `previous`, each change also has the entry that it replaced or deleted.
+        """
+        query: Query = {"prefix": self._scope.full(prefix), "prev": flag(previous)}
+        return Watch(self._scope, query, after, self._origin(after))._open()
 
     @opener
-    def watch_key(self, key: Key, *, after: int | None = None) -> Watch:
+    def watch_key(self, key: Key, *, after: int | None = None, previous: bool = False) -> Watch:
         """Like `watch`, for a single key."""
-        return Watch(self._transport, "key", key, after)._open()
+        query: Query = {"key": self._scope.full(key), "prev": flag(previous)}
+        return Watch(self._scope, query, after, self._origin(after))._open()
 
     @opener
-    def cache(self, prefix: Key) -> Cache:
-        """Reads a prefix into memory, and follows its changes in the background."""
-        return Cache(self._transport, prefix)._open()
+    def cache(self, prefix: Key, *, on_change: Callable[[Event], object] | None = None) -> Cache:
+        """Reads a prefix into memory, and follows its changes in the background.
+
+        `on_change` gets each event after the cache has applied it, and the cache waits until it returns.
+        If the cache has to list its keys again, one event has the whole difference.
+        """
+        return Cache(self._scope, prefix, on_change)._open()
 
     @opener
-    def lease(self, ttl: float = 10) -> Lease:
+    def lease(self, ttl: float = 10, *, on_lost: Callable[[Lease], object] | None = None) -> Lease:
         """Creates a lease, and renews it in the background. Attach keys with `put(..., lease=lease.id)`."""
-        return Lease(self._transport, ttl)._open()
+        return Lease(self._scope, ttl, on_lost=on_lost)._open()
 
     @opener
     def register(self, key: Key, value: Value, *, ttl: float = 10) -> Registration:
         """Keeps a key in the cluster until the registration is closed, or until `ttl` after this process dies."""
-        return Registration(self._transport, key, value, ttl)._open()
+        return Registration(self._scope, key, value, ttl)._open()
 
     @opener
-    def lock(self, name: Key, *, ttl: float = 10, timeout: float | None = None, owner: str | None = None) -> Lock:
+    def lock(
+        self,
+        name: Key,
+        *,
+        ttl: float = 10,
+        timeout: float | None = None,
+        owner: str | None = None,
+        strict: bool = False,
+        on_lost: Callable[[Lock], object] | None = None,
+    ) -> Lock:
         """Acquires a lock, and renews it in the background. Locks are fair and not reentrant.
 
         Raises Conflict if another client still holds the lock after `timeout`; 0 does not wait.
         `owner` describes the holder in `mmapctl lock ls`, by default with the host name and process ID.
+        If the lock is lost, `on_lost` runs in the background. With `strict`, the `with` block also raises LockLost at
+        its end.
         """
-        return acquire(self._transport, name, ttl, timeout, owner)
+        return acquire(self._scope, name, ttl, timeout, strict=strict, on_lost=on_lost, owner=owner)
 
     @opener
-    def elect(self, name: Key, value: Value, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+    def elect(
+        self,
+        name: Key,
+        value: Value,
+        *,
+        ttl: float = 10,
+        timeout: float | None = None,
+        strict: bool = False,
+        on_lost: Callable[[Lock], object] | None = None,
+    ) -> Lock:
         """Waits to become the leader, who holds the lock `name` and keeps `value` in the key `name`."""
-        return acquire(self._transport, name, ttl, timeout, None, (value,))
+        return acquire(self._scope, name, ttl, timeout, strict=strict, on_lost=on_lost, proclaim=(value,))
 
     @opener
     def observe(self, name: Key) -> Observer:
         """Follows the leader of an election."""
-        return Observer(self._transport, name)._open()
+        return Observer(self._scope, name)._open()
 
     def close(self) -> None:
         """Closes the client with all of its watches, caches, leases, registrations and locks."""
-        self._transport.close()
+        self._scope.close()
 
     def __enter__(self) -> Self:
         return self
@@ -92,22 +147,42 @@ class Client(Keys):
         self.close()
 
 
+def _tls_source(tls: ssl.SSLContext | Reloaded[ssl.SSLContext] | None, urls: list[str]) -> Reloaded[ssl.SSLContext]:
+    if isinstance(tls, Reloaded):
+        return tls
+    if tls is None and any(url.startswith("https:") for url in urls):
+        return tls_from(None, "", None, None)
+    return Reloaded(lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if tls is None else tls)
+
+
 def connect(
     endpoints: str | Sequence[str] | None = None,
     *,
     context: str | None = None,
-    token: str | None = None,
+    token: Token | None = None,
+    token_file: File | None = None,
     cacert: File | None = None,
     cert: File | None = None,
     key: File | None = None,
     timeout: float = 5,
     deadline: float = 30,
     idle_timeout: float = 30,
+    max_connections: int = 32,
 ) -> Client:
     """Creates a client. It connects with its first request.
 
-    Missing arguments come from MMAPD_ENDPOINTS, MMAPD_CONTEXT, MMAPD_TOKEN, MMAPD_CACERT, MMAPD_CERT and MMAPD_KEY,
-    and then from the context of `mmapctl login`. See `Client` for the timeouts.
+    Missing arguments come from MMAPD_ENDPOINTS, MMAPD_CONTEXT, MMAPD_TOKEN, MMAPD_TOKEN_FILE, MMAPD_CACERT,
+    MMAPD_CERT and MMAPD_KEY, and then from the context of `mmapctl login`. The files of the token and the certificates
+    are read again when they change. See `Client` for the other options.
     """
-    urls, token, tls = resolve(endpoints, context, token, cacert, cert, key)
-    return Client(urls, token=token, tls=tls, timeout=timeout, deadline=deadline, idle_timeout=idle_timeout)
+    urls, token, token_file, tls = resolve(endpoints, context, token, token_file, cacert, cert, key)
+    return Client(
+        urls,
+        token=token,
+        token_file=token_file,
+        tls=tls,
+        timeout=timeout,
+        deadline=deadline,
+        idle_timeout=idle_timeout,
+        max_connections=max_connections,
+    )

@@ -6,22 +6,28 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Literal, TypeVar
 
 from .. import _schema
-from .._clock import now
-from .._errors import NotFound, PreconditionFailed
-from .._protocol import Request, backoff, named
-from .._txn import Compare, Op, OpResult, TxnResult
-from .._values import JSON, Entry, Key, Snapshot, Value, duration, encode, key_bytes, to_json
+from .._clock import end_of, now
+from .._clusters import OTHER_CLUSTER
+from .._errors import Error, LockLost, NotFound, PreconditionFailed, log
+from .._protocol import Request, backoff, flag, key_range, named
+from .._txn import Compare, Op, Transaction, TxnResult
+from .._values import JSON, Entry, Key, Snapshot, Value, Version, duration, encode, key_bytes, key_text, to_json
 from .runtime import sleep
-from .transport import Transport
+from .scope import Scope
+from .transport import Reply
 
 T = TypeVar("T")
 
 
 class Keys:
-    """The operations that a client and a held lock share. A lock's writes are fenced."""
+    """The operations that a client and a held lock share. A lock's writes are fenced.
 
-    def __init__(self, transport: Transport) -> None:
-        self._transport = transport
+    A call's `timeout` replaces the client's deadline, and includes the wait for a connection.
+    """
+
+    def __init__(self, scope: Scope) -> None:
+        self._scope = scope
+        self._transport = scope.transport
 
     def get(
         self,
@@ -29,14 +35,13 @@ class Keys:
         *,
         revision: int | None = None,
         consistency: Literal["linearizable", "lease", "stale"] | None = None,
+        timeout: float | None = None,
     ) -> Entry | None:
         """Reads a key, optionally at an earlier revision. Returns None if it does not exist."""
-        try:
-            return Entry._parse(
-                self._transport.send(named("GET", "keys", key, revision=revision, consistency=consistency))
-            )
-        except NotFound:
-            return None
+        request = named("GET", "keys", self._scope.full(key), revision=revision, consistency=consistency)
+        request.origin = self._origin(revision)
+        entry, _ = self._get(request, end_of(timeout))
+        return entry
 
     def put(
         self,
@@ -48,44 +53,84 @@ class Keys:
         lease: int | None = None,
         content_type: str | None = None,
         idempotency_key: str | None = None,
+        timeout: float | None = None,
     ) -> int:
         """Writes a key, and returns the new revision.
 
         Raises PreconditionFailed if `if_revision` is not the key's revision; 0 means that the key must not exist.
         """
-        request = named("PUT", "keys", key, ttl=None if ttl is None else duration(ttl), lease=lease)
-        request.body, kind = encode(value)
-        request.headers["content-type"] = content_type or kind
-        written: _schema.Written = self._write(request, idempotency_key, if_revision)
+        request = self._put_request(key, value, ttl, lease, content_type)
+        written: _schema.Written = (self._write(request, end_of(timeout), idempotency_key, if_revision)).json()
         return written["revision"]
 
-    def delete(self, key: Key, *, if_revision: int | None = None, idempotency_key: str | None = None) -> bool:
+    def swap(
+        self,
+        key: Key,
+        value: Value,
+        *,
+        if_revision: int | None = None,
+        ttl: float | None = None,
+        lease: int | None = None,
+        content_type: str | None = None,
+        idempotency_key: str | None = None,
+        timeout: float | None = None,
+    ) -> Entry | None:
+        """Like `put`, but returns the entry that it replaced."""
+        request = self._put_request(key, value, ttl, lease, content_type)
+        return self._write_for_previous(key, request, end_of(timeout), idempotency_key, if_revision)
+
+    def delete(
+        self,
+        key: Key,
+        *,
+        if_revision: int | None = None,
+        idempotency_key: str | None = None,
+        timeout: float | None = None,
+    ) -> bool:
         """Deletes a key, and returns whether it existed."""
-        deleted: _schema.Deleted = self._write(named("DELETE", "keys", key), idempotency_key, if_revision)
+        request = named("DELETE", "keys", self._scope.full(key))
+        deleted: _schema.Deleted = (self._write(request, end_of(timeout), idempotency_key, if_revision)).json()
         return deleted["deleted"] > 0
 
-    def delete_prefix(self, prefix: Key, *, idempotency_key: str | None = None) -> int:
+    def pop(
+        self,
+        key: Key,
+        *,
+        if_revision: int | None = None,
+        idempotency_key: str | None = None,
+        timeout: float | None = None,
+    ) -> Entry | None:
+        """Like `delete`, but returns the entry that it deleted."""
+        request = named("DELETE", "keys", self._scope.full(key))
+        return self._write_for_previous(key, request, end_of(timeout), idempotency_key, if_revision)
+
+    def delete_prefix(self, prefix: Key, *, idempotency_key: str | None = None, timeout: float | None = None) -> int:
         """Atomically deletes all keys with a prefix, which must not be empty. Returns their number."""
-        deleted: _schema.Deleted = self._write(
-            Request("DELETE", "/v1/keys", {"prefix": key_bytes(prefix)}), idempotency_key
-        )
+        # An empty prefix stays empty in a scope too, so that the server rejects it.
+        request = Request("DELETE", "/v1/keys", {"prefix": key_bytes(prefix) and self._scope.full(prefix)})
+        deleted: _schema.Deleted = (self._write(request, end_of(timeout), idempotency_key)).json()
         return deleted["deleted"]
 
-    def update(self, key: Key, change: Callable[[Any], T]) -> T:
+    def update(self, key: Key, change: Callable[[Any], T], *, timeout: float | None = None) -> T:
         """Replaces a JSON value with `change(value)` by compare-and-swap, and returns the new value.
 
         `change` gets None for a missing key, and runs again after each conflict. The key keeps its TTL or lease.
         After an error with `may_have_applied`, another call may apply the change a second time.
         """
-        end = now() + self._transport.deadline
+        end = end_of(timeout)
+        last_start = now() + self._transport.deadline if timeout is None else end
         for conflicts in itertools.count():
-            entry = self.get(key)
-            value = change(entry.json() if entry else None)
+            entry, origin = self._get(named("GET", "keys", self._scope.full(key)), end)
+            value = _changed(entry, change)
             unchanged = Compare.revision(key, "==", entry.revision if entry else 0)
             put = Op.put(key, to_json(value), content_type=JSON, keep_lifetime=entry is not None)
-            if (self.txn([unchanged], [put])).succeeded:
-                return value
-            if now() >= end:
+            try:
+                if self._run(Transaction([unchanged], [put], [], self._scope.prefix), origin, end, None):
+                    return value
+            except PreconditionFailed as error:
+                if error.code != OTHER_CLUSTER or error.may_have_applied or isinstance(error, LockLost):
+                    raise
+            if now() >= last_start:
                 break
             sleep(backoff(conflicts) / 8)
         raise PreconditionFailed(f"other clients kept changing {key!r} until the deadline")
@@ -97,51 +142,185 @@ class Keys:
         otherwise: Iterable[Op] = (),
         *,
         idempotency_key: str | None = None,
+        timeout: float | None = None,
     ) -> TxnResult:
-        """Atomically runs `then` if all comparisons hold, and `otherwise` if not."""
-        body: _schema.TxnRequest = {
-            "if": [compare._body for compare in when],
-            "then": [op._body for op in then],
-            "else": [op._body for op in otherwise],
-        }
-        request = Request("POST", "/v1/txn", body=to_json(body))
-        is_read = all("get" in step for step in body["then"] + body["else"])
-        answer: _schema.TxnAnswer = self._transport.send(request) if is_read else self._write(request, idempotency_key)
-        return TxnResult(answer["succeeded"], answer["revision"], [OpResult._parse(one) for one in answer["results"]])
+        """Atomically runs `then` if all comparisons hold, and `otherwise` if not. The result is true if they held."""
+        transaction = Transaction(when, then, otherwise, self._scope.prefix)
+        origin = self._origin(transaction.revision, transaction.lease)
+        return self._run(transaction, origin, end_of(timeout), idempotency_key)
 
     def scan(
-        self, prefix: Key = "", *, reverse: bool = False, keys_only: bool = False, revision: int | None = None
+        self,
+        prefix: Key = "",
+        *,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        revision: int | None = None,
+        timeout: float | None = None,
     ) -> Iterator[Entry]:
-        """Iterates over a prefix in byte order and at one revision, with one page in memory."""
-        query = {
-            "prefix": key_bytes(prefix),
-            "order": "desc" if reverse else None,
-            "keys_only": "true" if keys_only else None,
-        }
-        request = Request("GET", "/v1/keys", {**query, "revision": revision})
+        """Like `list`, but iterates with one page in memory. `timeout` applies to each page."""
+        request = self._listing(prefix, start, end, revision, limit=limit, reverse=reverse, keys_only=keys_only)
         more = True
         while more:
-            page = self._next_page(request)
-            more = page["more"]
+            page = self._next_page(request, end_of(timeout))
+            more = page["more"] and request.query["limit"] != 0
             for item in page["items"]:
-                yield Entry._parse(item)
+                yield Entry._parse(item, self._scope.prefix)
 
-    def list(self, prefix: Key = "", *, revision: int | None = None) -> Snapshot:
-        """Reads all keys with a prefix, in byte order and at one revision."""
-        request = Request("GET", "/v1/keys", {"prefix": key_bytes(prefix), "revision": revision})
+    def list(
+        self,
+        prefix: Key = "",
+        *,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> Snapshot:
+        """Reads the keys with a prefix, in byte order and at one revision.
+
+        `start` and `end` are whole keys that narrow the range; `end` is exclusive. `limit` must be at least 1.
+        """
+        request = self._listing(prefix, start, end, revision, limit=limit, reverse=reverse, keys_only=keys_only)
+        until = end_of(timeout)
         entries: dict[str, Entry] = {}
         while True:
-            page = self._next_page(request)
-            entries.update((entry.key, entry) for entry in map(Entry._parse, page["items"]))
-            if not page["more"]:
-                return Snapshot(page["revision"], entries)
+            page = self._next_page(request, until)
+            for item in page["items"]:
+                entry = Entry._parse(item, self._scope.prefix)
+                entries[entry.key] = entry
+            if not page["more"] or request.query["limit"] == 0:
+                listed = Snapshot(page["revision"], entries, page["more"])
+                listed._origin = request.origin
+                return listed
 
-    def _next_page(self, request: Request) -> _schema.Page:
-        page: _schema.Page = self._transport.send(request)
-        request.query = {**request.query, "cursor": page.get("next")}
+    def count(
+        self,
+        prefix: Key = "",
+        *,
+        start: Key | None = None,
+        end: Key | None = None,
+        revision: int | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Counts the keys that `list` would read."""
+        request = self._listing(prefix, start, end, revision)
+        request.query["count_only"] = "true"
+        return (self._next_page(request, end_of(timeout)))["count"]
+
+    def history(
+        self, key: Key, *, limit: int | None = None, before: int | None = None, timeout: float | None = None
+    ) -> Iterator[Version]:
+        """Iterates over a key's retained changes, newest first, optionally only those before a revision."""
+        request = named("GET", "history", self._scope.full(key), limit=limit, before=before)
+        request.origin = self._origin(before)
+        more = True
+        while more:
+            reply = self._send(request, end_of(timeout))
+            page: _schema.Past = reply.json()
+            request.advance(reply.cluster, len(page["items"]), before=page.get("next_before"))
+            more = page["more"] and request.query["limit"] != 0
+            for item in page["items"]:
+                yield Version._parse(key_text(key), item)
+
+    def _origin(self, revision: int | None, lease: int | None = None) -> str | None:
+        """The cluster that the caller's numbers came from."""
+        current = self._transport.clusters.current
+        if lease:
+            return self._transport.lease_origins.get(lease) or current
+        return current if revision else None
+
+    def _put_request(
+        self, key: Key, value: Value, ttl: float | None, lease: int | None, content_type: str | None
+    ) -> Request:
+        request = named("PUT", "keys", self._scope.full(key), ttl=None if ttl is None else duration(ttl), lease=lease)
+        request.body, kind = encode(value)
+        request.headers["content-type"] = content_type or kind
+        request.origin = self._origin(None, lease)
+        return request
+
+    def _listing(
+        self,
+        prefix: Key,
+        start: Key | None,
+        end: Key | None,
+        revision: int | None,
+        *,
+        limit: int | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+    ) -> Request:
+        full = self._scope.full
+        query = key_range(full(prefix), None if start is None else full(start), None if end is None else full(end))
+        query.update(revision=revision, limit=limit, order="desc" if reverse else None, keys_only=flag(keys_only))
+        return Request("GET", "/v1/keys", query, origin=self._origin(revision))
+
+    def _next_page(self, request: Request, end: float) -> _schema.Page:
+        reply = self._send(request, end)
+        page: _schema.Page = reply.json()
+        request.advance(reply.cluster, len(page["items"]), cursor=page.get("next"))
         return page
 
-    def _write(self, request: Request, idempotency_key: str | None, if_revision: int | None = None) -> Any:
+    def _get(self, request: Request, end: float) -> tuple[Entry | None, str | None]:
+        """Also returns the cluster that responded."""
+        try:
+            reply = self._send(request, end)
+        except NotFound as error:
+            return None, error._cluster
+        return Entry._parse(reply.json(), self._scope.prefix), reply.cluster
+
+    def _run(self, transaction: Transaction, origin: str | None, end: float, idempotency_key: str | None) -> TxnResult:
+        request = Request("POST", "/v1/txn", body=transaction.encode(), origin=origin)
+        reply = self._send(request, end) if transaction.is_read else self._write(request, end, idempotency_key)
+        return transaction.result(reply.json())
+
+    def _write_for_previous(
+        self, key: Key, request: Request, end: float, idempotency_key: str | None, if_revision: int | None
+    ) -> Entry | None:
+        request.query["prev"] = "true"
+        reply = self._write(request, end, idempotency_key, if_revision)
+        result: _schema.Written | _schema.Deleted = reply.json()
+        if previous := result.get("prev"):
+            return Entry._parse(previous, self._scope.prefix)
+        if "mmapd-without-values" not in reply.response.headers:
+            return None
+        # The response to a retry omits large values.
+        read = named("GET", "keys", self._scope.full(key), revision=result["revision"] - 1)
+        read.origin = reply.cluster
+        try:
+            entry, _ = self._get(read, end)
+        except Error as error:
+            error.may_have_applied = True
+            error.idempotency_key = request.headers["idempotency-key"]
+            raise
+        return entry
+
+    def _write(
+        self, request: Request, end: float, idempotency_key: str | None = None, if_revision: int | None = None
+    ) -> Reply:
         if if_revision is not None:
             request.headers.update({"if-match": f'"{if_revision}"'} if if_revision else {"if-none-match": "*"})
-        return self._transport.send(request.as_write(idempotency_key))
+        request.origin = request.origin or self._origin(if_revision)
+        request.if_other_cluster = PreconditionFailed
+        return self._send(request.as_write(idempotency_key), end)
+
+    def _send(self, request: Request, end: float) -> Reply:
+        self._scope.check_open()
+        request.end = end
+        return self._transport.send(request)
+
+
+def _changed(entry: Entry | None, change: Callable[[Any], T]) -> T:
+    argument = entry.json() if entry else None
+    value = change(argument)
+    if value is None and entry and isinstance(argument, dict | list):
+        # Not `!=`, for which True equals 1.
+        if repr(argument) != repr(entry.json()):
+            raise TypeError("the function of `update` changed its argument and returned None; return the new value")
+        log.warning("the function of `update` returned None, so %r is replaced with null", entry.key)
+    return value

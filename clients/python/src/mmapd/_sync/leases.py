@@ -2,29 +2,48 @@
 """Leases that are renewed in the background, and keys that live on them."""
 
 import math
+from collections.abc import Callable
 
 from .. import _schema
-from .._clock import now
-from .._errors import Error, NotFound, Unavailable
-from .._protocol import Request
+from .._clock import end_of, now
+from .._errors import ConfigError, Error, NotFound, PreconditionFailed, Unauthenticated, Unavailable, log
+from .._process import mutex
+from .._protocol import Request, escape, named
 from .._values import Key, Value, duration, encode, to_json
-from .keys import Keys
-from .runtime import Signal, Task, sleep
-from .transport import Resource, Transport, log
+from .runtime import Signal, Task, here, sleep, uninterrupted
+from .scope import Resource, Scope, call_back, check_callback
+from .transport import Reply
 
 # The part of the TTL for which the client relies on a renewal. The rest covers late timers and clock drift.
 _TRUSTED = 0.95
 # Timers stop while the machine is suspended, so waits look at the clock this often.
 _STEP = 0.25
+# How long closing waits for `on_lost`, which may itself be waiting for the holder to finish.
+_CALLBACK_PATIENCE = 1.0
 
 
 class _Renewed(Resource):
-    def __init__(self, transport: Transport, ttl: float) -> None:
-        super().__init__(transport)
+    """Only the process that created a lease renews or revokes it."""
+
+    def __init__(self, scope: Scope, ttl: float) -> None:
+        super().__init__(scope)
         self._ttl = ttl
         self._id = 0
+        self._origin: str | None = None
         self._valid_until = -math.inf
+        # Headers that make a renewal also check the lease's lock or key.
+        self._checks: dict[str, str] = {}
+        self._key_state: str | None = None
         self._task: Task | None = None
+
+    def _send(self, request: Request) -> Reply:
+        """Sends a request that names the lease. In another cluster, its ID would be somebody else's."""
+        request.queued = False
+        request.origin = self._origin
+        request.if_other_cluster = NotFound
+        reply = self._transport.send(request)
+        self._origin = self._origin or reply.cluster
+        return reply
 
     def _share_of(self, seconds: float) -> float:
         """A timeout that leaves time to try every node."""
@@ -37,7 +56,8 @@ class _Renewed(Resource):
             asked = now()
             body = to_json({"ttl": duration(self._ttl)})
             request = Request("POST", "/v1/leases", body=body, timeout=self._share_of(self._ttl), deadline=deadline)
-            lease: _schema.LeaseMade = self._transport.send(request.as_write())
+            self._origin = None
+            lease: _schema.LeaseMade = (self._send(request.as_write())).json()
             self._id = lease["id"]
             if now() - asked < self._ttl / 3:
                 return asked + self._ttl * _TRUSTED
@@ -46,20 +66,24 @@ class _Renewed(Resource):
             except NotFound:
                 continue
 
-    def _renew(self, left: float, deadline: float | None) -> float:
-        """Renews the lease, and returns until when it is valid."""
+    def _renew(self, left: float, deadline: float | None, until: float = math.inf) -> float:
+        """Renews the lease, and returns until when it is valid. No attempt lasts beyond `until`."""
         end = now() + (self._transport.deadline if deadline is None else deadline)
-        request = Request("POST", f"/v1/leases/{self._id}/keepalive", timeout=self._share_of(left), deadline=0)
+        path = f"/v1/leases/{self._id}/keepalive"
+        request = Request("POST", path, headers=self._checks, timeout=self._share_of(left), deadline=0, end=until)
         while True:
             asked = now()
             try:
-                self._transport.send(request)
-            except Unavailable as error:
-                pause = max(error.retry_after, min(self._ttl / 50, _STEP))
-                if now() + pause >= end:
+                reply = self._send(request)
+            except (Unavailable, ConfigError, Unauthenticated) as error:
+                # Credentials from a file or a callback may be replaced in time.
+                is_final = isinstance(error, Unauthenticated) and isinstance(self._transport.token, str)
+                pause = max(error.retry_after if isinstance(error, Unavailable) else 0, min(self._ttl / 50, _STEP))
+                if is_final or now() + pause >= end:
                     raise
                 sleep(pause)
             else:
+                self._key_state = reply.response.headers.get("mmapd-key-state")
                 return asked + self._ttl * _TRUSTED
 
     def _sleep_until_due(self) -> None:
@@ -78,12 +102,12 @@ class _Renewed(Resource):
 
     def _revoke(self) -> None:
         lease, self._id = self._id, 0
-        if not lease:
+        if not lease or self._home.is_inherited:
             return
         deadline = min(self._ttl, self._transport.timeout)
         request = Request("DELETE", f"/v1/leases/{lease}", timeout=self._share_of(self._ttl), deadline=deadline)
         try:
-            self._transport.send(request.as_write())
+            self._send(request.as_write())
         except NotFound:
             pass
         except Error as error:
@@ -95,93 +119,181 @@ class Lease(_Renewed):
 
     id: int
 
-    def __init__(self, transport: Transport, ttl: float, deadline: float | None = None) -> None:
-        super().__init__(transport, ttl)
+    def __init__(
+        self,
+        scope: Scope,
+        ttl: float,
+        deadline: float | None = None,
+        on_lost: Callable[["Lease"], object] | None = None,
+    ) -> None:
+        check_callback("on_lost", on_lost)
+        super().__init__(scope, ttl)
         self._deadline = deadline
+        self._on_lost = on_lost
+        self._subject = "the lease"
         self._lost = False
+        # Why the lease was lost before it was closed.
+        self._loss: str | None = None
+        self._callback: Task | None = None
         self._changed = Signal()
 
     @property
     def lost(self) -> bool:
         """Turns true before the lease can have expired, or once it is known to be revoked, and stays true."""
-        if now() >= self._valid_until:
+        if now() >= self._valid_until or self._home.is_inherited:
             self._lost = True
         return self._lost
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until `lost` is true or the timeout has passed, and returns `lost`."""
-        end = math.inf if timeout is None else now() + timeout
+        end = end_of(timeout)
         while not self.lost and now() < end:
             self._changed.wait(lambda: self.lost, min(_STEP, min(end, self._valid_until) - now()))
         return self.lost
 
+    def close(self) -> None:
+        """Revokes the lease. It can be called repeatedly."""
+        if self._task and self.lost:
+            self._lose("it was not renewed in time")
+        super().close()
+
     def _start(self) -> None:
         self._valid_until = self._grant(self._deadline)
         self.id = self._id
+        self._subject = f"lease {self.id}"
+        self._transport.lease_origins[self.id] = self._origin
         self._task = Task(self._keep, "mmapd lease")
 
     def _stop(self) -> None:
-        self._lose()
-        super()._stop()
-
-    def _lose(self) -> None:
         self._lost = True
         self._changed.notify()
+        super()._stop()
+        if self._task:
+            self._transport.lease_origins.pop(self.id, None)
+        if self._callback:
+            self._callback.join(_CALLBACK_PATIENCE)
+
+    def _lose(self, cause: object) -> None:
+        """Reports the first loss, unless the lease was closed before."""
+        with mutex():
+            if self._closed or self._loss:
+                return
+            self._lost = True
+            if self._home.is_inherited:
+                self._loss = f"{self._subject} belongs to the parent process"
+                return
+            self._loss = f"{self._subject} may be lost: {cause}"
+        log.warning("%s", self._loss)
+        if (on_lost := self._on_lost) and here().is_running:
+            self._callback = Task(lambda: call_back(on_lost, self), "mmapd callback")
+        self._changed.notify()
+
+    def _check(self, patience: float = math.inf) -> None:
+        """Renews the lease, or learns that the lease or its lock is gone."""
+        left = min(self._valid_until - now(), patience)
+        try:
+            valid_until = self._renew(left, left, now() + left)
+        except NotFound as error:
+            self._lose(error)
+        except PreconditionFailed as error:
+            self._evict(error)
+        else:
+            if not self.lost:
+                self._valid_until = valid_until
+
+    def _evict(self, cause: Error) -> None:
+        """Gives up a lease whose lock is gone, so that a deposed leader's key disappears."""
+        self._lose(cause)
+        uninterrupted(self._revoke)
 
     def _keep(self) -> None:
         try:
             self._sleep_until_due()
             while not self.lost:
-                left = self._valid_until - now()
-                valid_until = self._renew(left, left)
-                if not self.lost:
-                    self._valid_until = valid_until
-                    self._sleep_until_due()
+                self._check()
+                self._sleep_until_due()
+            self._lose("it was not renewed in time")
         except Error as error:
-            if not self._closed:
-                log.warning("lease %d may be lost: %s", self.id, error)
+            self._lose(error)
         finally:
-            self._lose()
+            self._lose("its renewals have stopped")
 
 
 class Registration(_Renewed):
-    """A key that exists while this process lives. If its lease expires, the key is written again."""
+    """A key that exists while this process lives.
 
-    def __init__(self, transport: Transport, key: Key, value: Value, ttl: float) -> None:
-        super().__init__(transport, ttl)
+    The key is written again if the end of a lease takes it, but not if somebody deletes or overwrites it.
+    """
+
+    def __init__(self, scope: Scope, key: Key, value: Value, ttl: float) -> None:
+        super().__init__(scope, ttl)
         self._key = key
         self._value, self._content_type = encode(value)
+        self._is_written = False
+        self._is_replaced = False
+        self._is_deleted = False
 
     @property
     def active(self) -> bool:
-        """Whether the key was written, and its lease is certainly valid."""
-        return not self._closed and now() < self._valid_until
+        """Whether the key existed at the last renewal, and the lease is certainly valid."""
+        self._resume()
+        return self._is_written and not self._closed and not self._home.is_inherited and now() < self._valid_until
 
     def _start(self) -> None:
         self._register()
         self._task = Task(self._keep, "mmapd registration")
 
+    def _resume(self) -> None:
+        with mutex():
+            is_wanted = not (self._closed or self._is_deleted or self._home.is_inherited)
+            if is_wanted and self._task and self._task.is_left_behind:
+                self._task.cancel()
+                self._task = Task(self._keep, "mmapd registration")
+
     def _register(self) -> None:
+        self._checks = {}
+        request = named("PUT", "keys", self._scope.full(self._key))
+        request.headers["content-type"] = self._content_type
+        request.body = self._value
         # A lease is replaced only once it is gone. A delayed put could otherwise move the key to an abandoned one.
         valid_until = self._renew(self._ttl, None) if self._id else self._grant()
-        Keys(self._transport).put(self._key, self._value, lease=self._id, content_type=self._content_type)
+        request.query["lease"] = self._id
+        self._send(request.as_write())
+        self._checks = {"mmapd-check-key": escape(self._scope.full(self._key))}
         self._valid_until = valid_until
+        self._is_written = True
+        self._is_replaced = False
+
+    def _note_key_state(self) -> None:
+        state = self._key_state
+        if state == "missing":
+            # The history no longer has the cause.
+            state = "expired" if self._is_replaced else "deleted"
+        if state == "replaced" and not self._is_replaced:
+            log.warning("another client has overwritten the registered key %r", self._key)
+        if state in ("attached", "replaced"):
+            self._is_replaced = state == "replaced"
+        elif state in ("expired", "deleted"):
+            self._is_written = False
+            self._is_deleted = state == "deleted"
 
     def _keep(self) -> None:
-        is_written = True
-        while not self._closed:
-            self._sleep_until_due()
+        while not self._closed and not self._is_deleted:
             try:
-                if is_written:
+                if self._is_written:
+                    self._sleep_until_due()
                     self._valid_until = self._renew(self._ttl * 2 / 3, None)
+                    self._note_key_state()
                 else:
                     self._register()
-                    is_written = True
             except NotFound:
                 self._id = 0
-                self._valid_until = -math.inf
-                is_written = False
-            except Error as error:
+                self._is_written = False
+            except Exception as error:
                 if not self._closed:
-                    log.warning("the registration of %r is not being renewed: %s", self._key, error)
+                    is_bug = not isinstance(error, Error)
+                    log.warning("the registration of %r is not being renewed: %s", self._key, error, exc_info=is_bug)
                 sleep(self._ttl / 3)
+        if not self._closed:
+            log.warning("the registration of %r has ended, because the key was deleted", self._key)
+            uninterrupted(self._revoke)

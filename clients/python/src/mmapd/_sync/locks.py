@@ -4,90 +4,131 @@
 import math
 import os
 import socket
-from typing import Any, Self
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Self
 
 from .. import _schema
-from .._clock import now
-from .._errors import Compacted, Conflict, LockLost, NotFound, PreconditionFailed, Unavailable
+from .._clock import end_of, now
+from .._errors import Compacted, Conflict, Error, LockLost, NotFound, PreconditionFailed, Unavailable, recast
+from .._process import mutex
 from .._protocol import Request, escape, named
-from .._txn import Op
+from .._txn import Op, Transaction
 from .._values import Entry, Key, Value, duration, key_text, to_json
 from .keys import Keys
 from .leases import Lease
 from .runtime import sleep
-from .transport import Resource, Transport
+from .scope import Resource, Scope, check_callback
+from .transport import Reply
 from .watch import Watch
 
 
 class Lock(Keys):
     """A held lock. Writes through it raise LockLost, and change nothing, once the lock is no longer held."""
 
-    def __init__(self, transport: Transport, name: Key, token: int, lease: Lease) -> None:
-        super().__init__(transport)
+    def __init__(self, scope: Scope, name: Key, token: int, lease: Lease, strict: bool) -> None:
+        super().__init__(scope)
         self.name = key_text(name)
         self.token = token
         """The fencing token, which grows with each holder."""
         self.lease = lease
+        self._strict = strict
+        self._fence = {"mmapd-fence": f"{escape(scope.full(name))};{token}"}
+        self._is_entered = False
 
     @property
     def lost(self) -> bool:
-        """Turns true before the lock can have expired, and stays true."""
+        """Turns true before the lock can have expired, or at the first renewal after an eviction, and stays true."""
         return self.lease.lost
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until `lost` is true or the timeout has passed, and returns `lost`."""
         return self.lease.wait_lost(timeout)
 
-    def _write(self, request: Request, idempotency_key: str | None, if_revision: int | None = None) -> Any:
-        request.headers["mmapd-fence"] = f"{escape(self.name)};{self.token}"
+    def _guard(self, on_lost: Callable[["Lock"], object] | None) -> None:
+        """From now on, the lease's renewals check the lock, and its loss is reported as the lock's."""
+        self.lease._checks = self._fence
+        self.lease._subject = f"the lock {self.name!r}"
+        if on_lost:
+            self.lease._on_lost = lambda _: on_lost(self)
+
+    def _proclaim(self, value: Value) -> None:
+        request = self._put_request(self.name, value, None, self.lease.id, None)
+        request.queued = False
+        self._write(request, math.inf)
+
+    def _write(
+        self, request: Request, end: float, idempotency_key: str | None = None, if_revision: int | None = None
+    ) -> Reply:
+        if self.lease._home.is_inherited:
+            raise LockLost(f"the lock {self.name!r} belongs to the parent process")
+        request.headers.update(self._fence)
+        request.origin = self.lease._origin
         try:
-            return super()._write(request, idempotency_key, if_revision)
+            return super()._write(request, end, idempotency_key, if_revision)
         except PreconditionFailed as error:
-            # A condition and a fence fail with the same code.
-            if if_revision is not None and "the lock" not in str(error):
+            if if_revision is not None and error.reason == "condition":
                 raise
-            self.lease._lose()
-            lost = LockLost(*error.args)
-            vars(lost).update(vars(error))
-            raise lost from None
+            self.lease._evict(error)
+            raise recast(error, LockLost) from None
 
     def close(self) -> None:
         """Releases the lock."""
         self.lease.close()
 
     def __enter__(self) -> Self:
+        if self.lost:
+            self.close()
+            raise LockLost(self.lease._loss or f"the lock {self.name!r} was released; call `lock` for each `with`")
+        with mutex():
+            if self._is_entered:
+                raise Conflict(f"another block is using the lock {self.name!r}; call `lock` for each `with`")
+            self._is_entered = True
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, raised: object = None, *_: object) -> None:
+        try:
+            if (self._strict or self.lease._on_lost) and not raised and not self.lost:
+                # Finds an eviction since the last renewal.
+                with suppress(Error):
+                    self.lease._check(min(self._transport.timeout, (self.lease._valid_until - now()) / 2))
+        finally:
+            self.close()
+        if self._strict and self.lease._loss and not raised:
+            raise LockLost(self.lease._loss)
 
 
 def acquire(
-    transport: Transport,
+    scope: Scope,
     name: Key,
     ttl: float,
     timeout: float | None,
-    owner: str | None,
+    *,
+    strict: bool,
+    on_lost: Callable[[Lock], object] | None,
+    owner: str | None = None,
     proclaim: tuple[Value] | None = None,
 ) -> Lock:
     """Queues under a new lease until the lock is held. Revoking the lease leaves the queue or releases the lock."""
-    end = math.inf if timeout is None else now() + timeout
+    check_callback("on_lost", on_lost)
+    transport = scope.transport
+    end = end_of(timeout)
     owner = f"{socket.gethostname()}:{os.getpid()}" if owner is None else owner
-    lease = Lease(
-        transport, ttl, None if timeout is None else min(timeout + transport.timeout, transport.deadline)
-    )._open()
+    lease = Lease(scope, ttl, None if timeout is None else min(timeout + transport.timeout, transport.deadline))._open()
     try:
         while True:
             try:
                 if lease.lost:
                     lease.close()
-                    lease = Lease(transport, ttl, transport.timeout)._open()
+                    lease = Lease(scope, ttl, transport.timeout)._open()
                 wait = max(min(end - now(), transport.timeout), 0)
-                lock = Lock(transport, name, _poll(transport, name, lease.id, owner, wait), lease)
+                lock = Lock(scope, name, _poll(lease, scope.full(name), owner, wait), lease, strict)
                 if proclaim:
-                    lock.put(name, proclaim[0], lease=lease.id)
-                if not lease.lost:
-                    return lock
+                    lock._proclaim(proclaim[0])
+                with mutex():
+                    if not lease.lost:
+                        lock._guard(on_lost)
+                        return lock
             except (Conflict, Unavailable, NotFound, LockLost) as error:
                 if now() >= end:
                     if error.code == "still-queued":
@@ -102,24 +143,26 @@ def acquire(
         raise
 
 
-def _poll(transport: Transport, name: Key, lease: int, owner: str, wait: float) -> int:
+def _poll(lease: Lease, name: bytes, owner: str, wait: float) -> int:
     """Requests with the same lease share one place in the queue, so they need no idempotency key."""
-    body: _schema.LockRequest = {"lease": lease, "owner": owner}
+    body: _schema.LockRequest = {"lease": lease.id, "owner": owner}
     if wait:
         body.update({"wait": duration(wait), "stay_queued": True})
     request = named("POST", "locks", name)
     request.body = to_json(body)
     request.wait = wait
-    request.deadline = transport.timeout
-    held: _schema.LockHeld = transport.send(request)
+    request.deadline = lease._transport.timeout
+    held: _schema.LockHeld = (lease._send(request)).json()
     return held["token"]
 
 
 class Observer(Resource):
     """An iterator over the leaders of an election, starting with the current one. None means that there is none."""
 
-    def __init__(self, transport: Transport, name: Key) -> None:
-        super().__init__(transport)
+    _closes_when_dropped = True
+
+    def __init__(self, scope: Scope, name: Key) -> None:
+        super().__init__(scope)
         self._name = name
         self._watch: Watch | None = None
         self._leader: Entry | None = None
@@ -148,9 +191,11 @@ class Observer(Resource):
         self._leader = leader
 
     def _start(self) -> None:
-        read = Keys(self._transport).txn(then=[Op.get(self._name)])
+        transaction = Transaction([], [Op.get(self._name)], [], self._scope.prefix)
+        reply = self._transport.send(Request("POST", "/v1/txn", body=transaction.encode()))
+        read = transaction.result(reply.json())
         self._see(next(iter(read.results[0].entries), None))
-        self._watch = Watch(self._transport, "key", self._name, read.revision)
+        self._watch = Watch(self._scope, {"key": self._scope.full(self._name)}, read.revision, reply.cluster)
 
     def _stop(self) -> None:
         if self._watch:

@@ -1,62 +1,88 @@
 # Generated from _async/transport.py by generate.py. Do not edit.
-"""Sends requests: chooses the node and retries. Also owns everything that must be closed with the client."""
+"""Sends requests: queues them, chooses the node, and retries."""
 
-import logging
-import re
+import math
 import ssl
-from contextlib import ExitStack
-from typing import Any, Self
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
 
 import httpx
 
 from .._clock import now
-from .._errors import Closed, ConfigError, Conflict, Error, NotFound, PreconditionFailed, Unavailable
+from .._clusters import OTHER_CLUSTER, Clusters, cluster_of
+from .._credentials import Reloaded, Token, checked_token
+from .._errors import (
+    Closed,
+    ConfigError,
+    Conflict,
+    Error,
+    NotFound,
+    PreconditionFailed,
+    Unauthenticated,
+    Unavailable,
+    log,
+    recast,
+)
 from .._protocol import Request, backoff, response_error, transport_error
 from .._values import JSON, duration
-from .runtime import check_cancelled, sleep, uninterrupted
-
-log = logging.getLogger("mmapd")
+from .pool import Connection, Pool
+from .runtime import Home, check_cancelled, here, resolved, sleep
 
 # The client waits this much longer than the server, so that the server can report the outcome.
 _GRACE = 1.0
+_HEADERS = {"accept": JSON, "accept-encoding": "gzip, deflate", "user-agent": f"python-httpx/{httpx.__version__}"}
+
+
+@dataclass
+class Reply:
+    response: httpx.Response
+    cluster: str | None
+    node: int
+    # The reader of a stream must discard its connection.
+    pool: Pool
+    connection: Connection
+
+    def json(self) -> Any:
+        return self.response.json()
 
 
 class Transport:
     def __init__(
         self,
         urls: list[str],
-        token: str | None,
-        tls: ssl.SSLContext | None,
+        token: Token | Reloaded[str],
+        tls: Reloaded[ssl.SSLContext],
+        *,
         timeout: float,
         deadline: float,
         idle_timeout: float,
+        max_connections: int,
     ) -> None:
-        token = (token or "").strip()
         if not urls:
             raise ConfigError("a client needs at least one endpoint")
-        if not re.fullmatch(r"[!-~]*", token):
-            raise ConfigError("the token contains spaces or characters that are not ASCII")
         if not (timeout > 0 and idle_timeout > 0):
             raise ConfigError("`timeout` and `idle_timeout` must be positive")
-        if tls is None:
-            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            if any(url.startswith("https:") for url in urls):
-                tls.load_default_certs()
+        if not (isinstance(max_connections, int) and max_connections > 0):
+            raise ConfigError("`max_connections` must be a positive integer")
         self.urls = urls
+        self.token = token if callable(token) or isinstance(token, Reloaded) else checked_token(token)
         self.timeout = timeout
         self.deadline = deadline
         self.idle_timeout = idle_timeout
         # The current node is this number modulo the number of URLs.
         self.node = 0
-        self.resources: dict[Resource, None] = {}
-        self.closing = False
-        self._http = httpx.Client(
-            headers={"accept": JSON, **({"authorization": f"Bearer {token}"} if token else {})},
-            verify=tls,
-            trust_env=False,
-            # Watches and waiting locks must not use up the connections for renewals.
-            limits=httpx.Limits(max_connections=None, max_keepalive_connections=20),
-        )
+        self.clusters = Clusters()
+        # The cluster of each open lease.
+        self.lease_origins: dict[int, str | None] = {}
+        # Called at the first request in a process or event loop.
+        self.on_new_home: Callable[[], None] = lambda: None
+        self._tls = tls
+        self._max_connections = max_connections
+        # Inherited pools stay here, because their finalizers must not run in a child.
+        self._pools: dict[Home, Pool] = {}
+        self._proven_urls: set[str] = set()
+        self._closed = False
 
     def leave(self, node: int) -> None:
         """Moves on from a node that has failed, unless another request already did."""
@@ -66,17 +92,53 @@ class Transport:
     def url(self, node: int) -> str:
         return self.urls[node % len(self.urls)]
 
-    def send(self, request: Request) -> Any:
-        """Retries until the deadline, and returns the response's JSON."""
-        end = now() + request.wait + (self.deadline if request.deadline is None else request.deadline)
+    def connections(self) -> Iterator[Connection]:
+        for pool in self._pools.copy().values():
+            yield from pool.connections.copy()
+
+    def send(self, request: Request) -> Reply:
+        """Waits for a connection, and retries until the deadline.
+
+        A request keeps its slot through its retries. Its deadline starts with the slot, so a long queue alone fails no
+        request. But the time in the queue counts during an outage, or the queued requests' deadlines would add up.
+        """
+        allowed = request.wait + (self.deadline if request.deadline is None else request.deadline)
+        if not request.queued:
+            return self._retry(request, min(now() + allowed, request.end))
+        called = now()
+        pool = self._pool()
+        if not pool.slots.acquire(request.end - called):
+            raise request.unsent("the call timed out while all of `max_connections` were in use")
+        try:
+            outage = pool.outage if pool.outage_at > max(called, pool.responded_at) else None
+            start = max(called, pool.responded_at) if outage else now()
+            end = request.end if request.end < math.inf else start + allowed
+            if outage and now() >= end:
+                raise request.unsent(str(outage))
+            try:
+                return self._retry(request, end)
+            except Unavailable as error:
+                if request.end == math.inf:
+                    pool.outage = error
+                    pool.outage_at = now()
+                raise
+        finally:
+            pool.slots.release()
+
+    def _retry(self, request: Request, end: float) -> Reply:
         key = request.headers.get("idempotency-key")
         may_have_applied = False
         misconfigured = set()
+        # One wiped node must not end a lock, so another cluster's rejection counts only after all endpoints were tried.
+        rejection: Error | None = None
+        untried: list[int] = []
         failures = 0
+        if now() >= request.end:
+            raise request.unsent("the call timed out")
         while True:
-            node = self.node
+            node = untried.pop(0) if rejection else self.node
             try:
-                return (self.attempt(request, node)).json()
+                return self.attempt(request, node)
             except Error as error:
                 failures += 1
                 # The cluster stores these results under the idempotency key, so they cover all attempts.
@@ -85,99 +147,140 @@ class Transport:
                 error.may_have_applied = may_have_applied
                 error.idempotency_key = key
                 pause = 0 if failures < len(self.urls) else backoff(failures - len(self.urls))
-                if isinstance(error, Unavailable):
+                if error.code == OTHER_CLUSTER:
+                    if not rejection:
+                        untried = list(range(node + 1, node + len(self.urls)))
+                    rejection = error
+                elif isinstance(error, Unavailable):
                     pause = max(pause, error.retry_after)
+                    if error._cluster == request.origin or now() >= request.end:
+                        rejection = None
                 elif isinstance(error, ConfigError):
                     misconfigured.add(self.url(node))
                 else:
                     raise
                 self.leave(node)
+                if rejection and untried:
+                    continue
+                if rejection:
+                    self.clusters.adopt(rejection._cluster)
+                    rejection.may_have_applied = may_have_applied
+                    raise recast(rejection, request.if_other_cluster) from None
                 if now() + pause >= end or misconfigured >= set(self.urls):
                     raise
                 log.debug("retrying a request: %s", error)
             sleep(pause)
 
-    def attempt(self, request: Request, node: int, *, stream: bool = False) -> httpx.Response:
+    def attempt(self, request: Request, node: int) -> Reply:
+        """Asks one node. If it rejects credentials that have just been replaced, asks it again."""
+        used = self._credentials(check_now=False)
+        try:
+            return self._exchange(request, node, *used)
+        except (Unauthenticated, ConfigError) as error:
+            if error.may_have_applied or (current := self._credentials(check_now=True)) == used:
+                raise
+        return self._exchange(request, node, *current)
+
+    def _credentials(self, *, check_now: bool) -> tuple[str, ssl.SSLContext]:
+        token = self.token
+        if isinstance(token, Reloaded):
+            token = token.get(check_now=check_now)
+        elif callable(token):
+            try:
+                token = checked_token(resolved(token()))
+            except Exception as error:
+                raise ConfigError(f"the token callback failed: {error!r}") from error
+        return token, self._tls.get(check_now=check_now)
+
+    def _exchange(self, request: Request, node: int, token: str, tls: ssl.SSLContext) -> Reply:
         check_cancelled()
-        if self._http.is_closed:
-            raise Closed("the client is closed")
         url = self.url(node)
-        timeout = max(min(self.timeout, request.timeout or self.timeout), 0.05)
-        patience = timeout + request.wait + (0 if request.timeout else _GRACE)
+        pool = self._pool()
+        prepared = self._prepare(request, url, token)
+        connection = pool.take(tls)
         try:
-            target = httpx.URL(url + request.target(duration(timeout)))
-        except httpx.InvalidURL as error:
-            raise Error(f"invalid request: {error}") from error
-        prepared = self._http.build_request(
-            request.method,
-            target,
-            headers={**({} if request.body is None else {"content-type": JSON}), **request.headers},
-            content=request.body,
-            timeout=httpx.Timeout(patience, connect=min(timeout, 2)),
-        )
-        try:
-            response = self._http.send(prepared, stream=True)
+            response = connection.send(prepared)
             # A success without this header comes from another server.
             is_good = response.is_success and "mmapd-node" in response.headers
-            if is_good and stream:
-                prepared.extensions["timeout"]["read"] = self.idle_timeout
-                return response
-            try:
+            if not (is_good and request.stream):
                 response.read()
-            finally:
-                response.close()
-        except httpx.RequestError as error:
-            raise transport_error(url, error) from error
-        except ssl.SSLError as error:
-            # With TLS 1.3, a node rejects a client certificate after the handshake.
-            raise transport_error(url, httpx.ReadError(str(error))) from error
-        if not is_good:
-            raise response_error(url, response)
-        return response
-
-    def close(self) -> None:
-        self.closing = True
-        with ExitStack() as stack:
-            stack.callback(uninterrupted, lambda: self._http.close())
-            for resource in list(self.resources):
-                stack.callback(resource.close)
-
-
-class Resource:
-    """Something that runs until it is closed, or until its client is."""
-
-    def __init__(self, transport: Transport) -> None:
-        self._transport = transport
-        self._closed = False
-
-    def _open(self) -> Self:
-        try:
-            self._start()
-            if self._transport.closing:
-                raise Closed("the client is closed")
-        except BaseException:
-            self.close()
+        except BaseException as error:
+            pool.discard(connection)
+            if isinstance(error, httpx.TimeoutException):
+                self._leave_hung(node)
+            if isinstance(error, httpx.RequestError):
+                raise transport_error(url, error) from error
+            if isinstance(error, ssl.SSLError):
+                # With TLS 1.3, a node rejects a client certificate after the handshake.
+                raise transport_error(url, httpx.ReadError(str(error))) from error
             raise
-        self._transport.resources[self] = None
-        return self
+        reply = Reply(response, cluster_of(response.headers), node, pool, connection)
+        if is_good and request.stream:
+            prepared.extensions["timeout"]["read"] = self.idle_timeout
+            connection.stream = (url, reply.cluster)
+        else:
+            pool.put_back(connection)
+        failure = None if is_good else response_error(url, response, has_worked=url in self._proven_urls)
+        self._learn(reply, failure)
+        if failure:
+            raise failure
+        return reply
 
-    def _start(self) -> None:
-        raise NotImplementedError
+    def _prepare(self, request: Request, url: str, token: str) -> httpx.Request:
+        left = max(request.end - now(), 0.001)
+        timeout = max(min(self.timeout, request.timeout or self.timeout, left), 0.05)
+        patience = min(timeout + request.wait + (0 if request.timeout else _GRACE), left)
+        headers = _HEADERS | self.clusters.headers(request.origin)
+        if token:
+            headers["authorization"] = f"Bearer {token}"
+        if request.body is not None:
+            headers["content-type"] = JSON
+        try:
+            return httpx.Request(
+                request.method,
+                url + request.target(duration(timeout)),
+                headers=headers | request.headers,
+                content=request.body,
+                extensions={"timeout": httpx.Timeout(patience, connect=min(timeout, 2)).as_dict()},
+            )
+        except httpx.InvalidURL as error:
+            raise Error(f"invalid request: {error}") from error
 
-    def _stop(self) -> None:
-        raise NotImplementedError
+    def _learn(self, reply: Reply, failure: Error | None) -> None:
+        if not isinstance(failure, Unavailable | ConfigError):
+            self._proven_urls.add(self.url(reply.node))
+            reply.pool.responded_at = now()
+        elif failure.status == httpx.codes.GATEWAY_TIMEOUT:
+            self._leave_hung(reply.node)
+        superseded = self.clusters.superseded
+        self.clusters.observe(reply.response.headers, failure.code if failure else None)
+        if self.clusters.superseded != superseded:
+            self._interrupt_streams(lambda _, cluster: cluster in self.clusters.superseded)
+
+    def _leave_hung(self, node: int) -> None:
+        self.leave(node)
+        self._interrupt_streams(lambda url, _: url == self.url(node))
+
+    def _interrupt_streams(self, is_affected: Callable[[str, str | None], bool]) -> None:
+        for connection in self.connections():
+            if connection.stream and is_affected(*connection.stream):
+                connection.interrupt()
+
+    def _pool(self) -> Pool:
+        if self._closed:
+            raise Closed("the client is closed")
+        if pool := self._pools.get(here()):
+            return pool
+        for home in self._pools.copy():
+            if home.has_ended:
+                self._pools.pop(home, None)
+        pool = self._pools.setdefault(here(), Pool(self._max_connections))
+        pool.cleanup.arm()
+        self.on_new_home()
+        return pool
 
     def close(self) -> None:
-        """Stops all background work, and releases what is held in the cluster. It can be called repeatedly."""
         if not self._closed:
             self._closed = True
-            try:
-                uninterrupted(self._stop)
-            finally:
-                self._transport.resources.pop(self, None)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
+            for pool in self._pools.copy().values():
+                pool.cleanup.run()

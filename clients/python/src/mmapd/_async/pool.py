@@ -1,0 +1,88 @@
+"""The connections of one process and event loop.
+
+httpx's own pool scans all connections and waiting requests for each request, and counts streams against its keep-alive
+limit. Here each httpx transport therefore has only one connection.
+"""
+
+import math
+import os
+import socket
+import ssl
+from contextlib import suppress
+
+import httpx
+
+from .._errors import Unavailable
+from .runtime import Cleanup, Slots, here, uninterrupted
+
+# Idle connections beyond `max_connections`, for the requests that bypass the queue.
+_SPARE = 8
+
+
+class Connection:
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self.tls = tls
+        self.http = httpx.AsyncHTTPTransport(verify=tls, trust_env=False, limits=httpx.Limits(max_connections=1))
+        # The endpoint and the cluster, while the connection carries a watch.
+        self.stream: tuple[str, str | None] | None = None
+        self._home = here()
+        self._socket: socket.socket | None = None
+
+    async def send(self, request: httpx.Request) -> httpx.Response:
+        response = await self.http.handle_async_request(request)
+        if network := response.extensions.get("network_stream"):
+            self._socket = network.get_extra_info("socket")
+        return response
+
+    def interrupt(self) -> None:
+        """Wakes a reader, from any thread. Closing the socket would not."""
+        if (own := self._socket) and not self._home.is_inherited:
+            # A duplicate has no TLS state, which only the reader may touch.
+            with suppress(OSError), socket.fromfd(own.fileno(), own.family, own.type) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
+
+    def disown(self) -> None:
+        """Replaces an inherited socket with a dead one, so that nothing in the child can read the parent's data."""
+        inherited, self._socket = self._socket, None
+        if inherited:
+            with suppress(OSError), socket.socket() as dead:
+                os.dup2(dead.fileno(), inherited.fileno(), inheritable=False)
+
+
+class Pool:
+    def __init__(self, size: int) -> None:
+        self.slots = Slots(size)
+        # Why the last request that had a slot gave up, and when.
+        self.outage: Unavailable | None = None
+        self.outage_at = -math.inf
+        self.responded_at = -math.inf
+        self.connections: set[Connection] = set()
+        self.cleanup = Cleanup(self._close)
+        self._idle: list[Connection] = []
+        self._max_idle = size + _SPARE
+
+    async def take(self, tls: ssl.SSLContext) -> Connection:
+        with suppress(IndexError):
+            while (connection := self._idle.pop()).tls is not tls:
+                await self.discard(connection)
+            return connection
+        connection = Connection(tls)
+        self.connections.add(connection)
+        return connection
+
+    async def put_back(self, connection: Connection) -> None:
+        if len(self._idle) < self._max_idle:
+            self._idle.append(connection)
+        else:
+            await self.discard(connection)
+
+    async def discard(self, connection: Connection) -> None:
+        await uninterrupted(lambda: connection.http.aclose())
+        self.connections.discard(connection)
+
+    async def _close(self) -> None:
+        self._max_idle = 0
+        self._idle.clear()
+        for connection in self.connections.copy():
+            connection.interrupt()
+            await self.discard(connection)

@@ -1,0 +1,111 @@
+"""The queue for connections, hung nodes, proxies, and credentials that change."""
+
+import ssl
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import httpx
+import pytest
+from support import Proxy, text, until
+
+import mmapd
+from mmapd.testing import Node
+
+
+def test_locks_and_watches_bypass_a_full_queue(proxy: Proxy) -> None:
+    proxy.swallow = b"keys/slow"
+    with ThreadPoolExecutor() as pool, mmapd.Client(proxy.url, timeout=30, max_connections=1) as db:
+        slow = pool.submit(db.get, "slow")
+        until(lambda: proxy.swallowed)
+        with pytest.raises(mmapd.Unavailable, match="max_connections") as failed:
+            db.put("a", 1, timeout=0.01)
+        assert not failed.value.may_have_applied
+        with db.watch() as watch, db.elect("leader", "a", strict=True), db.register("web", "here"):
+            assert next(watch).changes[0].key == "leader"
+        assert not slow.done()
+        proxy.swallow = None
+        proxy.restart()
+        assert db.get("a") is slow.result() is None
+
+
+def test_watches_neither_end_keepalive_nor_leak(proxy: Proxy) -> None:
+    with mmapd.Client(proxy.url, max_connections=1) as db:
+        watches = [db.watch() for _ in range(25)]
+        for _ in range(10):
+            db.get("a")
+        assert proxy.accepted == len(watches) + 1
+        assert watches[0].next(timeout=0) is None
+        watches.clear()
+        until(lambda: len(proxy.open) == 1)
+
+
+def test_a_cache_leaves_a_node_that_a_request_found_hung(proxy: Proxy, mmapd_node: Node) -> None:
+    with mmapd.Client([proxy.url, mmapd_node.url], idle_timeout=600) as db:
+        cache = db.cache("")
+        assert cache.wait_for(db.put("a", 1), 30)
+        proxy.swallow = b""
+        with pytest.raises(mmapd.Unavailable) as failed:
+            db.put("a", 2, timeout=0.3)
+        assert failed.value.may_have_applied
+        assert cache.wait_for(db.put("a", 3), 30)
+
+
+def test_errors_of_a_proxy_are_retried_once_it_has_worked(proxy: Proxy) -> None:
+    with mmapd.Client(proxy.url) as db:
+        proxy.errors = [404]
+        with pytest.raises(mmapd.ConfigError):
+            db.get("a")
+        watch = db.watch()
+        proxy.restart()
+        proxy.errors = [200, 403, 404]
+        revision = db.put("a", 1)
+        proxy.errors = [404]
+        assert next(watch).revision == revision
+        proxy.errors = [413]
+        with pytest.raises(mmapd.ConfigError):
+            db.get("a")
+
+
+def test_a_replaced_token_is_used_at_once(mmapd_node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with httpx.Client(base_url=mmapd_node.url, trust_env=False) as http:
+        old, new = (
+            http.post("/v1/auth/tokens", json={"name": name, "roles": ["root"]}).json()["token"] for name in "ab"
+        )
+        http.headers["authorization"] = f"Bearer {new}"
+        http.put("/v1/auth", json={"enabled": True}).raise_for_status()
+        file = tmp_path / "token"
+        file.write_text(old)
+        with (
+            mmapd.Client(mmapd_node.url, token_file=file) as db,
+            mmapd.Client(mmapd_node.url, token=file.read_text) as calling,
+        ):
+            calling.put("a", 1)
+            http.delete("/v1/auth/tokens/a").raise_for_status()
+            file.unlink()
+            with pytest.raises(mmapd.Unauthenticated):
+                db.get("a")
+            assert "keeping the previous credentials" in caplog.text
+            with pytest.raises(mmapd.ConfigError, match="token callback"):
+                calling.get("a")
+            file.write_text(f"{new}\n")
+            assert text(db.get("a")) == text(calling.get("a")) == "1"
+
+
+def test_replaced_certificates_are_used(proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def replace() -> None:
+        """One self-signed certificate serves as the CA, and identifies both sides."""
+        command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+        subprocess.run([*command.split(), "-out", cert, "-keyout", key], check=True, capture_output=True)
+        proxy.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        proxy.tls.load_cert_chain(cert, key)
+        proxy.tls.load_verify_locations(cert)
+        proxy.tls.verify_mode = ssl.CERT_REQUIRED
+        proxy.restart()
+
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    replace()
+    with mmapd.connect(proxy.url, cacert=cert, cert=cert, key=key) as db, db.watch() as watch:
+        replace()
+        assert db.put("a", 1) == next(watch).revision
