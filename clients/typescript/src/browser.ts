@@ -7,9 +7,9 @@ export * from "./index.js";
 
 /** Creates a client. The default endpoint is the page's origin, whose server must forward `/v1/` to the cluster. */
 export function connect(target: Target = {}): Client {
-  const options = optionsOf(target);
-  if (options.context || options.cacert || options.cert || options.key) {
-    throw new ConfigError("`context`, `cacert`, `cert` and `key` need Node.js");
+  const { context, tokenFile, cacert, cert, key, ...options } = optionsOf(target);
+  if (context || tokenFile || cacert || cert || key) {
+    throw new ConfigError("`context`, `tokenFile`, `cacert`, `cert` and `key` need Node.js");
   }
   return new Client({ ...options, endpoints: options.endpoints ?? globalThis.location?.origin ?? [] });
 }

@@ -1,33 +1,46 @@
 // A copy of a prefix in memory, which a watch keeps current.
 
-import { CompactedError } from "./errors.js";
-import { Keys } from "./keys.js";
+import { CompactedError, UnavailableError } from "./errors.js";
+import { list } from "./listing.js";
+import { quote } from "./log.js";
+import type { CallOptions, RequestOptions } from "./options.js";
+import { Resource, type Session } from "./session.js";
 import { ChangeStream } from "./stream.js";
 import { now, onAbort, Scope, sleep } from "./time.js";
-import { type CallOptions, Resource, type Transport } from "./transport.js";
-import { type Entry, type Key, keyText, type Snapshot, type WatchEvent } from "./values.js";
+import { type Change, type Entry, isSame, type Key, keyText, type Snapshot, type WatchEvent } from "./values.js";
 
 const PAUSE = 500;
 
+export interface CacheOptions extends CallOptions {
+  /**
+   * Called after the cache has applied a revision, but not for its first contents. It is not awaited.
+   * If the cache had to list again, one event has all differences, with the reason "request".
+   */
+  onChange?: (event: WatchEvent) => unknown;
+}
+
 /**
- * A read-only map from full keys to entries. Reads never wait for the network.
+ * A read-only map from keys, with their prefix, to entries. Reads never wait for the network.
  * It shows one revision until your code awaits. Use `snapshot` to keep one for longer.
  * During an outage the cache keeps its contents, and `age` grows.
  */
 export class Cache extends Resource implements Iterable<[string, Entry]> {
   readonly #prefix: Key;
+  readonly #onChange: CacheOptions["onChange"];
   readonly #waiters = new Set<() => void>();
   #entries = new Map<string, Entry>();
   #snapshot?: Snapshot;
   #revision = 0;
+  #origin?: string;
   #currentAt = 0;
   #stream?: ChangeStream;
   #error?: Error;
   #task?: Promise<void>;
 
   /** @internal */
-  constructor(transport: Transport, prefix: Key) {
-    super(transport);
+  constructor(session: Session, prefix: Key, onChange: CacheOptions["onChange"]) {
+    super(session);
+    this.#onChange = onChange;
     this.#prefix = prefix;
   }
 
@@ -75,16 +88,20 @@ export class Cache extends Resource implements Iterable<[string, Entry]> {
   }
 
   /** Waits until the cache has a revision, such as that of a write to its prefix. */
-  async waitFor(revision: number, { signal }: CallOptions = {}): Promise<void> {
-    if (this.#revision >= revision) return;
+  async waitFor(revision: number, options: RequestOptions = {}): Promise<void> {
+    if (this.#hasReached(revision)) return;
+    const { signal, until } = this.session.call("waitFor", options);
     const scope = new Scope(signal, this.life.signal);
+    if (until !== undefined) scope.expireIn(Math.max(until - now(), 0));
     let check = () => {};
     try {
       await new Promise<void>((resolve, reject) => {
-        check = () => this.#revision >= revision && resolve();
+        check = () => this.#hasReached(revision) && resolve();
         this.#waiters.add(check);
         onAbort(scope.signal, () => reject(scope.signal.reason));
       });
+    } catch (error) {
+      throw scope.isExpired ? new UnavailableError(`the cache did not reach revision ${revision} in time`) : error;
     } finally {
       this.#waiters.delete(check);
       scope.end();
@@ -102,23 +119,43 @@ export class Cache extends Resource implements Iterable<[string, Entry]> {
     await this.#task;
   }
 
-  async #list(signal: AbortSignal): Promise<void> {
-    const asked = now();
-    const listed = await new Keys(this.transport).list(this.#prefix, { signal });
-    this.#entries = new Map(listed);
-    this.#currentAt = asked;
-    this.#apply({ revision: listed.revision, changes: [] });
+  /** After a change of the cluster, the old contents do not count, however high their revision is. */
+  #hasReached(revision: number): boolean {
+    return this.#revision >= revision && (!this.#origin || this.#origin === this.session.transport.clusters.current);
   }
 
-  #apply({ revision, changes }: WatchEvent): void {
-    for (const { key, entry } of changes) {
-      if (entry) this.#entries.set(key, entry);
-      else this.#entries.delete(key);
+  async #list(signal: AbortSignal): Promise<void> {
+    const asked = now();
+    const { listing, origin } = await list(this.session, this.#prefix, {}, { signal });
+    const changes: Change[] = [];
+    if (this.#task && this.#onChange) {
+      for (const key of new Set([...this.#entries.keys(), ...listing.keys()])) {
+        const entry = listing.get(key);
+        const previous = this.#entries.get(key);
+        if (!isSame(entry, previous)) changes.push({ key, entry, previous, reason: "request" });
+      }
     }
-    this.#revision = revision;
+    this.#entries = new Map(listing);
+    this.#currentAt = asked;
+    this.#stream = undefined;
+    this.#publish({ revision: listing.revision, changes }, origin);
+  }
+
+  #apply(changes: Change[]): void {
+    for (const change of changes) {
+      change.previous = this.#entries.get(change.key);
+      if (change.entry) this.#entries.set(change.key, change.entry);
+      else this.#entries.delete(change.key);
+    }
+  }
+
+  #publish(event: WatchEvent, origin: string | undefined): void {
+    this.#revision = event.revision;
+    this.#origin = origin;
     this.#snapshot = undefined;
     this.#error = undefined;
     for (const check of this.#waiters) check();
+    if (event.changes.length) void this.session.transport.log.callback("onChange", () => this.#onChange?.(event));
   }
 
   async #follow(signal: AbortSignal): Promise<void> {
@@ -128,9 +165,22 @@ export class Cache extends Resource implements Iterable<[string, Entry]> {
         if (mustList) await this.#list(signal);
         mustList = false;
         this.#currentAt = Math.max(this.#currentAt, this.#stream?.currentAt ?? 0);
-        this.#stream = new ChangeStream(this.transport, { prefix: this.#prefix }, this.#revision);
-        for await (const event of this.#stream.events(signal)) this.#apply(event);
+        this.#stream = new ChangeStream(
+          this.session,
+          { kind: "prefix", key: this.#prefix },
+          this.#revision,
+          this.#origin,
+        );
+        for await (const event of this.#stream.events(signal)) {
+          this.#apply(event.changes);
+          this.#publish(event, this.#stream.origin);
+        }
       } catch (error) {
+        if (!signal.aborted && this.#error?.name !== (error as Error).name) {
+          this.session.transport.log.warn(
+            `the cache of ${quote(keyText(this.#prefix))} is stale, and retries: ${error}`,
+          );
+        }
         mustList ||= error instanceof CompactedError;
         this.#error = error as Error;
         await sleep(PAUSE, signal).catch(() => {});

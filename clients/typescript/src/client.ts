@@ -1,53 +1,88 @@
-import { Cache } from "./cache.js";
+import { Cache, type CacheOptions } from "./cache.js";
 import { Keys } from "./keys.js";
-import { Lease, type LeaseOptions, Registration } from "./leases.js";
+import { Lease, type LeaseOptions, type LossOptions } from "./leases.js";
 import { acquire, type Lock, type LockOptions } from "./locks.js";
-import { type CallOptions, type ClientOptions, Transport } from "./transport.js";
-import { type Key, keyText, type Value } from "./values.js";
+import { optionMistakes } from "./log.js";
+import { type CallOptions, CLIENT_OPTIONS, type ClientOptions } from "./options.js";
+import { Registration } from "./registration.js";
+import { Session } from "./session.js";
+import { Transport } from "./transport.js";
+import type { Key, Value } from "./values.js";
 import { Observer, Watch, type WatchOptions } from "./watch.js";
+
+const LOCK_OPTIONS = "ttl timeout owner strict onLost";
 
 /** A client of one cluster. It connects with its first request. */
 export class Client extends Keys implements AsyncDisposable {
   /** Unlike `connect`, this reads neither variables nor a context. */
-  constructor(options: ClientOptions) {
-    super(new Transport(options));
+  constructor(options: ClientOptions);
+  /** @internal */
+  constructor(session: Session);
+  constructor(source: ClientOptions | Session) {
+    super(source instanceof Session ? source : new Session(new Transport(source)));
+    if (source !== this.session)
+      this.session.transport.log.mistakes(...optionMistakes("Client", source, CLIENT_OPTIONS));
+  }
+
+  /**
+   * Returns a client whose keys and lock names are relative to a prefix, in arguments and in results.
+   * It shares this client's connections. Closing it closes only what it has opened.
+   */
+  scoped(prefix: Key): Client {
+    return new Client(this.session.scoped(prefix));
   }
 
   /** Watches a prefix. `signal` also ends the iteration. */
-  async watch(prefix: Key = "", { after, signal }: WatchOptions = {}): Promise<Watch> {
-    return new Watch(this.transport, { prefix: keyText(prefix) }, after).open(signal);
+  async watch(prefix: Key = "", options: WatchOptions = {}): Promise<Watch> {
+    this.session.check("watch", options, "after previous");
+    const { after, previous, signal } = options;
+    return new Watch(this.session, { kind: "prefix", key: prefix, previous }, after).open(signal);
   }
 
   /** Like `watch`, for a single key. */
-  async watchKey(key: Key, { after, signal }: WatchOptions = {}): Promise<Watch> {
-    return new Watch(this.transport, { key: keyText(key) }, after).open(signal);
+  async watchKey(key: Key, options: WatchOptions = {}): Promise<Watch> {
+    this.session.check("watchKey", options, "after previous");
+    const { after, previous, signal } = options;
+    return new Watch(this.session, { kind: "key", key, previous }, after).open(signal);
   }
 
   /** Reads a prefix into memory, and follows its changes in the background. */
-  cache(prefix: Key, { signal }: CallOptions = {}): Promise<Cache> {
-    return new Cache(this.transport, prefix).open(signal);
+  async cache(prefix: Key, options: CacheOptions = {}): Promise<Cache> {
+    this.session.check("cache", options, "onChange");
+    return new Cache(this.session, prefix, options.onChange).open(options.signal);
   }
 
   /** Creates a lease, and renews it in the background. Attach keys with `put(key, value, { lease: lease.id })`. */
-  lease({ ttl, signal }: LeaseOptions = {}): Promise<Lease> {
-    return new Lease(this.transport, ttl).open(signal);
+  async lease(options: LeaseOptions & LossOptions<Lease> = {}): Promise<Lease> {
+    this.session.check("lease", options, "ttl onLost");
+    const { log } = this.session.transport;
+    const lease = await new Lease(this.session, options.ttl).open(options.signal);
+    lease.onLoss = (reason) => {
+      log.warn(`lease ${lease.id} was lost: ${reason}`);
+      void log.callback("onLost", () => options.onLost?.(lease));
+    };
+    return lease;
   }
 
   /** Keeps a key in the cluster until the registration is closed, or until `ttl` after this process dies. */
-  async register(key: Key, value: Value, { ttl, signal }: LeaseOptions = {}): Promise<Registration> {
-    return new Registration(this.transport, key, value, ttl).open(signal);
+  async register(key: Key, value: Value, options: LeaseOptions = {}): Promise<Registration> {
+    this.session.check("register", options, "ttl");
+    return new Registration(this.session, key, value, options.ttl).open(options.signal);
   }
 
   /** Acquires a lock, and renews it in the background. Locks are fair and not reentrant. */
-  lock(name: Key, options: LockOptions = {}): Promise<Lock> {
-    return acquire(this.transport, name, options);
+  async lock(name: Key, options: LockOptions = {}): Promise<Lock> {
+    this.session.check("lock", options, LOCK_OPTIONS);
+    return acquire(this.session, name, options);
   }
 
-  /** Holds a lock while `work` runs. */
+  /** Holds a lock while `work` runs. With `strict`, it throws `LockLostError` if the lock was lost meanwhile. */
   async withLock<T>(name: Key, work: (held: Lock) => T | Promise<T>, options: LockOptions = {}): Promise<T> {
     const held = await this.lock(name, options);
     try {
-      return await work(held);
+      const result = await work(held);
+      await held.endBlock();
+      return result;
     } finally {
       await held.close();
     }
@@ -56,17 +91,19 @@ export class Client extends Keys implements AsyncDisposable {
   /** Waits to become the leader, who holds the lock `name` and keeps `value` in the key `name`. */
   async elect(name: Key, value: Value, options: LockOptions = {}): Promise<Lock> {
     if (value === undefined) throw new TypeError("a candidate needs a value");
-    return acquire(this.transport, name, options, value);
+    this.session.check("elect", options, LOCK_OPTIONS);
+    return acquire(this.session, name, options, value);
   }
 
   /** Follows the leader of an election. `signal` also ends the iteration. */
-  observe(name: Key, { signal }: CallOptions = {}): Promise<Observer> {
-    return new Observer(this.transport, name).open(signal);
+  async observe(name: Key, options: CallOptions = {}): Promise<Observer> {
+    this.session.check("observe", options);
+    return new Observer(this.session, name).open(options.signal);
   }
 
   /** Closes the client with all of its watches, caches, leases, registrations and locks. */
   close(): Promise<void> {
-    return this.transport.close();
+    return this.session.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {

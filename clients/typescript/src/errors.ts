@@ -3,6 +3,10 @@ export class MmapdError extends Error {
   override name = "MmapdError";
   /** The server's error code, such as "over-quota". Undefined if the error is not from a node. */
   code?: string;
+  /** Narrows down some codes, such as "fence" or "condition" for "precondition-failed". */
+  reason?: string;
+  /** The ID of the cluster that responded. */
+  cluster?: string;
   status?: number;
   /** The request's ID in the node's log. */
   requestId?: string;
@@ -10,6 +14,8 @@ export class MmapdError extends Error {
   mayHaveApplied = false;
   /** Pass it to the same call to retry the write safely. */
   idempotencyKey?: string;
+  /** @internal Whether the node did not respond in time. */
+  isHung = false;
 }
 
 /** No node completed the request before the deadline. */
@@ -34,12 +40,12 @@ export class PreconditionFailedError extends MmapdError {
   override name = "PreconditionFailedError";
 }
 
-/** A fenced write was rejected, because the lock is no longer held. */
+/** The lock is no longer held: a fenced write was rejected, or a `strict` lock was lost before its release. */
 export class LockLostError extends PreconditionFailedError {
   override name = "LockLostError";
 }
 
-/** The revision is not in the cluster's history. Read the keys again. */
+/** The revision is not in the cluster's history, or came from another cluster. Read the keys again. */
 export class CompactedError extends MmapdError {
   override name = "CompactedError";
 }

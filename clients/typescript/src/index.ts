@@ -1,13 +1,16 @@
 // What the package exports on every platform.
 
-export type { Cache } from "./cache.js";
+export type { Cache, CacheOptions } from "./cache.js";
 export { Client } from "./client.js";
 export * from "./errors.js";
-export type { ConditionalOptions, ReadOptions, ScanOptions, WriteOptions } from "./keys.js";
-export type { Lease, LeaseOptions, Registration } from "./leases.js";
+export type { ConditionalOptions, HistoryOptions, WriteOptions } from "./keys.js";
+export type { Lease, LeaseOptions, LossOptions } from "./leases.js";
+export type { Listing, RangeOptions, ReadOptions, ScanOptions } from "./listing.js";
 export type { Lock, LockOptions } from "./locks.js";
-export type { ConnectOptions } from "./options.js";
-export type { CallOptions, ClientOptions } from "./transport.js";
-export * from "./txn.js";
-export type { Change, Entry, Key, Snapshot, Value, WatchEvent } from "./values.js";
+export type { Logger } from "./log.js";
+export type { CallOptions, ClientOptions, ConnectOptions, RequestOptions } from "./options.js";
+export type { Registration } from "./registration.js";
+export type { Operator, OpResult, PreviousOptions, Txn, TxnResult, ValueOptions } from "./txn.js";
+export { Compare, Op } from "./txn.js";
+export type { Change, Entry, Key, Snapshot, Value, Version, WatchEvent } from "./values.js";
 export type { Observer, Watch, WatchOptions } from "./watch.js";

@@ -1,101 +1,35 @@
-// Leases that are renewed in the background, and keys that live on them.
+// Leases that are renewed in the background.
 
-import { MmapdError, NotFoundError, UnavailableError } from "./errors.js";
-import { Keys } from "./keys.js";
-import { asWrite } from "./protocol.js";
-import type { Schema } from "./schema.js";
-import { now, sleep, sleepUntil } from "./time.js";
-import { type CallOptions, Resource, type Transport } from "./transport.js";
-import { duration, encode, type Key, toJson, type Value } from "./values.js";
+import { LockLostError, MmapdError, PreconditionFailedError } from "./errors.js";
+import type { CallOptions } from "./options.js";
+import { OtherClusterError, recast } from "./protocol.js";
+import { Renewer } from "./renewer.js";
+import { Resource, type Session } from "./session.js";
+import { now, sleepUntil } from "./time.js";
 
 export interface LeaseOptions extends CallOptions {
   /** How many milliseconds the lease outlives this process. The default is 10 s, and the minimum 1 s. */
   ttl?: number;
 }
 
-/** The part of the TTL for which the client relies on a renewal. The rest covers late timers and clock drift. */
-const TRUSTED = 0.95;
-
-/** The requests for one lease at a time. */
-class Renewer {
-  id = 0;
-  validUntil = Number.NEGATIVE_INFINITY;
-  readonly ttl: number;
-  readonly #transport: Transport;
-
-  constructor(transport: Transport, ttl = 10_000) {
-    this.#transport = transport;
-    this.ttl = ttl;
-  }
-
-  /** A timeout that leaves time to try every node. */
-  #shareOf(time: number): number {
-    return Math.max(time / this.#transport.urls.length, 50);
-  }
-
-  async grant(signal: AbortSignal, deadline?: number): Promise<void> {
-    const body = toJson({ ttl: duration(this.ttl) });
-    const request = { method: "POST", path: "/v1/leases", body, timeout: this.#shareOf(this.ttl), deadline };
-    for (;;) {
-      // Any attempt may have created the lease, so its lifetime counts from the first one.
-      const asked = now();
-      this.id = (await this.#transport.send<Schema["LeaseMade"]>(asWrite(request), signal)).id;
-      this.validUntil = asked + this.ttl * TRUSTED;
-      try {
-        if (now() - asked >= this.ttl / 3) await this.renew(this.ttl, signal, deadline);
-        return;
-      } catch (error) {
-        if (!(error instanceof NotFoundError)) throw error;
-      }
-    }
-  }
-
-  async renew(left: number, signal: AbortSignal, deadline = this.#transport.deadline): Promise<void> {
-    const end = now() + deadline;
-    const request = {
-      method: "POST",
-      path: `/v1/leases/${this.id}/keepalive`,
-      timeout: this.#shareOf(left),
-      deadline: 0,
-    };
-    for (;;) {
-      const asked = now();
-      try {
-        await this.#transport.send(request, signal);
-        this.validUntil = asked + this.ttl * TRUSTED;
-        return;
-      } catch (error) {
-        if (!(error instanceof UnavailableError)) throw error;
-        const pause = Math.max(error.retryAfter, Math.min(this.ttl / 50, 250));
-        if (now() + pause >= end) throw error;
-        await sleep(pause, signal);
-      }
-    }
-  }
-
-  sleepUntilDue(signal: AbortSignal): Promise<void> {
-    return sleepUntil(() => this.validUntil - (this.ttl * 2) / 3, signal);
-  }
-
-  /** A lease that cannot be revoked is left to expire. */
-  async revoke(): Promise<void> {
-    if (!this.id) return;
-    const deadline = Math.min(this.ttl, this.#transport.timeout);
-    const request = { method: "DELETE", path: `/v1/leases/${this.id}`, timeout: this.#shareOf(this.ttl), deadline };
-    await this.#transport.send(asWrite(request)).catch(() => {});
-  }
+export interface LossOptions<T> {
+  /** Called once if the lease or lock is lost, but not when it is closed. */
+  onLost?: (lost: T) => unknown;
 }
 
 /** A lease that is renewed until it is closed. Closing revokes it, which deletes its keys. */
 export class Lease extends Resource {
+  /** @internal */
+  onLoss?: (reason: unknown) => void;
   readonly #renewer: Renewer;
   readonly #deadline?: number;
   #tasks: Promise<void>[] = [];
+  #checksAtClose = false;
 
   /** @internal */
-  constructor(transport: Transport, ttl?: number, deadline?: number) {
-    super(transport);
-    this.#renewer = new Renewer(transport, ttl);
+  constructor(session: Session, ttl?: number, deadline?: number) {
+    super(session);
+    this.#renewer = new Renewer(session.transport, ttl);
     this.#deadline = deadline;
   }
 
@@ -110,25 +44,66 @@ export class Lease extends Resource {
 
   /** Like `signal.aborted`, but also exact while the event loop is blocked. */
   get lost(): boolean {
-    if (now() >= this.#renewer.validUntil) this.lose(new MmapdError(`lease ${this.id} was not renewed in time`));
+    this.#checkExpiry();
     return this.signal.aborted;
   }
 
   /** @internal */
-  lose(reason: unknown): void {
+  get origin(): string | undefined {
+    return this.#renewer.origin;
+  }
+
+  /** @internal Makes renewals fail once the lock is no longer held. */
+  fence(headers: Record<string, string>, checksAtClose: boolean): void {
+    this.#renewer.headers = headers;
+    this.#checksAtClose = checksAtClose;
+  }
+
+  /** @internal */
+  lose(cause: unknown): void {
+    if (this.signal.aborted) return;
+    const isEvicted = cause instanceof PreconditionFailedError && cause.code !== "other-cluster";
+    const reason = isEvicted ? recast(cause, LockLostError) : cause;
+    this.#checksAtClose = false;
     this.life.abort(reason);
+    this.onLoss?.(reason);
+    // This deletes the key of a deposed leader.
+    if (isEvicted) void this.close();
+  }
+
+  override close(): Promise<void> {
+    // After a blocked event loop, no timer has reported the loss yet.
+    if (this.#tasks.length) this.#checkExpiry();
+    return super.close();
   }
 
   /** @internal */
   protected async start(signal: AbortSignal): Promise<void> {
     await this.#renewer.grant(signal, this.#deadline);
+    this.session.transport.clusters.leases.set(this.id, this);
     this.#tasks = [this.#keep(), this.#guard()].map((task) => task.catch((error) => this.lose(error)));
   }
 
   /** @internal */
   protected async stop(): Promise<void> {
     await Promise.all(this.#tasks);
+    if (this.#checksAtClose) await this.#checkFence();
     await this.#renewer.revoke();
+    const { leases } = this.session.transport.clusters;
+    if (leases.get(this.id) === this) leases.delete(this.id);
+  }
+
+  #checkExpiry(): void {
+    if (now() >= this.#renewer.validUntil) this.lose(new MmapdError(`lease ${this.id} was not renewed in time`));
+  }
+
+  /** Finds an eviction since the last renewal. Without a response, the lease's validity has to suffice. */
+  async #checkFence(): Promise<void> {
+    try {
+      await this.#renewer.renew(this.#renewer.validUntil - now(), undefined, 0);
+    } catch (error) {
+      if (error instanceof PreconditionFailedError || error instanceof OtherClusterError) this.onLoss?.(error);
+    }
   }
 
   async #keep(): Promise<void> {
@@ -142,72 +117,5 @@ export class Lease extends Resource {
 
   async #guard(): Promise<void> {
     while (!this.lost) await sleepUntil(() => this.#renewer.validUntil, this.signal);
-  }
-}
-
-/** A key that exists while this process lives. If its lease expires, the key is written again. */
-export class Registration extends Resource {
-  readonly #renewer: Renewer;
-  readonly #put: (signal: AbortSignal) => Promise<unknown>;
-  #isWritten = false;
-  #error?: Error;
-  #task?: Promise<void>;
-
-  /** @internal */
-  constructor(transport: Transport, key: Key, value: Value, ttl?: number) {
-    super(transport);
-    const [bytes, contentType] = encode(value);
-    this.#renewer = new Renewer(transport, ttl);
-    this.#put = (signal) => new Keys(transport).put(key, bytes, { contentType, lease: this.#renewer.id, signal });
-  }
-
-  /** Whether the key was written, and its lease is certainly valid. */
-  get active(): boolean {
-    return this.#isWritten && !this.life.signal.aborted && now() < this.#renewer.validUntil;
-  }
-
-  /** Why the last renewal failed, if it did. */
-  get error(): Error | undefined {
-    return this.#error;
-  }
-
-  /** @internal */
-  protected async start(signal: AbortSignal): Promise<void> {
-    await this.#refresh(signal);
-    // It fails only when the registration is closed.
-    this.#task = this.#keep(this.life.signal).catch(() => {});
-  }
-
-  /** @internal */
-  protected async stop(): Promise<void> {
-    await this.#task;
-    await this.#renewer.revoke();
-  }
-
-  async #refresh(signal: AbortSignal): Promise<void> {
-    const renewer = this.#renewer;
-    // A lease is replaced only once it is gone. A delayed put could otherwise move the key to an abandoned one.
-    await (renewer.id ? renewer.renew((renewer.ttl * 2) / 3, signal) : renewer.grant(signal));
-    if (!this.#isWritten) await this.#put(signal);
-    this.#isWritten = true;
-    this.#error = undefined;
-  }
-
-  async #keep(signal: AbortSignal): Promise<void> {
-    for (;;) {
-      if (this.#isWritten) await this.#renewer.sleepUntilDue(signal);
-      try {
-        await this.#refresh(signal);
-      } catch (error) {
-        signal.throwIfAborted();
-        this.#error = error as Error;
-        if (error instanceof NotFoundError) {
-          this.#renewer.id = 0;
-          this.#isWritten = false;
-        } else {
-          await sleep(this.#renewer.ttl / 3, signal);
-        }
-      }
-    }
   }
 }

@@ -2,14 +2,18 @@
 
 import { ConflictError, LockLostError, NotFoundError, PreconditionFailedError, UnavailableError } from "./errors.js";
 import { type ConditionalOptions, Keys } from "./keys.js";
-import { Lease, type LeaseOptions } from "./leases.js";
-import { named, type Request } from "./protocol.js";
+import { Lease, type LeaseOptions, type LossOptions } from "./leases.js";
+import { quote } from "./log.js";
+import { named, OtherClusterError, putRequest, type Request, recast } from "./protocol.js";
 import type { Schema } from "./schema.js";
+import type { Session } from "./session.js";
 import { now, sleep } from "./time.js";
-import type { Transport } from "./transport.js";
+import type { Call, Reply } from "./transport.js";
 import { duration, type Key, keyText, percentEncode, toJson, type Value } from "./values.js";
 
-export interface LockOptions extends LeaseOptions {
+export interface LockOptions extends LeaseOptions, LossOptions<Lock> {
+  /** Makes the end of `withLock` or `await using` throw `LockLostError` if the lock was lost before its release. */
+  strict?: boolean;
   /** Fails with `ConflictError` if another client still holds the lock after so many milliseconds. 0 does not wait. */
   timeout?: number;
   /** Describes the holder in `mmapctl lock ls`. */
@@ -22,16 +26,21 @@ export class Lock extends Keys implements AsyncDisposable {
   /** The fencing token, which grows with each holder. */
   readonly token: number;
   readonly lease: Lease;
+  readonly #fence: Record<string, string>;
+  #isStrict = false;
+  #loss?: unknown;
+  #isReleased = false;
 
   /** @internal */
-  constructor(transport: Transport, name: Key, token: number, lease: Lease) {
-    super(transport);
+  constructor(session: Session, name: Key, token: number, lease: Lease) {
+    super(session);
     this.name = keyText(name);
     this.token = token;
     this.lease = lease;
+    this.#fence = { "mmapd-fence": `${percentEncode(session.prefix.full(name))};${token}` };
   }
 
-  /** Aborts before the lock can have expired, or when it is released. */
+  /** Aborts before the lock can have expired, within a third of the TTL after an eviction, or when it is released. */
   get signal(): AbortSignal {
     return this.lease.signal;
   }
@@ -41,54 +50,91 @@ export class Lock extends Keys implements AsyncDisposable {
     return this.lease.lost;
   }
 
-  /** Releases the lock. */
+  /** Releases the lock. Unlike the end of a `strict` block, this never throws. */
   close(): Promise<void> {
+    if (!this.#isReleased) {
+      this.#isReleased = true;
+      // Closing the client also ends the lock early.
+      if (this.lost) this.#loss ??= this.signal.reason;
+    }
     return this.lease.close();
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
+  /** `await using` reads this property at the start of its block, which must not run with a released lock. */
+  get [Symbol.asyncDispose](): () => Promise<void> {
+    if (this.#isReleased) throw new LockLostError(`the lock ${quote(this.name)} was released; acquire it again`);
+    return () => this.endBlock();
   }
 
   /** @internal */
-  protected override async write<T>(request: Request, options: ConditionalOptions): Promise<T> {
-    const headers = { ...request.headers, "mmapd-fence": `${percentEncode(this.name)};${this.token}` };
+  async endBlock(): Promise<void> {
+    await this.close();
+    const cause = this.#loss;
+    if (this.#isStrict && cause) throw new LockLostError(`the lock ${quote(this.name)} was lost: ${cause}`, { cause });
+  }
+
+  /** @internal Begins to detect and report the lock's loss. */
+  monitor({ strict = false, onLost }: LockOptions): this {
+    const { log } = this.session.transport;
+    this.#isStrict = strict;
+    this.lease.fence(this.#fence, strict);
+    this.lease.onLoss = (reason) => {
+      this.#loss = reason;
+      log.warn(`the lock ${quote(this.name)} was lost: ${reason}`);
+      void log.callback("onLost", () => onLost?.(this));
+    };
+    return this;
+  }
+
+  /** @internal */
+  async proclaim(value: Value, signal?: AbortSignal): Promise<void> {
+    const request = putRequest(this.session.prefix.full(this.name), value, { lease: this.lease.id });
+    await this.write(request, {}, { signal, isUrgent: true });
+  }
+
+  /** @internal */
+  protected override async write<T>(request: Request, options: ConditionalOptions, call: Call): Promise<Reply<T>> {
+    const fenced = { ...request, headers: { ...request.headers, ...this.#fence }, origin: this.lease.origin };
     try {
-      return await super.write<T>({ ...request, headers }, options);
+      return await super.write<T>(fenced, options, call);
     } catch (error) {
-      if (!(error instanceof PreconditionFailedError)) throw error;
-      // A condition and a fence fail with the same code.
-      if (options.ifRevision !== undefined && !error.message.includes("the lock")) throw error;
-      const lost = Object.assign(new LockLostError(error.message), error, { name: "LockLostError" });
+      if (!(error instanceof PreconditionFailedError) || call.signal?.aborted) throw error;
+      if (options.ifRevision !== undefined && error.reason === "condition") throw error;
+      const lost = recast(error, LockLostError);
       this.lease.lose(lost);
       throw lost;
     }
   }
 }
 
-/** Queues under a new lease until the lock is held. Revoking the lease leaves the queue or releases the lock. */
-export async function acquire(transport: Transport, name: Key, options: LockOptions, proclaim?: Value): Promise<Lock> {
+/**
+ * Queues under a new lease until the lock is held. Revoking the lease leaves the queue or releases the lock.
+ * @internal
+ */
+export async function acquire(session: Session, name: Key, options: LockOptions, proclaim?: Value): Promise<Lock> {
   const { ttl, timeout = Number.POSITIVE_INFINITY, owner, signal } = options;
+  const { transport } = session;
+  const route = named("POST", "locks", session.prefix.full(name));
   const end = now() + timeout;
-  let lease = await new Lease(transport, ttl, Math.min(timeout + transport.timeout, transport.deadline)).open(signal);
+  let lease = await new Lease(session, ttl, Math.min(timeout + transport.timeout, transport.deadline)).open(signal);
   try {
     for (;;) {
       try {
         if (lease.lost) {
           await lease.close();
-          lease = await new Lease(transport, ttl, transport.timeout).open(signal);
+          lease = await new Lease(session, ttl, transport.timeout).open(signal);
         }
         const wait = Math.max(Math.min(end - now(), transport.timeout), 0);
         const body: Schema["LockRequest"] = { lease: lease.id, owner };
         if (wait) Object.assign(body, { wait: duration(wait), stay_queued: true });
         // Requests with the same lease share one place in the queue, so they need no idempotency key.
-        const request = { ...named("POST", "locks", name), body: toJson(body), wait, deadline: transport.timeout };
-        const { token } = await transport.send<Schema["LockHeld"]>(request, signal);
-        const lock = new Lock(transport, name, token, lease);
-        if (proclaim !== undefined) await lock.put(name, proclaim, { lease: lease.id, signal });
-        if (!lease.lost) return lock;
+        const request = { ...route, body: toJson(body), wait, deadline: transport.timeout, origin: lease.origin };
+        const held = await transport.send<Schema["LockHeld"]>(request, { signal, isUrgent: true });
+        const lock = new Lock(session, name, held.body.token, lease);
+        if (proclaim !== undefined) await lock.proclaim(proclaim, signal);
+        if (!lease.lost) return lock.monitor(options);
       } catch (error) {
-        const isExpected = [ConflictError, UnavailableError, NotFoundError, LockLostError].some(
+        const isExpected = [ConflictError, UnavailableError, NotFoundError, LockLostError, OtherClusterError].some(
           (Kind) => error instanceof Kind,
         );
         if (!isExpected || signal?.aborted) throw error;

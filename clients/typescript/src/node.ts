@@ -1,14 +1,16 @@
-// The entry point for Node.js. It finds endpoints and credentials by the same rules as mmapctl.
+// The entry point for Node.js, Bun and Deno. It finds endpoints and credentials by the same rules as mmapctl.
 
-import { X509Certificate } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import { isAbsolute, join } from "node:path";
-import { createSecureContext } from "node:tls";
-import { Agent, fetch } from "undici";
-import { Client, type ClientOptions, ConfigError } from "./index.js";
+import { Connections } from "./connections.js";
+import { read, tlsFromFiles, tokenFromFile } from "./credentials.js";
+import { Client, ConfigError } from "./index.js";
+import { Log } from "./log.js";
 import { optionsOf, type Target } from "./options.js";
 import { nodeUrls } from "./protocol.js";
+import { Session } from "./session.js";
+import { Transport } from "./transport.js";
 
 export * from "./index.js";
 
@@ -22,8 +24,8 @@ interface Context {
 }
 
 /**
- * Creates a client. Missing options come from MMAPD_ENDPOINTS, MMAPD_CONTEXT, MMAPD_TOKEN, MMAPD_CACERT, MMAPD_CERT and
- * MMAPD_KEY, and then from the context of `mmapctl login`.
+ * Creates a client. Missing options come from MMAPD_ENDPOINTS, MMAPD_CONTEXT, MMAPD_TOKEN, MMAPD_TOKEN_FILE,
+ * MMAPD_CACERT, MMAPD_CERT and MMAPD_KEY, and then from the context of `mmapctl login`.
  */
 export function connect(target: Target = {}): Client {
   const options = optionsOf(target);
@@ -31,7 +33,11 @@ export function connect(target: Target = {}): Client {
   const given = options.endpoints ?? env.MMAPD_ENDPOINTS ?? "";
   const context = options.context || env.MMAPD_CONTEXT;
   const cacert = options.cacert || env.MMAPD_CACERT;
-  let token = options.token || env.MMAPD_TOKEN;
+  const log = new Log(options.logger);
+  let token = options.token || (options.tokenFile ? undefined : env.MMAPD_TOKEN);
+  const tokenPath = options.tokenFile || env.MMAPD_TOKEN_FILE;
+  const tokenFile = !token && tokenPath ? tokenFromFile(tokenPath, log) : undefined;
+  if (tokenFile) token = () => tokenFile.get();
   let cert = options.cert || env.MMAPD_CERT;
   let key = options.key || env.MMAPD_KEY;
 
@@ -49,32 +55,21 @@ export function connect(target: Target = {}): Client {
   const scheme = cacert || saved.ca ? "https" : "http";
   let endpoints = nodeUrls(given, scheme);
   if (!endpoints.length) endpoints = nodeUrls(saved.endpoints ?? "127.0.0.1:3001", scheme);
-  if (options.fetch) {
-    if (options.cacert || options.cert) throw new ConfigError("with `fetch`, configure TLS in that function");
-    return new Client({ ...options, endpoints, token });
-  }
-  const needsTls = endpoints.some((url) => url.startsWith("https:"));
-  const secureContext = needsTls ? tls(cacert, saved.ca, cert, key) : undefined;
-  const timeout = Math.min(options.timeout ?? 2000, 2000);
-  // The client has its own timeouts for responses.
-  const agent = new Agent({ connect: { secureContext, timeout }, headersTimeout: 0, bodyTimeout: 0 });
-  return new NodeClient({ ...options, endpoints, token }, agent);
-}
+  if (options.fetch && (options.cacert || options.cert))
+    throw new ConfigError("with `fetch`, configure TLS in that function");
 
-/** The global `fetch` has no options for TLS, so this client has its own connections. */
-class NodeClient extends Client {
-  readonly #agent: Agent;
-
-  constructor(options: ClientOptions, agent: Agent) {
-    const send = (url: string, init: object) => fetch(url, { ...init, dispatcher: agent });
-    super({ ...options, fetch: send as unknown as ClientOptions["fetch"] });
-    this.#agent = agent;
-  }
-
-  override async close(): Promise<void> {
-    await super.close();
-    await this.#agent.destroy();
-  }
+  const needsTls = !options.fetch && endpoints.some((url) => url.startsWith("https:"));
+  const tls = needsTls ? tlsFromFiles({ cacert, cert, key }, saved.ca, log) : undefined;
+  const connections = new Connections(Math.min(options.timeout ?? 2000, 2000), tls);
+  const platform = {
+    fetch: options.fetch ?? connections.fetch.bind(connections),
+    reload() {
+      tokenFile?.reload();
+      tls?.reload();
+    },
+    close: () => connections.close(),
+  };
+  return new Client(new Session(new Transport({ ...options, endpoints, token }, platform)));
 }
 
 function savedContext(wanted: string | undefined): Context {
@@ -94,29 +89,4 @@ function savedContext(wanted: string | undefined): Context {
   const context = name ? contexts.get(name) : {};
   if (!context) throw new ConfigError(`there is no context "${name}"; \`mmapctl context list\` shows the saved ones`);
   return context;
-}
-
-function read(path: string): string {
-  try {
-    return readFileSync(path, "utf8").replace(/^\ufeff/, "");
-  } catch (cause) {
-    throw new ConfigError(`cannot read ${path}: ${(cause as Error).message}`, { cause });
-  }
-}
-
-function tls(cacert?: string, savedCa?: string, cert?: string, key?: string) {
-  const ca = cacert ? read(cacert) : savedCa || undefined;
-  try {
-    // `createSecureContext` ignores a CA that it cannot parse.
-    if (ca !== undefined) new X509Certificate(ca);
-  } catch (cause) {
-    throw new ConfigError(`cannot load a PEM CA certificate from ${cacert ?? "the context"}`, { cause });
-  }
-  if (key && !cert) throw new ConfigError("a private key needs a client certificate; set `cert` or MMAPD_CERT");
-  const identity = cert ? { cert: read(cert), key: read(key || cert) } : {};
-  try {
-    return createSecureContext({ ca, ...identity });
-  } catch (cause) {
-    throw new ConfigError(`cannot load the client certificate ${cert} with the key ${key}: ${cause}`, { cause });
-  }
 }

@@ -3,7 +3,9 @@
 import * as errors from "./errors.js";
 import { ConfigError, MmapdError, UnavailableError } from "./errors.js";
 import type { Schema } from "./schema.js";
-import { type Key, keyText, percentEncode } from "./values.js";
+import type { Scope } from "./time.js";
+import type { ValueOptions } from "./txn.js";
+import { duration, encode, type Key, keyText, percentEncode, type Value } from "./values.js";
 
 type Query = Record<string, Key | number | undefined>;
 
@@ -20,12 +22,35 @@ export interface Request {
   deadline?: number;
   /** How long the server may hold the request in a queue. */
   wait?: number;
+  /** The cluster that issued the request's revision, cursor, lease or fence. */
+  origin?: string;
+}
+
+export interface ResponseHeaders {
+  get(name: string): string | null;
+  has(name: string): boolean;
+}
+
+/** The part of `Response` that the client uses. */
+export interface HttpResponse {
+  status: number;
+  ok: boolean;
+  headers: ResponseHeaders;
+  body: { getReader(): { read(): Promise<{ value?: Uint8Array }> } } | null;
+  text(): Promise<string>;
+  json(): Promise<unknown>;
 }
 
 /** A request for a key or a lock. Names with dot segments go in the query, because URLs normalize them. */
-export function named(method: string, route: "keys" | "locks", name: Key, query: Query = {}): Request {
+export function named(method: string, route: "keys" | "history" | "locks", name: Key, query: Query = {}): Request {
   if (!/(^|\/)\.\.?(\/|$)/.test(keyText(name))) return { method, path: `/v1/${route}/${percentEncode(name)}`, query };
-  return { method, path: `/v1/${route}/`, query: { [route === "keys" ? "key" : "name"]: name, ...query } };
+  return { method, path: `/v1/${route}/`, query: { [route === "locks" ? "name" : "key"]: name, ...query } };
+}
+
+export function putRequest(key: Key, value: Value, { ttl, lease, contentType }: ValueOptions): Request {
+  const [body, type] = encode(value);
+  const request = named("PUT", "keys", key, { ttl: ttl === undefined ? undefined : duration(ttl), lease });
+  return { ...request, body, headers: { "content-type": contentType ?? type } };
 }
 
 export function asWrite(request: Request, idempotencyKey?: string): Request {
@@ -52,19 +77,52 @@ export function nodeUrls(endpoints: string | readonly string[], scheme: string):
   });
 }
 
-export function transportError(url: string, cause: unknown): MmapdError {
-  // Node.js gives the reason, and browsers do not.
-  const outer = cause as Error & { cause?: Error & { code?: unknown; syscall?: string } };
-  const why = outer.cause?.message || outer.cause?.code || outer.message;
-  const code = String(outer.cause?.code);
-  if (/CERT|SIGNATURE|UNKNOWN_CA/.test(code)) {
+export function checkedToken(token: unknown): string {
+  if (typeof token !== "string") throw new ConfigError(`the token must be a string, not ${typeof token}`);
+  if (/[^!-~]/.test(token.trim())) throw new ConfigError("the token contains spaces or characters that are not ASCII");
+  return token.trim();
+}
+
+export function clusterIds(headers: ResponseHeaders, name: string): string[] {
+  return (headers.get(name) ?? "").split(/\s*,\s*/).filter((id) => /^[0-9a-f]{32}$/.test(id));
+}
+
+export function clusterOf(headers: ResponseHeaders): string | undefined {
+  return clusterIds(headers, "mmapd-cluster")[0];
+}
+
+/** `fetch` wraps the system's error on Node.js, and hides it in browsers. */
+function systemError(error: unknown): { name?: string; message?: string; code?: unknown; syscall?: string } {
+  return (error as Error | undefined)?.cause ?? error ?? {};
+}
+
+export function isTlsFailure(error: unknown): boolean {
+  return /CERT|SIGNATURE|UNKNOWN_CA/.test(String(systemError(error).code));
+}
+
+export function transportError(url: string, cause: unknown, attempt: Scope): MmapdError {
+  const { name, message, code, syscall } = systemError(attempt.isExpired ? attempt.signal.reason : cause);
+  const why = message || code || cause;
+  // Deno lacks a permission.
+  if (name === "NotCapable") return new ConfigError(`${url}: ${why}`, { cause });
+  if (isTlsFailure(cause)) {
     return new ConfigError(`TLS verification failed for ${url}: ${why}; check \`cacert\` or MMAPD_CACERT`, { cause });
   }
   const error = new UnavailableError(`${url}: ${why}`, { cause });
-  const isUnsent = /ECONNREFUSED|ENOTFOUND|EAI_AGAIN|CONNECT_TIMEOUT|WRONG_VERSION/.test(code);
-  error.mayHaveApplied = !isUnsent && outer.cause?.syscall !== "connect";
+  const isUnsent = /ECONNREFUSED|ENOTFOUND|EAI_AGAIN|CONNECT_TIMEOUT|WRONG.VERSION/i.test(`${code} ${message}`);
+  error.mayHaveApplied = !isUnsent && syscall !== "connect";
+  error.isHung = attempt.isExpired || /CONNECT_TIMEOUT/.test(String(code));
   return error;
 }
+
+/** The same error in another class. */
+export function recast(error: MmapdError, Kind: typeof MmapdError): MmapdError {
+  const other = new Kind(error.message);
+  return Object.assign(other, error, { name: other.name });
+}
+
+/** Users see it as `CompactedError`, so that existing handlers list again. */
+export class OtherClusterError extends errors.CompactedError {}
 
 const BY_CODE: Record<string, typeof MmapdError> = {
   "not-found": errors.NotFoundError,
@@ -72,23 +130,37 @@ const BY_CODE: Record<string, typeof MmapdError> = {
   "still-queued": errors.ConflictError,
   "precondition-failed": errors.PreconditionFailedError,
   compacted: errors.CompactedError,
+  "other-cluster": OtherClusterError,
+  "superseded-cluster": UnavailableError,
   unauthenticated: errors.UnauthenticatedError,
   forbidden: errors.ForbiddenError,
 };
 
-export function responseError(url: string, response: Response, body: string): MmapdError {
+/** Servers before 0.5.0 give the reason only in words. */
+function reasonInWords(code: string, detail: string): string | undefined {
+  if (code === "precondition-failed") return detail.includes("the lock") ? "fence" : "condition";
+  return detail.startsWith("there is no route ") ? "route" : undefined;
+}
+
+/** A proxy would reject these requests again, for their size. */
+const TOO_LARGE = [413, 414, 431];
+
+/** `hasWorked` says whether a node has responded at this URL. If so, a foreign response comes from a proxy. */
+export function responseError(url: string, response: HttpResponse, body: string, hasWorked: boolean): MmapdError {
   const { status } = response;
   let error: MmapdError;
   if (response.headers.get("content-type")?.startsWith("application/problem+json") && body.includes("urn:mmapd:")) {
-    const { code, detail, outcome, retryable, request_id }: Schema["Problem"] = JSON.parse(body);
+    const { code, detail, outcome, retryable, request_id, ...problem }: Schema["Problem"] & { reason?: string } =
+      JSON.parse(body);
+    const reason = problem.reason ?? reasonInWords(code, detail);
     // An unknown route must not pass for a missing key.
-    if (detail.startsWith("there is no route "))
-      return new ConfigError(`${url}: ${detail}; correct the endpoint's path`);
+    if (reason === "route") return new ConfigError(`${url}: ${detail}; correct the endpoint's path`);
     const Kind = retryable || outcome === "unknown" ? UnavailableError : (BY_CODE[code] ?? MmapdError);
-    error = Object.assign(new Kind(`${code}: ${detail}`), { code, requestId: request_id });
+    error = Object.assign(new Kind(`${code}: ${detail}`), { code, reason, requestId: request_id });
+    error.cluster = clusterOf(response.headers);
     error.mayHaveApplied = outcome === "unknown";
   } else {
-    const isTransient = status >= 500 || status === 429;
+    const isTransient = status >= 500 || status === 429 || (hasWorked && !TOO_LARGE.includes(status));
     error = new (isTransient ? UnavailableError : ConfigError)(
       `${url} responded with ${status}, and not as an mmapd node`,
     );

@@ -3,62 +3,85 @@
 // A node that is cut off from the quorum still sends progress messages. The stream therefore probes its node with a
 // linearizable read now and then. The probes also bound the age of a cache.
 
-import { CompactedError, ConfigError, MmapdError, UnavailableError } from "./errors.js";
-import { transportError } from "./protocol.js";
+import { CompactedError, MmapdError, UnavailableError } from "./errors.js";
+import { Failover } from "./failover.js";
+import { quote } from "./log.js";
+import type { Prefix } from "./prefix.js";
+import { clusterOf, OtherClusterError, type Request, transportError } from "./protocol.js";
 import type { Schema } from "./schema.js";
+import type { Session } from "./session.js";
 import { backoff, now, Scope, sleep } from "./time.js";
 import type { Transport } from "./transport.js";
-import { changeOf, type Key, toJson, type WatchEvent } from "./values.js";
+import { type Key, keyText, toJson, type WatchEvent } from "./values.js";
 
 /** The most probes within the idle timeout. */
 const PROBES = 6;
 
-export type Selector = { key: Key } | { prefix: Key };
+/** A stream warns once it has failed so many times on each endpoint. */
+const QUIET_FAILURES = 3;
 
+export interface Selector {
+  kind: "key" | "prefix";
+  key: Key;
+  previous?: boolean;
+}
+
+/** @internal */
 export class ChangeStream {
   /** Every write that was acknowledged before this time has been consumed. */
   currentAt = Number.NEGATIVE_INFINITY;
   /** Why the last connection failed, until the next one delivers. */
   error?: MmapdError;
+  /** The cluster to which the position belongs. */
+  origin?: string;
   readonly #transport: Transport;
-  readonly #selector: Selector;
+  readonly #prefix: Prefix;
+  readonly #name: string;
+  readonly #query: Request["query"];
   #position?: number;
   #failures = 0;
   /** The probes whose revision the stream has not reached. */
   #pending: { revision: number; asked: number }[] = [];
 
-  constructor(transport: Transport, selector: Selector, after?: number) {
+  constructor({ transport, prefix }: Session, { kind, key, previous }: Selector, after?: number, origin?: string) {
     this.#transport = transport;
-    this.#selector = selector;
+    this.#prefix = prefix;
+    this.#name = quote(keyText(prefix.full(key)));
+    this.#query = { [kind]: prefix.full(key), prev: previous ? "true" : undefined };
+    this.origin = origin;
     this.#position = after;
   }
 
   /** Yields progress messages as events without changes. The deadline applies only until the first event. */
   async *events(signal: AbortSignal, deadline = Number.POSITIVE_INFINITY): AsyncGenerator<WatchEvent, never> {
     const transport = this.#transport;
-    const misconfigured = new Set<string>();
+    let failover: Failover | undefined;
     let end = now() + deadline;
     for (;;) {
-      const node = transport.node;
+      const node = failover?.choose(transport.node) ?? transport.node;
       try {
         for await (const event of this.#connection(node, signal)) {
           end = Number.POSITIVE_INFINITY;
           this.error = undefined;
-          misconfigured.clear();
+          failover = undefined;
           yield event;
           signal.throwIfAborted();
         }
         throw new UnavailableError(`${transport.url(node)} ended the stream`);
-      } catch (error) {
+      } catch (failure) {
         signal.throwIfAborted();
-        if (error instanceof ConfigError) misconfigured.add(transport.url(node));
-        else if (!(error instanceof UnavailableError)) throw error;
-        error.mayHaveApplied = false;
+        if (!(failure instanceof MmapdError)) throw failure;
+        failure.mayHaveApplied = false;
+        failover ??= new Failover(transport.urls);
+        const error = transport.failOver(failover, failure, node, this.origin);
         this.error = error;
-        transport.leave(node);
-        if (now() >= end || transport.urls.every((url) => misconfigured.has(url))) throw error;
+        if (failover.isSearching) continue;
+        if (now() >= end) throw error;
+        if (++this.#failures === QUIET_FAILURES * transport.urls.length) {
+          transport.log.warn(`the watch of ${this.#name} is disconnected, and keeps retrying: ${error}`);
+        }
         await sleep(
-          Math.max(backoff(++this.#failures), error instanceof UnavailableError ? error.retryAfter : 0),
+          Math.max(backoff(this.#failures), error instanceof UnavailableError ? error.retryAfter : 0),
           signal,
         );
       }
@@ -68,32 +91,36 @@ export class ChangeStream {
   async *#connection(node: number, signal: AbortSignal): AsyncGenerator<WatchEvent, void> {
     const transport = this.#transport;
     const scope = new Scope(signal);
+    const url = transport.url(node);
+    transport.streams.set(scope, url);
     try {
       // With `text/event-stream` alone, a node would take a browser for an `EventSource`, and hide errors.
       const headers: Record<string, string> = { accept: "text/event-stream, application/problem+json" };
       if (this.#position !== undefined) headers["last-event-id"] = String(this.#position);
-      const request = { method: "GET", path: "/v1/watch", query: this.#selector, headers };
+      const request = { method: "GET", path: "/v1/watch", query: this.#query, headers, origin: this.origin };
       const response = await transport.open(request, node, scope);
-      const reader = (response.body as ReadableStream<Uint8Array>).getReader();
+      if (!response.body) return;
+      const cluster = clusterOf(response.headers);
+      const reader = response.body.getReader();
       const parser = new EventParser();
       let probed = now();
       for (;;) {
         scope.expireIn(transport.idleTimeout);
-        const { value } = await reader
-          .read()
-          .catch((cause) => Promise.reject(transportError(transport.url(node), cause)));
+        const { value } = await reader.read().catch((cause) => Promise.reject(transportError(url, cause, scope)));
         scope.expireIn(Number.POSITIVE_INFINITY);
         if (!value) return;
         for (const { event, data } of parser.feed(value)) {
           // Other messages end the stream. The next request then fails with the details, or succeeds.
           if (event !== "change" && event !== "progress") continue;
+          if (transport.clusters.isSuperseded(cluster)) return;
+          this.origin = cluster ?? this.origin;
           const { revision, events = [] }: Schema["WatchChange"] = JSON.parse(data ?? "");
           if (revision !== this.#position) this.#failures = 0;
           this.#position = revision;
-          yield { revision, changes: events.map(changeOf) };
+          yield { revision, changes: events.map((body) => this.#prefix.change(body)) };
         }
         if (now() - probed >= transport.idleTimeout / PROBES) {
-          await this.#probe(node, signal);
+          await this.#probe(node, scope.signal);
           probed = now();
         }
         while (this.#pending[0] && this.#pending[0].revision <= (this.#position ?? -1)) {
@@ -102,6 +129,7 @@ export class ChangeStream {
         }
       }
     } finally {
+      transport.streams.delete(scope);
       scope.abort();
       scope.end();
     }
@@ -112,9 +140,10 @@ export class ChangeStream {
     let revision: number;
     try {
       // An empty transaction needs no permission.
-      const request = { method: "POST", path: "/v1/txn", body: toJson({}) };
-      ({ revision } = await this.#transport.attempt<Schema["TxnAnswer"]>(request, node, signal));
+      const request = { method: "POST", path: "/v1/txn", body: toJson({}), origin: this.origin };
+      revision = (await this.#transport.attempt<Schema["TxnAnswer"]>(request, node, signal)).body.revision;
     } catch (error) {
+      if (error instanceof OtherClusterError) throw error;
       // Another node would apply the same rate limit.
       if (error instanceof MmapdError && (!(error instanceof UnavailableError) || error.status === 429)) return;
       throw error;

@@ -39,6 +39,8 @@ export function onAbort(signal: AbortSignal | undefined, handler: () => void): (
 
 /** Aborts with any of its parents or after a timeout. Unlike `AbortSignal.any`, it leaves nothing behind once ended. */
 export class Scope extends AbortController {
+  /** Whether the scope was aborted by its own timeout. */
+  isExpired = false;
   readonly #unlink: (() => void)[];
   #timer?: ReturnType<typeof setTimeout>;
 
@@ -51,13 +53,25 @@ export class Scope extends AbortController {
   expireIn(time: number): void {
     clearTimeout(this.#timer);
     // A longer timer would fire at once.
-    if (time < 2 ** 31) this.#timer = setTimeout(() => this.abort(new Error("no response in time")), time);
+    if (time < 2 ** 31) this.#timer = setTimeout(() => this.#expire(), time);
+  }
+
+  #expire(): void {
+    this.isExpired ||= !this.signal.aborted;
+    this.abort(new Error("no response in time"));
   }
 
   end(): void {
     clearTimeout(this.#timer);
     for (const unlink of this.#unlink) unlink();
   }
+}
+
+export function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const unlink = onAbort(signal, () => reject(signal.reason));
+    promise.then(resolve, reject).finally(unlink);
+  });
 }
 
 export async function sleep(time: number, ...signals: (AbortSignal | undefined)[]): Promise<void> {

@@ -1,7 +1,6 @@
-// Sends requests: chooses the node and retries. Also owns everything that must be closed with the client.
+// Sends requests: queues them, chooses the node and retries.
 
-/// <reference lib="esnext.disposable" preserve="true" />
-
+import { Clusters } from "./clusters.js";
 import {
   ClosedError,
   ConfigError,
@@ -9,201 +8,294 @@ import {
   MmapdError,
   NotFoundError,
   PreconditionFailedError,
+  UnauthenticatedError,
   UnavailableError,
 } from "./errors.js";
-import { nodeUrls, type Request, responseError, target, transportError } from "./protocol.js";
-import { backoff, now, Scope, sleep } from "./time.js";
+import { Failover } from "./failover.js";
+import { Log } from "./log.js";
+import type { ClientOptions } from "./options.js";
+import {
+  checkedToken,
+  clusterOf,
+  type HttpResponse,
+  nodeUrls,
+  OtherClusterError,
+  type Request,
+  type ResponseHeaders,
+  responseError,
+  target,
+  transportError,
+} from "./protocol.js";
+import { Queue } from "./queue.js";
+import { abortable, backoff, now, Scope, sleep } from "./time.js";
 import { duration, JSON_TYPE } from "./values.js";
 
-/** All times are in milliseconds. */
-export interface ClientOptions {
-  /** The URLs of one cluster's nodes. */
-  endpoints: string | readonly string[];
-  token?: string;
-  /** Limits one attempt at one node. The default is 5 s, and the maximum the server's `limits.max_timeout`. */
-  timeout?: number;
-  /** No retry starts after this time. The default is 30 s. */
-  deadline?: number;
-  /** A watch leaves a node that is silent for so long. The default is 30 s. It must exceed the server's `watch.progress`. */
-  idleTimeout?: number;
-  fetch?: (url: string, init: RequestInit) => Promise<Response>;
+/** What differs between runtimes. */
+export interface Platform {
+  fetch?: (url: string, init: RequestInit) => Promise<HttpResponse>;
+  /** Reads the credentials' files again. */
+  reload?: () => void;
+  close?: () => void;
 }
 
-export interface CallOptions {
-  /** Cancels the call, which then rejects with the signal's reason. A cancelled write may still be applied. */
+export interface Call {
   signal?: AbortSignal;
+  /** When the call fails, even in the middle of an attempt. */
+  until?: number;
+  /** Bypasses the queue, so that a burst of other requests cannot end a lease. */
+  isUrgent?: boolean;
+}
+
+export interface Reply<T> {
+  body: T;
+  headers: ResponseHeaders;
+  cluster: string | undefined;
 }
 
 /** The client waits this much longer than the server, so that the server can report the outcome. */
 const GRACE = 1000;
 /** The slowest transfer of a body that the client accepts. */
 const BYTES_PER_MS = 256;
+/** A call's own timeout counts against a node only if the node had this long to respond. */
+const FAIR_WAIT = 50;
 
 export class Transport {
   readonly urls: string[];
   readonly timeout: number;
   readonly deadline: number;
   readonly idleTimeout: number;
-  readonly resources = new Set<Resource>();
+  readonly log: Log;
+  readonly clusters: Clusters;
+  /** The connections of open streams, with their URLs. */
+  readonly streams = new Map<Scope, string>();
   /** The current node is this number modulo the number of URLs. */
   node = 0;
-  closing?: Promise<void>;
   readonly #closed = new AbortController();
-  readonly #headers: Record<string, string> = { accept: JSON_TYPE };
-  readonly #fetch: NonNullable<ClientOptions["fetch"]>;
+  readonly #token: NonNullable<ClientOptions["token"]>;
+  readonly #platform: Platform;
+  readonly #queue: Queue;
+  /** The URLs at which a node has responded. */
+  readonly #proven = new Set<string>();
+  /** When the cluster last served a request from the queue. */
+  #servedAt = Number.NEGATIVE_INFINITY;
+  /** Why a request from the queue has missed its deadline since then. */
+  #outage?: MmapdError;
 
-  constructor(options: ClientOptions) {
+  constructor(options: ClientOptions, platform: Platform = {}) {
+    const { token, maxConnections = 32 } = options;
     this.urls = nodeUrls(options.endpoints, "http");
     this.timeout = options.timeout ?? 5000;
     this.deadline = options.deadline ?? 30_000;
     this.idleTimeout = options.idleTimeout ?? 30_000;
-    this.#fetch = options.fetch ?? ((url, init) => fetch(url, init));
-    const token = options.token?.trim() ?? "";
+    this.log = new Log(options.logger);
+    this.clusters = new Clusters(this.log);
+    this.#token = typeof token === "function" ? token : checkedToken(token ?? "");
+    this.#platform = { fetch: options.fetch, ...platform };
+    this.#queue = new Queue(maxConnections);
     if (!this.urls.length) throw new ConfigError("a client needs at least one endpoint");
-    if (/[^!-~]/.test(token)) throw new ConfigError("the token contains spaces or characters that are not ASCII");
-    if (!(this.timeout > 0 && this.idleTimeout > 0))
-      throw new ConfigError("`timeout` and `idleTimeout` must be positive");
-    if (token) this.#headers.authorization = `Bearer ${token}`;
+    if (!(this.timeout > 0 && this.idleTimeout > 0 && maxConnections > 0))
+      throw new ConfigError("`timeout`, `idleTimeout` and `maxConnections` must be positive");
   }
 
   url(node: number): string {
     return this.urls[node % this.urls.length] as string;
   }
 
-  /** Moves on from a node that has failed, unless another request already did. */
-  leave(node: number): void {
-    if (this.node === node) this.node++;
+  /** Throws if a failure is final. Otherwise moves on from the node, and returns the error to report. */
+  failOver(failover: Failover, failure: MmapdError, node: number, origin: string | undefined): MmapdError {
+    const { error, isFinal } = failover.judge(failure, this.url(node), origin);
+    if (isFinal) {
+      if (error instanceof OtherClusterError) this.clusters.adopt(error.cluster);
+      throw error;
+    }
+    this.log.debug(`an attempt at ${this.url(node)} failed: ${failure.message}`);
+    this.#leave(node, failure.isHung);
+    return error;
   }
 
-  /** Retries until the deadline, and returns the response's JSON. */
-  async send<T>(request: Request, signal?: AbortSignal): Promise<T> {
-    const end = now() + (request.wait ?? 0) + (request.deadline ?? this.deadline);
-    const idempotencyKey = request.headers?.["idempotency-key"];
-    const misconfigured = new Set<string>();
-    let mayHaveApplied = false;
-    try {
-      for (let failures = 1; ; failures++) {
-        const node = this.node;
-        try {
-          return await this.attempt<T>(request, node, signal);
-        } catch (error) {
-          if (!(error instanceof MmapdError) || signal?.aborted) throw error;
-          // The cluster stores these results under the idempotency key, so they cover all attempts.
-          const isFinal = [PreconditionFailedError, NotFoundError, ConflictError].some((Kind) => error instanceof Kind);
-          mayHaveApplied = Boolean(idempotencyKey) && !isFinal && (mayHaveApplied || error.mayHaveApplied);
-          let pause = failures < this.urls.length ? 0 : backoff(failures - this.urls.length);
-          if (error instanceof UnavailableError) pause = Math.max(pause, error.retryAfter);
-          else if (error instanceof ConfigError) misconfigured.add(this.url(node));
-          else throw error;
-          this.leave(node);
-          if (now() + pause >= end || this.urls.every((url) => misconfigured.has(url))) throw error;
-          await sleep(pause, signal, this.#closed.signal).catch(() => signal?.throwIfAborted());
-        }
-      }
-    } catch (error) {
-      if (error instanceof MmapdError && !signal?.aborted) Object.assign(error, { mayHaveApplied, idempotencyKey });
-      throw error;
+  #leave(node: number, isHung: boolean): void {
+    // Another request may have moved on already.
+    if (this.node === node) this.node++;
+    const url = this.url(node);
+    if (!isHung || url === this.url(this.node)) return;
+    for (const [stream, at] of this.streams) {
+      if (at === url) stream.abort(new UnavailableError("the node did not respond to another request"));
     }
   }
 
-  async attempt<T>(request: Request, node: number, signal?: AbortSignal): Promise<T> {
+  /** Waits for a connection, and retries until the deadline. */
+  async send<T>(request: Request, { signal, until, isUrgent }: Call = {}): Promise<Reply<T>> {
     const scope = new Scope(signal, this.#closed.signal);
+    const progress: Progress = { mayHaveApplied: false };
+    let patience = (request.wait ?? 0) + (request.deadline ?? this.deadline);
+    if (until !== undefined) {
+      patience = Number.POSITIVE_INFINITY;
+      scope.expireIn(Math.max(until - now(), 0));
+    }
+    const run = (since: number) => this.#retry<T>(request, since + patience, scope, progress);
+    try {
+      return await (isUrgent ? run(now()) : this.#queued(run, patience, scope.signal));
+    } catch (thrown) {
+      signal?.throwIfAborted();
+      let error = thrown;
+      if (scope.isExpired) {
+        const cause = progress.failure;
+        error = new UnavailableError(`the call timed out${cause ? `: ${cause.message}` : ""}`, { cause });
+      } else if (this.#closed.signal.aborted) {
+        error = new ClosedError("the client is closed");
+      }
+      if (error instanceof MmapdError) {
+        error.idempotencyKey = request.headers?.["idempotency-key"];
+        error.mayHaveApplied = Boolean(error.idempotencyKey) && progress.mayHaveApplied;
+      }
+      throw error;
+    } finally {
+      scope.end();
+    }
+  }
+
+  /** Waiting counts against the deadline only while nothing is served. An outage fails the queue, and a burst does not. */
+  async #queued<T>(run: (since: number) => Promise<T>, patience: number, signal: AbortSignal): Promise<T> {
+    const arrived = now();
+    if (!(await this.#queue.enter(signal))) throw signal.reason;
+    try {
+      const since = Math.max(arrived, this.#servedAt);
+      const cause = this.#outage;
+      if (cause && now() - since >= Math.max(patience, this.timeout)) {
+        throw new UnavailableError(`the deadline passed while waiting for a connection: ${cause.message}`, { cause });
+      }
+      try {
+        const result = await run(since);
+        this.#served();
+        return result;
+      } catch (error) {
+        if (error instanceof UnavailableError) this.#outage = error;
+        else if (error instanceof MmapdError && error.code) this.#served();
+        throw error;
+      }
+    } finally {
+      this.#queue.leave();
+    }
+  }
+
+  #served(): void {
+    this.#servedAt = now();
+    this.#outage = undefined;
+  }
+
+  async #retry<T>(request: Request, end: number, scope: Scope, progress: Progress): Promise<Reply<T>> {
+    const failover = new Failover(this.urls);
+    for (let failures = 1; ; failures++) {
+      const node = failover.choose(this.node);
+      const asked = now();
+      try {
+        return await this.attempt<T>(request, node, scope.signal);
+      } catch (failure) {
+        if (!(failure instanceof MmapdError)) throw failure;
+        // The cluster stores these results under the idempotency key, so they cover all attempts.
+        const isStored = [PreconditionFailedError, NotFoundError, ConflictError].some(
+          (Kind) => failure instanceof Kind,
+        );
+        progress.mayHaveApplied = !isStored && (progress.mayHaveApplied || failure.mayHaveApplied);
+        // Calls with a short timeout would otherwise stay on a hung node for good.
+        if (scope.isExpired && now() - asked >= FAIR_WAIT) this.#leave(node, true);
+        scope.signal.throwIfAborted();
+        const error = this.failOver(failover, failure, node, request.origin);
+        progress.failure = error;
+        if (failover.isSearching) continue;
+        let pause = failures < this.urls.length ? 0 : backoff(failures - this.urls.length);
+        if (error instanceof UnavailableError) pause = Math.max(pause, error.retryAfter);
+        if (now() + pause >= end) throw error;
+        await sleep(pause, scope.signal);
+      }
+    }
+  }
+
+  async attempt<T>(request: Request, node: number, signal: AbortSignal): Promise<Reply<T>> {
+    const scope = new Scope(signal);
     try {
       const response = await this.open(request, node, scope);
-      const size = Number(response.headers.get("content-length") ?? 1 << 20);
+      const { headers } = response;
+      const size = Number(headers.get("content-length") ?? 1 << 20);
       if (!request.timeout) scope.expireIn(this.timeout + size / BYTES_PER_MS);
-      return await response.json().catch((cause) => Promise.reject(transportError(this.url(node), cause)));
-    } catch (error) {
-      signal?.throwIfAborted();
-      if (!this.#closed.signal.aborted || error instanceof ClosedError) throw error;
-      throw Object.assign(new ClosedError("the client is closed"), { mayHaveApplied: true });
+      const body = await response.json().catch((cause) => Promise.reject(transportError(this.url(node), cause, scope)));
+      return { body: body as T, headers, cluster: clusterOf(headers) };
     } finally {
       scope.end();
     }
   }
 
   /** Returns a successful response, whose body is yet to be read. */
-  async open(request: Request, node: number, scope: Scope): Promise<Response> {
-    if (this.#closed.signal.aborted) throw new ClosedError("the client is closed");
+  async open(request: Request, node: number, scope: Scope): Promise<HttpResponse> {
+    const token = await this.#currentToken(scope);
+    try {
+      return await this.#fetch(request, this.url(node), token, scope);
+    } catch (error) {
+      if (!(error instanceof UnauthenticatedError)) throw error;
+      this.#platform.reload?.();
+      const renewed = await this.#currentToken(scope);
+      if (renewed === token) throw error;
+      return this.#fetch(request, this.url(node), renewed, scope);
+    }
+  }
+
+  async #currentToken(scope: Scope): Promise<string> {
+    const source = this.#token;
+    if (typeof source === "string") return source;
+    scope.expireIn(this.timeout);
+    const token = await abortable(
+      Promise.resolve().then(() => source()),
+      scope.signal,
+    ).catch((cause) => {
+      throw new UnavailableError(`the token callback failed: ${cause}`, { cause });
+    });
+    return checkedToken(token);
+  }
+
+  async #fetch(request: Request, url: string, token: string, scope: Scope): Promise<HttpResponse> {
     scope.signal.throwIfAborted();
-    const url = this.url(node);
     const { method, body } = request;
-    const headers = { ...this.#headers, ...(body && { "content-type": JSON_TYPE }), ...request.headers };
+    const headers: Record<string, string> = {
+      accept: JSON_TYPE,
+      ...(token && { authorization: `Bearer ${token}` }),
+      ...(body && { "content-type": JSON_TYPE }),
+      ...this.clusters.requestHeaders(request.origin),
+    };
     const timeout = Math.max(Math.min(this.timeout, request.timeout ?? this.timeout), 50);
     // An invalid argument must not pass for a network error.
     const path = target(request, duration(timeout));
-    new Headers(headers);
+    for (const [name, value] of Object.entries(request.headers ?? {})) {
+      headers[name] = String(value).trim();
+      if (/[^\t -~\x80-\xff]/.test(headers[name])) throw new TypeError(`the ${name} has invalid characters`);
+    }
     scope.expireIn(timeout + (request.wait ?? 0) + (request.timeout ? 0 : GRACE) + (body?.length ?? 0) / BYTES_PER_MS);
     const init = { method, headers, body, signal: scope.signal, cache: "no-store", redirect: "manual" } as RequestInit;
-    let response: Response;
-    let text: string;
+    let response: HttpResponse;
+    let error: MmapdError | undefined;
     try {
-      response = await this.#fetch(url + path, init);
+      response = await (this.#platform.fetch ?? fetch)(url + path, init);
       // A success without this header comes from another server.
-      if (response.ok && response.headers.has("mmapd-node")) return response;
-      text = await response.text();
+      if (!response.ok || !response.headers.has("mmapd-node")) {
+        error = responseError(url, response, await response.text(), this.#proven.has(url));
+      }
     } catch (cause) {
-      throw transportError(url, cause);
+      throw transportError(url, cause, scope);
     }
-    throw responseError(url, response, text);
+    if (!error || error.code) this.#proven.add(url);
+    this.clusters.notePredecessors(response.headers);
+    if (!(error instanceof OtherClusterError)) this.clusters.adopt(clusterOf(response.headers));
+    if (error) throw error;
+    return response;
   }
 
-  close(): Promise<void> {
-    this.closing ??= Promise.resolve().then(async () => {
-      await Promise.all([...this.resources].map((resource) => resource.close()));
-      this.#closed.abort();
-    });
-    return this.closing;
+  close(): void {
+    this.#closed.abort();
+    this.#platform.close?.();
   }
 }
 
-/** Something that runs until it is closed, or until its client is. */
-export abstract class Resource implements AsyncDisposable {
-  /** @internal */
-  protected readonly transport: Transport;
-  /** @internal */
-  protected readonly life = new AbortController();
-  #closing?: Promise<void>;
-
-  /** @internal */
-  constructor(transport: Transport) {
-    this.transport = transport;
-  }
-
-  /** @internal */
-  async open(signal?: AbortSignal): Promise<this> {
-    if (this.transport.closing) throw new ClosedError("the client is closed");
-    this.transport.resources.add(this);
-    const scope = new Scope(signal, this.life.signal);
-    try {
-      await this.start(scope.signal);
-      scope.signal.throwIfAborted();
-      return this;
-    } catch (error) {
-      await this.close();
-      throw error;
-    } finally {
-      scope.end();
-    }
-  }
-
-  /** @internal */
-  protected abstract start(signal: AbortSignal): Promise<void>;
-
-  /** @internal */
-  protected abstract stop(): Promise<void>;
-
-  /** Stops all background work, and releases what is held in the cluster. It can be called repeatedly. */
-  close(): Promise<void> {
-    // Deferred, because a listener of the signal may call this method again.
-    this.#closing ??= Promise.resolve()
-      .then(() => this.stop())
-      .finally(() => this.transport.resources.delete(this));
-    this.life.abort(new ClosedError("closed"));
-    return this.#closing;
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
-  }
+/** What the attempts at a request have shown. */
+interface Progress {
+  mayHaveApplied: boolean;
+  failure?: MmapdError;
 }

@@ -1,5 +1,7 @@
 // The parts of a transaction.
 
+import { optionMistakes } from "./log.js";
+import type { Prefix } from "./prefix.js";
 import type { Schema } from "./schema.js";
 import { duration, type Entry, encode, type Key, keyBytes, toBase64, type Value } from "./values.js";
 
@@ -8,10 +10,31 @@ export type Operator = keyof typeof OPERATORS;
 
 const base64 = (key: Key) => toBase64(keyBytes(key));
 
+/** Comparisons and steps are built without a client, so `txn` logs their mistakes. */
+const mistakes = new WeakMap<object, string[]>();
+
+function checked(step: Op, name: string, options: object, known: string): Op {
+  mistakes.set(step, optionMistakes(name, options, known));
+  return step;
+}
+
+/** @internal */
+export function mistakesOf(txn: Txn): string[] {
+  const { when = [], run = [], otherwise = [] } = txn;
+  const found = [...when, ...run, ...otherwise].flatMap((part) => mistakes.get(part) ?? []);
+  if ("when" in txn && txn.when === undefined) found.push("txn is unconditional, because when is undefined");
+  return found;
+}
+
 /** A condition of a transaction. A missing key has revision and version 0, and fails every value comparison. */
 export type Compare = Schema["TxnCompare"];
 export const Compare = {
-  exists: (key: Key, exists = true): Compare => ({ key_b64: base64(key), exists }),
+  exists(key: Key, ...given: [exists?: boolean]): Compare {
+    const [exists = true] = given;
+    const compare = { key_b64: base64(key), exists };
+    if (given.length && given[0] === undefined) mistakes.set(compare, ["Compare.exists takes undefined as true"]);
+    return compare;
+  },
   /** Compares bytewise, also for numbers. */
   value: (key: Key, operator: Operator, value: Value): Compare => ({
     key_b64: base64(key),
@@ -35,13 +58,18 @@ export interface ValueOptions {
   contentType?: string;
 }
 
+export interface PreviousOptions {
+  /** Also returns the entries that a change replaces or deletes. */
+  previous?: boolean;
+}
+
 /** A step of a transaction. */
 export type Op = Schema["TxnStep"];
 export const Op = {
   /** With `keepLifetime`, the key must exist, and keeps its TTL or lease. */
-  put(key: Key, value: Value, options: ValueOptions & { keepLifetime?: boolean } = {}): Op {
+  put(key: Key, value: Value, options: ValueOptions & PreviousOptions & { keepLifetime?: boolean } = {}): Op {
     const [bytes, type] = encode(value);
-    return {
+    const step: Op = {
       put: {
         key_b64: base64(key),
         value: toBase64(bytes),
@@ -50,17 +78,27 @@ export const Op = {
         ttl: options.ttl === undefined ? undefined : duration(options.ttl),
         lease: options.lease,
         keep_lifetime: options.keepLifetime,
+        prev: options.previous,
       },
     };
+    return checked(step, "Op.put", options, "ttl lease contentType keepLifetime previous");
   },
   get: (key: Key): Op => ({ get: { key_b64: base64(key) } }),
-  getPrefix: (prefix: Key, { limit }: { limit?: number } = {}): Op => ({ get: { prefix_b64: base64(prefix), limit } }),
-  delete: (key: Key): Op => ({ delete: { key_b64: base64(key) } }),
-  deletePrefix(prefix: Key): Op {
+  getPrefix: (prefix: Key, options: { limit?: number } = {}): Op =>
+    checked({ get: { prefix_b64: base64(prefix), limit: options.limit } }, "Op.getPrefix", options, "limit"),
+  /** A number in place of the options is ignored, so that `keys.map(Op.delete)` works. */
+  delete: (key: Key, options: PreviousOptions | number = {}): Op =>
+    deletion("Op.delete", { key_b64: base64(key) }, options),
+  deletePrefix(prefix: Key, options: PreviousOptions | number = {}): Op {
     if (!prefix.length) throw new TypeError("the prefix must not be empty");
-    return { delete: { prefix_b64: base64(prefix) } };
+    return deletion("Op.deletePrefix", { prefix_b64: base64(prefix) }, options);
   },
 };
+
+function deletion(name: string, keys: Schema["DeleteStep"], options: PreviousOptions | number): Op {
+  if (typeof options === "number") return { delete: keys };
+  return checked({ delete: { ...keys, prev: options.previous } }, name, options, "previous");
+}
 
 export interface Txn {
   when?: Compare[];
@@ -72,7 +110,9 @@ export interface Txn {
 export interface OpResult {
   /** The keys that a get has read. */
   entries: Entry[];
-  /** Whether a get omitted keys, because of its limit or the size of the response. */
+  /** What a step with the option `previous` has replaced or deleted. */
+  previous?: Entry[];
+  /** Whether `entries` or `previous` omits keys, because of a limit or the size of the response. */
   more: boolean;
   deleted: number;
 }
@@ -83,4 +123,20 @@ export interface TxnResult {
   revision: number;
   /** One result for each step of the branch that ran. */
   results: OpResult[];
+}
+
+/** @internal */
+export function resultOf(step: Op, result: Schema["StepResult"], prefix: Prefix): OpResult {
+  const convert = (items: Schema["Envelope"][]) => items.map((item) => prefix.entry(item));
+  if ("get" in result) return { entries: convert(result.get.items), more: result.get.more, deleted: 0 };
+  const deleted = "delete" in result ? result.delete.deleted : 0;
+  if ("put" in result && "put" in step && step.put.prev) {
+    const { prev, created } = result.put;
+    return { entries: [], previous: convert(prev ? [prev] : []), more: !prev && !created, deleted };
+  }
+  if ("delete" in result && "delete" in step && step.delete.prev) {
+    const previous = convert(result.delete.prev ?? []);
+    return { entries: [], previous, more: previous.length < deleted, deleted };
+  }
+  return { entries: [], more: false, deleted };
 }

@@ -1,12 +1,13 @@
 // Keys, values and changes, and their encodings.
 
+import { stringifyExact } from "./json.js";
 import type { Schema } from "./schema.js";
 
 /** Keys are returned as strings. In a key that is not UTF-8, each byte from 0x80 becomes the surrogate 0xDC00 + byte. */
 export type Key = string | Uint8Array;
 
 /** Bytes are stored as they are, strings as UTF-8 text, and everything else as JSON. */
-export type Value = Uint8Array | string | number | boolean | null | object;
+export type Value = Uint8Array | string | number | bigint | boolean | null | object;
 
 export const JSON_TYPE = "application/json";
 
@@ -18,6 +19,7 @@ export function keyBytes(key: Key): Uint8Array {
   if (ArrayBuffer.isView(key)) return key;
   if (typeof key !== "string") throw new TypeError(`a key must be a string or a Uint8Array, not ${typeof key}`);
   const parts = key.split(/([\udc80-\udcff])/u);
+  if (parts.length === 1) return encoder.encode(key);
   return Uint8Array.from(parts.flatMap((part, at) => (at % 2 ? part.charCodeAt(0) & 0xff : [...encoder.encode(part)])));
 }
 
@@ -45,27 +47,24 @@ export function toBase64(bytes: Uint8Array): string {
   return btoa(text);
 }
 
-function fromBase64(text: string): Uint8Array {
+export function fromBase64(text: string): Uint8Array {
   const binary = atob(text);
   return new Uint8Array(binary.length).map((_, at) => binary.charCodeAt(at));
 }
 
 export function toJson(value: unknown): Uint8Array {
-  const text = JSON.stringify(value, (_, part) => {
-    if (typeof part === "number" && !Number.isFinite(part)) throw new TypeError(`JSON cannot represent ${part}`);
-    // These would become `{}`.
-    const kind = part?.[Symbol.toStringTag];
-    if (/^(Map|Set|Promise|Blob|File|ArrayBuffer)$/.test(kind)) throw new TypeError(`JSON cannot represent a ${kind}`);
-    return part;
-  });
-  if (text === undefined) throw new TypeError(`JSON cannot represent ${typeof value}`);
-  return encoder.encode(text);
+  return encoder.encode(stringifyExact(value));
+}
+
+/** Unlike `instanceof`, this recognizes the buffers of another realm. */
+function isArrayBuffer(value: unknown): value is ArrayBuffer {
+  return Object.prototype.toString.call(value) === "[object ArrayBuffer]";
 }
 
 /** Returns the bytes and the content type. Bytes are copied, so that every retry sends the same. */
 export function encode(value: Value): [Uint8Array, string] {
   if (typeof value === "string") return [encoder.encode(value), "text/plain; charset=utf-8"];
-  if (value instanceof ArrayBuffer) return encode(new Uint8Array(value));
+  if (isArrayBuffer(value)) return encode(new Uint8Array(value));
   if (!ArrayBuffer.isView(value)) return [toJson(value), JSON_TYPE];
   return [new Uint8Array(value.buffer, value.byteOffset, value.byteLength).slice(), "application/octet-stream"];
 }
@@ -74,11 +73,7 @@ export function duration(time: number): string {
   return `${Math.round(time)}ms`;
 }
 
-type Stored = Schema["Envelope"] | Schema["WatchEvent"];
-
-function keyOf(body: Stored): string {
-  return body.key ?? keyText(fromBase64(body.key_b64 ?? ""));
-}
+type Stored = Omit<Schema["WatchEvent"], "type" | "reason">;
 
 /** A key with its value. */
 export class Entry {
@@ -94,8 +89,8 @@ export class Entry {
   readonly lease: number | undefined;
 
   /** @internal */
-  constructor(body: Stored) {
-    this.key = keyOf(body);
+  constructor(key: string, body: Stored) {
+    this.key = key;
     this.value = body.encoding === "base64" ? fromBase64(body.value ?? "") : encoder.encode(body.value ?? "");
     this.contentType = body.content_type ?? "";
     this.revision = body.mod_revision;
@@ -113,15 +108,31 @@ export class Entry {
   }
 }
 
+/** Compares the values too, because two clusters can have the same revision. */
+export function isSame(one: Entry | undefined, other: Entry | undefined): boolean {
+  if (!one || !other) return one === other;
+  if (one.revision !== other.revision || one.value.length !== other.value.length) return false;
+  return one.value.every((byte, at) => byte === other.value[at]);
+}
+
 export interface Change {
   key: string;
   /** Undefined if the key was deleted. */
   entry: Entry | undefined;
+  /** The entry before the change, if there was one. Watches need the option `previous` for it. */
+  previous?: Entry;
   reason: Schema["WatchReason"];
 }
 
-export function changeOf(body: Schema["WatchEvent"]): Change {
-  return { key: keyOf(body), entry: body.type === "put" ? new Entry(body) : undefined, reason: body.reason };
+/** A change in the history of a key. */
+export interface Version {
+  revision: number;
+  /** Undefined if the key was deleted. */
+  entry: Entry | undefined;
+  reason: Schema["PastReason"];
+  /** The token, user or certificate that made the change. */
+  by: string | undefined;
+  changedAt: Date | undefined;
 }
 
 /** All watched changes of one revision. */
@@ -130,7 +141,7 @@ export interface WatchEvent {
   changes: Change[];
 }
 
-/** An immutable map from full keys to their entries at one revision. */
+/** An immutable map from keys to their entries at one revision. */
 export interface Snapshot extends ReadonlyMap<string, Entry> {
   readonly revision: number;
 }

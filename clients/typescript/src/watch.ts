@@ -1,14 +1,15 @@
 // Async iterators over changes and over leaders.
 
 import { CompactedError } from "./errors.js";
-import { Keys } from "./keys.js";
+import type { CallOptions } from "./options.js";
+import type { Schema } from "./schema.js";
+import { Resource, type Session } from "./session.js";
 import { ChangeStream, type Selector } from "./stream.js";
 import { onAbort } from "./time.js";
-import { type CallOptions, Resource, type Transport } from "./transport.js";
-import { Op } from "./txn.js";
-import type { Entry, Key, WatchEvent } from "./values.js";
+import { Op, type PreviousOptions, resultOf } from "./txn.js";
+import { type Entry, isSame, type Key, toJson, type WatchEvent } from "./values.js";
 
-export interface WatchOptions extends CallOptions {
+export interface WatchOptions extends CallOptions, PreviousOptions {
   /** Starts after this revision, which was read earlier. By default the watch starts now. */
   after?: number;
 }
@@ -64,9 +65,11 @@ export class Watch extends Feed<WatchEvent> {
   #revision = 0;
 
   /** @internal */
-  constructor(transport: Transport, selector: Selector, after?: number) {
-    super(transport);
-    this.#events = new ChangeStream(transport, selector, after).events(this.life.signal, transport.deadline);
+  constructor(session: Session, selector: Selector, after?: number) {
+    super(session);
+    const { clusters, deadline } = session.transport;
+    const origin = after === undefined ? undefined : clusters.current;
+    this.#events = new ChangeStream(session, selector, after, origin).events(this.life.signal, deadline);
   }
 
   /** All changes up to this revision were returned. Pass it as `after` to resume. */
@@ -102,8 +105,8 @@ export class Observer extends Feed<Entry | undefined> {
   readonly #name: Key;
 
   /** @internal */
-  constructor(transport: Transport, name: Key) {
-    super(transport);
+  constructor(session: Session, name: Key) {
+    super(session);
     this.#name = name;
   }
 
@@ -113,18 +116,22 @@ export class Observer extends Feed<Entry | undefined> {
   }
 
   async #read(signal: AbortSignal): Promise<Term> {
-    const { revision, results } = await new Keys(this.transport).txn({ run: [Op.get(this.#name)] }, { signal });
-    return { revision, leader: results[0]?.entries[0] };
+    const { prefix, transport } = this.session;
+    const step = prefix.step(Op.get(this.#name));
+    // biome-ignore lint/suspicious/noThenProperty: the API's name for the field
+    const request = { method: "POST", path: "/v1/txn", body: toJson({ then: [step] }) };
+    const { body, cluster } = await transport.send<Schema["TxnAnswer"]>(request, { signal });
+    const [leader] = body.results.flatMap((result) => resultOf(step, result, prefix).entries);
+    return { revision: body.revision, leader, origin: cluster };
   }
 
-  async *#leaders({ revision, leader }: Term): AsyncGenerator<Entry | undefined, void> {
+  async *#leaders({ revision, leader, origin }: Term): AsyncGenerator<Entry | undefined, void> {
     const { signal } = this.life;
     yield leader;
     for (;;) {
       try {
-        for await (const { changes } of new ChangeStream(this.transport, { key: this.#name }, revision).events(
-          signal,
-        )) {
+        const stream = new ChangeStream(this.session, { kind: "key", key: this.#name }, revision, origin);
+        for await (const { changes } of stream.events(signal)) {
           if (!changes[0]) continue;
           leader = changes[0].entry;
           yield leader;
@@ -132,8 +139,8 @@ export class Observer extends Feed<Entry | undefined> {
       } catch (error) {
         if (!(error instanceof CompactedError)) throw error;
         const known = leader;
-        ({ revision, leader } = await this.#read(signal));
-        if (leader?.revision !== known?.revision) yield leader;
+        ({ revision, leader, origin } = await this.#read(signal));
+        if (!isSame(leader, known)) yield leader;
       }
     }
   }
@@ -142,4 +149,5 @@ export class Observer extends Feed<Entry | undefined> {
 interface Term {
   revision: number;
   leader: Entry | undefined;
+  origin: string | undefined;
 }

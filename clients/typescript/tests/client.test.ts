@@ -8,13 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import * as mmapd from "mmapd";
 import { Client, Compare, Op } from "mmapd";
 import { startNode } from "mmapd/testing";
-
-function withNode(name: string, body: (db: Client, url: string) => Promise<void>) {
-  test(name, { timeout: 60_000 }, async () => {
-    await using node = await startNode();
-    await body(node.client, node.url);
-  });
-}
+import { withNode } from "./support.js";
 
 const read = async (url: string) => (await fetch(url)).json();
 

@@ -1,0 +1,98 @@
+// The requests that grant, renew and revoke a lease. They bypass the queue.
+
+import { NotFoundError, UnavailableError } from "./errors.js";
+import { asWrite, OtherClusterError, type ResponseHeaders } from "./protocol.js";
+import type { Schema } from "./schema.js";
+import { now, sleep, sleepUntil } from "./time.js";
+import type { Transport } from "./transport.js";
+import { duration, toJson } from "./values.js";
+
+/** The part of the TTL for which the client relies on a renewal. The rest covers late timers and clock drift. */
+const TRUSTED = 0.95;
+
+/** Whether an error says that the cluster does not have the lease. */
+export function isGone(error: unknown): boolean {
+  return error instanceof NotFoundError || error instanceof OtherClusterError;
+}
+
+/** Manages one lease at a time. */
+export class Renewer {
+  id = 0;
+  origin?: string;
+  /** Sent with each renewal, to check a lock or a key. */
+  headers?: Record<string, string>;
+  validUntil = Number.NEGATIVE_INFINITY;
+  readonly ttl: number;
+  readonly #transport: Transport;
+
+  constructor(transport: Transport, ttl = 10_000) {
+    this.#transport = transport;
+    this.ttl = ttl;
+  }
+
+  /** A timeout that leaves time to try every node. */
+  #shareOf(time: number): number {
+    return Math.max(time / this.#transport.urls.length, 50);
+  }
+
+  async grant(signal: AbortSignal, deadline?: number): Promise<void> {
+    const body = toJson({ ttl: duration(this.ttl) });
+    const request = { method: "POST", path: "/v1/leases", body, timeout: this.#shareOf(this.ttl), deadline };
+    for (;;) {
+      // Any attempt may have created the lease, so its lifetime counts from the first one.
+      const asked = now();
+      const reply = await this.#transport.send<Schema["LeaseMade"]>(asWrite(request), { signal, isUrgent: true });
+      this.id = reply.body.id;
+      this.origin = reply.cluster;
+      this.validUntil = asked + this.ttl * TRUSTED;
+      try {
+        if (now() - asked >= this.ttl / 3) await this.renew(this.ttl, signal, deadline);
+        return;
+      } catch (error) {
+        if (!isGone(error)) throw error;
+      }
+    }
+  }
+
+  async renew(left: number, signal?: AbortSignal, deadline = this.#transport.deadline): Promise<ResponseHeaders> {
+    const end = now() + deadline;
+    const request = {
+      method: "POST",
+      path: `/v1/leases/${this.id}/keepalive`,
+      timeout: this.#shareOf(left),
+      deadline: 0,
+      headers: this.headers,
+      origin: this.origin,
+    };
+    for (;;) {
+      const asked = now();
+      try {
+        const { headers, cluster } = await this.#transport.send(request, { signal, isUrgent: true });
+        this.origin ??= cluster;
+        this.validUntil = asked + this.ttl * TRUSTED;
+        return headers;
+      } catch (error) {
+        if (!(error instanceof UnavailableError)) throw error;
+        const pause = Math.max(error.retryAfter, Math.min(this.ttl / 50, 250));
+        if (now() + pause >= end) throw error;
+        await sleep(pause, signal);
+      }
+    }
+  }
+
+  sleepUntilDue(signal: AbortSignal): Promise<void> {
+    return sleepUntil(() => this.validUntil - (this.ttl * 2) / 3, signal);
+  }
+
+  /** A lease that cannot be revoked is left to expire. */
+  async revoke(): Promise<void> {
+    if (!this.id) return;
+    const deadline = Math.min(this.ttl, this.#transport.timeout);
+    const request = { method: "DELETE", path: `/v1/leases/${this.id}`, timeout: this.#shareOf(this.ttl), deadline };
+    try {
+      await this.#transport.send(asWrite({ ...request, origin: this.origin }), { isUrgent: true });
+    } catch (error) {
+      if (!isGone(error)) this.#transport.log.warn(`lease ${this.id} was not revoked, and will expire: ${error}`);
+    }
+  }
+}
