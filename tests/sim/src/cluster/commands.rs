@@ -210,15 +210,26 @@ impl Sim {
             (snapshot.state().applied.index.0, snapshot.state().deletions > 0);
         let reader = core.log().reader();
         // If this node's entry is corrupt, the next node supplies it.
-        let entries: Vec<_> =
+        let mut entries: Vec<_> =
             (self.model.applied + 1..=applied).map_while(|it| reader.entry(Index(it))).collect();
-        entries.iter().for_each(|entry| self.model.apply(entry));
+        // A payload points into the node's log, where a later fault would change the model too.
+        for entry in &mut entries {
+            entry.payload = Bytes::copy_from_slice(&entry.payload);
+        }
+        for entry in &entries {
+            self.model.apply(entry);
+            let kind = self.model.events.apply(entry).map_err(Violation)?;
+            if kind == Some(state::EventKind::RestorePointsLost) {
+                self.check_loss_event()?;
+            }
+        }
         self.record_history(&entries);
         let view = View::new(snapshot);
         self.check_applied_once(&view, &entries)?;
         if self.model.applied < applied {
             return Ok(());
         }
+        self.model.events.compare(&view).map_err(Violation)?;
         // A comparison costs more than an event, so most states are left out.
         if !self.plan.commands || self.rng.below(if is_deleting { 3 } else { 16 }) > 0 {
             return Ok(());
