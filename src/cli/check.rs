@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use super::exit::{Exit, Fatal};
 use super::node_files::{Paths, bar, stdout, written};
 use crate::config::Config;
-use crate::node::node_ids;
 use crate::node::offline::{Checked, DbChecked, Files, Repair, meaning};
+use crate::node::{DataDir, node_ids};
 use store::StoreError;
 use store::inspect::{Checkpoint, LogReport, MetaSlot};
 
@@ -35,10 +35,9 @@ pub(super) fn check(args: &CheckArgs) -> Result<Exit, Fatal> {
 
 /// Explains why the node cannot start with its files. A single node cannot recover from peers, so
 /// it must not be told to remove them. The advice depends on which files are intact.
-pub(super) fn explain(error: StoreError, config: &Config) -> Fatal {
+pub(super) fn explain(error: StoreError, dir: &DataDir, config: &Config) -> Fatal {
     let StoreError::Corrupt { .. } = &error else { return error.into() };
-    let checked = Files::open(&config.storage.db, &config.storage.log)
-        .and_then(|files| files.check(&node_ids(&config.members()), &mut |_| {}));
+    let checked = Files::within(dir).check(&node_ids(&config.members()), &mut |_| {});
     let Ok(checked) = checked else { return error.into() };
     let findings = &checked.findings.list;
     let worst = findings.iter().find(|finding| meaning(finding, &checked).0 != Repair::Here);

@@ -31,6 +31,7 @@ mod restore;
 mod restore_etcd;
 mod rollback;
 mod serve;
+mod startup;
 mod token;
 mod trim;
 mod verify;
@@ -108,6 +109,8 @@ enum Command {
     Join(managed::JoinArgs),
     /// Change the address of a node that `init` or `join` has set up
     Move(managed::MoveArgs),
+    /// Recover a cluster that has lost most or all of its machines, and start its first node
+    Recover(managed::RecoverArgs),
     /// Run a node with etcd's flags, variables or config file
     Etcd(as_etcd::EtcdArgs),
     /// Print the OpenAPI description of the HTTP interface
@@ -215,6 +218,7 @@ fn dispatch(args: &Args) -> Result<Exit, Fatal> {
         Some(Command::Init(args)) => start(managed::init(args)?),
         Some(Command::Join(args)) => start(managed::join(args)?),
         Some(Command::Move(args)) => managed::relocate(args).map(|()| Exit::Normal),
+        Some(Command::Recover(args)) => start(managed::recover(args)?),
         Some(Command::Etcd(args)) => as_etcd::run(args, print_etcd_help).map(|()| Exit::Normal),
         Some(Command::Openapi) => openapi().map(|()| Exit::Normal),
         Some(Command::Check(args)) => check::check(args),
@@ -228,12 +232,18 @@ fn dispatch(args: &Args) -> Result<Exit, Fatal> {
     }
 }
 
-/// Runs the node that `init` or `join` has set up, unless it is started in another way.
+/// Runs the node that a command has set up, unless it is started in another way.
 fn start(sources: Option<Sources>) -> Result<Exit, Fatal> {
     if let Some(sources) = sources {
-        serve::serve(managed::load_repaired(&sources)?, &sources)?;
+        run_node(&sources)?;
     }
     Ok(Exit::Normal)
+}
+
+fn run_node(sources: &Sources) -> Result<(), Fatal> {
+    let loaded = managed::load_repaired(sources)?;
+    managed::refuse_succeeded(&loaded.config)?;
+    serve::serve(loaded, sources)
 }
 
 fn openapi() -> Result<(), Fatal> {
@@ -251,7 +261,7 @@ fn daemon(args: &Args) -> Result<(), Fatal> {
     }
     let sources = args.sources();
     if !args.print_config && !args.check_config {
-        return serve::serve(managed::load_repaired(&sources)?, &sources);
+        return run_node(&sources);
     }
     let loaded = load(&sources)?;
     warn(&loaded);

@@ -10,7 +10,7 @@ use super::exit::{Exit, Fatal};
 use super::{audit, open_files};
 use crate::config::Config;
 use crate::node::bootstrap::{StartupAction, StartupError, startup_action};
-use crate::node::check_cluster_id;
+use crate::node::{check_cluster_id, peek};
 use store::StoreError;
 
 /// Both the start and `--check-config` run this, so add new checks here.
@@ -66,7 +66,7 @@ fn check_paths(config: &Config) -> Result<(), StoreError> {
 
 /// Unreadable data is not an error here: the node may run as another user, or repair it.
 fn check_data(config: &Config) -> Result<(), Fatal> {
-    let action = match startup_action(config) {
+    let action = match startup_action(&peek(config), config) {
         Err(StartupError::Store(_)) => return Ok(()),
         action => action?,
     };

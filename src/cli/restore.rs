@@ -1,6 +1,6 @@
 //! `mmapd restore`: creates the files of a new cluster from a backup file or an archive.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -13,16 +13,14 @@ use super::rollback::Rollback;
 use crate::config::etcd::{DataDir, InitialCluster, unquoted};
 use crate::config::{Config, Flag, FlagKind};
 use crate::node::backup::{BackupError, BackupReader};
-use crate::node::bootstrap::has_data;
-use crate::node::offline::import::ImportError;
 use crate::node::offline::restore::{
-    DEFAULT_BUMP, Draft, RestoreError, Restored, leftovers, restore as restore_node,
+    DEFAULT_BUMP, Draft, RestoreError, Restored, restore as restore_node,
 };
+use crate::node::{lock, peek};
 use api::moment;
 use archive::{Archive, Destination, Error, Fault, Reached, Target};
 use ctl::show;
 use state::rules::MEMBER_FILE;
-use store::StoreError;
 
 /// Restores a backup, as from GET /v1/backup, into a new store. The node belongs to a new cluster:
 /// restore the same file on each of its machines, and they bootstrap together when they first
@@ -93,7 +91,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
             Flag::key("--data-dir", "storage.log", &dir.log),
         ]);
     }
-    if args.if_empty && has_data(&args.node_files.load_any(flags.clone())?)? {
+    if args.if_empty && peek(&args.node_files.load_any(flags.clone())?).has_data()? {
         let _ = writeln!(io::stderr(), "mmapd: the node has data, so nothing was restored");
         return Ok(Exit::Normal);
     }
@@ -160,33 +158,29 @@ fn from_file(config: &Config, path: &Path, args: &RestoreArgs) -> Result<Restore
     };
     let progress = bar(bytes, "restoring");
     let input = BufReader::with_capacity(1 << 18, Counted { input, progress: progress.clone() });
-    let outcome = restore_node(config, args.bump, |draft| match import {
+    let outcome = restore_node(&lock(config)?, config, args.bump, |draft| match import {
         Some(import) => import.write(draft, &progress),
         None => draft.unpack(&mut BackupReader::open(input)?),
     });
     progress.finish_and_clear();
-    finish(config, &name, outcome)
+    finish(&name, outcome)
 }
 
 /// Restores etcd's database at `path`, which `import` has validated.
 pub(super) fn from_etcd(config: &Config, path: &Path, import: Import) -> Result<Restored, Fatal> {
     let progress = bar(0, "restoring");
-    let outcome = restore_node(config, DEFAULT_BUMP, |draft| import.write(draft, &progress));
+    let outcome =
+        restore_node(&lock(config)?, config, DEFAULT_BUMP, |draft| import.write(draft, &progress));
     progress.finish_and_clear();
-    finish(config, &path.display().to_string(), outcome)
+    finish(&path.display().to_string(), outcome)
 }
 
 fn unreadable(name: &str, error: &io::Error) -> Fatal {
     Fatal { exit: Exit::Io, message: format!("{name} cannot be read: {error}") }
 }
 
-/// Cleans up after a restore from the file `name`, and explains a failure.
-fn finish(
-    config: &Config,
-    name: &str,
-    outcome: Result<(Restored, ()), RestoreError>,
-) -> Result<Restored, Fatal> {
-    remove_leftovers(config, outcome.as_ref().err());
+/// Explains the failure of a restore from the file `name`.
+fn finish(name: &str, outcome: Result<(Restored, ()), RestoreError>) -> Result<Restored, Fatal> {
     outcome.map(|(done, ())| done).map_err(|error| match error {
         RestoreError::Backup(BackupError::Read(error)) => unreadable(name, &error),
         RestoreError::Backup(error @ BackupError::Damaged { .. }) => {
@@ -213,34 +207,14 @@ fn from_archive(config: &Config, args: &RestoreArgs) -> Result<(Restored, String
     }
     let (progress, target) = (bar(0, "restoring"), Target::new(args.revision, args.at));
     let report = |event| show_progress(&progress, event);
-    let archive = Archive::open(destination, args.identity.as_deref(), &report)?;
+    let archive = Archive::open(destination, args.identity.as_deref(), &report)?
+        .with_memory(super::memory::offline_limit(config));
     let fill = |draft: &mut Draft| archive.restore(draft, target);
-    let outcome = restore_node(config, args.bump, fill);
+    let outcome = restore_node(&lock(config)?, config, args.bump, fill);
     progress.finish_and_clear();
-    remove_leftovers(
-        config,
-        if let Err(Error::Local(error)) = &outcome { Some(error) } else { None },
-    );
     let (done, Reached { point, .. }) = outcome?;
     let others = format!("to restore the same point again, add --revision {}", point.index);
     Ok((done, format!("reached {point}; {others}")))
-}
-
-fn remove_leftovers(config: &Config, error: Option<&RestoreError>) {
-    // The command failed before it created anything, so the files may belong to another process.
-    let theirs = matches!(
-        error,
-        Some(RestoreError::Place(
-            ImportError::NotEmpty(_) | ImportError::Store(StoreError::Locked { .. })
-        ))
-    );
-    if !theirs {
-        let (dir, file) = leftovers(config);
-        // What is left of the directory is not part of a store. The next restore would remove it
-        // too.
-        let _ = fs::remove_dir_all(dir);
-        let _ = fs::remove_file(file);
-    }
 }
 
 impl From<Error> for Fatal {

@@ -6,10 +6,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::config::Storage;
+use crate::node::Marker;
 use store::disk::beside;
 
-/// The extensions of the files that a new node creates beside its database.
-const BESIDE_DB: [&str; 4] = ["new", "reserve", "founder", "started"];
+/// The extensions of the files that a new node creates beside its database, other than markers.
+const BESIDE_DB: [&str; 2] = ["new", "reserve"];
 
 /// Paths that did not exist when they were added. They are removed when this is dropped, unless
 /// [`Rollback::cancel`] was called. A directory is removed only if it is empty.
@@ -45,7 +46,8 @@ impl Rollback {
         let Storage { db, log, .. } = storage;
         let is_empty = entries(log).is_ok_and(|all| all.iter().all(|it| self.locks.contains(it)));
         if is_absent(db) && (is_absent(log) || is_empty) {
-            let files = BESIDE_DB.iter().map(|it| beside(db, it)).chain([db.clone()]);
+            let extensions = BESIDE_DB.into_iter().chain(Marker::ALL.map(Marker::extension));
+            let files = extensions.map(|it| beside(db, it)).chain([db.clone()]);
             self.store_files.extend(files.filter(|it| is_absent(it)));
             self.new_log = Some(log.clone());
         }

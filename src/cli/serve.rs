@@ -18,8 +18,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
@@ -30,26 +29,16 @@ use tokio::sync::watch;
 use super::exit::Fatal;
 use super::notify::notify;
 use super::reload::Reloader;
+use super::startup::{Started, Starter};
 use super::{open_files, preflight, private, trim};
 use crate::auth::{AdminSecrets, Port};
 use crate::config::{Config, Format, Loaded, Sources};
 use crate::http::{Listeners, Probes, serve_apart};
-use crate::metrics::{self, Metrics};
-use crate::node::bootstrap::{
-    StartupAction, Waiting, quarantine_at_next_start, settle, startup_action, until_replaced,
-};
-use crate::node::{Node, offline};
+use crate::metrics;
+use crate::node::bootstrap::{until_recovery, until_replaced};
+use crate::node::wall_ms;
 use crate::tls::Tls;
 use crate::{Credentials, Resources, tasks};
-use store::StoreError;
-
-/// The grace period for requests that are still open when the node joins its cluster.
-const LAST_ANSWERS: Duration = Duration::from_millis(200);
-
-/// How long a node waits until a tool has read its files, such as `mmapd check`.
-const READER_MAX: Duration = Duration::from_secs(30);
-/// How often the node retries meanwhile.
-const READER_POLL: Duration = Duration::from_millis(100);
 
 /// Connections that the kernel keeps until they are accepted; `net.core.somaxconn` may allow fewer. If
 /// there are more, some clients wait for seconds for their connection.
@@ -62,8 +51,8 @@ const NODE_WORKERS: usize = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stop {
     Signal,
-    /// Its data is that of a replaced member, so it starts again as an empty node.
-    Replaced,
+    /// Its data directory has changed or is about to, so it begins its startup again.
+    Restart,
 }
 
 /// Runs a node until a signal stops it.
@@ -98,7 +87,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     resources.audit.finish();
     match outcome? {
         Stop::Signal => Ok(()),
-        Stop::Replaced => Err(restart()),
+        Stop::Restart => Err(restart()),
     }
 }
 
@@ -111,7 +100,7 @@ fn restart() -> Fatal {
         Ok(binary) => Command::new(binary).arg0(name).args(args).exec(),
         Err(error) => error,
     };
-    Fatal::failure(format!("cannot restart as an empty node: {error}; start it again"))
+    Fatal::failure(format!("cannot restart the node: {error}; start it again"))
 }
 
 pub(super) fn warn_of_settings(warnings: &[String]) {
@@ -147,27 +136,21 @@ async fn run(
     numbers.settings.memory.set(metrics::lossy(config.limits.memory));
     numbers.settings.client_memory.set(metrics::lossy(resources.memory.limit()));
     let probes = start_probes(&config)?;
-    offline::repair_markers(&config)?;
     private::warn_of_readable(&config);
     private::close_folders(&config);
     tasks::spawn(run_upkeep(resources.clone()));
-    let action = startup_action(&config)?;
-    let is_new = !matches!(action, StartupAction::Nothing);
-    tokio::select! {
-        waited = wait_for_cluster(&bound, action, &config, credentials, probes.as_ref()) => waited?,
+    let starter = Starter::new(&config, credentials, &bound, probes.as_ref());
+    let started = tokio::select! {
+        started = starter.start(numbers, nodes) => started?,
         () = signals.stop(sources, &config) => return Ok(Stop::Signal),
-    }
+    };
+    let Some(Started { mut node, is_new }) = started else { return Ok(Stop::Restart) };
     let listeners = {
         let _context = nodes.enter();
         bound.try_clone().map_err(port_failure)?
     };
     drop(bound);
-    let mut node = tokio::select! {
-        node = start(&config, credentials, numbers, nodes) => {
-            node.map_err(|error| super::check::explain(error, &config))?
-        }
-        () = signals.stop(sources, &config) => return Ok(Stop::Signal),
-    };
+    let dir = node.dir().clone();
     let handle = node.handle();
     if let Some(dir) = &config.etcd.data_dir {
         tasks::spawn(super::etcd_member::announce(handle.clone(), dir.clone()));
@@ -216,8 +199,13 @@ async fn run(
         () = signals.stop(sources, &config) => Stop::Signal,
         () = until_replaced(&handle, &config, credentials, |why| resources.admission_obstacle.set(why)) => {
             tracing::warn!("this node's data is that of a replaced member; restarting without it");
-            quarantine_at_next_start(&config)?;
-            Stop::Replaced
+            dir.vacate(wall_ms())?;
+            Stop::Restart
+        }
+        frozen = until_recovery(&dir, &handle, &config, credentials) => {
+            frozen?;
+            tracing::warn!("restarting for cluster.recover");
+            Stop::Restart
         }
         fatal = node.failed() => return Err(fatal.into()),
         // On the same task as reloads, so that those never read a half-updated set of files.
@@ -249,76 +237,6 @@ async fn run(
     }
     tracing::info!("stopped");
     Ok(cause)
-}
-
-/// Starts the node. If a tool is reading its files, this waits until the tool is done.
-async fn start(
-    config: &Config,
-    credentials: &Credentials,
-    numbers: &'static Metrics,
-    nodes: &Handle,
-) -> Result<Node, StoreError> {
-    let begun = Instant::now();
-    let mut is_said = false;
-    loop {
-        let started = {
-            let _context = nodes.enter();
-            Node::start(config, credentials, numbers)
-        };
-        match started {
-            Err(why @ StoreError::BeingRead { .. }) if begun.elapsed() < READER_MAX => {
-                if !std::mem::replace(&mut is_said, true) {
-                    tracing::warn!(%why, "waiting for another command to release the data files");
-                }
-                tokio::time::sleep(READER_POLL).await;
-            }
-            started => return started,
-        }
-    }
-}
-
-/// Waits until the node may start. Meanwhile its port answers requests with the reason for the
-/// wait.
-async fn wait_for_cluster(
-    listeners: &Listeners,
-    mut action: StartupAction,
-    config: &Config,
-    credentials: &Credentials,
-    probes: Option<&Probes>,
-) -> Result<(), Fatal> {
-    let waits = match action {
-        StartupAction::Nothing | StartupAction::Alone { listens: false } => false,
-        StartupAction::Join
-        | StartupAction::Bootstrap(_)
-        | StartupAction::Automatic(_)
-        | StartupAction::Alone { listens: true }
-        | StartupAction::Data(_) => true,
-    };
-    let waiting = Arc::new(Waiting::begin(&mut action, config)?);
-    if !waits {
-        settle(action, config, credentials, &waiting, archive::prepare_bootstrap).await?;
-        return Ok(());
-    }
-    if let Some(probes) = probes {
-        probes.show_waiting(waiting.clone(), config, credentials);
-    }
-    let other = listeners.try_clone().map_err(port_failure)?;
-    let (stop, stopping) = watch::channel(false);
-    let answers = crate::http::serve_waiting(
-        other,
-        waiting.clone(),
-        config.clone(),
-        credentials.clone(),
-        stopping,
-    );
-    let answers = tasks::spawn(answers);
-    // Without this, a supervisor would take the waiting process for one that hangs.
-    notify("READY=1\nSTATUS=waiting for its cluster");
-    settle(action, config, credentials, &waiting, archive::prepare_bootstrap).await?;
-    let _ = stop.send(true);
-    // Finish the current requests, but do not wait for streams.
-    let _ = tokio::time::timeout(LAST_ANSWERS, answers).await;
-    Ok(())
 }
 
 fn port_failure(error: std::io::Error) -> Fatal {

@@ -1,5 +1,7 @@
 //! Automatic membership: nodes with one configuration for their whole life, as pods have it.
 
+mod recover;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,14 +15,14 @@ use crate::support::process::{Node, Reply, free_port, stays, wait};
 const TOKEN: &str = "0123456789abcdefghijklmnopqrstuvwxyzABCD";
 
 /// Five nodes, of which a test starts some.
-struct Pods {
+pub(crate) struct Pods {
     nodes: Vec<Node>,
     dir: TempDir,
 }
 
 impl Pods {
     /// The first `listed` nodes list each other. The rest list all five.
-    fn new(listed: usize) -> Self {
+    pub(crate) fn new(listed: usize) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("token"), format!("\u{feff}{TOKEN}\r\n")).expect("a file");
         fs::write(dir.path().join("secret"), "s".repeat(32)).expect("a file");
@@ -42,38 +44,43 @@ impl Pods {
     }
 
     /// Changes a setting for later starts.
-    fn set(&mut self, name: &str, value: &str) {
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
         for node in &mut self.nodes {
             node.env.push((format!("MMAPD_{name}"), value.into()));
         }
     }
 
-    fn node(&mut self, id: usize) -> &mut Node {
+    pub(crate) fn node(&mut self, id: usize) -> &mut Node {
         &mut self.nodes[id - 1]
     }
 
-    fn volume(&self, id: usize) -> PathBuf {
+    pub(crate) fn volume(&self, id: usize) -> PathBuf {
         self.nodes[id - 1].dir.join("data")
     }
 
-    fn spawn(&mut self, ids: &[usize]) {
+    pub(crate) fn spawn(&mut self, ids: &[usize]) {
         ids.iter().for_each(|id| self.node(*id).spawn());
     }
 
-    fn start(&mut self, ids: &[usize]) {
+    pub(crate) fn start(&mut self, ids: &[usize]) {
         self.spawn(ids);
         ids.iter().for_each(|id| self.node(*id).wait_ready());
     }
 
-    fn wipe(&mut self, ids: &[usize]) {
+    pub(crate) fn wipe(&mut self, ids: &[usize]) {
         for id in ids {
             self.node(*id).kill();
             fs::remove_dir_all(self.volume(*id)).expect("its volume");
         }
     }
 
+    fn has_quarantined(&self, id: usize) -> bool {
+        let kept = fs::read_dir(self.volume(id).join("quarantine")).into_iter().flatten();
+        kept.flatten().any(|it| it.path().join("db.mmapd").exists())
+    }
+
     /// Stops a node, and returns where its data is now.
-    fn unmount(&mut self, id: usize) -> PathBuf {
+    pub(crate) fn unmount(&mut self, id: usize) -> PathBuf {
         self.node(id).kill();
         let aside = self.volume(id).with_extension("unmounted");
         fs::rename(self.volume(id), &aside).expect("its volume");
@@ -92,27 +99,27 @@ impl Pods {
         self.nodes[id - 1].client().ask(method, path, &headers, body.as_bytes()).ok()
     }
 
-    fn json(&self, id: usize, path: &str) -> Json {
+    pub(crate) fn json(&self, id: usize, path: &str) -> Json {
         self.ask_as(TOKEN, id, "GET", path, "").map(|reply| reply.json()).unwrap_or_default()
     }
 
-    fn put(&self, id: usize, value: &str) -> u64 {
+    pub(crate) fn put(&self, id: usize, value: &str) -> u64 {
         wait("a write", || self.ask_as(TOKEN, id, "PUT", "/v1/keys/k", value)?.revision())
     }
 
-    fn get(&self, id: usize) -> String {
+    pub(crate) fn get(&self, id: usize) -> String {
         let read = || self.ask_as(TOKEN, id, "GET", "/v1/keys/k", "").filter(|it| it.status == 200);
         wait("a read", read).text()
     }
 
     #[track_caller]
-    fn ctl(&self, id: usize, args: &[&str], code: i32) -> String {
+    pub(crate) fn ctl(&self, id: usize, args: &[&str], code: i32) -> String {
         let endpoint = format!("--endpoint=http://{}", self.nodes[id - 1].addr);
         run(self.dir.path(), &[args, &[&endpoint, "--token", TOKEN]].concat(), code)
     }
 
     /// Waits until exactly these nodes are members, vote, and know it.
-    fn has_voters(&self, ids: &[usize]) {
+    pub(crate) fn has_voters(&self, ids: &[usize]) {
         let knows = |id: &usize| {
             let cluster = self.json(*id, "/v1/cluster");
             let Some(members) = cluster["members"].as_array() else { return false };
@@ -123,11 +130,11 @@ impl Pods {
         wait(&format!("the voters are {ids:?}"), || ids.iter().all(knows).then_some(()));
     }
 
-    fn is_ready(&self, id: usize) -> bool {
+    pub(crate) fn is_ready(&self, id: usize) -> bool {
         self.nodes[id - 1].client().get("/readyz").is_ok_and(|reply| reply.status == 200)
     }
 
-    fn waits(&self, id: usize, words: &str) {
+    pub(crate) fn waits(&self, id: usize, words: &str) {
         let node = &self.nodes[id - 1];
         wait(&format!("node {id} waits: {words}"), || {
             let reply = node.client().get("/readyz").ok()?;
@@ -141,7 +148,7 @@ impl Pods {
         wait(words, || fs::read_to_string(&log).ok()?.contains(words).then_some(()));
     }
 
-    fn archived(&self, revision: u64) {
+    pub(crate) fn archived(&self, revision: u64) {
         wait("an upload", || {
             let status = self.json(1, "/v1/backups");
             (status["ranges"].as_array()?.last()?["to_revision"].as_u64()? >= revision)
@@ -170,8 +177,7 @@ fn an_empty_node_replaces_its_member_and_the_old_volume_goes_to_quarantine() {
     pods.spawn(&[3]);
     pods.logs(3, "moved the data of a replaced member to quarantine");
     pods.has_voters(&[1, 2, 3]);
-    let kept = fs::read_dir(pods.volume(3).join("quarantine")).expect("a directory");
-    assert!(kept.flatten().any(|it| it.path().join("db.mmapd").exists()));
+    assert!(pods.has_quarantined(3));
     pods.node(1).kill();
     assert_eq!(pods.get(3), "second");
 }
@@ -195,6 +201,30 @@ fn empty_nodes_wait_beside_a_minority_until_a_volume_returns() {
     pods.spawn(&[2]);
     pods.has_voters(&[1, 2, 3]);
     assert_eq!(pods.get(3), "kept");
+}
+
+#[test]
+fn a_node_with_unusable_files_rejoins_once_the_others_have_a_quorum() {
+    let mut pods = Pods::new(3);
+    pods.start(&[1, 2, 3]);
+    pods.put(1, "kept");
+    pods.has_voters(&[1, 2, 3]);
+    pods.node(2).kill();
+    pods.node(3).kill();
+    let state = pods.volume(3).join("log/hard.state");
+    fs::write(&state, vec![b'?'; fs::read(&state).expect("a file").len()]).expect("a file");
+    pods.spawn(&[3]);
+    pods.waits(3, "keeping the files until the cluster admits this node");
+    assert!(!pods.has_quarantined(3));
+    pods.spawn(&[2]);
+    pods.has_voters(&[1, 2, 3]);
+
+    pods.node(2).kill();
+    fs::remove_dir_all(pods.volume(2).join("log")).expect("a log");
+    pods.spawn(&[2]);
+    pods.has_voters(&[1, 2, 3]);
+    assert!(pods.has_quarantined(2) && pods.has_quarantined(3));
+    assert_eq!([pods.get(2), pods.get(3)], ["kept"; 2]);
 }
 
 #[test]
@@ -414,6 +444,8 @@ fn mistaken_settings_are_rejected_with_their_cause() {
         ("[cluster]\nautomatic = true", "list them in cluster.peers"),
         ("[cluster]\nautomatic = true\njoin = 'a:1'", "cannot be combined with cluster.automatic"),
         ("[backup]\nrestore = true", "needs cluster.automatic"),
+        ("[cluster]\nrecover = 'x'", "use `mmapd recover`"),
+        ("[cluster]\nautomatic = true\nrecover = true", "use CLUSTER_ID:TERM"),
         ("[auth]\nadmin_token = 'short'", "at least 32"),
         ("[auth]\nroot_password = 'empty'", "1 to 72 bytes"),
         ("[auth]\nroot_password = 'hunter2'", "there is no such file"),

@@ -4,9 +4,10 @@
 //! |---|---|
 //! | `destination`, `bucket`, `directory`, `s3` | validate a location, and read and write its objects |
 //! | `encryption`, `parts` | the contents of objects |
-//! | `node` | runs the crate `archiver` on a node, and tests new destinations |
+//! | `node` | runs the crate `archiver` on a node, tests new destinations, and predicts a restore |
 //! | `restore`, `replay` | rebuild a database from an archive |
-//! | `automatic` | restores the newest archive when all nodes are empty |
+//! | `archives`, `automatic` | choose among the archives at a URL, and restore one when all nodes are empty |
+//! | `recovery` | chooses between a survivor and the archive after a lost majority |
 //! | `source`, `listing` | retries and read-ahead for a restore; what it learns from names alone |
 //! | `clocks`, `forks` | notice wrong clocks and a second history during a restore |
 //!
@@ -14,6 +15,7 @@
 
 #![forbid(unsafe_code)]
 
+mod archives;
 mod automatic;
 mod bucket;
 mod clocks;
@@ -26,13 +28,14 @@ mod limits;
 mod listing;
 mod node;
 mod parts;
+pub mod recovery;
 mod replay;
 mod restore;
 mod s3;
 mod source;
 
 pub use archiver::{Fault, Record, layout};
-pub use automatic::prepare_bootstrap;
+pub use automatic::{draft_successor, prepare_bootstrap};
 pub use destination::Destination;
 pub use error::Error;
 pub use node::{Archiver, Probe, check_settings, is_location};

@@ -8,6 +8,7 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::peer_requests::{ClusterRequest, ask};
 use api::answers::{ClusterBody, Member, Replaced, Role, StatusBody};
+use replica::node::bootstrap::recovery_hint;
 use replica::node::{Alarm, MemberStatus, RoleName, WaitsFor};
 use state::{PREVIOUS_RULES, RULES};
 
@@ -146,7 +147,11 @@ pub fn readiness(context: &RequestContext, wants_leader: bool) -> Result<String,
     let errors = context.handle.peer_errors().into_iter();
     let errors: String = errors.map(|(id, error)| format!("; node {id}: {error}")).collect();
     Err(match *name {
-        "leader known" => ApiError::NoCluster(format!("this node knows no leader{errors}")),
+        "leader known" => {
+            let hint = recovery_hint(&context.handle, &context.config);
+            let hint = hint.map(|it| format!(". {it}")).unwrap_or_default();
+            ApiError::NoCluster(format!("this node knows no leader{errors}{hint}"))
+        }
         "caught up" => ApiError::Draining(format!("not ready: {name}: no{errors}")),
         _ => ApiError::Draining(format!("not ready: {name}: no")),
     })

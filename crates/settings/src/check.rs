@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::cluster::{EXTRA_HOSTS, EXTRA_HOSTS_MAX, has_secret, parse_extra_host};
 use super::load::{Loaded, describe, host_problem};
+use super::recover::{Recover, RecoverPoint};
 use super::{Config, ConfigError, listed};
 use credentials::auth::is_secret;
 
@@ -70,7 +71,11 @@ pub(super) fn check(loaded: &Loaded) -> Result<(), ConfigError> {
 /// Rejects secrets, which `--print-config` would show. The crate `archive` checks the destination.
 pub(super) fn check_backup(loaded: &Loaded) -> Result<(), ConfigError> {
     let backup = &loaded.config.backup;
-    for (key, url) in [("backup.url", &backup.url), ("backup.endpoint", &backup.endpoint)] {
+    for (key, url) in [
+        ("backup.url", &backup.url),
+        ("backup.endpoint", &backup.endpoint),
+        ("backup.restore_from", &backup.restore_from),
+    ] {
         rule(loaded, !(url.contains("://") && url.contains(['@', '?'])), &[key], || {
             "the URL must not contain credentials or a query; use backup.credentials".into()
         })?;
@@ -325,9 +330,17 @@ fn check_automatic(loaded: &Loaded) -> Result<(), ConfigError> {
     rule(loaded, !backup.restore || cluster.automatic, &["backup.restore"], || {
         "this needs cluster.automatic; set it, or use `mmapd restore --if-empty`".into()
     })?;
-    rule(loaded, !backup.restore || !backup.url.is_empty(), &["backup.restore"], || {
+    rule(
+        loaded,
+        backup.restore_from.is_empty() || cluster.automatic,
+        &["backup.restore_from"],
+        || "this needs cluster.automatic; set it, or use `mmapd restore --from`".into(),
+    )?;
+    let has_source = !backup.url.is_empty() || !backup.restore_from.is_empty();
+    rule(loaded, !backup.restore || has_source, &["backup.restore"], || {
         "there is no archive to restore from; set backup.url".into()
     })?;
+    check_recover(loaded)?;
     if !cluster.automatic {
         return Ok(());
     }
@@ -343,6 +356,23 @@ fn check_automatic(loaded: &Loaded) -> Result<(), ConfigError> {
     rule(loaded, !cluster.peers.is_empty(), &["cluster.automatic"], || {
         "the desired members are missing; list them in cluster.peers, including this node".into()
     })
+}
+
+fn check_recover(loaded: &Loaded) -> Result<(), ConfigError> {
+    let Config { cluster, backup, .. } = &loaded.config;
+    if cluster.recover.is_empty() {
+        return Ok(());
+    }
+    let problem = match cluster.recover.parse::<Recover>() {
+        _ if !cluster.automatic => "this needs cluster.automatic; use `mmapd recover`".into(),
+        Err(why) => why,
+        Ok(Recover { point: RecoverPoint::Latest { .. }, .. }) => return Ok(()),
+        Ok(_) if backup.url.is_empty() && backup.restore_from.is_empty() => {
+            "an earlier point comes from the archive; set backup.url".into()
+        }
+        Ok(_) => return Ok(()),
+    };
+    rule(loaded, false, &["cluster.recover"], || problem)
 }
 
 fn check_members(loaded: &Loaded) -> Result<(), ConfigError> {

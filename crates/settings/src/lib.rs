@@ -25,6 +25,7 @@ mod manual;
 mod paths;
 mod peers;
 mod policies;
+mod recover;
 mod spelling;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,7 @@ pub use check::{MEMORY_MIN, url_problem};
 pub use listeners::ListenUrl;
 pub use load::{Flag, FlagKind, Loaded, Sources, load, load_with};
 pub use policies::{JoinRole, MemberStart, PeerPort, Policies, ProbeMetrics};
+pub use recover::{Recover, RecoverPoint};
 
 /// Why the settings cannot be used, as a complete message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -263,6 +265,8 @@ pub struct Cluster {
     /// An empty node then bootstraps, joins or replaces its former self. Keep the list.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub automatic: bool,
+    /// With `cluster.automatic`, [recover](kubernetes.md#recovery) this cluster: `ID:TERM` or `ID@POINT`.
+    pub recover: String,
     /// Comma-separated URLs of members to contact when joining. Ignored once the node has data.
     #[serde(deserialize_with = "spelling::list")]
     pub join: String,
@@ -516,7 +520,11 @@ pub struct Backup {
     /// With `cluster.automatic`, restore the latest point at `backup.url` if all nodes are empty.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub restore: bool,
-    /// File with the private `age` key for `backup.restore`.
+    /// With `cluster.automatic`, empty nodes restore from this URL, and never write there.
+    ///
+    /// Use it to rehearse a restore. A backup at `backup.url` takes precedence.
+    pub restore_from: String,
+    /// File with the private `age` key for automatic restores.
     pub identity: PathBuf,
 }
 
@@ -539,6 +547,7 @@ impl Default for Backup {
             verify_interval: Duration::from_hours(6),
             log_retain: 1 << 30,
             restore: false,
+            restore_from: String::new(),
             identity: PathBuf::new(),
         }
     }

@@ -39,7 +39,7 @@ const ANCESTORS_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ancestor {
     pub cluster: u128,
-    /// Its last entry that was restored.
+    /// Its last entry that was restored, or that a recovery deliberately gave up.
     pub index: u64,
 }
 
@@ -103,7 +103,23 @@ pub fn drop_archive(db: &mut Db) -> Result<bool, StoreError> {
     Ok(url.is_some_and(|url| !url.is_empty()))
 }
 
-/// Stores [`View::ancestors`]. Call it after [`drop_archive`].
+/// Removes the archive's record but keeps the destination, so that a recovered cluster begins its own
+/// archive there. Also stores these cluster settings.
+pub fn restart_archive(db: &mut Db, settings: &[(String, String)]) -> Result<(), StoreError> {
+    let version = View::new(db.published().snapshot()).catalog_version(Table::Settings)?;
+    let rows = settings.iter().cloned().map(|(name, value)| (name.into(), Some(value.into())));
+    let request = Command::Batch(Vec::new()).into();
+    let index = db.state().applied.index.0;
+    let mut txn = db.begin();
+    let mut state = State::new(&mut txn, index, &request, &Limits::PRODUCTION)?;
+    state.drop_table(Table::Archive)?;
+    if !settings.is_empty() {
+        state.change_catalog(Table::Settings, version, &rows.collect::<Vec<_>>())?;
+    }
+    txn.commit().map(drop)
+}
+
+/// Stores [`View::ancestors`]. Call it after [`drop_archive`] or [`restart_archive`].
 pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), StoreError> {
     if db.state().rules < rules::ARCHIVE_RECORD {
         return Ok(());

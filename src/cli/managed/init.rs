@@ -5,27 +5,21 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::extra_hosts::ExtraHostArgs;
+use super::first_member::{TIMEOUT, check_alone, enroll, has_peers, start_alone};
 use super::instructions::{Created, TokenFile};
 use super::setup::{Setup, SetupArgs, block_on, conflict};
 use super::systemd::Service;
-use super::{failure, files, systemd};
+use super::{failure, systemd};
 use crate::auth::Hash;
 use crate::cli::exit::Fatal;
 use crate::cli::print;
 use crate::cli::rollback::Rollback;
 use crate::config::{Config, Sources, parse_duration, show_duration};
-use crate::node::bootstrap::{StartupAction, Waiting, settle, startup_action};
-use crate::node::{Handle, Node, node_ids, wall_ms};
+use crate::node::{Handle, node_ids};
 use crate::service::accounts::create_administrator;
-use crate::service::enrollment::{TOKEN_TTL, store_records, token_expiry};
-use crate::{Credentials, metrics};
-use credentials::enrollment::{Creator, Records};
-use credentials::pki::{Authority, Member, PrivateKey, Roster, random};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use credentials::enrollment::Creator;
+use credentials::pki::{Authority, Member, PrivateKey, Roster};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct InitArgs {
@@ -56,7 +50,8 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
     if args.setup.systemd {
         let command =
             ["init".into(), format!("--cert-lifetime={}", show_duration(args.cert_lifetime))];
-        let command: Vec<_> = command.into_iter().chain(args.extra_hosts.flags()).collect();
+        let command: Vec<_> =
+            command.into_iter().chain(args.extra_hosts.flags()).chain(args.setup.flags()).collect();
         return install(args, &command).map(|()| None);
     }
     let setup = Setup::open(&args.setup)?;
@@ -102,10 +97,9 @@ pub(in crate::cli) fn init(args: &InitArgs) -> Result<Option<Sources>, Fatal> {
 fn install(args: &InitArgs, command: &[String]) -> Result<(), Fatal> {
     let service = Service::check()?;
     let Some(path) = &args.admin_token_file else {
-        return service
-            .install(&args.setup, |child| child.run(command, Stdio::inherit()).map(drop));
+        return service.install(|child| child.run(command, Stdio::inherit()).map(drop));
     };
-    service.install(&args.setup, |child| {
+    service.install(|child| {
         let mut rollback = Rollback::default();
         let file = TokenFile::open(path, &mut rollback)?;
         let command = [command, &["--report-to-parent".into()]].concat();
@@ -130,78 +124,24 @@ fn refuse_member(setup: &Setup<'_>, config: &Config) -> Result<(), Fatal> {
     if newest.is_ok_and(|it| it.has_peers) { Err(has_peers()) } else { Ok(()) }
 }
 
-fn has_peers() -> Fatal {
-    conflict(
-        "the data or the settings belong to an existing cluster; use an empty directory, or restore a backup into one",
-    )
-}
-
-/// Opens new, restored or single-node data, without listening.
-async fn start_alone(config: &Config) -> Result<Node, Fatal> {
-    store::refuse_foreign_files(&config.storage.db, &config.storage.log)?;
-    let mut action = match startup_action(config)? {
-        StartupAction::Nothing => StartupAction::Nothing,
-        StartupAction::Alone { .. } => StartupAction::Alone { listens: false },
-        StartupAction::Join
-        | StartupAction::Bootstrap(_)
-        | StartupAction::Automatic(_)
-        | StartupAction::Data(_) => {
-            return Err(has_peers());
-        }
-    };
-    let (waiting, credentials) = (Waiting::begin(&mut action, config)?, Credentials::default());
-    settle(action, config, &credentials, &waiting.into(), archive::prepare_bootstrap).await?;
-    Ok(Node::start(config, &credentials, metrics::install())?)
-}
-
-/// A starting node's status lists no members yet, so this waits until it leads or shows a peer.
-async fn check_alone(handle: &Handle) -> Result<(), Fatal> {
-    let deadline = Instant::now() + TIMEOUT;
-    while Instant::now() < deadline {
-        let status = handle.status();
-        if status.members.iter().any(|it| !it.is_self) {
-            return Err(has_peers());
-        }
-        if status.leader == Some(handle.id()) {
-            return Ok(());
-        }
-        handle.wait_for_leader_change(deadline).await;
-    }
-    Err(Fatal::failure("the node did not start in time; check its data with `mmapd check`"))
-}
-
 /// Creates all credentials.
 async fn create(args: &InitArgs, setup: &Setup<'_>, handle: &Handle) -> Result<Created, Fatal> {
     check_alone(handle).await?;
     let (id, url) = (handle.id(), &args.setup.advertise);
     let (key, (ca, ca_key)) = (PrivateKey::generate()?, Authority::generate(None)?);
     let member = Member { key: key.public(), url: url.clone(), token: None, next_key: None };
-    let members = BTreeMap::from([(id, member.clone())]);
+    let members = BTreeMap::from([(id, member)]);
     let mut roster = Roster::new(handle.cluster_id(), args.cert_lifetime, ca, members);
     roster.extra_hosts = args.extra_hosts.store(handle, TIMEOUT).await?;
     let admin = create_administrator(handle, TIMEOUT).await.map_err(failure)?;
-    let creator = Creator::Token(Hash::of(admin.as_bytes()));
-    let mut records = Records { roster, tokens: BTreeMap::new() };
-    let mut join_tokens = Vec::new();
     // A join token gives full access too, so it must not be printed in place of the admin token.
     let prints_secrets = args.admin_token_file.is_none() && !args.report_to_parent;
-    while prints_secrets && join_tokens.len() < 2 {
-        let expires_ms = token_expiry(TOKEN_TTL).map_err(failure)?;
-        let token = records.add_token(random()?, wall_ms()..expires_ms, creator.clone());
-        let token = token.map_err(|error| failure(error.into()))?;
-        join_tokens.push(token.encode());
-    }
-    store_records(handle, TIMEOUT, &mut records).await.map_err(failure)?;
-
-    let (roster, tls) = (&records.roster, &setup.tls);
-    files::remove(&tls.next_key())?;
-    files::write(&tls.key, &key.pem())?;
-    files::write(&tls.ca_key(), &ca_key.pem())?;
-    files::write_identity(tls, roster, &roster.issue(&ca_key, id, url, &member.key)?)?;
+    let creator = prints_secrets.then(|| Creator::Token(Hash::of(admin.as_bytes())));
+    let join_tokens = enroll(handle, &setup.tls, roster, &key, &ca_key, creator).await?;
     Ok(Created {
-        cluster: roster.cluster.clone(),
+        cluster: handle.cluster_id(),
         url: url.clone(),
-        pin: roster.ca.key.fingerprint(),
+        pin: ca_key.public().fingerprint(),
         admin_token: admin,
         join_tokens,
         has_systemd: systemd::is_state_directory(&setup.dir),

@@ -14,6 +14,7 @@ use crate::cli::exit::{Exit, Fatal};
 use crate::cli::{print, print_warnings};
 use crate::config::Sources;
 use crate::node::bootstrap::{StartupAction, startup_action};
+use crate::node::peek;
 use crate::service::enrollment::{token_hash, unreachable_reason};
 use api::enrollment::{Enrolled, Enrollment, JoinToken};
 use api::text::{credentials, read_text};
@@ -104,10 +105,11 @@ pub(in crate::cli) fn join(args: &JoinArgs) -> Result<Option<Sources>, Fatal> {
     let token = read_token(args)?;
     if args.setup.systemd {
         let mut command = vec!["join".into()];
+        command.extend(args.setup.flags());
         command.extend(args.replace.map(|id| format!("--replace={id}")));
         // The child runs with --no-start, but the service starts right after it.
         command.push(if args.no_check { "--no-check" } else { "--require-reachable" }.into());
-        Service::check()?.install(&args.setup, |child| {
+        Service::check()?.install(|child| {
             child.env(TOKEN_VARIABLE, &token.encode()).run(&command, Stdio::inherit()).map(drop)
         })?;
         return Ok(None);
@@ -133,7 +135,8 @@ pub(in crate::cli) fn join(args: &JoinArgs) -> Result<Option<Sources>, Fatal> {
     let mut config = setup.preflight()?;
     let db = &config.storage.db;
     if setup.existing.is_none()
-        && (db.exists() || matches!(startup_action(&config)?, StartupAction::Nothing))
+        && (db.exists()
+            || matches!(startup_action(&peek(&config), &config)?, StartupAction::Nothing))
     {
         return Err(conflict(format!(
             "{} belongs to another node; join with an empty directory",

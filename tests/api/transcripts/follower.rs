@@ -7,8 +7,10 @@
 
 use std::net::SocketAddr;
 
-use mmapd::node::bootstrap::join::Joined;
+use mmapd::node::DataDir;
+use mmapd::node::bootstrap::Joined;
 use raft::types::{Membership, NodeId};
+use store::disk::LinuxDisk;
 
 use crate::support::process::{Cluster, wait};
 
@@ -88,7 +90,9 @@ fn settle_lives(cluster: &Cluster) {
     membership.incarnations = ids().map(|id| (id, id.0)).collect();
     for node in &cluster.nodes {
         let joined = Joined { cluster: 1, incarnation: node.id, membership: membership.clone() };
-        joined.save(&node.dir.join("db.mmapd")).expect("a note");
+        let disk = std::sync::Arc::new(LinuxDisk::new(None));
+        let dir = DataDir::unlocked(disk, &node.dir.join("db.mmapd"), &node.dir.join("log"));
+        dir.join(&joined).expect("a marker");
     }
 }
 

@@ -26,6 +26,9 @@ pub struct Observations {
     pub claimants: BTreeSet<u64>,
     /// Such nodes have had enough time to connect.
     pub has_listened: bool,
+    /// A survivor has polled this node since the last step. It may create a successor on the
+    /// strength of that response, so the older responses of this round must not start a cluster.
+    pub survivor_polled: bool,
     /// The content of the last [`Step::Prepare`] that succeeded.
     pub prepared_for: Option<BTreeMap<u64, u64>>,
 }
@@ -83,6 +86,9 @@ impl InitialMember {
         }
         if !missing.is_empty() {
             return Step::Wait(missing);
+        }
+        if seen.survivor_polled {
+            return Step::Wait(vec!["a node with data is carrying out cluster.recover".into()]);
         }
         // The cluster may have outgrown the list.
         if !seen.has_listened {

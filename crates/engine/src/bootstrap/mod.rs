@@ -4,14 +4,17 @@
 //! |---|---|
 //! | `agree` | when the initial members have bootstrapped one cluster |
 //! | `automatic` | whether an empty node with automatic membership bootstraps, joins or waits |
-//! | `admission` | what the leader answers to such a node, or to one whose data may be outdated |
+//! | `auto_join` | what the leader answers to such a node, or to one whose data may be outdated |
+//! | `recovery` | how the survivors of such a cluster create its successor |
 
 mod agree;
 mod auto_join;
 mod automatic;
 mod initial_member;
+mod recovery;
 
 pub use agree::{BootstrapReply, Decision, listed};
 pub use auto_join::{Applicant, Denial, LeaderKnowledge, StoredData};
 pub use automatic::{Observations, Step};
 pub use initial_member::{InitialMember, Source};
+pub use recovery::{RecoveryOrder, RecoveryPhase, RecoveryReport, RecoveryStep, ReportedData};

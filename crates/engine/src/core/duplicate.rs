@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::Core;
 use super::ending::Cause;
+use crate::data_dir::Marker;
 use crate::processes::{MemberRecord, Process, Refusal};
 use raft::types::NodeId;
 use store::disk::beside;
@@ -15,7 +16,7 @@ use store::disk::marker::{read_marker, write_marker};
 use store::{Disk, StoreError};
 
 /// The suffix of the marker file. It contains the incarnation, and the address of the original.
-const MARKER: &str = "duplicate";
+const MARKER: &str = Marker::Duplicate.extension();
 
 impl<W> Core<W> {
     /// This node as a process with a random `number`.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use super::Core;
 use super::ending::{Cause, Ending};
+use crate::data_dir::Marker;
 use crate::messages::{Actions, Replaced};
 use raft::types::{Index, Membership, NodeId, Rules};
 use store::disk::marker::{read_marker, write_marker};
@@ -17,7 +18,7 @@ use store::{Db, Disk, StoreError};
 use wire::Maintenance;
 
 /// The suffix of the marker file.
-const MARKER: &str = "replaced";
+const MARKER: &str = Marker::Replaced.extension();
 
 /// What members reported about their entries, with the incarnation of the data directory that
 /// contains them, if the cluster knew it.

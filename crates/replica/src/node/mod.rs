@@ -17,6 +17,7 @@ mod handle;
 pub mod offline;
 mod options;
 mod random;
+pub mod restore_note;
 mod runtime;
 pub mod watch;
 
@@ -29,6 +30,7 @@ use tokio::sync::{self, mpsc};
 
 pub use clock::wall_ms;
 use engine::AccountsMirror;
+pub use engine::data_dir::{DataDir, Marker};
 pub use engine::{
     Actions, Alarm, Answer, ArchiveLog, Arrived, Core, CoreOptions, DefragDone, DefragError,
     DefragJob, Defragmented, Event, Garbage, Measured, MemberChange, MembershipError, Now,
@@ -39,6 +41,7 @@ pub use handle::{
     BackupUnavailable, ByteStream, Consistency, DefragRequestError, FORWARDED_MAX, Handle,
     HandoverError, PeerError, ReadError,
 };
+pub use options::{lock, peek};
 pub use raft::WaitsFor;
 pub use raft::types::NodeId;
 pub use random::random_u64;
@@ -48,20 +51,19 @@ pub use runtime::threads::Fatal;
 
 use crate::peers::Peers;
 pub use crate::peers::{
-    CLUSTER, PROCESS, RELAYED, RelayError, Relayed, STRANGER, Sender, TransferError, WriteReceipt,
-    refusal_headers, refusal_in,
+    AUTHOR, CLUSTER, PROCESS, RELAYED, RelayError, Relayed, STRANGER, Sender, TransferError,
+    WriteReceipt, refusal_headers, refusal_in,
 };
 use crate::tasks;
 use settings::Config;
 use telemetry::metrics::Metrics;
 
-use bootstrap::{initial_member, markers};
 use credentials::Credentials;
 use handle::Shared;
 use handle::renewals::Renewals;
 use handle::snapshot_receiver::SnapshotReceiver;
 use options::{
-    Locks, core_options, db_options, grow_step_within, listed_members, lock, open_options,
+    core_options, db_options, grow_step_within, listed_members, lock_observed, open_options,
 };
 use runtime::executor::Inbox;
 use runtime::foreign_clusters::ForeignClusters;
@@ -70,9 +72,9 @@ use runtime::status::{FileObserver, MetricsRecorder, PeerObserver};
 use runtime::task::Task;
 use runtime::{scrub, threads, throttle};
 use store::db::unfinished;
+use store::disk::beside;
 use store::disk::map::name_faults;
-use store::disk::{LinuxDisk, beside};
-use store::{Disk, Recovered, Reserve, StoreError, resident_bytes};
+use store::{Recovered, Reserve, StoreError, resident_bytes};
 use watch::Changes;
 
 /// Tasks that may wait for a step.
@@ -87,8 +89,8 @@ pub struct Node {
     handle: Handle,
     thread: JoinHandle<()>,
     fatal: mpsc::UnboundedReceiver<Fatal>,
-    /// Keep other processes away from the files.
-    _locks: Locks,
+    /// Holds the locks.
+    dir: DataDir,
 }
 
 impl Node {
@@ -98,24 +100,37 @@ impl Node {
         credentials: &Credentials,
         metrics: &'static Metrics,
     ) -> Result<Self, StoreError> {
+        Self::start_in(&Self::lock(config, metrics)?, config, credentials, metrics)
+    }
+
+    /// Like [`lock`], with metrics for the files.
+    pub fn lock(config: &Config, metrics: &'static Metrics) -> Result<DataDir, StoreError> {
+        lock_observed(config, Some(Arc::new(FileObserver(metrics))))
+    }
+
+    /// Like [`Self::start`], in the result of [`Self::lock`].
+    pub fn start_in(
+        dir: &DataDir,
+        config: &Config,
+        credentials: &Credentials,
+        metrics: &'static Metrics,
+    ) -> Result<Self, StoreError> {
         name_faults();
-        let observer = Arc::new(FileObserver(metrics));
-        let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(Some(observer)));
-        let locks = lock(&*disk, config)?;
-        bootstrap::settle_files(&disk, config)?;
+        dir.finish()?;
+        let disk = dir.disk().clone();
+        let place = dir.place()?;
+        let mut options = open_options(config, place.clone());
+        dir.settle_restored(&options.db, &options.log)?;
         let reserve = Reserve::new(Arc::clone(&disk), beside(&config.storage.db, "reserve"));
-        let mut options = open_options(config)?;
         options.db.grow_step = grow_step_within(&reserve);
-        let place = markers::place(config)?;
         let (parts, recovered) = open(disk.clone(), options)?;
         check_cluster_id(parts.us.cluster, config)?;
         engine::refuse_duplicate(&*disk, &config.storage.db, parts.us.node, parts.us.incarnation)?;
-        if place.is_some() {
-            bootstrap::note_start(config)?;
-        }
+        dir.note_start()?;
         log_recovery(&parts, &recovered, metrics);
         let us = parts.us;
-        let foreign_clusters = Arc::new(ForeignClusters::new(config, credentials.access.clone())?);
+        let foreign_clusters =
+            Arc::new(ForeignClusters::new(dir, config, credentials.access.clone())?);
         let (inbox, tasks) = Inbox::new(INBOX);
         let runtime = tokio::runtime::Handle::current();
         let recorder = MetricsRecorder::new(metrics, us.cluster, config);
@@ -156,7 +171,7 @@ impl Node {
             interval: config.storage.scrub_interval,
             rate: config.storage.scrub_rate,
             requests: scrub_requests,
-            db: config.storage.db.clone(),
+            dir: dir.without_locks(),
             place,
             busy: Arc::default(),
             inbox: inbox.clone(),
@@ -192,7 +207,8 @@ impl Node {
                 leader_revision: AtomicU64::new(0),
                 peers: peers.clone(),
                 foreign_clusters: foreign_clusters.clone(),
-                initial_member: initial_member::load(config)?
+                initial_member: dir
+                    .initial_member()?
                     .filter(|initial_member| initial_member.bootstrapped),
                 draining: sync::watch::Sender::new(false),
                 released: sync::watch::Sender::new(false),
@@ -219,6 +235,7 @@ impl Node {
         tasks::spawn_on(&runtime, Arc::clone(&scrubber.throttle).keep_reserve(stopping));
         tasks::spawn_on(&runtime, handle.clone().salvage_when_needed(db_options(config)));
         tasks::spawn_on(&runtime, handle.clone().handle_refusals(refusals));
+        tasks::spawn_on(&runtime, handle.clone().monitor_paths());
         report_resident_bytes(&runtime, metrics, config, handle.shared.stopping.subscribe());
         let context = threads::Context {
             tasks,
@@ -241,12 +258,17 @@ impl Node {
             scrubbing: Arc::clone(&scrubber.busy),
         };
         let thread = threads::start(core, context, scrubber)?;
-        Ok(Self { handle, thread, fatal, _locks: locks })
+        Ok(Self { handle, thread, fatal, dir: dir.clone() })
     }
 
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.handle.clone()
+    }
+
+    #[must_use]
+    pub fn dir(&self) -> &DataDir {
+        &self.dir
     }
 
     /// Waits for a fatal error, after which the process must exit immediately.

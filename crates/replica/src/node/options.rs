@@ -2,18 +2,20 @@
 //! processes away from the files.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft::types::{Membership, NodeId};
 use state::{Limits, Sweep};
-use store::disk::{beside, parent};
+use store::disk::{LinuxDisk, Observer, parent};
+use store::inspect::readonly::ReadOnlyDisk;
 use store::{DbOptions, Disk, Identity, LogOptions, Reserve, Shrink, StoreError};
 
-use super::bootstrap::markers;
 use super::random::{draw_cluster, random_u64};
 use super::runtime::settings_mirror::history_limits;
+use engine::data_dir::{ClusterSettings, DataDir, Joined};
 use engine::{CoreOptions, OpenOptions, node_ids};
-use settings::Config;
+use settings::{Config, Storage};
 
 /// How long the log retains entries for an unresponsive snapshot receiver.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(5);
@@ -26,25 +28,46 @@ const DIGEST_ENTRIES: u64 = 4096;
 /// fills with zeros.
 const DB_GROW: u64 = 4 << 20;
 
-pub(super) struct Locks(#[expect(dead_code, reason = "held, not read")] [Box<dyn Send + Sync>; 2]);
+/// Creates, opens and locks the data directories. Everything that is written through the result
+/// reaches them, wherever their paths lead later.
+pub fn lock(config: &Config) -> Result<DataDir, StoreError> {
+    lock_observed(config, None)
+}
 
-impl std::fmt::Debug for Locks {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Locks")
+pub(super) fn lock_observed(
+    config: &Config,
+    observer: Option<Arc<dyn Observer>>,
+) -> Result<DataDir, StoreError> {
+    let Storage { db, log, .. } = &config.storage;
+    store::refuse_foreign_files(db, log)?;
+    let directories = [&*parent(db), log];
+    for directory in directories {
+        LinuxDisk::new(None).make_dir(directory)?;
+    }
+    DataDir::lock(Arc::new(LinuxDisk::anchored(observer, &directories)?), db, log)
+}
+
+/// A read-only view of wherever the paths lead at the moment.
+#[must_use]
+pub fn peek(config: &Config) -> DataDir {
+    DataDir::unlocked(Arc::new(ReadOnlyDisk), &config.storage.db, &config.storage.log)
+}
+
+pub(super) fn cluster_settings(config: &Config) -> ClusterSettings {
+    let cluster = &config.cluster;
+    ClusterSettings {
+        id: config.node.id,
+        name: cluster.name.clone(),
+        members: config.members(),
+        lists_peers: !cluster.peers.is_empty(),
+        is_automatic: cluster.automatic,
+        joins: !cluster.join.is_empty(),
+        names_cluster: !cluster.id.is_empty(),
+        is_networked: config.is_networked(),
     }
 }
 
-pub(super) fn lock(disk: &dyn Disk, config: &Config) -> Result<Locks, StoreError> {
-    let (db, log) = (&config.storage.db, &config.storage.log);
-    store::refuse_foreign_files(db, log)?;
-    disk.make_dir(&parent(db))?;
-    disk.make_dir(log)?;
-    let locks = [disk.lock(&beside(db, "lock"))?, disk.lock(&log.join("LOCK"))?];
-    Ok(Locks(locks))
-}
-
-pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
-    let joined = markers::place(config)?;
+pub(super) fn open_options(config: &Config, joined: Option<Joined>) -> OpenOptions {
     let members = node_ids(&config.members());
     let node = NodeId(config.node.id);
     let mut raft = raft::config::Config::new(node, random_u64());
@@ -58,7 +81,7 @@ pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
         Some(joined) => Identity { cluster: joined.cluster, node, incarnation: joined.incarnation },
         None => Identity { cluster: draw_cluster(), node, incarnation: random_u64() },
     };
-    Ok(OpenOptions {
+    OpenOptions {
         fresh,
         log: LogOptions {
             dir: config.storage.log.clone(),
@@ -70,7 +93,7 @@ pub(super) fn open_options(config: &Config) -> Result<OpenOptions, StoreError> {
         db: db_options(config),
         raft,
         rules: state::RULES,
-    })
+    }
 }
 
 /// The configured member list, for [`engine::Core::list_members`]. etcd's list has no IDs, so those

@@ -10,7 +10,7 @@ use super::Dialer;
 use super::dialer::describe;
 use super::join::{Cluster, Refusal};
 use credentials::Credentials;
-use engine::bootstrap::{Applicant, Denial};
+use engine::bootstrap::{Applicant, Denial, RecoveryReport};
 use raft::types::Membership;
 
 const BOOTSTRAP_ROUTE: &str = "/v1/raft/founder";
@@ -82,6 +82,14 @@ impl BootstrapClient {
         }
         let (id, membership) = cluster.into_membership(applicant.id).ok_or("invalid cluster id")?;
         Ok(JoinOutcome::Member(id, membership))
+    }
+
+    /// `None` if the node at `url` does not respond with a report.
+    pub async fn recovery_report(&self, url: &str) -> Option<RecoveryReport> {
+        self.0.forget_connections();
+        let request = self.0.request(Method::GET, format!("{url}/v1/raft/recovery"));
+        let response = request.timeout(TIMEOUT).send().await.ok()?;
+        response.error_for_status().ok()?.json().await.ok()
     }
 
     /// Fetches the bootstrap state from `url`.

@@ -10,7 +10,7 @@ use credentials::auth::{Permission, Verb};
 use mmapd_http::request::parameters::query;
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::{extract, json_body};
-use replica::node::bootstrap::InitialMember;
+use replica::node::bootstrap::{InitialMember, RecoveryReport, recovery_report};
 use service::{ApiError, RequestContext};
 
 pub(crate) fn routes() -> Vec<Declared> {
@@ -71,4 +71,23 @@ pub(crate) async fn initial_member(
     let initial_member = node.initial_member();
     let none = || ApiError::NotFound("this node did not bootstrap a multi-node cluster".into());
     initial_member.map(Json).ok_or_else(none).map_err(HttpError)
+}
+
+/// Get the recovery state
+///
+/// This node's `cluster.recover`, and how far its data reaches. The survivors of a cluster poll it to
+/// choose the node that creates the successor.
+#[utoipa::path(
+    get, path = "/v1/raft/recovery", operation_id = "raftRecovery", tag = "raft (internal)",
+    responses(
+        (status = 200, body = Object, content_type = "application/json", description = "the setting, and the position of the data"),
+    ),
+)]
+pub(crate) async fn recovery(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<RecoveryReport>, HttpError> {
+    let node = context.allow_peer()?;
+    query::<()>(request.uri())?;
+    Ok(Json(recovery_report(node, &context.config).map_err(ApiError::from)?))
 }

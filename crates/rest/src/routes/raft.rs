@@ -32,6 +32,7 @@ pub(crate) fn routes() -> Vec<Declared> {
         routes!(keys),
         routes!(backup_probe),
         routes!(bootstrap::initial_member),
+        routes!(bootstrap::recovery),
         routes!(members::answer_applicant),
     ];
     all.map(|it| Declared::other(it).serving(Audience::Peers)).into()

@@ -19,7 +19,7 @@ use mmapd_http::request::layer::{REQUEST_ID, request_id};
 use mmapd_http::request::policy::{Audience, Policy};
 use mmapd_http::request::problem::{HttpError, ToProblem, write_problem};
 use mmapd_http::request::{authenticate, extract};
-use replica::node::bootstrap::Waiting;
+use replica::node::bootstrap::{RecoveryReport, Waiting};
 use service::{ApiError, auth};
 use settings::{Config, Http};
 
@@ -38,6 +38,7 @@ pub fn router(waiting: Arc<Waiting>, config: &Config, access: SharedAuthStore) -
     Router::new()
         .route("/livez", get(async || "ok\n"))
         .route("/v1/raft/founder", get(initial_member))
+        .route("/v1/raft/recovery", get(recovery))
         .route("/v1/cluster/found", post(found))
         .route("/v1/raft/append", post(claimed))
         .route("/v1/raft/vote", post(claimed))
@@ -88,6 +89,14 @@ async fn initial_member(
         .map(|it| Json(it).into_response())
         .ok_or_else(|| state.refusal())
         .map_err(HttpError)
+}
+
+async fn recovery(
+    State(state): State<WaitingState>,
+    request: Request,
+) -> Result<Json<RecoveryReport>, HttpError> {
+    state.allow(Verb::Peer, &request)?;
+    Ok(Json(state.waiting.recovery_report().ok_or_else(|| state.refusal())?))
 }
 
 async fn found(

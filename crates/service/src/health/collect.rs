@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::checks::{self, Facts, Report, StoredFacts, Token};
+use super::checks::{self, Facts, ListedNode, Report, StoredFacts, Token};
 use super::observe::{millis, observations};
 use crate::peer_requests::{
     ClusterRequest, Failure, ObservationsRequest, StatusRequest, ask_within,
@@ -15,7 +15,8 @@ use crate::{ApiError, RequestContext, cluster, member_names};
 use api::answers::{ClusterBody, Role};
 use api::health::Health;
 use credentials::auth::{Permission, Verb};
-use replica::node::wall_ms;
+use replica::node::bootstrap::recovery_hint;
+use replica::node::{NodeId, wall_ms};
 use settings::cluster::{decode, is_usable};
 use state::Table;
 
@@ -37,7 +38,8 @@ async fn facts(context: &RequestContext) -> Facts {
     let local = cluster::local(context);
     let others = local.members.iter().map(|it| it.id).filter(|id| *id != local.node);
     let others = join_all(others.map(|id| async move { (id, ask_member(context, id).await) }));
-    let (observed, others) = tokio::join!(observations(context), others);
+    let (observed, others, listed) =
+        tokio::join!(observations(context), others, listed_nodes(context, &local));
     let own = Report {
         status: cluster::own_status(context),
         cluster: Some(local.clone()),
@@ -59,7 +61,24 @@ async fn facts(context: &RequestContext) -> Facts {
         }
     }
     let stored = stored_facts(context).map_err(|error| error.detail());
-    Facts { local, reports, failures, stored, now_ms: wall_ms() }
+    let recovery_hint = recovery_hint(&context.handle, &context.config);
+    Facts { local, reports, failures, listed, recovery_hint, stored, now_ms: wall_ms() }
+}
+
+async fn listed_nodes(context: &RequestContext, local: &ClusterBody) -> Vec<ListedNode> {
+    let cluster = &context.config.cluster;
+    if !cluster.automatic {
+        return Vec::new();
+    }
+    let outside =
+        cluster.peers.iter().filter(|peer| local.members.iter().all(|it| it.id != peer.id));
+    join_all(outside.map(|peer| async move {
+        let responds = context.handle.is_listening(&peer.url).await;
+        let view = context.handle.local_view();
+        let is_removed = view.is_ok_and(|it| it.is_removed(NodeId(peer.id)).unwrap_or(false));
+        ListedNode { id: peer.id, url: peer.url.clone(), is_removed, responds }
+    }))
+    .await
 }
 
 async fn ask_member(context: &RequestContext, id: u64) -> Result<Report, Failure> {
@@ -148,6 +167,7 @@ fn stored_facts(context: &RequestContext) -> Result<StoredFacts, ApiError> {
         history_bytes: storage.history_bytes,
         history_age: storage.history_age,
         quotas: view.quotas()?,
+        open_incidents: view.open_incidents(wall_ms())?,
         tokens: access.expiring_tokens().map(token).collect(),
         is_locked_out_soon,
     })

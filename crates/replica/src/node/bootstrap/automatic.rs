@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::join::Joined;
-use super::{
-    CLAIM_TIMEOUT, LONG_PAUSE, PAUSE, StartupError, Waiting, client, has_all_data, has_data,
-    initial_member, poll, vacate, was_started,
-};
+use super::{CLAIM_TIMEOUT, LONG_PAUSE, PAUSE, Startup, StartupError, client, poll, recovery};
+use crate::node::clock::wall_ms;
 use crate::node::handle::Handle;
+use crate::node::options::cluster_settings;
 use crate::node::random::random_u64;
 use crate::peers::{BootstrapClient, JoinOutcome};
 use crate::tasks;
 use credentials::Credentials;
 use engine::Alarm;
 use engine::bootstrap::{Applicant, Denial, InitialMember, Observations, Step};
+use engine::data_dir::{DataDir, Joined};
 use settings::Config;
 use store::StoreError;
 
@@ -26,45 +25,19 @@ const ADMISSION_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between two looks at the archive while the nodes have restored different data.
 const RECHECK_PAUSE: Duration = Duration::from_secs(5);
 /// A restore that keeps failing may download the whole archive each time.
-const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(60);
+pub(super) const RESTORE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Carries out [`Step::Prepare`], and reports its progress. It blocks. An error says why the node
 /// must not bootstrap yet.
-pub type Prepare = fn(&Config, &dyn Fn(String)) -> Result<(), String>;
+pub type Prepare = fn(&DataDir, &Config, &dyn Fn(String)) -> Result<(), String>;
 
-/// The archive and point that this node has restored automatically, unless its cluster exists by now.
-pub fn restored_archive(config: &Config) -> Result<Option<String>, StoreError> {
-    if Joined::load(config)?.is_some() || !has_data(config)? {
-        return Ok(None);
-    }
-    let pending = initial_member::load(config)?.filter(|member| !member.bootstrapped);
-    Ok(pending.and_then(|member| member.restored?.archive))
-}
-
-/// Deletes the data of [`restored_archive`].
-pub fn delete_restored(config: &Config) -> Result<(), StoreError> {
-    if restored_archive(config)?.is_some() { vacate::delete(config) } else { Ok(()) }
-}
-
-/// The bootstrap state that fits the files. A node whose data has come or gone must not keep its
-/// incarnation, because the others may have bootstrapped with it.
-pub(super) fn current_state(config: &Config) -> Result<InitialMember, StoreError> {
-    let is_restored = restored_archive(config)?.is_some();
-    let was_started = was_started(config)?;
-    let noted = initial_member::load(config)?;
-    let noted = noted.filter(|it| !was_started && it.restored.is_some() == is_restored);
-    let restored = noted.as_ref().and_then(|it| it.restored.clone());
-    Ok(InitialMember { restored, ..initial_member::resume(config, noted) })
-}
-
-/// Returns once the node has a place in a cluster, or its volume was mounted.
+/// Returns once the node has a place in a cluster, or data was copied into its directory.
 pub(super) async fn settle(
+    startup: Startup<'_>,
     mut member: InitialMember,
-    config: &Config,
-    credentials: &Credentials,
-    waiting: &Arc<Waiting>,
     prepare: Prepare,
 ) -> Result<(), StartupError> {
+    let Startup { dir, config, credentials, waiting } = startup;
     let client = client(credentials)?;
     let applicant = applicant(config, random_u64());
     let began = Instant::now();
@@ -74,13 +47,17 @@ pub(super) async fn settle(
     let mut recheck_at = began;
     loop {
         let replies = poll(&client, &member).await;
-        if is_mounted(config)? {
+        if has_other_data(dir)? {
             return Ok(());
         }
         seen.claimants.clone_from(&waiting.state().claimants);
         seen.has_listened = began.elapsed() >= CLAIM_TIMEOUT;
+        seen.survivor_polled = waiting.suspend_report();
         let step = member.next_step(&replies, &seen);
-        waiting.publish(&mut member, config)?;
+        if step != Step::Start {
+            waiting.report(config, None);
+        }
+        waiting.publish(&mut member, dir)?;
         match step {
             Step::Start => return Ok(()),
             Step::Wait(reasons) => {
@@ -97,7 +74,7 @@ pub(super) async fn settle(
                 let why = match apply(&client, urls, &applicant).await {
                     Ok(JoinOutcome::Member(cluster, membership)) => {
                         let incarnation = applicant.incarnation;
-                        return Ok(enter(config, &Joined { cluster, incarnation, membership })?);
+                        return Ok(enter(dir, &Joined { cluster, incarnation, membership })?);
                     }
                     Ok(JoinOutcome::Denied(denial)) => denial.to_string(),
                     Err(why) => why,
@@ -108,7 +85,7 @@ pub(super) async fn settle(
             }
             Step::Prepare(_) if Instant::now() < restore_at => sleep(ADMISSION_PAUSE).await,
             Step::Prepare(others) => {
-                match run(prepare, config, waiting).await {
+                match run(startup, prepare).await {
                     Ok(()) => seen.prepared_for = Some(others),
                     Err(why) => {
                         waiting.say(format!("all nodes are empty, but cannot bootstrap: {why}"));
@@ -117,13 +94,14 @@ pub(super) async fn settle(
                         restore_pause = (restore_pause * 2).min(RESTORE_PAUSE_MAX);
                     }
                 }
-                if is_mounted(config)? {
+                if has_other_data(dir)? {
                     return Ok(());
                 }
-                let current = current_state(config)?;
+                let current =
+                    dir.inspect()?.automatic_member(&cluster_settings(config), random_u64());
                 if current.incarnation != member.incarnation {
                     member = InitialMember { without: member.without, ..current };
-                    waiting.publish(&mut member, config)?;
+                    waiting.publish(&mut member, dir)?;
                 }
             }
         }
@@ -131,25 +109,64 @@ pub(super) async fn settle(
 }
 
 /// Whether data has appeared that this node has not restored itself.
-fn is_mounted(config: &Config) -> Result<bool, StoreError> {
-    Ok(has_all_data(config)? && restored_archive(config)?.is_none())
+fn has_other_data(dir: &DataDir) -> Result<bool, StoreError> {
+    Ok(dir.has_all_data()? && dir.inspect()?.restored_archive().is_none())
 }
 
-async fn run(prepare: Prepare, config: &Config, waiting: &Arc<Waiting>) -> Result<(), String> {
-    let config = config.clone();
-    let waiting = Arc::clone(waiting);
-    let done = tasks::spawn_blocking(move || prepare(&config, &|why| waiting.say(why)));
+/// Runs a restore on a thread that may block.
+pub(super) async fn run(
+    startup: Startup<'_>,
+    restore: impl FnOnce(&DataDir, &Config, &dyn Fn(String)) -> Result<(), String> + Send + 'static,
+) -> Result<(), String> {
+    let dir = startup.dir.clone();
+    let config = startup.config.clone();
+    let waiting = Arc::clone(startup.waiting);
+    let done = tasks::spawn_blocking(move || restore(&dir, &config, &|why| waiting.say(why)));
     done.await.map_err(|error| error.to_string())?
 }
 
 /// Stores the place that the cluster has given to this node.
-fn enter(config: &Config, place: &Joined) -> Result<(), StoreError> {
-    if is_mounted(config)? {
+fn enter(dir: &DataDir, place: &Joined) -> Result<(), StoreError> {
+    if has_other_data(dir)? {
         return Ok(());
     }
-    delete_restored(config)?;
-    vacate::remove_markers(config)?;
-    place.save(&config.storage.db)
+    dir.delete_restored()?;
+    dir.join(place)
+}
+
+/// Asks for a new place for a node that cannot start with its files because of `error`. They go to
+/// quarantine only once it is admitted, which proves that the other members are a quorum. Also returns
+/// if a missing volume appears or a recovery begins. The startup then begins again.
+pub async fn rejoin(startup: Startup<'_>, error: &StoreError) -> Result<(), StartupError> {
+    let Startup { dir, config, credentials, waiting } = startup;
+    let client = client(credentials)?;
+    let applicant = applicant(config, random_u64());
+    let had_all_data = dir.has_all_data()?;
+    waiting.retract();
+    telemetry::log!(ERROR, %error, "cannot start with these files; requesting to rejoin without them");
+    while dir.has_all_data()? == had_all_data
+        && !recovery::freeze_unusable(startup, &client).await?
+    {
+        let why = match apply(&client, other_urls(config), &applicant).await {
+            Ok(JoinOutcome::Member(cluster, membership)) => {
+                dir.vacate(wall_ms())?;
+                dir.finish()?;
+                let incarnation = applicant.incarnation;
+                return Ok(dir.join(&Joined { cluster, incarnation, membership })?);
+            }
+            Ok(JoinOutcome::Denied(denial)) => denial.to_string(),
+            Err(why) => why,
+        };
+        waiting
+            .say(format!("{error}; keeping the files until the cluster admits this node: {why}"));
+        sleep(ADMISSION_PAUSE).await;
+    }
+    Ok(())
+}
+
+fn other_urls(config: &Config) -> Vec<String> {
+    let others = config.cluster.peers.iter().filter(|peer| peer.id != config.node.id);
+    others.map(|peer| peer.url.clone()).collect()
 }
 
 fn applicant(config: &Config, incarnation: u64) -> Applicant {
@@ -190,8 +207,6 @@ pub async fn until_replaced(
     let Some(Ok(client)) = config.cluster.automatic.then(|| client(credentials)) else {
         return std::future::pending().await;
     };
-    let others = config.cluster.peers.iter().filter(|peer| peer.id != config.node.id);
-    let urls: Vec<String> = others.map(|peer| peer.url.clone()).collect();
     let mut logged = None;
     loop {
         sleep(LONG_PAUSE).await;
@@ -203,7 +218,7 @@ pub async fn until_replaced(
         }
         let (incarnation, data) = handle.stored_data();
         let applicant = Applicant { data: Some(data), ..applicant(config, incarnation) };
-        match apply(&client, urls.clone(), &applicant).await {
+        match apply(&client, other_urls(config), &applicant).await {
             Ok(JoinOutcome::Denied(Denial::Replaced)) => return,
             Ok(JoinOutcome::Denied(why)) if logged.replace(why) != Some(why) => {
                 telemetry::log!(WARN, %why, "this node cannot rejoin the cluster");

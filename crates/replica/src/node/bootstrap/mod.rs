@@ -1,24 +1,11 @@
-//! Decides at startup whether a node bootstraps a cluster, joins one, or waits for its data.
-//!
-//! | found | action |
-//! |---|---|
-//! | data | start |
-//! | data restored from a backup | bootstrap with the other restored nodes (`restored.rs`) |
-//! | `cluster.automatic` | bootstrap, restore or join, depending on the other nodes (`automatic.rs`) |
-//! | `cluster.join` | request to join that cluster |
-//! | a list of members | bootstrap with them, once ([`engine::bootstrap`]) |
-//! | none of these | bootstrap alone, unless other nodes address this one as a member |
+//! Carries out a [`StartupAction`]: bootstraps a cluster, joins one, or waits for the data.
 //!
 //! An empty directory looks the same on a new machine and on one whose volume is not mounted. So a
 //! node that could belong to a cluster polls or listens for peers before it bootstraps a new one.
 //! Meanwhile it reports that it is alive and why it is waiting, and rejects client requests.
 
 mod automatic;
-pub(super) mod initial_member;
-pub mod join;
-pub(super) mod markers;
-mod restored;
-mod vacate;
+mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,24 +14,21 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-pub use automatic::{Prepare, delete_restored, restored_archive, until_replaced};
-pub use engine::bootstrap::{Applicant, Denial, InitialMember};
-pub(super) use restored::settle_files;
-pub use vacate::quarantine_at_next_start;
+pub use automatic::{Prepare, rejoin, until_replaced};
+pub use engine::bootstrap::{Applicant, Denial, InitialMember, RecoveryReport};
+pub use engine::data_dir::{Joined, MissingData, StartupAction};
+pub use recovery::{
+    DraftRecovery, is_survivor, recover, recovery_hint, recovery_report, until_recovery,
+};
 
+use super::options::cluster_settings;
 use super::random::random_u64;
-use crate::peers::{Asked, BootstrapClient};
-use initial_member::marker_path;
-use join::{JoinError, JoinRequest, Joined, ask};
-use settings::Config;
-use store::db::discard;
-use store::disk::LinuxDisk;
-use store::disk::marker::{read_marker, write_marker};
-use store::log::is_log_file;
-use store::{Disk, StoreError};
-
+use crate::peers::{self, Asked, BootstrapClient, JoinError, JoinRequest};
 use credentials::Credentials;
-use engine::bootstrap::{BootstrapReply, Decision};
+use engine::bootstrap::{BootstrapReply, Decision, ReportedData};
+use engine::data_dir::{DataDir, Marker};
+use settings::Config;
+use store::StoreError;
 
 /// Interval for polling the other initial members.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -66,24 +50,13 @@ pub enum StartupError {
     Store(#[from] StoreError),
 }
 
-/// What a node must do before it can start.
-#[derive(Debug)]
-pub enum StartupAction {
-    /// The node already belongs to a cluster.
-    Nothing,
-    Join,
-    /// Bootstrap a cluster with other nodes.
-    Bootstrap(Box<InitialMember>),
-    /// Bootstrap, restore or join, depending on the other nodes.
-    Automatic(Box<InitialMember>),
-    /// Bootstrap a single-node cluster.
-    Alone {
-        /// Other nodes can reach this one, so first wait to see whether they address it as a
-        /// member.
-        listens: bool,
-    },
-    /// Wait until an operator provides the missing data. Contains the instructions.
-    Data(String),
+/// What every step before the start needs.
+#[derive(Clone, Copy, Debug)]
+pub struct Startup<'a> {
+    pub dir: &'a DataDir,
+    pub config: &'a Config,
+    pub credentials: &'a Credentials,
+    pub waiting: &'a Arc<Waiting>,
 }
 
 /// The state that the HTTP service reports while the node has no cluster.
@@ -96,6 +69,8 @@ pub struct Waiting {
 struct WaitingState {
     id: u64,
     member: Option<InitialMember>,
+    report: Option<RecoveryReport>,
+    survivor_polled: bool,
     /// Members that an operator has excluded. Takes effect in the next round.
     left_out: BTreeSet<u64>,
     why: String,
@@ -108,34 +83,37 @@ struct WaitingState {
 }
 
 impl Waiting {
-    /// Publishes the initial state, so that even the first request gets a reason for the wait and
-    /// can exclude members.
-    pub fn begin(action: &mut StartupAction, config: &Config) -> Result<Self, StartupError> {
-        let state = WaitingState { id: config.node.id, ..WaitingState::default() };
-        let waiting = Self { state: Mutex::new(state) };
-        match action {
-            StartupAction::Nothing | StartupAction::Alone { listens: false } => {}
-            StartupAction::Join => waiting.say(asks_to_join(&config.cluster.join_urls())),
-            StartupAction::Bootstrap(member) => {
-                waiting.publish(member, config)?;
-                let others: Vec<_> = member.others().map(|(id, _)| member.named(id)).collect();
-                waiting.say(if others.is_empty() {
-                    "bootstrapping a single-node cluster".into()
-                } else {
-                    format!("contacting the other initial members: {}", others.join("; "))
-                });
-            }
-            StartupAction::Automatic(member) => {
-                vacate::finish(config)?;
-                waiting.publish(member, config)?;
-                waiting.say("contacting the nodes in cluster.peers".into());
-            }
-            StartupAction::Alone { listens: true } => waiting.say(
-                "waiting to see whether other nodes expect it as a member of their cluster".into(),
-            ),
-            StartupAction::Data(why) => waiting.say(why.clone()),
-        }
-        Ok(waiting)
+    #[must_use]
+    pub fn new(config: &Config) -> Self {
+        let why = "examining its data".to_owned();
+        Self { state: Mutex::new(WaitingState { id: config.node.id, why, ..Default::default() }) }
+    }
+
+    /// `None` until the node knows what its directory holds.
+    #[must_use]
+    pub fn recovery_report(&self) -> Option<RecoveryReport> {
+        let mut state = self.state();
+        state.survivor_polled = true;
+        state.report.clone()
+    }
+
+    /// Withholds the report, and returns whether it was requested since the last call.
+    fn suspend_report(&self) -> bool {
+        let mut state = self.state();
+        state.report = None;
+        std::mem::take(&mut state.survivor_polled)
+    }
+
+    fn report(&self, config: &Config, data: Option<ReportedData>) {
+        let value = config.cluster.recover.clone();
+        self.state().report = Some(RecoveryReport { id: config.node.id, value, data });
+    }
+
+    /// Stops telling other nodes about a directory that has changed.
+    fn retract(&self) {
+        let mut state = self.state();
+        state.member = None;
+        state.report = None;
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, WaitingState> {
@@ -164,7 +142,7 @@ impl Waiting {
 
     /// Publishes the bootstrap state. It is made durable first, because the other members rely on
     /// it.
-    fn publish(&self, member: &mut InitialMember, config: &Config) -> Result<(), StoreError> {
+    fn publish(&self, member: &mut InitialMember, dir: &DataDir) -> Result<(), StoreError> {
         let left_out = {
             let mut state = self.state();
             state.decided = member.bootstrapped;
@@ -175,7 +153,7 @@ impl Waiting {
             let _ = member.leave_out(&left_out);
         }
         if self.initial_member().as_ref() != Some(member) {
-            initial_member::save(member, config)?;
+            dir.save_initial_member(member)?;
             self.state().member = Some(member.clone());
         }
         Ok(())
@@ -211,41 +189,9 @@ impl Waiting {
 }
 
 /// Chooses the startup action from the files and the settings.
-pub fn startup_action(config: &Config) -> Result<StartupAction, StartupError> {
-    let cluster = &config.cluster;
-    if cluster.automatic && vacate::is_due(config)? {
-        return Ok(StartupAction::Automatic(Box::new(initial_member::new(config))));
-    }
-    let (noted, joined) = (initial_member::load(config)?, Joined::load(config)?.is_some());
-    let bootstrapped = noted.as_ref().is_some_and(|member| member.bootstrapped);
-    if has_data(config)? {
-        if cluster.automatic && restored_archive(config)?.is_some() {
-            return Ok(StartupAction::Automatic(Box::new(automatic::current_state(config)?)));
-        }
-        return match noted {
-            // A node that was excluded from the bootstrap may have joined since.
-            Some(member) if !bootstrapped && !joined => restored::startup_action(config, member),
-            Some(_) | None => Ok(StartupAction::Nothing),
-        };
-    }
-    // A node that ran before has voted and acknowledged entries, and lost that with its files.
-    let was_started = was_started(config)?;
-    if (joined || bootstrapped) && !was_started {
-        return Ok(StartupAction::Nothing);
-    }
-    if cluster.automatic {
-        return Ok(StartupAction::Automatic(Box::new(automatic::current_state(config)?)));
-    }
-    if !cluster.join.is_empty() {
-        return Ok(StartupAction::Join);
-    }
-    if !cluster.id.is_empty() || was_started {
-        return Ok(StartupAction::Data(lost(config)));
-    }
-    if !cluster.peers.is_empty() {
-        return Ok(StartupAction::Bootstrap(Box::new(initial_member::resume(config, noted))));
-    }
-    Ok(StartupAction::Alone { listens: config.is_networked() })
+pub fn startup_action(dir: &DataDir, config: &Config) -> Result<StartupAction, StartupError> {
+    engine::data_dir::startup_action(&dir.inspect()?, &cluster_settings(config), random_u64())
+        .map_err(StartupError::Settings)
 }
 
 /// Tells the operator what to do about an empty directory of a node that has a cluster. What helps
@@ -268,72 +214,72 @@ fn lost(config: &Config) -> String {
         "{} and {} hold no data, but this node belongs to a cluster: mount their volume. If \
          the data is lost and a majority of the nodes still runs, run `mmapctl member remove \
          {}` there, {join} in this node's config file, and start it again. If the majority \
-         is lost too, see \"Quorum lost for good\" in docs/recovery.md{alone}",
+         is lost too, see `mmapd recover` in docs/recovery.md{alone}",
         storage.db.display(),
         storage.log.display(),
         node.id
     )
 }
 
-fn was_started(config: &Config) -> Result<bool, StoreError> {
-    Ok(read_marker(&LinuxDisk::new(None), &marker_path(config, "started"))?.is_some())
-}
-
-/// Whether the node has a database or a log.
-pub fn has_data(config: &Config) -> Result<bool, StoreError> {
-    let disk = LinuxDisk::new(None);
-    Ok(has_log(&disk, config)? || disk.exists(&config.storage.db)?)
-}
-
-/// Log and database may be on different volumes, which are mounted one after the other.
-fn has_all_data(config: &Config) -> Result<bool, StoreError> {
-    let disk = LinuxDisk::new(None);
-    Ok(has_log(&disk, config)? && disk.exists(&config.storage.db)?)
-}
-
-fn has_log(disk: &LinuxDisk, config: &Config) -> Result<bool, StoreError> {
-    if config.storage.log.is_file() {
-        disk.make_dir(&config.storage.log)?; // refuses, and says what to do
-    }
-    Ok(disk.list(&config.storage.log)?.iter().any(|name| is_log_file(name)))
-}
-
-/// Records that the node has files. If they are missing at a later start, they were lost.
-pub(super) fn note_start(config: &Config) -> Result<(), StoreError> {
-    let (disk, path) = (LinuxDisk::new(None), marker_path(config, "started"));
-    if read_marker(&disk, &path)?.is_none() { write_marker(&disk, &path, &[]) } else { Ok(()) }
-}
-
-/// Performs the startup action. The node may start when this returns.
-pub async fn settle(
-    action: StartupAction,
-    config: &Config,
-    credentials: &Credentials,
-    waiting: &Arc<Waiting>,
-    prepare: Prepare,
-) -> Result<(), StartupError> {
-    match action {
-        StartupAction::Nothing => Ok(()),
-        StartupAction::Automatic(member) => {
-            automatic::settle(*member, config, credentials, waiting, prepare).await
-        }
-        StartupAction::Join => join(config, credentials, config.cluster.join_urls(), waiting).await,
-        StartupAction::Bootstrap(member) => bootstrap(*member, config, credentials, waiting).await,
-        StartupAction::Alone { listens } => {
-            if listens {
-                wait_for_claims(config, waiting).await?;
+impl Startup<'_> {
+    /// Publishes the initial state, so that even the first request gets a reason for the wait and
+    /// can exclude members.
+    pub fn announce(self, action: &mut StartupAction) -> Result<(), StoreError> {
+        let Self { dir, config, waiting, .. } = self;
+        waiting.retract();
+        match action {
+            StartupAction::Nothing | StartupAction::Alone { listens: false } => {}
+            StartupAction::Join => waiting.say(asks_to_join(&config.cluster.join_urls())),
+            StartupAction::Bootstrap(member) => {
+                waiting.publish(member, dir)?;
+                let others: Vec<_> = member.others().map(|(id, _)| member.named(id)).collect();
+                waiting.say(if others.is_empty() {
+                    "bootstrapping a single-node cluster".into()
+                } else {
+                    format!("contacting the other initial members: {}", others.join("; "))
+                });
             }
-            // Remove the marker of any earlier attempt to bootstrap with other nodes.
-            discard(&LinuxDisk::new(None), &marker_path(config, "founder"))?;
-            Ok(())
+            StartupAction::Automatic(member) => {
+                dir.forget_lost_data()?;
+                waiting.publish(member, dir)?;
+                waiting.report(config, None);
+                waiting.say("contacting the nodes in cluster.peers".into());
+            }
+            StartupAction::Alone { listens: true } => waiting.say(
+                "waiting to see whether other nodes expect it as a member of their cluster".into(),
+            ),
+            StartupAction::Data(MissingData::All) => waiting.say(lost(config)),
+            StartupAction::Data(MissingData::OneVolume) => waiting.say(format!(
+                "only one of {} and {} has this node's data: mount the other volume too",
+                dir.db().display(),
+                dir.log().display()
+            )),
         }
-        StartupAction::Data(_) => until_data(config).await,
+        Ok(())
+    }
+
+    /// Performs an announced action. The node may start when this returns.
+    pub async fn settle(self, action: StartupAction, prepare: Prepare) -> Result<(), StartupError> {
+        match action {
+            StartupAction::Nothing => Ok(()),
+            StartupAction::Automatic(member) => automatic::settle(self, *member, prepare).await,
+            StartupAction::Join => join(self, self.config.cluster.join_urls()).await,
+            StartupAction::Bootstrap(member) => bootstrap(self, *member).await,
+            StartupAction::Alone { listens } => {
+                if listens && is_claimed(self).await {
+                    return until_data(self.dir).await;
+                }
+                // This ends any earlier attempt to bootstrap with other nodes.
+                Ok(self.dir.remove(Marker::InitialMember)?)
+            }
+            StartupAction::Data(_) => until_data(self.dir).await,
+        }
     }
 }
 
 /// Waits until the volumes are mounted.
-async fn until_data(config: &Config) -> Result<(), StartupError> {
-    while !has_all_data(config)? {
+async fn until_data(dir: &DataDir) -> Result<(), StartupError> {
+    while !dir.has_all_data()? {
         sleep(LONG_PAUSE).await;
     }
     Ok(())
@@ -344,12 +290,8 @@ fn asks_to_join(urls: &[String]) -> String {
 }
 
 /// Joins through the members at `urls` and persists the result.
-async fn join(
-    config: &Config,
-    credentials: &Credentials,
-    urls: Vec<String>,
-    waiting: &Waiting,
-) -> Result<(), StartupError> {
+async fn join(startup: Startup<'_>, urls: Vec<String>) -> Result<(), StartupError> {
+    let Startup { dir, config, credentials, waiting } = startup;
     let incarnation = random_u64();
     let role = if config.cluster.learner { "learner" } else { "voter" };
     let request = JoinRequest {
@@ -360,18 +302,13 @@ async fn join(
         keeps_role: config.policies().join_role == settings::JoinRole::Assigned,
     };
     waiting.say(asks_to_join(&urls));
-    let (cluster, membership) = ask(&urls, &request, credentials).await?;
-    Joined { cluster, incarnation, membership }.save(&config.storage.db)?;
-    // Remove the markers of the previous incarnation.
-    for name in ["started", "founder"] {
-        discard(&LinuxDisk::new(None), &marker_path(config, name))?;
-    }
-    Ok(())
+    let (cluster, membership) = peers::join(&urls, &request, credentials).await?;
+    Ok(dir.join(&Joined { cluster, incarnation, membership })?)
 }
 
 /// Waits to see whether other nodes address this one as a member. If they do, a second cluster
 /// would accept writes that they never see.
-async fn wait_for_claims(config: &Config, waiting: &Waiting) -> Result<(), StartupError> {
+async fn is_claimed(Startup { config, waiting, .. }: Startup<'_>) -> bool {
     let until = Instant::now() + CLAIM_TIMEOUT;
     while Instant::now() < until {
         let claimed = waiting.state().claimed;
@@ -379,11 +316,11 @@ async fn wait_for_claims(config: &Config, waiting: &Waiting) -> Result<(), Start
             let why = lost(config);
             waiting
                 .say(format!("other nodes expect it as a member of cluster {cluster:032x}. {why}"));
-            return until_data(config).await;
+            return true;
         }
         sleep(PAUSE).await;
     }
-    Ok(())
+    false
 }
 
 fn reply_of(asked: Asked<InitialMember>) -> BootstrapReply {
@@ -409,20 +346,16 @@ async fn poll(client: &BootstrapClient, member: &InitialMember) -> BTreeMap<u64,
 }
 
 /// Bootstraps a cluster with the other initial members.
-async fn bootstrap(
-    mut member: InitialMember,
-    config: &Config,
-    credentials: &Credentials,
-    waiting: &Waiting,
-) -> Result<(), StartupError> {
-    let had_data = has_data(config)?;
+async fn bootstrap(startup: Startup<'_>, mut member: InitialMember) -> Result<(), StartupError> {
+    let Startup { dir, config, credentials, waiting } = startup;
+    let had_data = dir.has_data()?;
     let client = client(credentials)?;
     loop {
-        waiting.publish(&mut member, config)?;
+        waiting.publish(&mut member, dir)?;
         let decision = member.decide(&poll(&client, &member).await);
         let pause = match decision {
             Decision::Bootstrapped => {
-                waiting.publish(&mut member, config)?;
+                waiting.publish(&mut member, dir)?;
                 return Ok(());
             }
             Decision::Join if had_data => {
@@ -434,7 +367,7 @@ async fn bootstrap(
             }
             Decision::Join => {
                 let urls = member.others().map(|(_, url)| url.clone()).collect();
-                match join(config, credentials, urls, waiting).await {
+                match join(startup, urls).await {
                     // This node has joined before, with another data directory.
                     Err(StartupError::Refused(why)) => {
                         waiting.say(format!("{why}. {}", lost(config)))
@@ -460,7 +393,7 @@ async fn bootstrap(
                 LONG_PAUSE
             }
         };
-        if !had_data && has_all_data(config)? {
+        if !had_data && dir.has_all_data()? {
             return Ok(());
         }
         sleep(pause).await;

@@ -7,29 +7,23 @@
 
 use std::io::Read;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::node::clock::Clock;
-use crate::node::options::{Locks, core_options, lock, open_options};
+use crate::node::options::{core_options, lock, open_options, peek};
 use api::exported::{ReadError, Refusal, Shape, Summary, read_exported};
+use engine::data_dir::{DataDir, DraftKind};
 use engine::{Actions, Answer, Core, Event};
 use settings::Config;
 use state::{Applied, Command, Conditions, KEY_MAX, Lifetime, TTL_MAX_MS};
-use store::db::discard;
-use store::disk::{LinuxDisk, beside, parent};
-use store::{Disk, StoreError};
+use store::StoreError;
 
 /// Proposals that share a sync.
 const BATCH: usize = 512;
 /// Bytes of proposals that share a sync.
 const BATCH_BYTES: usize = 1 << 20;
-/// The directory, inside that of the log, in which the new log is made.
-const DRAFT: &str = "importing";
-/// The temporary directories of import and restore. They do not count as data.
-const DRAFTS: [&str; 2] = [DRAFT, "restoring"];
 /// A generous bound on ticks for conditions that normally need only a few.
 const TICKS_MAX: u64 = 1_000_000;
 
@@ -38,23 +32,12 @@ pub struct Importer {
     core: Core<()>,
     actions: Actions<()>,
     clock: Clock,
-    disk: Arc<dyn Disk>,
-    files: DraftFiles,
+    dir: DataDir,
     quota: u64,
     value_max: u64,
     batch: Vec<((), Bytes)>,
     batch_bytes: usize,
     repeated: u64,
-    _locks: Locks,
-}
-
-/// Temporary and final paths of a new node's files.
-#[derive(Clone, Debug)]
-pub(crate) struct DraftFiles {
-    db: PathBuf,
-    log: PathBuf,
-    pub(crate) draft_db: PathBuf,
-    pub(crate) draft_log: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,69 +69,27 @@ pub enum ImportError {
 /// file. They are not part of a store.
 #[must_use]
 pub fn leftovers(config: &Config) -> (PathBuf, PathBuf) {
-    let files = DraftFiles::of(config, DRAFT);
-    (files.draft_log, files.draft_db)
-}
-
-impl DraftFiles {
-    pub(crate) fn of(config: &Config, name: &str) -> Self {
-        let (db, log) = (&config.storage.db, &config.storage.log);
-        Self {
-            db: db.clone(),
-            log: log.clone(),
-            draft_db: beside(db, name),
-            draft_log: log.join(name),
-        }
-    }
-
-    /// Makes the directory of the draft log, and removes what an earlier attempt left in it.
-    pub(crate) fn empty_log(&self, disk: &dyn Disk) -> Result<(), StoreError> {
-        disk.make_dir(&self.draft_log)?;
-        for name in disk.list(&self.draft_log)? {
-            disk.remove(&self.draft_log.join(name))?;
-        }
-        Ok(())
-    }
-
-    /// Renames the complete and closed files to their final names.
-    pub(crate) fn publish(&self, disk: &dyn Disk) -> Result<(), StoreError> {
-        disk.rename(&self.draft_db, &self.db)?;
-        disk.sync_dir(&parent(&self.db))?;
-        self.publish_log(disk)
-    }
-
-    /// Renames the files of the log, `hard.state` last.
-    pub(crate) fn publish_log(&self, disk: &dyn Disk) -> Result<(), StoreError> {
-        let (state, rest): (Vec<_>, Vec<_>) =
-            disk.list(&self.draft_log)?.into_iter().partition(|name| name == "hard.state");
-        for names in [rest, state] {
-            for name in names {
-                disk.rename(&self.draft_log.join(&name), &self.log.join(&name))?;
-            }
-            disk.sync_dir(&self.log)?;
-        }
-        Ok(())
-    }
+    let files = peek(config).draft(DraftKind::Import);
+    (files.log, files.db)
 }
 
 /// Whether this entry of the log directory belongs to a store. Lock files and temporary directories
 /// may be left by failed commands.
 pub(crate) fn is_data(name: &str) -> bool {
-    !["LOCK", "quarantine", "lost+found"].contains(&name) && !DRAFTS.contains(&name)
+    !["LOCK", "quarantine", "lost+found"].contains(&name)
+        && DraftKind::ALL.iter().all(|draft| draft.name() != name)
 }
 
-/// Takes the locks of a node, and makes sure that it has no data yet.
-pub(super) fn claim(disk: &dyn Disk, config: &Config) -> Result<Locks, ImportError> {
-    let locks = lock(disk, config)?;
-    let (db, log) = (&config.storage.db, &config.storage.log);
-    let data = disk.list(log)?.iter().any(|name| is_data(name));
-    if disk.exists(db)? {
-        return Err(ImportError::NotEmpty(db.display().to_string()));
+/// Fails if the directory has data.
+pub(super) fn check_empty(dir: &DataDir) -> Result<(), ImportError> {
+    dir.finish()?;
+    if dir.disk().exists(dir.db())? {
+        return Err(ImportError::NotEmpty(dir.db().display().to_string()));
     }
-    if data {
-        return Err(ImportError::NotEmpty(log.display().to_string()));
+    if dir.disk().list(dir.log())?.iter().any(|name| is_data(name)) {
+        return Err(ImportError::NotEmpty(dir.log().display().to_string()));
     }
-    Ok(locks)
+    Ok(())
 }
 
 impl Importer {
@@ -157,27 +98,23 @@ impl Importer {
     /// # Errors
     /// `NotEmpty`; those of the store, including `Locked`.
     pub fn begin(config: &Config) -> Result<Self, ImportError> {
-        let disk: Arc<dyn Disk> = Arc::new(LinuxDisk::new(None));
-        let locks = claim(&*disk, config)?;
-        let files = DraftFiles::of(config, DRAFT);
-        discard(&*disk, &files.draft_db)?;
-        files.empty_log(&*disk)?;
-        let mut options = open_options(config)?;
-        options.db.path.clone_from(&files.draft_db);
-        options.log.dir.clone_from(&files.draft_log);
-        let (parts, _) = engine::open(disk.clone(), options)?;
+        let dir = lock(config)?;
+        check_empty(&dir)?;
+        let files = dir.begin_draft(DraftKind::Import)?;
+        let mut options = open_options(config, dir.place()?);
+        options.db.path = files.db;
+        options.log.dir = files.log;
+        let (parts, _) = engine::open(dir.disk().clone(), options)?;
         let mut importer = Self {
             core: Core::new(parts, core_options(config)),
             actions: Actions::default(),
             clock: Clock::new(),
-            disk,
-            files,
+            dir,
             quota: config.storage.quota,
             value_max: config.limits.value,
             batch: Vec::new(),
             batch_bytes: 0,
             repeated: 0,
-            _locks: locks,
         };
         importer.tick_until(|core| core.raft().is_leader() && core.is_caught_up())?;
         Ok(importer)
@@ -323,9 +260,9 @@ impl Importer {
             revision: db.state().revision,
             bytes: db.size_bytes(),
         };
-        let Self { core, disk, files, .. } = self;
+        let Self { core, dir, .. } = self;
         drop(core);
-        files.publish(&*disk)?;
+        dir.publish_draft(DraftKind::Import)?;
         Ok(imported)
     }
 }

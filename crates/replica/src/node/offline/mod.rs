@@ -10,13 +10,14 @@ pub mod import;
 mod json;
 pub mod restore;
 mod stored_id;
+mod survey;
 
 #[cfg(test)]
 mod tests;
 
-pub use backup::{OfflineError, Saved};
 pub use dump::{Line, Wanted};
-pub use stored_id::{refuse_duplicate, stored_id};
+pub use stored_id::{refuse_duplicate, stored_id, stored_identity};
+pub use survey::Survey;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,8 +25,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::bootstrap::join::Joined;
-use super::bootstrap::markers;
+use engine::data_dir::{DataDir, Joined};
 use engine::{APPLY_BATCH, membership_of, refuse_newer};
 use import::is_data;
 use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
@@ -43,14 +43,12 @@ const MARKER: &str = "marker file";
 
 /// Rebuilds corrupt marker files before startup. Those that cannot be rebuilt fail when they are
 /// read.
-pub fn repair_markers(config: &settings::Config) -> Result<(), StoreError> {
-    let (disk, db) = (store::disk::LinuxDisk::new(None), &config.storage.db);
-    if markers::corrupt(&disk, db)?.is_empty() {
+pub fn repair_markers(dir: &DataDir) -> Result<(), StoreError> {
+    if dir.corrupt_markers()?.is_empty() {
         return Ok(());
     }
-    let files = disk.exists(db)?.then(|| Files::open(db, &config.storage.log)).transpose()?;
-    let place = files.map(|files| files.place()).transpose()?.flatten();
-    markers::repair(db, place.as_ref()).map(drop)
+    let place = if dir.disk().exists(dir.db())? { Files::within(dir).place()? } else { None };
+    dir.repair_markers(place.as_ref()).map(drop)
 }
 
 /// Checks a database without a log, as [`Files::check`] does.
@@ -171,6 +169,18 @@ impl Files {
         Ok(Self { disk, db: db.to_owned(), log: log.to_owned(), _locks: locks })
     }
 
+    /// Like [`Files::open`], for a caller that holds the locks.
+    #[must_use]
+    pub fn within(dir: &DataDir) -> Self {
+        let disk = Arc::new(ReadOnlyDisk);
+        Self {
+            disk,
+            db: dir.db().into(),
+            log: dir.log().into(),
+            _locks: vec![Box::new(dir.clone())],
+        }
+    }
+
     /// Checks every byte that matters. `progress` gets the number of bytes after each part.
     /// `configured` are the members in case the files do not name them.
     ///
@@ -202,10 +212,11 @@ impl Files {
         let state = newest.map(|newest| newest.state.clone()).unwrap_or_default();
         let alone = members(&log, &state, configured).voters.len() <= 1;
         let has_place = place_of(&log, &state).is_some();
-        for (name, path) in markers::corrupt(&*self.disk, &self.db)? {
-            let is_spare = markers::can_rebuild(&*self.disk, &self.db, name, has_place);
+        let dir = DataDir::unlocked(self.disk.clone(), &self.db, &self.log);
+        for marker in dir.corrupt_markers()? {
+            let is_spare = dir.can_rebuild(marker, has_place);
             findings.push(Finding {
-                file: path.display().to_string(),
+                file: marker.path(&self.db).display().to_string(),
                 what: MARKER,
                 why: "it does not match its checksum".to_owned(),
                 harm: if is_spare { Severity::Spare } else { Severity::Vote },

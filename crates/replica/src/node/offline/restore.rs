@@ -8,7 +8,7 @@
 //! can represent these numbers exactly.
 //!
 //! Nodes that are restored for one cluster agree on its id and beginning when they first start, as
-//! in any bootstrap (`bootstrap/restored.rs`). The files that are made here can be used by a single
+//! in any bootstrap (`DataDir::settle_restored`). The files that are made here can be used by a single
 //! node as they are.
 //!
 //! As for an import, everything is made beside the configured files, and renamed when all of it is
@@ -18,32 +18,30 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::import::{DraftFiles, ImportError, claim};
+use super::import::{ImportError, check_empty};
 use crate::node::backup::{BackupError, BackupReader, Description};
-use crate::node::bootstrap::initial_member;
-use crate::node::bootstrap::join::Joined;
 use crate::node::clock::wall_ms;
-use crate::node::options::{db_options, open_options};
+use crate::node::options::{cluster_settings, db_options, lock, open_options};
 use crate::node::random::{draw_cluster, random_u64};
-use engine::OpenOptions;
+use crate::node::restore_note::RestoreNote;
 use engine::bootstrap::{InitialMember, Source};
-use raft::message::IoToken;
-use raft::types::{HardState, Index, LogId, Membership, NodeId, Rules, Term};
+use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
+use engine::node_ids;
+use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
 use settings::Config;
 use state::View;
-use state::backup::{Ancestor, WITHOUT_HISTORY, drop_archive, drop_history, record_ancestors};
+use state::backup::{
+    Ancestor, WITHOUT_HISTORY, drop_archive, drop_history, record_ancestors, restart_archive,
+};
 use store::disk::LinuxDisk;
 use store::{
-    Db, DbOptions, DbState, Disk, Identity, Log, LogOptions, PairHeader, PairReceiver,
-    PendingInstall, Receiver, StoreError,
+    Db, DbOptions, Disk, Identity, LogOptions, PairHeader, PairReceiver, Receiver, StoreError,
 };
 
-/// The name of the files until they are complete.
-const DRAFT: &str = "restoring";
 /// The least number of revisions between a backup and the restored cluster, unless one is given.
 pub const DEFAULT_BUMP: u64 = 1_000_000_000;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Restored {
     /// Number of keys in the store.
     pub keys: u64,
@@ -59,6 +57,8 @@ pub struct Restored {
     pub dropped_backup_url: bool,
     /// The feature version of the restored data.
     pub rules: Rules,
+    /// The directory to which a recovery has moved the old database.
+    pub quarantine: Option<PathBuf>,
 }
 
 /// Why nothing was restored.
@@ -80,31 +80,21 @@ impl From<StoreError> for RestoreError {
     }
 }
 
-/// Files that an interrupted restore may have left: a directory to remove with its content, and a
-/// file. They are not part of a store.
-#[must_use]
-pub fn leftovers(config: &Config) -> (PathBuf, PathBuf) {
-    let files = DraftFiles::of(config, DRAFT);
-    (files.draft_log, files.draft_db)
-}
-
-/// The identity and initial log position of the new cluster.
-pub(crate) struct Beginning {
-    pub(crate) identity: Identity,
-    pub(crate) base: LogId,
-    pub(crate) chain: u64,
-    pub(crate) membership: Vec<u8>,
-}
-
 /// The database of a restore, before it becomes that of a new cluster.
 pub struct Draft {
     disk: Arc<dyn Disk>,
     options: DbOptions,
     identity: Identity,
     /// The cluster that was backed up.
-    source: u128,
+    pub source: u128,
+    /// The last archived entry of `source`, if the new cluster deliberately begins before it.
+    pub supersedes: Option<u64>,
+    /// Cluster settings that a recovery stores, by name.
+    pub settings: Vec<(String, String)>,
     /// For [`Source::archive`].
     pub archive: Option<String>,
+    /// For [`RestoreNote::point_ms`].
+    pub point_ms: Option<u64>,
 }
 
 impl std::fmt::Debug for Draft {
@@ -114,9 +104,18 @@ impl std::fmt::Debug for Draft {
 }
 
 impl Draft {
-    fn new(options: DbOptions, node: NodeId) -> Self {
+    fn new(disk: Arc<dyn Disk>, options: DbOptions, node: NodeId) -> Self {
         let identity = Identity { cluster: draw_cluster(), node, incarnation: random_u64() };
-        Self { disk: Arc::new(LinuxDisk::new(None)), options, identity, source: 0, archive: None }
+        Self {
+            disk,
+            options,
+            identity,
+            source: 0,
+            supersedes: None,
+            settings: Vec::new(),
+            archive: None,
+            point_ms: None,
+        }
     }
 
     /// A draft that no node will use. The caller removes its file.
@@ -124,7 +123,23 @@ impl Draft {
     pub fn scratch(path: &Path, map_max: u64) -> Self {
         let options =
             DbOptions { path: path.to_owned(), map_max, ..db_options(&Config::default()) };
-        Self::new(options, NodeId(1))
+        Self::new(Arc::new(LinuxDisk::new(None)), options, NodeId(1))
+    }
+
+    fn begin(dir: &DataDir, config: &Config) -> Result<Self, RestoreError> {
+        let path = dir.begin_draft(DraftKind::Restore)?.db;
+        let options = DbOptions { path, ..db_options(config) };
+        Ok(Self::new(dir.disk().clone(), options, NodeId(config.node.id)))
+    }
+
+    #[must_use]
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.options.path
     }
 
     /// Replaces the draft with the database in a backup, and verifies it.
@@ -136,11 +151,15 @@ impl Draft {
     /// Replaces the draft with an empty database.
     pub fn create(&mut self) -> Result<Db, StoreError> {
         store::db::discard(&*self.disk, &self.options.path)?;
-        self.open()
+        Db::open(self.disk.clone(), self.options.clone(), self.identity)
     }
 
     /// Opens the database at its last checkpoint.
     pub fn open(&self) -> Result<Db, StoreError> {
+        if !self.disk.exists(self.path())? {
+            let missing = std::io::ErrorKind::NotFound.into();
+            return Err(StoreError::io("open", self.path().display().to_string())(missing));
+        }
         Db::take_over(self.disk.clone(), self.options.clone(), self.identity)
     }
 }
@@ -149,20 +168,57 @@ impl Draft {
 /// least `bump` after its last entry.
 ///
 /// # Errors
-/// See [`RestoreError`]. The configured files do not exist then; remove the [`leftovers`].
+/// See [`RestoreError`]. The configured files do not exist then.
 pub fn restore<T, E: From<RestoreError>>(
+    dir: &DataDir,
     config: &Config,
     bump: u64,
     fill: impl FnOnce(&mut Draft) -> Result<T, E>,
 ) -> Result<(Restored, T), E> {
-    let _locks = claim(&LinuxDisk::new(None), config).map_err(RestoreError::from)?;
-    let mut draft = begin(config)?;
-    let filled = fill(&mut draft)?;
-    Ok((publish(config, draft, bump)?, filled))
+    check_restorable(dir, config)?;
+    let mut draft = Draft::begin(dir, config)?;
+    let done = fill(&mut draft).and_then(|it| Ok((publish(dir, config, &draft, bump)?, it)));
+    remove_draft(dir);
+    done
 }
 
-fn begin(config: &Config) -> Result<Draft, RestoreError> {
-    if !config.cluster.join.is_empty() || Joined::load(config)?.is_some() {
+/// Like [`restore`], but the directory may have data, which goes to quarantine once the new files are
+/// complete. The new cluster has only this node, and keeps the destination of its backups.
+pub fn recover<T, E: From<RestoreError>>(
+    dir: &DataDir,
+    config: &Config,
+    fill: impl FnOnce(&mut Draft) -> Result<T, E>,
+) -> Result<(Restored, T), E> {
+    let (restored, filled) = draft_recovery(dir, config, fill)?;
+    let quarantine = dir.replace_with_draft(wall_ms());
+    remove_draft(dir);
+    Ok((Restored { quarantine: quarantine.map_err(RestoreError::from)?, ..restored }, filled))
+}
+
+/// The part of [`recover`] before [`DataDir::replace_with_draft`], which leaves the data as it is.
+pub fn draft_recovery<T, E: From<RestoreError>>(
+    dir: &DataDir,
+    config: &Config,
+    fill: impl FnOnce(&mut Draft) -> Result<T, E>,
+) -> Result<(Restored, T), E> {
+    let mut draft = Draft::begin(dir, config)?;
+    let done = fill(&mut draft).and_then(|filled| {
+        let (restored, _) = complete(dir, config, &draft, DEFAULT_BUMP, Purpose::Recovery)?;
+        Ok((restored, filled))
+    });
+    done.inspect_err(|_| remove_draft(dir))
+}
+
+/// Errors are ignored: a draft is not part of a store, and the next restore removes it too.
+pub(crate) fn remove_draft(dir: &DataDir) {
+    if dir.discard_draft(DraftKind::Restore).and_then(|()| dir.check_in_place()).is_ok() {
+        let _ = std::fs::remove_dir(dir.draft(DraftKind::Restore).log);
+    }
+}
+
+fn check_restorable(dir: &DataDir, config: &Config) -> Result<(), RestoreError> {
+    check_empty(dir)?;
+    if !config.cluster.join.is_empty() || dir.joined()?.is_some() {
         let why = "a node that joins gets its data from the cluster; name the members with \
                    cluster.peers instead of cluster.join";
         return Err(RestoreError::Unfit(why.into()));
@@ -172,19 +228,48 @@ fn begin(config: &Config) -> Result<Draft, RestoreError> {
          from the config file; the new id is logged after bootstrap";
         return Err(RestoreError::Unfit(why.into()));
     }
-    let files = DraftFiles::of(config, DRAFT);
-    let options = DbOptions { path: files.draft_db.clone(), ..db_options(config) };
-    let draft = Draft::new(options, NodeId(config.node.id));
-    files.empty_log(&*draft.disk)?;
-    Ok(draft)
+    Ok(())
 }
 
-fn publish(config: &Config, draft: Draft, bump: u64) -> Result<Restored, RestoreError> {
+fn publish(
+    dir: &DataDir,
+    config: &Config,
+    draft: &Draft,
+    bump: u64,
+) -> Result<Restored, RestoreError> {
+    let (restored, member) = complete(dir, config, draft, bump, Purpose::Restore)?;
+    // Files may have been copied into the directory meanwhile.
+    check_empty(dir)?;
+    dir.publish_restored(&member)?;
+    Ok(restored)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Restore,
+    Recovery,
+}
+
+/// Turns the draft into the database and the log of a new cluster.
+fn complete(
+    dir: &DataDir,
+    config: &Config,
+    draft: &Draft,
+    bump: u64,
+    purpose: Purpose,
+) -> Result<(Restored, InitialMember), RestoreError> {
     let mut db = draft.open()?;
     drop_history(&mut db)?;
     let mut ancestors = View::new(db.published().snapshot()).ancestors()?;
-    ancestors.insert(0, Ancestor { cluster: draft.source, index: db.state().applied.index.0 });
-    let dropped_backup_url = drop_archive(&mut db)?;
+    let index = db.state().applied.index.0.max(draft.supersedes.unwrap_or(0));
+    ancestors.insert(0, Ancestor { cluster: draft.source, index });
+    let (dropped_backup_url, members) = match purpose {
+        Purpose::Restore => (drop_archive(&mut db)?, config.members()),
+        Purpose::Recovery => {
+            restart_archive(&mut db, &draft.settings)?;
+            (false, [(config.node.id, config.node.advertise.clone())].into())
+        }
+    };
     if draft.source != 0 {
         record_ancestors(&mut db, &ancestors)?;
     }
@@ -192,27 +277,43 @@ fn publish(config: &Config, draft: Draft, bump: u64) -> Result<Restored, Restore
     let reached = Description::of(draft.source, db.state());
     let rules = db.state().rules;
     drop(db);
-    let Draft { disk, options: db, identity, archive, .. } = draft;
-    let files = DraftFiles::of(config, DRAFT);
-    let OpenOptions { mut log, members, .. } = open_options(config)?;
-    log.dir.clone_from(&files.draft_log);
-    let membership = Membership::of(members);
-    let beginning = Beginning::after(&reached, identity, &membership, bump)?;
-    let keys = rebase(&disk, db, &beginning)?;
-    make_log(&disk, log, &beginning)?;
-    // The marker file must exist before the data. Without it, the data would look like that of a
-    // running cluster.
-    initial_member::save(&bootstrap_state(config, &reached, &beginning, archive), config)?;
-    files.publish(&*disk)?;
-    Ok(Restored {
+    let membership = Membership::of(node_ids(&members));
+    let beginning = beginning_after(&reached, draft.identity, &membership, bump)?;
+    let keys = beginning.rebase(&draft.disk, draft.options.clone())?;
+    let log = open_options(config, None).log;
+    beginning
+        .make_log(&draft.disk, LogOptions { dir: dir.draft(DraftKind::Restore).log, ..log })?;
+    if draft.source != 0 {
+        let note = RestoreNote {
+            incarnation: draft.identity.incarnation,
+            author: author(config, draft, purpose).into(),
+            source: draft.source,
+            revision: reached.applied.index.0,
+            point_ms: draft.point_ms,
+        };
+        note.save(&*draft.disk, &config.storage.db)?;
+    }
+    let restored = Restored {
         keys,
         revision: beginning.base.index.0,
         was: reached.revision,
         cluster: beginning.identity.cluster,
-        members: membership.members().len(),
+        members: members.len(),
         dropped_backup_url,
         rules,
-    })
+        quarantine: None,
+    };
+    Ok((restored, bootstrap_state(config, &reached, &beginning, draft.archive.clone())))
+}
+
+/// The command or setting that the restore's event names.
+fn author(config: &Config, draft: &Draft, purpose: Purpose) -> &'static str {
+    match purpose {
+        Purpose::Restore if draft.archive.is_some() => "backup.restore",
+        Purpose::Restore => "mmapd restore",
+        Purpose::Recovery if config.cluster.automatic => "cluster.recover",
+        Purpose::Recovery => "mmapd recover",
+    }
 }
 
 /// Completes a restore that was interrupted after its database had got its final name.
@@ -220,7 +321,7 @@ pub fn resume(config: &Config) -> Result<(), StoreError> {
     if config.storage.log.join("hard.state").exists() {
         return Ok(());
     }
-    DraftFiles::of(config, DRAFT).publish_log(&LinuxDisk::new(None))
+    lock(config)?.publish_log(DraftKind::Restore)
 }
 
 /// Checks everything about a backup that [`restore`] checks, by writing its database to the file
@@ -232,9 +333,10 @@ pub fn verify(
 ) -> Result<(), RestoreError> {
     let mut draft = Draft::scratch(scratch, map_max);
     let beginning =
-        Beginning::after(reader.description(), draft.identity, &Membership::default(), 1)?;
+        beginning_after(reader.description(), draft.identity, &Membership::default(), 1)?;
     draft.unpack(reader)?;
-    rebase(&draft.disk, draft.options, &beginning)
+    beginning
+        .rebase(&draft.disk, draft.options)
         .map(drop)
         .map_err(|error| its_fault(reader.at(), error))
 }
@@ -251,8 +353,7 @@ fn bootstrap_state(
     hash.update(&old.digest.to_le_bytes());
     hash.update(&old.chain.to_le_bytes());
     hash.update(&old.applied.index.0.to_le_bytes());
-    let mut initial_member = initial_member::new(config);
-    initial_member.incarnation = beginning.identity.incarnation;
+    let mut initial_member = cluster_settings(config).new_member(beginning.identity.incarnation);
     if config.cluster.peers.is_empty() {
         initial_member.members.clear(); // the settings of the first start may name them
     }
@@ -262,42 +363,27 @@ fn bootstrap_state(
     initial_member
 }
 
-impl Beginning {
-    fn after(
-        old: &Description,
-        identity: Identity,
-        membership: &Membership,
-        bump: u64,
-    ) -> Result<Self, RestoreError> {
-        let newest = old.applied.index.0.max(old.revision);
-        let micros = wall_ms().saturating_mul(1000);
-        let index = newest.checked_add(bump).map(|index| index.max(micros));
-        let term = old.applied.term.0.checked_add(1);
-        let (Some(term), Some(index)) = (term, index) else {
-            return Err(RestoreError::Unfit(
-                "the backup's revision is too high to continue from".into(),
-            ));
-        };
-        let base = LogId { term: Term(term), index: Index(index) };
-        let encoded = wire::encode_membership(membership);
-        if encoded.len() > wire::MEMBERSHIP_MAX {
-            return Err(RestoreError::Unfit("the members' names and URLs are too long".into()));
-        }
-        Ok(Self { identity, base, chain: random_u64(), membership: encoded })
+fn beginning_after(
+    old: &Description,
+    identity: Identity,
+    membership: &Membership,
+    bump: u64,
+) -> Result<Beginning, RestoreError> {
+    let newest = old.applied.index.0.max(old.revision);
+    let micros = wall_ms().saturating_mul(1000);
+    let index = newest.checked_add(bump).map(|index| index.max(micros));
+    let term = old.applied.term.0.checked_add(1);
+    let (Some(term), Some(index)) = (term, index) else {
+        return Err(RestoreError::Unfit(
+            "the backup's revision is too high to continue from".into(),
+        ));
+    };
+    let base = LogId { term: Term(term), index: Index(index) };
+    let encoded = wire::encode_membership(membership);
+    if encoded.len() > wire::MEMBERSHIP_MAX {
+        return Err(RestoreError::Unfit("the members' names and URLs are too long".into()));
     }
-
-    fn state(&self, old: &DbState) -> DbState {
-        DbState {
-            applied: self.base,
-            chain: self.chain,
-            revision: self.base.index.0,
-            // A client that has seen later changes of the old cluster must get an error instead of
-            // continuing here.
-            compact_revision: self.base.index.0,
-            membership: self.membership.clone(),
-            ..old.clone()
-        }
-    }
+    Ok(Beginning { identity, base, chain: random_u64(), membership: encoded })
 }
 
 /// Writes the database of the backup to its draft file and verifies it.
@@ -366,50 +452,4 @@ fn its_fault(at: u64, error: StoreError) -> RestoreError {
         | StoreError::OverBudget
         | StoreError::Io { .. }) => error.into(),
     }
-}
-
-/// Changes the database so that it continues from the new beginning. Returns the number of keys.
-pub(crate) fn rebase(
-    disk: &Arc<dyn Disk>,
-    options: DbOptions,
-    beginning: &Beginning,
-) -> Result<u64, StoreError> {
-    let mut db = Db::take_over(disk.clone(), options, beginning.identity)?;
-    // This runs twice, because the file keeps two checkpoints, and neither may be from the old
-    // cluster.
-    for _ in 0..2 {
-        let mut state = beginning.state(db.state());
-        state.time_ms = state.time_ms.saturating_add(1);
-        let mut txn = db.begin();
-        *txn.state_mut() = state;
-        txn.commit()?;
-        checkpoint(&mut db)?;
-    }
-    Ok(state::keys(&db.published().snapshot()))
-}
-
-fn checkpoint(db: &mut Db) -> Result<(), StoreError> {
-    if let Some(job) = db.begin_checkpoint()? {
-        drop(db.finish_checkpoint(job.run()?)?);
-    }
-    Ok(())
-}
-
-/// Makes a log that begins where the database ends.
-pub(crate) fn make_log(
-    disk: &Arc<dyn Disk>,
-    options: LogOptions,
-    beginning: &Beginning,
-) -> Result<(), StoreError> {
-    let Beginning { identity, base, chain, .. } = beginning;
-    let (mut log, _) = Log::open(disk.clone(), options, identity.node, || *identity)?;
-    // No node was elected in the term of the last entry, so this node cannot have voted in it.
-    log.stage_hard_state(HardState { term: base.term, vote: None });
-    if let Some(job) = log.write(IoToken(1))? {
-        log.synced(job.run()?);
-    }
-    log.begin_install(PendingInstall { last: *base, chain: *chain })?;
-    log.reset(*base, *chain)?;
-    log.end_install()?;
-    log.mark_clean()
 }

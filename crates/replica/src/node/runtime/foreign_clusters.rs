@@ -13,13 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::node::bootstrap::initial_member::marker_path;
 use credentials::auth::SharedAuthStore;
+use engine::data_dir::{DataDir, Marker};
 use settings::Config;
 use store::StoreError;
-use store::db::discard;
-use store::disk::LinuxDisk;
-use store::disk::marker::{read_marker, write_marker};
 
 /// How long the alarm lasts after the last sign of another cluster.
 const ALARM: Duration = Duration::from_secs(10);
@@ -27,6 +24,7 @@ const ALARM: Duration = Duration::from_secs(10);
 /// What this node knows about other clusters nearby.
 #[derive(Debug)]
 pub(crate) struct ForeignClusters {
+    dir: DataDir,
     config: Config,
     access: SharedAuthStore,
     last: Mutex<Option<Instant>>,
@@ -36,14 +34,23 @@ pub(crate) struct ForeignClusters {
 
 impl ForeignClusters {
     /// Restores the isolation from its marker file, unless `cluster.id` has been set since.
-    pub(crate) fn new(config: &Config, access: SharedAuthStore) -> Result<Self, StoreError> {
-        let (disk, path) = (LinuxDisk::new(None), marker_path(config, "claimed"));
-        let isolated = read_marker(&disk, &path)?.is_some();
+    pub(crate) fn new(
+        dir: &DataDir,
+        config: &Config,
+        access: SharedAuthStore,
+    ) -> Result<Self, StoreError> {
+        let isolated = dir.has(Marker::Claimed)?;
         if isolated && !config.cluster.id.is_empty() {
-            discard(&disk, &path)?;
+            dir.remove(Marker::Claimed)?;
         }
         let isolated = AtomicBool::new(isolated && config.cluster.id.is_empty());
-        Ok(Self { config: config.clone(), access, last: Mutex::default(), isolated })
+        Ok(Self {
+            dir: dir.without_locks(),
+            config: config.clone(),
+            access,
+            last: Mutex::default(),
+            isolated,
+        })
     }
 
     /// Records that a node of `cluster` sent a packet, or answered at the address of a member.
@@ -75,11 +82,7 @@ impl ForeignClusters {
              member of cluster {id}, so it rejects all requests: if its volume is not \
              mounted, stop the node and mount it"
         );
-        if let Err(error) = write_marker(
-            &LinuxDisk::new(None),
-            &marker_path(&self.config, "claimed"),
-            id.as_bytes(),
-        ) {
+        if let Err(error) = self.dir.write(Marker::Claimed, id.as_bytes()) {
             telemetry::log!(ERROR, %error, "cannot persist this state; it will be lost at a restart");
         }
     }

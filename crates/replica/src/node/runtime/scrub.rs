@@ -4,7 +4,6 @@
 //! begins at once and runs at full speed. The node decides what a pass reads, and gets every
 //! finding at once.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -15,9 +14,8 @@ use tokio::sync::oneshot;
 use super::executor::Inbox;
 use super::task::Task;
 use super::throttle::DiskThrottle;
-use crate::node::bootstrap::join::Joined;
-use crate::node::bootstrap::markers;
 use engine::Event;
+use engine::data_dir::{DataDir, Joined};
 use store::{Finding, Scrub};
 use telemetry::metrics::Metrics;
 
@@ -66,8 +64,8 @@ pub(crate) struct Scrubber {
     /// Bytes per second.
     pub(crate) rate: u64,
     pub(crate) requests: Receiver<ScrubRequest>,
-    /// The database file, and what its marker files said at the start.
-    pub(crate) db: PathBuf,
+    pub(crate) dir: DataDir,
+    /// What the marker files said at the start.
     pub(crate) place: Option<Joined>,
     /// Whether a pass is running. The thread that changes it to `true` has to begin one.
     pub(crate) busy: Arc<AtomicBool>,
@@ -159,7 +157,7 @@ impl Scrubber {
                 return Err(ScrubError::Stopping);
             }
         }
-        let corrupt = markers::repair(&self.db, self.place.as_ref());
+        let corrupt = self.dir.repair_markers(self.place.as_ref());
         for path in corrupt.map_err(|error| ScrubError::Failed(error.to_string()))? {
             let finding = Finding::Marker { file: path.display().to_string() };
             self.report(&finding);

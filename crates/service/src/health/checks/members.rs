@@ -1,7 +1,7 @@
 //! Checks the quorum, the leader and each member's contact with it.
 
 use super::findings::{self, Findings};
-use super::{Facts, Report};
+use super::{Facts, ListedNode, Report};
 use api::answers::Member;
 use api::health::Severity::{Advice, Failure, Unknown};
 use replica::node::Alarm;
@@ -25,9 +25,27 @@ pub(super) fn tolerated_failures(facts: &Facts) -> Option<u64> {
     {
         return None;
     }
+    Some(committing_voters(facts).saturating_sub(quorum) as u64)
+}
+
+/// Whether the cluster commits writes without the nodes whose files are displaced.
+pub(super) fn has_unaffected_quorum(facts: &Facts) -> bool {
+    let (_, _, quorum) = count(facts);
+    facts.leader().is_some_and(|leader| !leader.raises(Alarm::FilesDisplaced))
+        && !facts.cluster().changing
+        && committing_voters(facts) >= quorum
+}
+
+fn committing_voters(facts: &Facts) -> usize {
     let can_commit = |member: &&Member| {
         let Some(report) = facts.reports.get(&member.id) else { return false };
-        let disabling = [Alarm::NoSpace, Alarm::LogLost, Alarm::LogDamaged, Alarm::NotAMember];
+        let disabling = [
+            Alarm::NoSpace,
+            Alarm::LogLost,
+            Alarm::LogDamaged,
+            Alarm::NotAMember,
+            Alarm::FilesDisplaced,
+        ];
         member.voter
             && !disabling.into_iter().any(|alarm| report.raises(alarm))
             && report.observed.as_ref().is_none_or(|it| it.unavailable.is_none())
@@ -36,7 +54,7 @@ pub(super) fn tolerated_failures(facts: &Facts) -> Option<u64> {
             // Both ends of a broken link cannot be in one quorum.
             && !broken_links(facts).any(|(from, to)| from.max(to) == member.id)
     };
-    Some(cluster.members.iter().filter(can_commit).count().saturating_sub(quorum) as u64)
+    facts.cluster().members.iter().filter(can_commit).count()
 }
 
 /// Whether the members are known only from a follower's view.
@@ -67,17 +85,22 @@ fn is_too_old(facts: &Facts, member: &Member) -> bool {
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
     let (voters, responding, quorum) = count(facts);
     let node = facts.local.node;
+    let hint = facts.recovery_hint.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
     if responding < quorum {
         let observed = format!(
-            "Node {node} reaches {responding} of {voters} voters, and a quorum needs {quorum}."
+            "Node {node} reaches {responding} of {voters} voters, and a quorum needs {quorum}.{hint}"
         );
         found.add(Failure, findings::NO_QUORUM, None, observed);
     } else if facts.leader().is_none() {
-        let observed = format!("{responding} of {voters} voters respond, but none of them leads.");
+        let observed =
+            format!("{responding} of {voters} voters respond, but none of them leads.{hint}");
         found.add(Failure, findings::NO_LEADER, None, observed);
     }
     for member in &facts.cluster().members {
         check_member(facts, member, found);
+    }
+    for listed in &facts.listed {
+        check_listed(facts, listed, found);
     }
     for (from, to) in broken_links(facts) {
         let observed = format!("Node {from} cannot reach node {to}, although that is running.");
@@ -123,7 +146,9 @@ fn check_member(facts: &Facts, member: &Member, found: &mut Findings) {
             found.add(Unknown, findings::NOT_CHECKED, Some(*id), observed);
         }
         Some(observed) => {
-            if let Some(cause) = &observed.unavailable {
+            if let Some(cause) = &observed.unavailable
+                && !report.raises(Alarm::FilesDisplaced)
+            {
                 let observed = format!("Node {id} sends its clients to other nodes: {cause}.");
                 found.add(Failure, findings::MEMBER_NOT_SERVING, Some(*id), observed);
             }
@@ -144,6 +169,24 @@ fn check_member(facts: &Facts, member: &Member, found: &mut Findings) {
         let observed = format!("Node {id} is {lag} entries behind the leader.");
         found.add(Advice, findings::MEMBER_LAGS, Some(*id), observed);
     }
+}
+
+/// Only a running node that will never be admitted is a failure. Other nodes may be joining, or
+/// the list may be about to shrink.
+fn check_listed(facts: &Facts, listed: &ListedNode, found: &mut Findings) {
+    let ListedNode { id, ref url, is_removed, responds } = *listed;
+    if facts.cluster().members.iter().any(|it| it.id == id) {
+        return;
+    }
+    let (severity, state) = match (responds, is_removed) {
+        (true, true) => (Failure, "It is running, and stays out because its ID was removed."),
+        (true, false) => (Advice, "It is running, and its /readyz says why it has not joined."),
+        (false, true) => (Advice, "It does not respond, and its ID was removed."),
+        (false, false) => (Advice, "It does not respond."),
+    };
+    let observed = format!("Node {id} at {url} is in cluster.peers, but is not a member. {state}");
+    found.add(severity, findings::NODE_NOT_JOINED, None, observed).command =
+        is_removed.then(|| format!("mmapctl member admit {id}"));
 }
 
 fn check_voters(facts: &Facts, voters: usize, found: &mut Findings) {

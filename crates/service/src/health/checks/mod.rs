@@ -3,9 +3,11 @@
 mod alarms;
 mod capacity;
 mod configuration;
+mod events;
 mod findings;
 mod members;
 mod protection;
+mod restore;
 #[cfg(test)]
 mod tests;
 mod timing;
@@ -20,6 +22,7 @@ use api::moment;
 use findings::Findings;
 use replica::node::Alarm;
 use state::Quota;
+use state::events::StoredEvent;
 
 pub(super) use protection::TOKEN_WARNING_MS;
 pub(super) use timing::round_trip_limit_ms;
@@ -33,6 +36,9 @@ pub(super) struct Facts {
     pub(super) reports: BTreeMap<u64, Report>,
     /// The other members, with a predicate such as "is unreachable".
     pub(super) failures: BTreeMap<u64, String>,
+    pub(super) listed: Vec<ListedNode>,
+    /// With automatic membership, the value of `cluster.recover` and when to use it.
+    pub(super) recovery_hint: Option<String>,
     /// Or why the node's database cannot be read.
     pub(super) stored: Result<StoredFacts, String>,
     pub(super) now_ms: u64,
@@ -52,6 +58,15 @@ pub(super) struct Report {
     pub(super) client_url: Option<String>,
 }
 
+/// With automatic membership, a node of `cluster.peers` that is not a member.
+#[derive(Debug)]
+pub(super) struct ListedNode {
+    pub(super) id: u64,
+    pub(super) url: String,
+    pub(super) is_removed: bool,
+    pub(super) responds: bool,
+}
+
 /// What the replicated state says.
 #[derive(Debug, Default)]
 pub(super) struct StoredFacts {
@@ -63,6 +78,7 @@ pub(super) struct StoredFacts {
     pub(super) history_bytes: u64,
     pub(super) history_age: Duration,
     pub(super) quotas: Vec<Quota>,
+    pub(super) open_incidents: Vec<StoredEvent>,
     /// The tokens that have an expiry.
     pub(super) tokens: Vec<Token>,
     /// All credentials of administrators expire within [`TOKEN_WARNING_MS`].
@@ -125,6 +141,8 @@ pub(super) fn judge(facts: &Facts) -> Health {
     timing::check(facts, &mut found);
     configuration::check(facts, &mut found);
     protection::check(facts, &mut found);
+    restore::check(facts, &mut found);
+    events::check(facts, &mut found);
     // Last, because it reports only the alarms that no other finding explains.
     alarms::check(facts, &mut found);
     let findings = found.into_sorted();

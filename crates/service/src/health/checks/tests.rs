@@ -72,7 +72,15 @@ fn healthy() -> Facts {
     };
     let stored = StoredFacts { quota_bytes: GIB, map_max: 64 * GIB, ..StoredFacts::default() };
     let reports = [1, 2, 3].map(report).into();
-    Facts { local, reports, failures: BTreeMap::new(), stored: Ok(stored), now_ms: NOW }
+    Facts {
+        local,
+        reports,
+        failures: BTreeMap::new(),
+        listed: Vec::new(),
+        recovery_hint: None,
+        stored: Ok(stored),
+        now_ms: NOW,
+    }
 }
 
 impl Facts {
@@ -314,6 +322,36 @@ fn backups_certificates_and_tokens_age() {
     expect(&["advice token-expired"], |it| (0..100).for_each(|_| it.token(None, NOW)));
     let many = after(|it| (0..100).for_each(|_| it.token(Some("a"), NOW)));
     assert_eq!(many.findings.len(), 6);
+}
+
+#[test]
+fn displaced_node_may_restart_only_after_an_unaffected_quorum_has_taken_over() {
+    let one = expect(&["failure files-displaced@3"], |it| it.raise(3, "files-displaced"));
+    assert_eq!(one.tolerates, Some(0));
+    let backup = "mmapctl --endpoint http://n1 backup --stale rescue.backup";
+    expect(&[&format!("failure files-displaced@1: {backup}")], |it| {
+        it.raise(1, "files-displaced");
+        it.report(1).status.applied_index = 2;
+    });
+    let displaced = format!("failure files-displaced@2: {backup}");
+    expect(&["failure member-unreachable@3", &displaced], |it| {
+        it.stop(3);
+        it.raise(2, "files-displaced");
+        it.report(1).status.applied_index = 2;
+    });
+}
+
+#[test]
+fn listed_node_is_a_failure_only_while_it_runs_with_a_removed_id() {
+    for (id, is_removed, responds, expected) in [
+        (4, true, true, Some("failure node-not-joined: mmapctl member admit 4")),
+        (4, true, false, Some("advice node-not-joined: mmapctl member admit 4")),
+        (4, false, true, Some("advice node-not-joined")),
+        (3, true, true, None),
+    ] {
+        let listed = ListedNode { id, url: "http://n".into(), is_removed, responds };
+        expect(expected.as_slice(), |it| it.listed.push(listed));
+    }
 }
 
 #[test]

@@ -2,14 +2,9 @@
 //! It is kept beside the database and written before any other file. So after a crash, a node has
 //! either not joined or knows its cluster. It never bootstraps a new cluster by mistake.
 
-use std::path::Path;
-
-pub use crate::peers::{JoinError, JoinRequest, join as ask};
 use raft::types::Membership;
-use settings::Config;
-use store::StoreError;
-use store::disk::marker::{read_marker, write_marker};
-use store::disk::{LinuxDisk, beside};
+
+use crate::bootstrap::InitialMember;
 
 /// The cluster that this node joined, and its identity there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,31 +17,20 @@ pub struct Joined {
 }
 
 impl Joined {
-    /// Reads the marker file. Returns `None` if this node has not joined a cluster.
-    pub fn load(config: &Config) -> Result<Option<Self>, StoreError> {
-        let path = beside(&config.storage.db, "joined");
-        let Some(bytes) = read_marker(&LinuxDisk::new(None), &path)? else { return Ok(None) };
-        Self::decode(&bytes).map(Some).ok_or_else(|| StoreError::Corrupt {
-            file: path.display().to_string(),
-            what: "note",
-            offset: 0,
-            why: "invalid join marker".to_owned(),
-        })
+    /// The place of a member whose bootstrap is complete.
+    pub(super) fn of(member: &InitialMember) -> Self {
+        let (cluster, membership) = member.cluster();
+        Self { cluster, incarnation: member.incarnation, membership }
     }
 
-    /// Writes and syncs the marker file beside the database `db`.
-    pub fn save(&self, db: &Path) -> Result<(), StoreError> {
-        write_marker(&LinuxDisk::new(None), &beside(db, "joined"), &self.encode())
-    }
-
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.cluster.to_le_bytes().to_vec();
         bytes.extend(self.incarnation.to_le_bytes());
         bytes.extend(wire::encode_membership(&self.membership));
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (cluster, rest) = bytes.split_first_chunk()?;
         let (incarnation, rest) = rest.split_first_chunk()?;
         Some(Self {

@@ -1,0 +1,230 @@
+//! Carries out `cluster.recover`, as [`RecoveryOrder::next_step`] decides.
+//!
+//! A running node only watches for the moment to stop. It then restarts, and does the rest with its
+//! files closed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::automatic::{RESTORE_PAUSE_MAX, run};
+use super::{Startup, StartupError, client};
+use crate::node::clock::wall_ms;
+use crate::node::handle::Handle;
+use crate::node::offline::restore::remove_draft;
+use crate::node::offline::{Files, Survey};
+use crate::peers::BootstrapClient;
+use crate::tasks;
+use credentials::Credentials;
+use engine::bootstrap::{RecoveryOrder, RecoveryPhase, RecoveryReport, RecoveryStep, ReportedData};
+use engine::data_dir::{DataDir, Marker};
+use engine::node_ids;
+use raft::types::{LogId, Term};
+use settings::{Config, Recover, RecoverPoint};
+use store::StoreError;
+
+const POLL_PAUSE: Duration = Duration::from_millis(250);
+/// The content of [`Marker::Frozen`] if the node has failed to start with its files.
+const UNUSABLE: &[u8] = b"unusable";
+
+/// Writes the draft of the successor from this survivor or from the archive, and reports its
+/// progress. It blocks.
+pub type DraftRecovery =
+    fn(&DataDir, &Config, Option<&Survey>, &dyn Fn(String)) -> Result<(), String>;
+
+fn order(config: &Config) -> Option<RecoveryOrder> {
+    let Recover { cluster, point } = config.cluster.recovery()?;
+    let last_term = if let RecoverPoint::Latest { term } = point { Some(term) } else { None };
+    Some(RecoveryOrder { value: config.cluster.recover.clone(), cluster, last_term })
+}
+
+/// Tells the operator of a node without a quorum how to recover, if it has automatic membership.
+#[must_use]
+pub fn recovery_hint(handle: &Handle, config: &Config) -> Option<String> {
+    config.cluster.automatic.then(|| {
+        format!(
+            "If most volumes are lost for good, restart all nodes with cluster.recover = {}:{}",
+            handle.cluster_id(),
+            handle.term()
+        )
+    })
+}
+
+/// The report of a running node.
+pub fn recovery_report(handle: &Handle, config: &Config) -> Result<RecoveryReport, StoreError> {
+    let value = config.cluster.recover.clone();
+    Ok(RecoveryReport { id: config.node.id, value, data: Some(running_data(handle)?) })
+}
+
+fn running_data(handle: &Handle) -> Result<ReportedData, StoreError> {
+    let us = handle.shared.us;
+    let view = handle.stale_view();
+    let applied = LogId { term: Term(view.applied_term()), index: view.applied() };
+    Ok(ReportedData {
+        ancestors: view.ancestors()?.iter().map(|it| it.cluster).collect(),
+        incarnation: Some(us.incarnation),
+        ..ReportedData::new(us.cluster, applied, applied, &view.membership().unwrap_or_default())
+    })
+}
+
+async fn next_step(
+    client: &BootstrapClient,
+    config: &Config,
+    order: &RecoveryOrder,
+    own: &ReportedData,
+) -> RecoveryStep {
+    let mut polls = JoinSet::new();
+    for (id, url) in config.members().into_iter().filter(|(id, _)| *id != config.node.id) {
+        let client = client.clone();
+        polls.spawn(
+            async move { (id, client.recovery_report(&url).await.filter(|it| it.id == id)) },
+        );
+    }
+    let others: BTreeMap<_, _> = polls.join_all().await.into_iter().collect();
+    order.next_step(config.node.id, own, &others)
+}
+
+/// Returns once a running node has to restart for a recovery.
+pub async fn until_recovery(
+    dir: &DataDir,
+    handle: &Handle,
+    config: &Config,
+    credentials: &Credentials,
+) -> Result<(), StartupError> {
+    let Some(order) = order(config) else { return std::future::pending().await };
+    let client = client(credentials)?;
+    let mut logged = String::new();
+    loop {
+        sleep(POLL_PAUSE).await;
+        // A corrupt database is being repaired.
+        let Ok(own) = running_data(handle) else { continue };
+        if !order.applies_to(&own) {
+            let why = if own.cluster == order.cluster {
+                "the cluster has committed entries in a later term"
+            } else {
+                "this node belongs to another cluster"
+            };
+            telemetry::log!(INFO, "cluster.recover has no effect and can be removed: {why}");
+            return std::future::pending().await;
+        }
+        let RecoveryStep::Wait(why) = next_step(&client, config, &order, &own).await else {
+            return Ok(dir.write(Marker::Frozen, &[])?);
+        };
+        if why != logged {
+            telemetry::log!(WARN, "cluster.recover is waiting: {why}");
+            logged = why;
+        }
+    }
+}
+
+/// One round of [`until_recovery`] for a node that cannot start. Returns whether the recovery begins.
+pub(super) async fn freeze_unusable(
+    startup: Startup<'_>,
+    client: &BootstrapClient,
+) -> Result<bool, StoreError> {
+    let Startup { dir, config, waiting, .. } = startup;
+    let Some(order) = order(config) else { return Ok(false) };
+    let cluster = store::peek_identity(dir.db()).map_or(order.cluster, |it| it.cluster);
+    let own = ReportedData { cluster, ..ReportedData::default() };
+    waiting.report(config, Some(own.clone()));
+    if !order.applies_to(&own)
+        || matches!(next_step(client, config, &order, &own).await, RecoveryStep::Wait(_))
+    {
+        return Ok(false);
+    }
+    dir.write(Marker::Frozen, UNUSABLE).map(|()| true)
+}
+
+/// Whether the directory has data of the cluster that `cluster.recover` names.
+pub fn is_survivor(dir: &DataDir, config: &Config) -> Result<bool, StoreError> {
+    let Some(order) = order(config) else { return Ok(false) };
+    match store::peek_identity(dir.db()) {
+        Some(identity) => Ok(identity.cluster == order.cluster),
+        None => Ok(dir.has(Marker::Frozen)? && dir.has_data()?),
+    }
+}
+
+/// Returns once a survivor may go on with its startup: as the first node of the successor, as an
+/// empty node, or in the old cluster.
+pub async fn recover(startup: Startup<'_>, draft: DraftRecovery) -> Result<(), StartupError> {
+    let Startup { dir, config, credentials, waiting } = startup;
+    let Some(order) = order(config) else { return Ok(()) };
+    let client = client(credentials)?;
+    let frozen = dir.read(Marker::Frozen)?;
+    let survey = survey(dir, config).await?;
+    let mut own = match &survey {
+        Some(it) => ReportedData {
+            incarnation: (frozen.as_deref() != Some(UNUSABLE)).then_some(it.identity.incarnation),
+            ..ReportedData::new(it.identity.cluster, it.last, it.committed, &it.membership)
+        },
+        // The start may repair the files.
+        None if frozen.is_none() => return Ok(()),
+        None => ReportedData { cluster: order.cluster, ..ReportedData::default() },
+    };
+    if frozen.is_some() {
+        own.phase = RecoveryPhase::Frozen;
+    }
+    let mut draft_pause = POLL_PAUSE;
+    loop {
+        waiting.report(config, Some(own.clone()));
+        let is_running = own.phase == RecoveryPhase::Running;
+        match next_step(&client, config, &order, &own).await {
+            RecoveryStep::Wait(_) if is_running => break,
+            RecoveryStep::Wait(why) => {
+                waiting.say(format!("stopped for cluster.recover: {why}"));
+                sleep(POLL_PAUSE).await;
+            }
+            RecoveryStep::Enter(RecoveryPhase::Running) => break,
+            RecoveryStep::Enter(RecoveryPhase::Creating) => {
+                let survey = survey.clone();
+                let written = run(startup, move |dir, config, say| {
+                    draft(dir, config, survey.as_deref(), say)
+                });
+                if let Err(why) = written.await {
+                    waiting.say(format!(
+                        "cannot recover: {why}. Without cluster.recover, the old cluster resumes"
+                    ));
+                    sleep(draft_pause).await;
+                    draft_pause = (draft_pause * 2).min(RESTORE_PAUSE_MAX);
+                } else {
+                    own.phase = RecoveryPhase::Creating;
+                }
+            }
+            RecoveryStep::Enter(phase @ (RecoveryPhase::Frozen | RecoveryPhase::Resuming)) => {
+                if is_running {
+                    dir.write(Marker::Frozen, &[])?;
+                }
+                own.phase = phase;
+            }
+            RecoveryStep::Create => {
+                dir.replace_with_draft(wall_ms())?;
+                break;
+            }
+            RecoveryStep::Join => {
+                dir.vacate(wall_ms())?;
+                dir.finish()?;
+                break;
+            }
+        }
+    }
+    remove_draft(dir);
+    Ok(())
+}
+
+/// `None` if the data is corrupt.
+async fn survey(dir: &DataDir, config: &Config) -> Result<Option<Arc<Survey>>, StoreError> {
+    let files = Files::within(dir);
+    let members = node_ids(&config.members());
+    let map_max = config.storage.map_max;
+    let surveyed = tasks::spawn_blocking(move || files.survey(&members, map_max));
+    match surveyed.await.map_err(|_| StoreError::Ended)? {
+        Err(error @ StoreError::Corrupt { .. }) => {
+            telemetry::log!(ERROR, %error, "a recovery cannot use this node's data");
+            Ok(None)
+        }
+        surveyed => surveyed.map(|it| Some(Arc::new(it))),
+    }
+}

@@ -1,0 +1,123 @@
+//! `cluster.recover`.
+
+use std::fs;
+
+use super::Pods;
+use crate::archive::has;
+use crate::support::process::wait;
+
+const ALL: [usize; 3] = [1, 2, 3];
+
+impl Pods {
+    fn with_backups() -> Self {
+        let mut pods = Self::new(3);
+        let archive = pods.dir.path().join("archive");
+        fs::create_dir(&archive).expect("a directory");
+        pods.set("BACKUP__URL", &archive.display().to_string());
+        pods.set("BACKUP__INTERVAL", "100ms");
+        pods.start(&ALL);
+        pods.has_voters(&ALL);
+        pods
+    }
+
+    fn current_id(&self) -> String {
+        wait("a status", || Some(self.json(1, "/v1/status")["cluster_id"].as_str()?.to_owned()))
+    }
+
+    /// The value that a node without a quorum prints.
+    fn printed_value(&self, id: usize) -> String {
+        wait("a value for cluster.recover", || {
+            let problem = self.json(id, "/readyz");
+            Some(problem["detail"].as_str()?.split_once("cluster.recover = ")?.1.to_owned())
+        })
+    }
+
+    fn restart_with(&mut self, value: &str, ids: &[usize]) {
+        self.set("CLUSTER__RECOVER", value);
+        ids.iter().for_each(|id| self.node(*id).kill());
+        self.spawn(ids);
+    }
+}
+
+#[test]
+fn the_survivor_recovers_once_all_nodes_have_the_value_and_a_late_volume_follows() {
+    let mut pods = Pods::new(3);
+    pods.start(&ALL);
+    pods.has_voters(&ALL);
+    pods.put(1, "last");
+    assert_eq!(pods.get(3), "last");
+    let late = pods.unmount(1);
+    pods.wipe(&[2]);
+    pods.spawn(&[1, 2]);
+    let value = pods.printed_value(3);
+    has(&pods.json(3, "/v1/health").to_string(), &value);
+
+    pods.restart_with(&value, &[2, 3]);
+    pods.logs(3, "node 1 does not have the same cluster.recover");
+    pods.restart_with(&value, &[1]);
+    pods.has_voters(&ALL);
+    assert_eq!(pods.get(1), "last");
+    assert!(pods.has_quarantined(3) && !value.contains(&pods.current_id()));
+
+    pods.put(1, "new");
+    pods.wipe(&[1]);
+    fs::rename(late, pods.volume(1)).expect("the old volume");
+    pods.restart_with(&value, &ALL);
+    pods.has_voters(&ALL);
+    assert_eq!(pods.get(1), "new");
+    assert!(pods.has_quarantined(1));
+}
+
+#[test]
+fn the_value_is_void_once_the_volumes_return_and_a_newer_archive_beats_the_survivor() {
+    let mut pods = Pods::with_backups();
+    pods.node(1).kill();
+    pods.node(2).kill();
+    let value = pods.printed_value(3);
+    pods.restart_with(&value, &ALL);
+    pods.logs(3, "the cluster has committed entries in a later term");
+    assert!(value.contains(&pods.current_id()));
+
+    pods.node(3).kill();
+    pods.archived(pods.put(1, "archived"));
+    pods.wipe(&[1, 2]);
+    pods.spawn(&[3]);
+    let value = pods.printed_value(3);
+    pods.restart_with(&value, &ALL);
+    pods.has_voters(&ALL);
+    assert_eq!(pods.get(2), "archived");
+    pods.archived(pods.put(1, "backups have resumed"));
+}
+
+#[test]
+fn an_earlier_point_replaces_a_working_or_a_lost_cluster_once() {
+    let mut pods = Pods::with_backups();
+    pods.archived(pods.put(1, "first"));
+    let good = pods.put(1, "good");
+    pods.archived(pods.put(1, "mistake"));
+    let old = pods.current_id();
+    pods.restart_with(&format!("{old}@999999"), &ALL);
+    let explains = |id: &usize| pods.json(*id, "/readyz").to_string().contains("does not cover");
+    wait("the reason", || ALL.iter().any(explains).then_some(()));
+    pods.restart_with("", &[1]);
+    assert_eq!(pods.get(2), "mistake");
+
+    pods.restart_with(&format!("{old}@{good}"), &ALL);
+    wait("all nodes to leave", || ALL.iter().all(|id| pods.has_quarantined(*id)).then_some(()));
+    pods.has_voters(&ALL);
+    assert_eq!(pods.get(2), "good");
+
+    pods.archived(pods.put(1, "second"));
+    let better = pods.put(1, "better");
+    pods.archived(pods.put(1, "another mistake"));
+    let value = format!("{}@{better}", pods.current_id());
+    pods.wipe(&ALL);
+    pods.restart_with(&value, &ALL);
+    assert_eq!(pods.get(2), "better");
+
+    pods.archived(pods.put(1, "latest"));
+    pods.wipe(&ALL);
+    pods.set("BACKUP__RESTORE", "true");
+    pods.spawn(&ALL);
+    assert_eq!(pods.get(2), "latest");
+}
