@@ -268,7 +268,8 @@ struct Seen {
 }
 
 fn read_document<E>(input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(), ReadError<E>> {
-    let mut json = serde_json::Deserializer::from_reader(input);
+    // The parser reads single bytes, for which only `BufReader` has a fast path.
+    let mut json = serde_json::Deserializer::from_reader(std::io::BufReader::new(input));
     let mut seen = Seen::default();
     let read = Document { taker, seen: &mut seen }.deserialize(&mut json);
     let read = read.and_then(|()| json.end());
