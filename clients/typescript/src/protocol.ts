@@ -150,8 +150,7 @@ export function responseError(url: string, response: HttpResponse, body: string,
   const { status } = response;
   let error: MmapdError;
   if (response.headers.get("content-type")?.startsWith("application/problem+json") && body.includes("urn:mmapd:")) {
-    const { code, detail, outcome, retryable, request_id, ...problem }: Schema["Problem"] & { reason?: string } =
-      JSON.parse(body);
+    const { code, detail, outcome, retryable, request_id, ...problem }: Schema["Problem"] = JSON.parse(body);
     const reason = problem.reason ?? reasonInWords(code, detail);
     // An unknown route must not pass for a missing key.
     if (reason === "route") return new ConfigError(`${url}: ${detail}; correct the endpoint's path`);

@@ -21,6 +21,13 @@ export interface TestNode extends AsyncDisposable {
   close(): Promise<void>;
 }
 
+/** All nodes share one listener for the process's exit, because Node.js warns of many. */
+const cleanups = new Set<() => void>();
+
+function cleanUp(): void {
+  for (const each of cleanups) each();
+}
+
 /** Starts an empty node on a free loopback port, with its data in a temporary directory. */
 export async function startNode({ binary = "mmapd", env }: NodeOptions = {}): Promise<TestNode> {
   const cwd = await mkdtemp(join(tmpdir(), "mmapd-"));
@@ -36,13 +43,15 @@ export async function startNode({ binary = "mmapd", env }: NodeOptions = {}): Pr
     child.kill("SIGKILL");
     rmSync(cwd, { recursive: true, force: true, maxRetries: 3 });
   };
-  process.once("exit", atExit);
+  if (!cleanups.size) process.once("exit", cleanUp);
+  cleanups.add(atExit);
   let client: Client | undefined;
   const close = async () => {
     await client?.close();
     child.kill("SIGKILL");
     await exited;
-    process.off("exit", atExit);
+    cleanups.delete(atExit);
+    if (!cleanups.size) process.off("exit", cleanUp);
     await rm(cwd, { recursive: true, force: true });
   };
   const timer = setTimeout(() => child.kill("SIGKILL"), 30_000);
