@@ -16,6 +16,7 @@ const FILES_OUTSIDE_STORE: &[&str] = &[
     "crates/files",
     "crates/settings",
     "src/cli",
+    "crates/client/src/reload.rs",
     "crates/ctl",
     "crates/archive",
     "crates/dashboard/build.rs",

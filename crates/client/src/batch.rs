@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::call::{Call, Kind};
 use super::error::{Error, Problem};
+use super::origin::Use;
 use super::ranges::JsonLines;
 use super::transport::Client;
 use super::txn::Op;
@@ -60,6 +61,7 @@ impl BatchResult {
 #[derive(Clone, Debug)]
 pub struct Batch {
     client: Client,
+    call: Call,
     body: BytesMut,
     count: usize,
 }
@@ -81,7 +83,8 @@ impl Client {
     /// ```
     #[must_use]
     pub fn batch(&self) -> Batch {
-        Batch { client: self.clone(), body: BytesMut::new(), count: 0 }
+        let call = Call::new(Method::POST, "/v1/batch", Kind::SendOnce);
+        Batch { client: self.clone(), call, body: BytesMut::new(), count: 0 }
     }
 }
 
@@ -136,7 +139,9 @@ impl Batch {
     /// key. The service rejects operations that only transactions support.
     #[must_use]
     pub fn op(mut self, op: &Op) -> Self {
-        self.body.extend_from_slice(&serde_json::to_vec(op.json()).expect("plain data"));
+        self.call = op.add_origin(&self.client, self.call);
+        let line = op.clone().into_json(&self.client.scope);
+        self.body.extend_from_slice(&serde_json::to_vec(&line).expect("plain data"));
         self.body.extend_from_slice(b"\n");
         self.count += 1;
         self
@@ -144,7 +149,10 @@ impl Batch {
 
     /// Adds an operation as [`Batch::op`] does. It happens if the condition holds.
     #[must_use]
-    pub fn op_if(self, op: &Op, when: If) -> Self {
+    pub fn op_if(mut self, op: &Op, when: If) -> Self {
+        if matches!(when, If::Revision(_)) {
+            self.call = self.call.origin(Use::Condition, self.client.cluster_id());
+        }
         let (name, condition) = when.field();
         self.op(&op.clone().with(name, condition))
     }
@@ -163,8 +171,7 @@ impl Batch {
 
     /// Sends the batch. This succeeds even if individual writes are rejected; see [`BatchResult`].
     pub async fn send(self) -> Result<BatchResult, Error> {
-        let mut call = Call::new(Method::POST, "/v1/batch", Kind::SendOnce);
-        call.body = self.body.freeze();
+        let call = Call { body: self.body.freeze(), ..self.call };
         let call = call.header("content-type", "application/x-ndjson");
         let answer = self.client.stream(call).await?;
         let mut lines = JsonLines::new(answer.rest);

@@ -1,19 +1,16 @@
 //! The settings of a client.
 
+use std::fmt::Display;
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use reqwest::redirect::Policy;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::SingleCertAndKey;
-
 use super::error::Error;
-use super::names::Names;
-use super::pin::PinnedCa;
-use super::tls::{Identity, malformed, tls_config};
-use super::transport::{Client, PAUSE_MAX, url_without_user};
-use api::text::read_pem;
+use super::reload::Reloaded;
+use super::tls::{Identity, TlsSettings, parse_authorities};
+use super::token::{Callback, Token, parse_token_file};
+use super::transport::{Client, url_without_user};
 
 /// The settings of a [`Client`]. [`Client::builder`] creates it.
 #[derive(Clone, Debug)]
@@ -27,9 +24,8 @@ pub struct Builder {
     pub(super) pause: Duration,
     pub(super) idle_timeout: Duration,
     pub(super) idempotency_keys: bool,
-    pub(super) authorities: Vec<CertificateDer<'static>>,
-    pub(super) pin: Option<[u8; 32]>,
-    pub(super) identity: Option<Arc<Identity>>,
+    pub(super) max_connections: usize,
+    pub(super) tls: TlsSettings,
     pub(super) token: Option<Token>,
 }
 
@@ -55,21 +51,10 @@ impl Client {
             pause: Duration::from_millis(50),
             idle_timeout: Duration::from_secs(30),
             idempotency_keys: true,
-            authorities: Vec::new(),
-            pin: None,
-            identity: None,
+            max_connections: 64,
+            tls: TlsSettings::default(),
             token: None,
         }
-    }
-}
-
-/// A token that `Debug` does not print.
-#[derive(Clone)]
-pub(super) struct Token(pub(super) String);
-
-impl std::fmt::Debug for Token {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("..")
     }
 }
 
@@ -145,10 +130,48 @@ impl Builder {
         self.idle_timeout(silence)
     }
 
+    /// Sets how many requests may be in progress, at least 1. The default is 64. Further requests
+    /// queue for as long as earlier ones get responses.
+    ///
+    /// Streams, long polls, and requests that acquire, renew or release a lease or lock bypass the
+    /// queue, and use additional connections.
+    #[must_use]
+    pub fn max_connections(mut self, max_connections: usize) -> Self {
+        self.max_connections = max_connections;
+        self
+    }
+
     /// Sets the token that the client authenticates with.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(Token(token.into()));
+        self.token = Some(Token::Fixed(token.into()));
+        self
+    }
+
+    /// Reads the token from a file, and again within a second of each change. While the file is
+    /// missing or invalid, the client keeps the previous token and logs a warning.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the file is unreadable or invalid now.
+    pub fn token_file(mut self, path: impl AsRef<Path>) -> Result<Self, Error> {
+        let file = Reloaded::open(&[path.as_ref()], |files| parse_token_file(&files[0]))?;
+        self.token = Some(Token::File(file));
+        Ok(self)
+    }
+
+    /// Gets the token from `callback` before each attempt, so the callback should cache it. If the
+    /// callback fails or times out, the attempt fails with [`Error::Unreachable`] and is retried.
+    #[must_use]
+    pub fn token_callback<F, E>(mut self, callback: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Display,
+    {
+        let callback: Callback = Box::new(move || {
+            let token = callback();
+            Box::pin(async move { token.await.map_err(|error| error.to_string()) })
+        });
+        self.token = Some(Token::Callback(Arc::new(AssertUnwindSafe(callback))));
         self
     }
 
@@ -161,14 +184,17 @@ impl Builder {
         if pem.is_empty() {
             return Ok(self);
         }
-        let wrong = |why| Error::Invalid(format!("the file {why}"));
-        let pem = read_pem(pem).map_err(wrong)?;
-        let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-        let all = all.map_err(|error| wrong(malformed(&error)))?;
-        if all.is_empty() {
-            return Err(wrong(malformed(&pem::Error::NoItemsFound)));
-        }
-        self.authorities.extend(all);
+        self.tls.authorities.extend(parse_authorities(pem)?);
+        Ok(self)
+    }
+
+    /// Sets a PEM file with further CAs to trust. It is reloaded like [`Builder::token_file`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the file is unreadable or invalid now.
+    pub fn authority_file(mut self, path: impl AsRef<Path>) -> Result<Self, Error> {
+        let file = Reloaded::open(&[path.as_ref()], |files| parse_authorities(&files[0]))?;
+        self.tls.authority_file = Some(file);
         Ok(self)
     }
 
@@ -176,7 +202,7 @@ impl Builder {
     /// [`Builder::authority`]. Nodes must send that CA's certificate, as those of `mmapd init` do.
     #[must_use]
     pub fn authority_pin(mut self, pin: [u8; 32]) -> Self {
-        self.pin = Some(pin);
+        self.tls.pin = Some(pin);
         self
     }
 
@@ -185,20 +211,24 @@ impl Builder {
     /// # Errors
     /// [`Error::Invalid`] if either is corrupt, or they do not belong together.
     pub fn certificate(mut self, chain: &[u8], key: &[u8]) -> Result<Self, Error> {
-        let missing = |what| Error::Invalid(format!("no valid {what} in PEM format was found"));
-        let chain = read_pem(chain).ok().and_then(|pem| {
-            CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok()
-        });
-        let key =
-            read_pem(key).ok().and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok());
-        let identity = Identity {
-            chain: chain
-                .filter(|it| !it.is_empty())
-                .ok_or_else(|| missing("client certificate"))?,
-            key: key.ok_or_else(|| missing("private key"))?,
-        };
-        identity.load()?;
-        self.identity = Some(Arc::new(identity));
+        self.tls.identity = Some(Arc::new(Identity::parse(chain, key)?));
+        self.tls.identity_files = None;
+        Ok(self)
+    }
+
+    /// Reads the client's certificate chain and private key from PEM files. They are reloaded like
+    /// [`Builder::token_file`], once both belong together.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the files are unreadable or invalid now.
+    pub fn certificate_files(
+        mut self,
+        chain: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, Error> {
+        let paths = [chain.as_ref(), key.as_ref()];
+        let files = Reloaded::open(&paths, |files| Identity::parse(&files[0], &files[1]))?;
+        self.tls.identity_files = Some(files);
         Ok(self)
     }
 
@@ -233,25 +263,7 @@ impl Builder {
                 return Err(Error::Invalid(format!("{url:?} is not http(s)://host:port")));
             }
         }
-        let mut tls =
-            tls_config(&self.authorities).map_err(|error| Error::Invalid(error.to_string()))?;
-        if let Some(pin) = self.pin {
-            tls.dangerous().set_certificate_verifier(Arc::new(PinnedCa::new(pin)));
-        }
-        if let Some(identity) = &self.identity {
-            tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity.load()?));
-        }
-        // An unreachable node must fail fast, even if `response_timeout` is long.
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .tls_backend_preconfigured(tls)
-            .https_only(self.pin.is_some())
-            .redirect(Policy::none())
-            .dns_resolver(Arc::new(Names::shared()))
-            .connect_timeout(self.timeout.min(PAUSE_MAX))
-            .build()
-            .map_err(|error| Error::Invalid(error.to_string()))?;
-        Ok(Client::with_settings(self, http))
+        Ok(Client::with_settings(self))
     }
 }
 
@@ -278,7 +290,7 @@ mod tests {
     #[test]
     fn no_authority_may_be_given_as_an_empty_text() {
         let client = Client::builder(["https://a"]);
-        assert!(client.clone().authority(b"").expect("none").authorities.is_empty());
+        assert!(client.clone().authority(b"").expect("none").tls.authorities.is_empty());
         assert!(client.authority(b"\n").is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! A copy of a prefix in memory, which a watch keeps current.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +8,10 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::clock;
+use super::diff::Difference;
 use super::error::Error;
 use super::history::Change;
+use super::origin::{ClusterId, SeenClusters};
 use super::task::Task;
 use super::transport::Client;
 use super::types::Entry;
@@ -25,6 +27,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     revision: u64,
+    cluster: Option<ClusterId>,
     entries: Arc<BTreeMap<Bytes, Entry>>,
 }
 
@@ -33,6 +36,12 @@ impl Snapshot {
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// The cluster that the revision belongs to. `None` with servers older than 0.5.0.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&ClusterId> {
+        self.cluster.as_ref()
     }
 
     /// Looks up a key by its full name, including the prefix.
@@ -44,6 +53,28 @@ impl Snapshot {
     /// All entries, ordered by key.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.values()
+    }
+
+    /// The keys that were written or deleted since an earlier snapshot, in order. This compares all
+    /// entries.
+    ///
+    /// ```no_run
+    /// # async fn example(mut cache: mmapd_client::Cache) {
+    /// let mut seen = cache.snapshot();
+    /// loop {
+    ///     cache.changed().await;
+    ///     let earlier = std::mem::replace(&mut seen, cache.snapshot());
+    ///     println!("{:?}", seen.changes_since(&earlier));
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn changes_since(&self, earlier: &Self) -> Vec<Difference> {
+        let keys = earlier.entries.keys().chain(self.entries.keys());
+        let changed: BTreeSet<_> = keys.filter(|key| earlier.get(key) != self.get(key)).collect();
+        let difference =
+            |key| Difference { from: earlier.get(key).cloned(), to: self.get(key).cloned() };
+        changed.into_iter().map(difference).collect()
     }
 
     fn apply(&mut self, change: Change) {
@@ -77,14 +108,39 @@ struct State {
     changes: u64,
 }
 
+/// The background task's end of the state. It reports an error if the task ends before the cache.
+struct Publisher(watch::Sender<State>);
+
+impl Publisher {
+    fn fail(&self, error: Error) {
+        if self.0.borrow().error.is_none() {
+            log::warn!("a cache is not being updated: {error}");
+        }
+        self.0.send_modify(|state| {
+            state.error = Some(Arc::new(error));
+            state.changes += 1;
+        });
+    }
+}
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        if !self.0.is_closed() {
+            self.fail(Error::Broken("the cache's task or runtime has stopped".into()));
+        }
+    }
+}
+
 /// The keys of a prefix, kept current by a background task until the last clone is dropped.
 ///
-/// During an outage the cache keeps its contents, and [`Cache::age`] grows.
+/// During an outage the cache keeps its contents, and [`Cache::age`] grows. If another cluster
+/// replaces its own, the cache lists the keys again.
 #[derive(Clone, Debug)]
 pub struct Cache {
     state: watch::Receiver<State>,
     /// [`State::changes`] when [`Self::changed`] last returned.
     seen: u64,
+    clusters: Arc<SeenClusters>,
     _task: Arc<Task<()>>,
 }
 
@@ -109,8 +165,8 @@ impl Client {
     pub async fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache, Error> {
         let prefix = Bytes::copy_from_slice(prefix.as_ref());
         let (sender, state) = watch::channel(list(self, &prefix).await?);
-        let task = Task::spawn(maintain(self.clone(), prefix, sender));
-        Ok(Cache { state, seen: 0, _task: Arc::new(task) })
+        let task = Task::spawn(maintain(self.without_timeout(), prefix, Publisher(sender)));
+        Ok(Cache { state, seen: 0, clusters: Arc::clone(self.clusters()), _task: Arc::new(task) })
     }
 }
 
@@ -149,8 +205,13 @@ impl Cache {
     /// Waits until the cache has reached a revision, such as that of a write to its prefix.
     pub async fn wait_for(&self, revision: u64) -> Snapshot {
         let mut state = self.state.clone();
+        // The revisions of a replaced cluster are not comparable.
+        let is_current =
+            |it: &Snapshot| it.cluster.is_none() || it.cluster == self.clusters.current();
         // This fails only if the runtime has stopped.
-        drop(state.wait_for(|it| it.snapshot.revision >= revision).await);
+        drop(
+            state.wait_for(|it| it.snapshot.revision >= revision && is_current(&it.snapshot)).await,
+        );
         self.snapshot()
     }
 }
@@ -159,32 +220,32 @@ async fn list(client: &Client, prefix: &Bytes) -> Result<State, Error> {
     let current_at = clock::now();
     let mut entries = BTreeMap::new();
     let mut revision = 0;
+    let mut cluster = None;
     let mut next = Some(client.list().prefix(prefix));
     while let Some(list) = next {
-        let page = list.page().await?;
-        next = list.after(&page);
+        let (page, origin) = list.page_with_origin().await?;
+        cluster = origin.or(cluster);
+        next = list.after_at(&page, cluster.clone());
         revision = page.revision;
         let keyed = |entry: Entry| (entry.key.clone(), Entry { lease: None, ttl: None, ..entry });
         entries.extend(page.items.into_iter().map(keyed));
     }
-    let snapshot = Snapshot { revision, entries: Arc::new(entries) };
+    let snapshot = Snapshot { revision, cluster, entries: Arc::new(entries) };
     Ok(State { snapshot, current_at, error: None, changes: 0 })
 }
 
-async fn maintain(client: Client, prefix: Bytes, state: watch::Sender<State>) -> Result<(), Error> {
+async fn maintain(client: Client, prefix: Bytes, state: Publisher) -> Result<(), Error> {
     loop {
-        let listed = match follow(&client, &prefix, &state).await {
+        let listed = match follow(&client, &prefix, &state.0).await {
             Err(error) if !error.is("compacted") => Err(error),
             Ok(()) | Err(_) => list(&client, &prefix).await,
         };
-        state.send_modify(|state| {
-            let changes = state.changes + 1;
-            match listed {
-                Ok(listed) => *state = listed,
-                Err(error) => state.error = Some(Arc::new(error)),
+        match listed {
+            Ok(listed) => {
+                state.0.send_modify(|it| *it = State { changes: it.changes + 1, ..listed })
             }
-            state.changes = changes;
-        });
+            Err(error) => state.fail(error),
+        }
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -196,7 +257,8 @@ async fn follow(
     state: &watch::Sender<State>,
 ) -> Result<(), Error> {
     let after = state.borrow().snapshot.revision;
-    let mut watch = client.watch().prefix(prefix).after(after).start().await?;
+    let origin = state.borrow().snapshot.cluster.clone();
+    let mut watch = client.watch().prefix(prefix).after_at(after, origin).start().await?;
     // The oldest probe whose revision the watch has not reached.
     let mut pending: Option<Probe> = None;
     loop {
@@ -215,6 +277,7 @@ async fn follow(
                 state.snapshot.apply(change);
             }
             state.snapshot.revision = revision;
+            state.snapshot.cluster.clone_from(&watch.origin);
             if let Some(reached) = pending.take_if(|it| it.revision <= revision) {
                 state.current_at = reached.asked;
             }

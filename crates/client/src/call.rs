@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::body::Body;
 use super::error::Error;
+use super::origin::{ClusterId, Origin, Use};
 use super::path::escape;
 
 /// Whether a request is safe to retry when its outcome is unknown.
@@ -42,19 +43,62 @@ pub(super) struct Call {
     pub(super) timed: bool,
     /// Does the route accept `Mmapd-Fence`?
     pub(super) fenced: bool,
+    /// Whether the request bypasses the queue, because a lease or lock depends on it.
+    pub(super) urgent: bool,
+    pub(super) origin: Option<Origin>,
 }
 
 impl Call {
     pub(super) fn new(method: Method, path: impl Into<String>, kind: Kind) -> Self {
-        let (headers, body, wait) = (Vec::new(), Bytes::new(), Duration::ZERO);
-        let (attempt, fenced) = (None, kind != Kind::Read);
-        Self { method, path: path.into(), headers, body, kind, wait, attempt, timed: true, fenced }
+        Self {
+            method,
+            path: path.into(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            kind,
+            wait: Duration::ZERO,
+            attempt: None,
+            timed: true,
+            fenced: kind != Kind::Read,
+            urgent: false,
+            origin: None,
+        }
     }
 
     /// A request about a node or the cluster. It writes no keys, so it takes neither a timeout nor
     /// a fence.
     pub(super) fn of_node(method: Method, path: impl Into<String>, kind: Kind) -> Self {
         Self { timed: false, fenced: false, ..Self::new(method, path, kind) }
+    }
+
+    pub(super) fn urgent(self) -> Self {
+        Self { urgent: true, ..self }
+    }
+
+    /// Names the cluster that issued a number in this request, if that is known.
+    pub(super) fn origin(mut self, used_as: Use, cluster: Option<ClusterId>) -> Self {
+        if let Some(cluster) = cluster
+            && self.origin.as_ref().is_none_or(|it| it.used_as <= used_as)
+        {
+            self.origin = Some(Origin { cluster, used_as });
+        }
+        self
+    }
+
+    pub(super) fn has_header(&self, name: &str) -> bool {
+        self.headers.iter().any(|(given, _)| *given == name)
+    }
+
+    pub(super) fn has_query(&self, name: &str) -> bool {
+        self.path
+            .split(['?', '&'])
+            .filter_map(|pair| pair.split_once('='))
+            .any(|(given, _)| given == name)
+    }
+
+    /// Whether the request may be retried when its outcome is unknown.
+    pub(super) fn is_safe_to_retry(&self) -> bool {
+        matches!(self.kind, Kind::Read | Kind::Repeatable) || self.has_header("idempotency-key")
     }
 
     pub(super) fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
@@ -93,8 +137,9 @@ pub(super) struct Answer {
     /// The whole body; empty if it is streamed.
     pub(super) body: Bytes,
     pub(super) rest: Option<Body>,
-    /// The node that sent it; see [`crate::Client::switch_from`].
+    /// The node that sent it; see [`crate::endpoints`].
     pub(super) node: usize,
+    pub(super) cluster: Option<ClusterId>,
     /// When the request was sent, by [`crate::clock::now`].
     pub(super) asked: Duration,
 }

@@ -378,9 +378,9 @@ impl Client {
         };
         let mut answer = self.stream(call()).await;
         // Corruption is local to a node, so another one may be able to serve the backup.
-        for _ in 1..self.endpoint_count() {
+        for _ in 1..self.endpoints().count() {
             if matches!(&answer, Err(Error::Refused(problem)) if problem.code == "damaged") {
-                self.switch();
+                self.endpoints().switch_from(self.endpoints().current());
                 answer = self.stream(call()).await;
             }
         }

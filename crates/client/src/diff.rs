@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::call::{Call, Kind};
 use super::error::Error;
+use super::origin::Use;
 use super::transport::Client;
 use super::types::Entry;
 use api::answers::{self, DiffPage, Reason};
@@ -50,7 +51,10 @@ impl Client {
     #[must_use]
     pub fn diff(&self, prefix: impl AsRef<[u8]>, from: u64, to: Option<u64>) -> Diff {
         let call = Call::new(Method::GET, "/v1/diff", Kind::Read);
-        let call = call.query("prefix", prefix).number("from", from);
+        let call = call
+            .query("prefix", self.scope.full(prefix))
+            .number("from", from)
+            .origin(Use::Position, self.cluster_id());
         Diff { client: self.clone(), call, to, after: Some(Vec::new()), page: Default::default() }
     }
 }
@@ -66,7 +70,10 @@ impl Diff {
         loop {
             if let Some(answers::Difference { from, to, reason, by }) = self.page.next() {
                 let [from, to] = [from, to].map(|side| side.map(Entry::try_from).transpose());
-                let difference = Difference { from: from?, to: to? };
+                let mut difference = Difference { from: from?, to: to? };
+                self.client
+                    .scope
+                    .strip_entries(difference.from.iter_mut().chain(&mut difference.to));
                 return Ok(Some(AttributedDifference { difference, reason, by }));
             }
             let Some(after) = &self.after else { return Ok(None) };
@@ -74,7 +81,9 @@ impl Diff {
             if let Some(to) = self.to {
                 call = call.number("to", to);
             }
-            let page: DiffPage = self.client.json(call).await?;
+            let answer = self.client.answer(call).await?;
+            let page: DiffPage = answer.read()?;
+            self.call = self.call.clone().origin(Use::Position, answer.cluster);
             self.after = page.next.map(|next| percent_decode_str(&next).collect());
             (self.to, self.page) = (Some(page.to), page.items.into_iter());
         }

@@ -6,6 +6,11 @@ use serde::Deserialize;
 
 use api::answers;
 
+/// The request has a revision, lease or fence of an unrelated cluster.
+pub(super) const OTHER_CLUSTER: &str = "other-cluster";
+/// The client has seen a cluster that was restored from the responding one.
+pub(super) const SUPERSEDED_CLUSTER: &str = "superseded-cluster";
+
 /// Was a write applied?
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -71,6 +76,8 @@ impl Problem {
     pub(super) fn from_status(status: u16) -> Option<Self> {
         let code = match status {
             400 => "bad-request",
+            401 => "unauthenticated",
+            403 => "forbidden",
             404 => "not-found",
             410 => "compacted",
             412 => "precondition-failed",
@@ -137,9 +144,17 @@ impl Error {
     }
 
     /// Whether the service responded with this error `code`.
+    ///
+    /// The error `other-cluster` also matches the code that calls for the same reaction: `compacted`
+    /// for a watch or a read, `not-found` for a lease, and `precondition-failed` for a condition or
+    /// fence. Its status is that of this code.
     #[must_use]
     pub fn is(&self, code: &str) -> bool {
-        self.problem().is_some_and(|problem| problem.code == code)
+        self.problem().is_some_and(|problem| {
+            let equivalent =
+                || Problem::from_status(problem.status).is_some_and(|it| it.code == code);
+            problem.code == code || (problem.code == OTHER_CLUSTER && equivalent())
+        })
     }
 
     /// Whether a retry can succeed.

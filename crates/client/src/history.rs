@@ -6,6 +6,7 @@ use reqwest::Method;
 use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::Answer;
+use super::origin::Use;
 use super::path;
 use super::transport::Client;
 use super::types::{Consistency, Entry, value_of};
@@ -103,7 +104,7 @@ impl Client {
     #[must_use]
     pub fn history(&self, key: impl AsRef<[u8]>) -> Past {
         let key = Bytes::copy_from_slice(key.as_ref());
-        let call = Call::new(Method::GET, path::of_history(&key), Kind::Read);
+        let call = Call::new(Method::GET, path::of_history(&self.scope.full(&key)), Kind::Read);
         Past { client: self.clone(), call, key }
     }
 
@@ -120,7 +121,8 @@ impl Client {
     /// ```
     #[must_use]
     pub fn revisions(&self, prefix: impl AsRef<[u8]>) -> Revisions {
-        let call = Call::new(Method::GET, "/v1/history", Kind::Read).query("prefix", prefix);
+        let call = Call::new(Method::GET, "/v1/history", Kind::Read)
+            .query("prefix", self.scope.full(prefix));
         Revisions { client: self.clone(), call }
     }
 }
@@ -136,7 +138,8 @@ impl Past {
     /// Returns only changes before this revision.
     #[must_use]
     pub fn before(mut self, revision: u64) -> Self {
-        self.call = self.call.number("before", revision);
+        self.call =
+            self.call.number("before", revision).origin(Use::Position, self.client.cluster_id());
         self
     }
 
@@ -190,7 +193,8 @@ impl Revisions {
     /// Returns only revisions before this one, such as [`RevisionPage::next_before`].
     #[must_use]
     pub fn before(mut self, revision: u64) -> Self {
-        self.call = self.call.number("before", revision);
+        self.call =
+            self.call.number("before", revision).origin(Use::Position, self.client.cluster_id());
         self
     }
 }
@@ -200,6 +204,13 @@ impl IntoFuture for Revisions {
     type IntoFuture = Answer<RevisionPage>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.client.json(self.call).await })
+        Box::pin(async move {
+            let mut page: RevisionPage = self.client.json(self.call).await?;
+            for item in &mut page.items {
+                self.client.scope.strip_fields(&mut item.key, &mut item.key_b64);
+                self.client.scope.strip_fields(&mut item.last_key, &mut item.last_key_b64);
+            }
+            Ok(page)
+        })
     }
 }

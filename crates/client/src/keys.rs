@@ -9,6 +9,7 @@ use reqwest::{Method, StatusCode};
 
 use super::call::{Answer as Reply, Call, Kind};
 use super::error::Error;
+use super::origin::Use;
 use super::path;
 use super::transport::Client;
 use super::types::{Consistency, Deleted, Entry, Touched, Written};
@@ -47,7 +48,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Get {
-        let call = Call::new(Method::GET, path::of_key(key.as_ref()), Kind::Read);
+        let call = Call::new(Method::GET, path::of_key(&self.scope.full(key)), Kind::Read);
         Get { client: self.clone(), call }
     }
 
@@ -64,7 +65,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put {
-        let mut call = Call::new(Method::PUT, path::of_key(key.as_ref()), Kind::Write);
+        let mut call = Call::new(Method::PUT, path::of_key(&self.scope.full(key)), Kind::Write);
         call.body = value.into();
         Put { client: self.clone(), call }
     }
@@ -72,7 +73,7 @@ impl Client {
     /// Deletes a key. If it does not exist, this succeeds with `deleted` 0.
     #[must_use]
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
-        let call = Call::new(Method::DELETE, path::of_key(key.as_ref()), Kind::Write);
+        let call = Call::new(Method::DELETE, path::of_key(&self.scope.full(key)), Kind::Write);
         Delete { client: self.clone(), call }
     }
 
@@ -80,7 +81,7 @@ impl Client {
     /// with `not-found` if the key does not exist.
     #[must_use]
     pub fn touch(&self, key: impl AsRef<[u8]>, ttl: Option<Duration>) -> Touch {
-        let call = Call::new(Method::PATCH, path::of_key(key.as_ref()), Kind::Write);
+        let call = Call::new(Method::PATCH, path::of_key(&self.scope.full(key)), Kind::Write);
         let call =
             call.json_as("application/merge-patch+json", &Patch { ttl: Some(ttl.map(Into::into)) });
         Touch { client: self.clone(), call }
@@ -96,12 +97,18 @@ impl Client {
         known: u64,
         wait: Duration,
     ) -> Result<Option<Entry>, Error> {
-        let call = Call::new(Method::GET, path::of_key(key.as_ref()), Kind::Read)
+        let call = Call::new(Method::GET, path::of_key(&self.scope.full(key)), Kind::Read)
             .header("accept", "application/json")
             .header("if-none-match", tag(known))
+            .origin(Use::Position, self.cluster_id())
             .header("prefer", format!("wait={}", wait.as_secs().max(1)));
         let answer = self.answer(Call { wait, timed: false, ..call }).await?;
-        if answer.status == StatusCode::NOT_MODIFIED { Ok(None) } else { answer.read().map(Some) }
+        if answer.status == StatusCode::NOT_MODIFIED {
+            return Ok(None);
+        }
+        let mut entry = Some(answer.read()?);
+        self.scope.strip_entries(&mut entry);
+        Ok(entry)
     }
 }
 
@@ -123,14 +130,18 @@ impl Get {
     /// Makes the node wait until it has applied this revision.
     #[must_use]
     pub fn min_revision(mut self, revision: u64) -> Self {
-        self.call = self.call.number("min_revision", revision);
+        self.call = self
+            .call
+            .number("min_revision", revision)
+            .origin(Use::Position, self.client.cluster_id());
         self
     }
 
     /// Reads the key as it was after this revision.
     #[must_use]
     pub fn at_revision(mut self, revision: u64) -> Self {
-        self.call = self.call.number("revision", revision);
+        self.call =
+            self.call.number("revision", revision).origin(Use::Position, self.client.cluster_id());
         self
     }
 
@@ -154,7 +165,11 @@ impl IntoFuture for Get {
 
     fn into_future(self) -> Self::IntoFuture {
         let call = self.call.header("accept", "application/json");
-        Box::pin(async move { none_if_missing(self.client.json(call).await) })
+        Box::pin(async move {
+            let mut entry = none_if_missing(self.client.json(call).await)?;
+            self.client.scope.strip_entries(&mut entry);
+            Ok(entry)
+        })
     }
 }
 
@@ -215,7 +230,10 @@ impl Raw {
     /// value (`If-Range`).
     #[must_use]
     pub fn if_still(mut self, revision: u64) -> Self {
-        self.call = self.call.header("if-range", tag(revision));
+        self.call = self
+            .call
+            .header("if-range", tag(revision))
+            .origin(Use::Position, self.client.cluster_id());
         self
     }
 }
@@ -236,15 +254,16 @@ impl IntoFuture for Raw {
     }
 }
 
-/// The options that all writes of one key have.
+/// The options that all writes of one key have. `$previous` finds the result's previous entry.
 macro_rules! conditions {
-    ($request:ident, $answer:ty) => {
+    ($request:ident, $answer:ty, $previous:expr) => {
         impl $request {
             /// Writes only if the key's `mod_revision` equals `revision`. Otherwise fails with
             /// `precondition-failed`.
             #[must_use]
             pub fn if_revision(mut self, revision: u64) -> Self {
                 self.call = self.call.header("if-match", tag(revision));
+                self.call = self.call.origin(Use::Condition, self.client.cluster_id());
                 self
             }
 
@@ -268,7 +287,12 @@ macro_rules! conditions {
             type IntoFuture = Answer<$answer>;
 
             fn into_future(self) -> Self::IntoFuture {
-                Box::pin(async move { self.client.json(self.call).await })
+                Box::pin(async move {
+                    let previous: fn(&mut $answer) -> Option<&mut Entry> = $previous;
+                    let mut result = self.client.json(self.call).await?;
+                    self.client.scope.strip_entries(previous(&mut result));
+                    Ok(result)
+                })
             }
         }
     };
@@ -281,7 +305,7 @@ pub struct Put {
     call: Call,
 }
 
-conditions!(Put, Written);
+conditions!(Put, Written, |written| written.prev.as_mut());
 
 impl Put {
     /// Writes only if the key does not exist. Otherwise the write fails with `precondition-failed`.
@@ -301,7 +325,7 @@ impl Put {
     /// Deletes the key when this lease expires or is revoked.
     #[must_use]
     pub fn lease(mut self, id: u64) -> Self {
-        self.call = self.call.number("lease", id);
+        self.call = self.call.number("lease", id).origin(Use::Grant, self.client.lease_origin(id));
         self
     }
 
@@ -327,7 +351,7 @@ pub struct Delete {
     call: Call,
 }
 
-conditions!(Delete, Deleted);
+conditions!(Delete, Deleted, |deleted| deleted.prev.as_mut());
 
 impl Delete {
     /// Returns the previous value.
@@ -345,4 +369,4 @@ pub struct Touch {
     call: Call,
 }
 
-conditions!(Touch, Touched);
+conditions!(Touch, Touched, |_| None);

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::none_if_missing;
+use super::origin::{ClusterId, Grant, Use};
 use super::show;
 use super::transport::Client;
 use super::types::{Deleted, bytes_of, duration_of, ttl_of};
@@ -96,11 +97,19 @@ impl TryFrom<LeasePage> for Leases {
 
 pub(super) fn grant(ttl: Duration, id: Option<u64>) -> Call {
     let body = LeaseRequest { ttl: ttl.into(), id };
-    Call::new(Method::POST, "/v1/leases", Kind::Write).json(&body)
+    Call::new(Method::POST, "/v1/leases", Kind::Write).json(&body).urgent()
 }
 
-pub(super) fn keep_alive(id: u64) -> Call {
+pub(super) fn keep_alive(id: u64, origin: Option<ClusterId>) -> Call {
     Call::new(Method::POST, format!("/v1/leases/{id}/keepalive"), Kind::Repeatable)
+        .origin(Use::Grant, origin)
+        .urgent()
+}
+
+pub(super) fn revoke(id: u64, origin: Option<ClusterId>) -> Call {
+    Call::new(Method::DELETE, format!("/v1/leases/{id}"), Kind::Write)
+        .origin(Use::Grant, origin)
+        .urgent()
 }
 
 impl Client {
@@ -117,7 +126,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
-        self.json(grant(ttl, None)).await
+        self.send_grant(grant(ttl, None)).await.map(|(lease, _)| lease)
     }
 
     /// Creates a lease with this id, which may be up to 2^53-1.
@@ -125,7 +134,18 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `conflict` if a lease with this id exists.
     pub async fn grant_as(&self, id: u64, ttl: Duration) -> Result<Lease, Error> {
-        self.json(grant(ttl, Some(id))).await
+        self.send_grant(grant(ttl, Some(id))).await.map(|(lease, _)| lease)
+    }
+
+    pub(super) async fn send_grant(&self, call: Call) -> Result<(Lease, Option<ClusterId>), Error> {
+        let answer = self.answer(call).await?;
+        let lease: Lease = answer.read()?;
+        self.clusters().remember(Grant::Lease(lease.id), answer.cluster.as_ref());
+        Ok((lease, answer.cluster))
+    }
+
+    pub(super) fn lease_origin(&self, id: u64) -> Option<ClusterId> {
+        self.clusters().origin_of(Grant::Lease(id))
     }
 
     /// Renews a lease.
@@ -133,14 +153,25 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `not-found` if the lease has expired or was revoked.
     pub async fn keep_alive(&self, id: u64) -> Result<Lease, Error> {
-        self.json(keep_alive(id)).await
+        self.json(keep_alive(id, self.lease_origin(id))).await
     }
 
     /// Renews up to 1000 leases. In the result, `ttl` is `None` for leases that no longer exist.
     pub async fn keep_all_alive(&self, ids: &[u64]) -> Result<Vec<Lease>, Error> {
-        let call = Call::new(Method::POST, "/v1/leases/keepalive", Kind::Repeatable);
-        let kept: KeptAlive = self.json(call.json(&KeepAliveRequest { ids: ids.to_vec() })).await?;
-        kept.leases.into_iter().map(Lease::try_from).collect()
+        let origins: Vec<_> = ids.iter().map(|id| (*id, self.lease_origin(*id))).collect();
+        let mut leases = Vec::new();
+        // A request can name only one cluster.
+        for run in origins.chunk_by(|(_, a), (_, b)| a == b) {
+            let body = KeepAliveRequest { ids: run.iter().map(|(id, _)| *id).collect() };
+            let (_, origin) = &run[0];
+            let call = Call::new(Method::POST, "/v1/leases/keepalive", Kind::Repeatable);
+            let call = call.json(&body).origin(Use::Grant, origin.clone()).urgent();
+            match none_if_missing(self.json::<KeptAlive>(call).await)? {
+                Some(kept) => leases.extend(kept.leases.into_iter().map(Lease::try_from)),
+                None => leases.extend(body.ids.into_iter().map(|id| Ok(Lease { id, ttl: None }))),
+            }
+        }
+        leases.into_iter().collect()
     }
 
     /// Revokes a lease. This deletes its keys and releases its locks.
@@ -148,13 +179,19 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `not-found` if the lease no longer exists.
     pub async fn revoke(&self, id: u64) -> Result<Deleted, Error> {
-        self.json(Call::new(Method::DELETE, format!("/v1/leases/{id}"), Kind::Write)).await
+        self.json(revoke(id, self.lease_origin(id))).await
     }
 
     /// Returns the state of a lease with its keys; `None`: the lease no longer exists.
     pub async fn lease(&self, id: u64) -> Result<Option<LeaseInfo>, Error> {
         let path = format!("/v1/leases/{id}?keys=true");
-        none_if_missing(self.json(Call::new(Method::GET, path, Kind::Read)).await)
+        let call =
+            Call::new(Method::GET, path, Kind::Read).origin(Use::Grant, self.lease_origin(id));
+        let mut info: Option<LeaseInfo> = none_if_missing(self.json(call).await)?;
+        if let Some(keys) = info.as_mut().and_then(|it| it.attached.as_mut()) {
+            keys.retain_mut(|key| self.scope.strip(key));
+        }
+        Ok(info)
     }
 
     /// Returns up to `limit` leases with ids above `after`.

@@ -24,11 +24,15 @@
 //! All pages of a listing show the same revision, whichever nodes they come from. A session renews
 //! a lease, and reports when the lease may have expired. A [`Cache`] keeps a prefix in memory.
 //!
+//! **Warnings** about lost leases and locks, failing caches, invalid credential files and a changed
+//! cluster go to the `log` crate.
+//!
 //! The client contacts only the endpoints that you configure. It does not discover others.
 
 #![warn(missing_docs)]
 
 pub mod accounts;
+mod attempt;
 mod backups;
 mod batch;
 mod body;
@@ -39,9 +43,11 @@ mod clock;
 mod cluster;
 mod connect;
 mod diff;
+mod endpoints;
 mod enrollment;
 mod error;
 mod events;
+mod eviction;
 mod guard;
 mod health;
 mod history;
@@ -49,18 +55,25 @@ mod keys;
 mod leases;
 mod locks;
 mod names;
+mod origin;
 mod path;
 mod pin;
 mod platform;
+mod pool;
+mod queue;
 mod quotas;
 mod ranges;
 mod rejection;
 mod releases;
+mod reload;
+mod retries;
+mod scope;
 mod session;
 mod settings;
 mod show;
 mod task;
 mod tls;
+mod token;
 mod transport;
 mod txn;
 mod types;
@@ -93,9 +106,11 @@ pub use keys::{Delete, Get, Meta, Put, Raw, Touch, Value};
 pub use leases::{Lease, LeaseInfo, Leases};
 pub use locks::{Lock, LockInfo, LockOptions, Locks, Waiter};
 pub use names::Names;
+pub use origin::ClusterId;
 pub use ranges::{Erase, Items, Line, Lines, List, Page};
 pub use session::Session;
 pub use tls::tls_config;
+pub use token::parse_token_file;
 pub use transport::{Client, url_without_user};
 pub use txn::{Cmp, Compare, Op, OpResult, Txn, TxnResult};
 pub use types::{Consistency, Deleted, Entry, Touched, Written};

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::none_if_missing;
+use super::origin::{ClusterId, Grant, Use};
 use super::path;
 use super::transport::Client;
 use super::types::bytes_of;
@@ -127,13 +128,14 @@ pub struct LockOptions {
     pub owner: Option<String>,
 }
 
-fn request(name: &[u8], how: &LockOptions, stay_queued: bool) -> Call {
+/// `name` is the full name, and `origin` is that of the lease in `how`.
+fn request(name: &[u8], how: &LockOptions, origin: Option<&ClusterId>, stay_queued: bool) -> Call {
     let ttl = how.lease.is_none().then(|| how.ttl.unwrap_or(TTL).into());
     let (lease, owner, wait) = (how.lease, how.owner.clone(), how.wait.map(Into::into));
     let body = LockRequest { ttl, lease, owner, wait, stay_queued };
     let call = Call::new(Method::POST, path::of_lock(name), Kind::Write);
     let wait = how.wait.unwrap_or_default().min(WAIT_MAX);
-    Call { wait, ..call.json(&body) }
+    Call { wait, ..call.json(&body).origin(Use::Grant, origin.cloned()).urgent() }
 }
 
 /// Releases the lock or queue position of a lock request whose future was dropped. The service does
@@ -148,11 +150,11 @@ struct Cancelled<'a> {
 impl Drop for Cancelled<'_> {
     fn drop(&mut self) {
         let Some(again) = self.again.take() else { return };
-        let client = self.client.clone();
+        let client = self.client.without_timeout();
         self.client.give_back(std::mem::take(&mut self.place), async move {
             // If this fails, the queue position is released when its lease expires.
-            if let Ok(lock) = client.json::<Lock>(again).await {
-                drop(client.unlock(&lock).await);
+            if let Ok((lock, origin)) = client.send_lock(again).await {
+                drop(client.unlock_at(&lock, origin).await);
             }
         });
     }
@@ -181,7 +183,18 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `conflict` if another client holds the lock.
     pub async fn lock(&self, name: impl AsRef<[u8]>, how: &LockOptions) -> Result<Lock, Error> {
-        let call = self.named(request(name.as_ref(), how, false));
+        self.lock_with_origin(name.as_ref(), how).await.map(|(lock, _)| lock)
+    }
+
+    pub(super) async fn lock_with_origin(
+        &self,
+        name: &[u8],
+        how: &LockOptions,
+    ) -> Result<(Lock, Option<ClusterId>), Error> {
+        let name = &self.scope.nonempty(name);
+        let origin = how.lease.and_then(|id| self.lease_origin(id));
+        let origin = origin.as_ref();
+        let call = self.named(request(name, how, origin, false));
         let place = format!("{} {:?}", call.path, how.lease);
         if how.lease.is_some() {
             // A new request with the same lease gets the same queue position, so wait for any
@@ -191,18 +204,18 @@ impl Client {
         // The service deduplicates retries, so this request immediately returns the queue position
         // or the lock of the original one.
         let now = LockOptions { wait: how.wait.map(|_| Duration::ZERO), ..how.clone() };
-        let again = Call { headers: call.headers.clone(), ..request(name.as_ref(), &now, false) };
+        let again = Call { headers: call.headers.clone(), ..request(name, &now, origin, false) };
         // Without an idempotency key or a lease, the service would treat the retry as a new
         // request.
-        let is_known = again.headers.iter().any(|(name, _)| *name == "idempotency-key");
+        let is_known = again.has_header("idempotency-key");
         let again = (is_known || how.lease.is_some()).then_some(again);
         let mut cancelled = Cancelled { client: self, again, place };
-        let mut answer = self.json(call).await;
+        let mut answer = self.send_lock(call).await;
         // The wait may exceed what the server allows for one request.
         if let (Err(error), Some(_), Some(wait)) = (&answer, how.lease, how.wait)
             && error.is("bad-request")
         {
-            match self.poll_lock(name.as_ref(), how, wait).await {
+            match self.poll_lock(name, how, origin, wait).await {
                 // The request is invalid anyway, or the server does not know `stay_queued`.
                 Err(error) if error.is("bad-request") => {}
                 // Dropping `cancelled` leaves the queue.
@@ -214,19 +227,30 @@ impl Client {
         answer
     }
 
+    async fn send_lock(&self, call: Call) -> Result<(Lock, Option<ClusterId>), Error> {
+        let answer = self.answer(call).await?;
+        let mut lock: Lock = answer.read()?;
+        self.scope.strip(&mut lock.name);
+        for grant in [Grant::Lease(lock.lease), self.lock_grant(&lock.name, lock.token)] {
+            self.clusters().remember(grant, answer.cluster.as_ref());
+        }
+        Ok((lock, answer.cluster))
+    }
+
     /// Waits for a lock with a series of requests, which share the lease's place in the queue.
     async fn poll_lock(
         &self,
         name: &[u8],
         how: &LockOptions,
+        origin: Option<&ClusterId>,
         wait: Duration,
-    ) -> Result<Lock, Error> {
+    ) -> Result<(Lock, Option<ClusterId>), Error> {
         let start = Instant::now();
         loop {
             let left = wait.saturating_sub(start.elapsed());
             let how = LockOptions { wait: Some(left.min(POLL)), ..how.clone() };
-            let call = request(name, &how, !left.is_zero());
-            match self.json(Call { kind: Kind::Repeatable, ..call }).await {
+            let call = request(name, &how, origin, !left.is_zero());
+            match self.send_lock(Call { kind: Kind::Repeatable, ..call }).await {
                 Err(error) if error.is("still-queued") => {}
                 answer => return answer,
             }
@@ -236,7 +260,21 @@ impl Client {
     /// Releases a lock. Returns whether the lock was still held. If so, it was held without
     /// interruption, because each token is used only once.
     pub async fn unlock(&self, lock: &Lock) -> Result<bool, Error> {
-        let call = Call::new(Method::DELETE, path::of_lock(&lock.name), Kind::Write);
+        let origin = self.clusters().origin_of(self.lock_grant(&lock.name, lock.token));
+        self.unlock_at(lock, origin).await
+    }
+
+    fn release_call(&self, name: &[u8], origin: Option<ClusterId>) -> Call {
+        let path = path::of_lock(&self.scope.nonempty(name));
+        Call::new(Method::DELETE, path, Kind::Write).origin(Use::Grant, origin).urgent()
+    }
+
+    pub(super) async fn unlock_at(
+        &self,
+        lock: &Lock,
+        origin: Option<ClusterId>,
+    ) -> Result<bool, Error> {
+        let call = self.release_call(&lock.name, origin);
         let answer = none_if_missing(self.answer(call.number("token", lock.token)).await)?;
         Ok(answer.is_some())
     }
@@ -246,23 +284,35 @@ impl Client {
     /// # Errors
     /// See [`Error`]; `not-found` if the ticket is not valid.
     pub async fn give_up(&self, name: impl AsRef<[u8]>, ticket: u64) -> Result<(), Error> {
-        let call = Call::new(Method::DELETE, path::of_lock(name.as_ref()), Kind::Write);
+        let call = self.release_call(name.as_ref(), self.cluster_id());
         self.answer(call.number("ticket", ticket)).await.map(drop)
     }
 
     /// Returns the holder and the queue of a lock; `None`: the lock is free.
     pub async fn lock_info(&self, name: impl AsRef<[u8]>) -> Result<Option<LockInfo>, Error> {
-        none_if_missing(
-            self.json(Call::new(Method::GET, path::of_lock(name.as_ref()), Kind::Read)).await,
-        )
+        let mut info: Option<LockInfo> =
+            none_if_missing(self.json(self.lock_info_call(name.as_ref())).await)?;
+        if let Some(info) = &mut info {
+            self.scope.strip(&mut info.holder.name);
+        }
+        Ok(info)
+    }
+
+    pub(super) fn lock_info_call(&self, name: &[u8]) -> Call {
+        Call::new(Method::GET, path::of_lock(&self.scope.nonempty(name)), Kind::Read)
     }
 
     /// Returns up to `limit` held locks with names above `after`.
     pub async fn locks(&self, after: impl AsRef<[u8]>, limit: u64) -> Result<Locks, Error> {
         let mut call = Call::new(Method::GET, "/v1/locks", Kind::Read).number("limit", limit);
-        if !after.as_ref().is_empty() {
+        let after = self.scope.full(after);
+        if !after.is_empty() {
             call = call.query("after", after);
         }
-        self.json(call).await
+        let mut page: Locks = self.json(call).await?;
+        let listed = page.locks.len();
+        page.locks.retain_mut(|lock| self.scope.strip(&mut lock.name));
+        page.more &= page.locks.len() == listed;
+        Ok(page)
     }
 }

@@ -10,6 +10,8 @@ use super::body::Body;
 use super::call::{Call, Kind};
 use super::error::Error;
 use super::keys::Answer;
+use super::origin::{ClusterId, Use};
+use super::scope::Scope;
 use super::transport::Client;
 use super::types::{Consistency, Deleted, Entry, bytes_of};
 use api::answers::{self, ListLine};
@@ -68,19 +70,24 @@ impl Client {
     /// Deletes all keys that begin with `prefix`, at one revision. `prefix` must not be empty.
     #[must_use]
     pub fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Erase {
-        self.erase(|call| call.query("prefix", prefix))
+        self.erase(|call| call.query("prefix", self.scope.nonempty(prefix)))
     }
 
     /// Deletes all keys from `start` up to, but not including, `end`, at one revision.
     #[must_use]
     pub fn delete_range(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Erase {
-        self.erase(|call| call.query("start", start).query("end", end))
+        self.erase(|call| {
+            call.query("start", self.scope.nonempty(start)).query("end", self.scope.nonempty(end))
+        })
     }
 
     /// Deletes all keys, at one revision.
     #[must_use]
     pub fn delete_all(&self) -> Erase {
-        self.erase(|call| call.query("all", "true"))
+        self.erase(|call| match self.scope.prefix() {
+            Some(prefix) => call.query("prefix", prefix),
+            None => call.query("all", "true"),
+        })
     }
 
     fn erase(&self, with: impl FnOnce(Call) -> Call) -> Erase {
@@ -127,15 +134,41 @@ impl List {
         self
     }
 
+    fn with_revision(mut self, name: &str, revision: u64) -> Self {
+        self.call =
+            self.call.number(name, revision).origin(Use::Position, self.client.cluster_id());
+        self
+    }
+
+    /// The request, limited to the client's scope.
+    fn call(&self) -> Result<Call, Error> {
+        let call = self.call.clone();
+        let Some(scope) = self.client.scope.prefix() else { return Ok(call) };
+        // Without a prefix, the server would also find the delimiter in the scope.
+        if call.has_query("start") && call.has_query("delimiter") {
+            return Err(Error::Invalid(
+                "a scoped client cannot list a range with a delimiter".into(),
+            ));
+        }
+        let is_limited = call.has_query("prefix") || call.has_query("start");
+        Ok(if is_limited { call } else { call.query("prefix", scope) })
+    }
+
     /// Lists only keys that begin with `prefix`.
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
+        if prefix.as_ref().is_empty() {
+            return self;
+        }
+        let prefix = self.client.scope.full(prefix);
         self.with("prefix", prefix)
     }
 
     /// Lists only keys from `start` up to, but not including, `end`.
     #[must_use]
     pub fn range(self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        let start = self.client.scope.full(start);
+        let end = self.client.scope.full(end);
         self.with("start", start).with("end", end)
     }
 
@@ -166,7 +199,7 @@ impl List {
     /// Lists the keys as they were after this revision.
     #[must_use]
     pub fn at_revision(self, revision: u64) -> Self {
-        self.with("revision", revision.to_string())
+        self.with_revision("revision", revision)
     }
 
     /// Lists the keys as they were at a time in RFC 3339, or at an age such as `10m`.
@@ -184,29 +217,44 @@ impl List {
     /// Makes the node wait until it has applied this revision.
     #[must_use]
     pub fn min_revision(self, revision: u64) -> Self {
-        self.with("min_revision", revision.to_string())
+        self.with_revision("min_revision", revision)
     }
 
     /// Reads one page.
     pub async fn page(&self) -> Result<Page, Error> {
-        self.client.json(self.call.clone()).await
+        self.page_with_origin().await.map(|(page, _)| page)
+    }
+
+    pub(super) async fn page_with_origin(&self) -> Result<(Page, Option<ClusterId>), Error> {
+        let answer = self.client.answer(self.call()?).await?;
+        let mut page: Page = answer.read()?;
+        self.client.scope.strip_entries(&mut page.items);
+        for group in &mut page.prefixes {
+            self.client.scope.strip_group(group);
+        }
+        Ok((page, answer.cluster))
     }
 
     /// Counts the keys of the whole range.
     pub async fn count(&self) -> Result<u64, Error> {
-        let call = self.call.clone().query("count_only", "true");
+        let call = self.call()?.query("count_only", "true");
         self.client.json::<Page>(call).await.map(|page| page.count)
     }
 
     /// The request for the page after `page`, or `None` if it was the last.
     #[must_use]
     pub fn after(&self, page: &Page) -> Option<Self> {
+        self.after_at(page, self.client.cluster_id())
+    }
+
+    pub(super) fn after_at(&self, page: &Page, origin: Option<ClusterId>) -> Option<Self> {
         let next = page.next.as_ref()?;
         let (path, query) = self.call.path.split_once('?').unwrap_or((&self.call.path, ""));
         let kept = query.split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("cursor="));
         let path = format!("{path}?{}", kept.collect::<Vec<_>>().join("&"));
         let call = Call { path: path.trim_end_matches('?').to_owned(), ..self.call.clone() };
-        Some(Self { client: self.client.clone(), call: call.query("cursor", next) })
+        let call = call.query("cursor", next).origin(Use::Position, origin);
+        Some(Self { client: self.client.clone(), call })
     }
 
     /// Iterates over all keys at one revision. It has one page in memory at a time. If a node
@@ -218,9 +266,13 @@ impl List {
 
     /// Reads the whole listing from one response, as a stream.
     pub async fn lines(&self) -> Result<Lines, Error> {
-        let call = self.call.clone().header("accept", "application/x-ndjson");
+        let call = self.call()?.header("accept", "application/x-ndjson");
         let answer = self.client.stream(call).await?;
-        Ok(Lines { lines: JsonLines::new(answer.rest), over: false })
+        Ok(Lines {
+            lines: JsonLines::new(answer.rest),
+            scope: self.client.scope.clone(),
+            over: false,
+        })
     }
 
     /// Reads the whole listing into memory.
@@ -251,8 +303,8 @@ impl Items {
         while self.page.is_empty()
             && let Some(list) = &self.next
         {
-            let page = list.page().await?;
-            self.next = list.after(&page);
+            let (page, origin) = list.page_with_origin().await?;
+            self.next = list.after_at(&page, origin);
             self.page = page.items.into();
         }
         Ok(self.page.pop_front())
@@ -281,6 +333,7 @@ pub enum Line {
 #[derive(Debug)]
 pub struct Lines {
     lines: JsonLines,
+    scope: Scope,
     over: bool,
 }
 
@@ -300,9 +353,15 @@ impl Lines {
         let wrong = |error| Error::Unexpected(format!("a line of a listing: {error}"));
         let line = serde_json::from_slice(&line).map_err(wrong)?;
         Ok(Some(match line {
-            ListLine::Item(item) => Line::Entry(Box::new((*item).try_into()?)),
+            ListLine::Item(item) => {
+                let mut entry = Entry::try_from(*item)?;
+                self.scope.strip(&mut entry.key);
+                Line::Entry(Box::new(entry))
+            }
             ListLine::Group { prefix, prefix_b64 } => {
-                Line::Prefix(bytes_of(prefix, prefix_b64, "prefix")?)
+                let mut prefix = bytes_of(prefix, prefix_b64, "prefix")?;
+                self.scope.strip(&mut prefix);
+                Line::Prefix(prefix)
             }
             ListLine::End { end: _, revision, count, next } => {
                 self.over = true;

@@ -3,21 +3,68 @@
 use std::time::Duration;
 
 use reqwest::StatusCode;
-use reqwest::header::{HeaderMap, RETRY_AFTER};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 
-use super::error::{Error, Outcome, Problem};
+use super::call::Call;
+use super::error::{Error, OTHER_CLUSTER, Outcome, Problem, SUPERSEDED_CLUSTER};
+use super::origin::ClusterId;
+use super::transport::Client;
+use api::answers;
 
+/// The response header that identifies the node.
+pub(super) const NODE: &str = "mmapd-node";
 /// The error code for an unknown route, which indicates a wrong endpoint URL.
 const NO_ROUTE: &str = "no-route";
 /// The error code for a response from a server that is not mmapd.
 const NO_NODE: &str = "no-node";
 
+/// Whether an error response comes from a proxy that may forward the same request later.
+pub(super) fn is_proxy_outage(status: StatusCode, headers: &HeaderMap) -> bool {
+    let is_problem = headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|it| it.as_bytes().starts_with(b"application/problem+json"));
+    let is_malformed_or_too_large = matches!(status.as_u16(), 400 | 413 | 414 | 431);
+    !(headers.contains_key(NODE) || is_problem || is_malformed_or_too_large)
+}
+
+/// Converts the unsuccessful response to a `HEAD` request, which has no body.
+pub(super) fn head_refusal(
+    client: &Client,
+    call: &Call,
+    url: &str,
+    status: StatusCode,
+    headers: &HeaderMap,
+) -> Error {
+    let Some(mut problem) = Problem::from_status(status.as_u16()) else {
+        return refusal(url, status, headers, &[]);
+    };
+    // A 404 from a proxy or for a wrong path does not mean that the key is missing.
+    if status == StatusCode::NOT_FOUND && !headers.contains_key(NODE) {
+        return Error::Unexpected(format!("{url} has no keys; correct its path"));
+    }
+    if status == StatusCode::PRECONDITION_FAILED
+        && let Some(cluster) = ClusterId::of_response(headers)
+    {
+        if client.clusters().is_superseded(&cluster) {
+            problem.code = SUPERSEDED_CLUSTER.into();
+        } else if call.origin.as_ref().is_some_and(|it| !cluster.continues(&it.cluster)) {
+            problem.code = OTHER_CLUSTER.into();
+        }
+    }
+    Error::Refused(Box::new(problem))
+}
+
 /// Converts an unsuccessful response into an error.
 pub(super) fn refusal(url: &str, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Error {
-    if let Ok(mut problem) = serde_json::from_slice::<Problem>(body) {
+    if let Ok(problem) = serde_json::from_slice::<answers::Problem>(body) {
         // Nodes use `not-found` for both missing keys and unknown routes. An unknown route must not
         // be mistaken for a missing key.
-        if problem.code == "not-found" && problem.detail.starts_with("there is no route ") {
+        let is_route = match &problem.reason {
+            Some(reason) => reason == "route",
+            None => problem.detail.starts_with("there is no route "),
+        };
+        let mut problem = Problem::from(problem);
+        if problem.code == "not-found" && is_route {
             problem.code = NO_ROUTE.into();
             problem.detail =
                 format!("{url}: {}; correct the path of this endpoint", problem.detail);

@@ -3,6 +3,8 @@
 //! The task also creates the lease, so it can revoke the lease even if the caller is cancelled
 //! while the session is being created.
 
+use std::collections::hash_map::{Entry, HashMap};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
@@ -11,9 +13,25 @@ use super::call::Call;
 use super::clock;
 use super::error::Error;
 use super::keys::none_if_missing;
-use super::leases::{Lease, grant, keep_alive};
+use super::leases::{grant, keep_alive, revoke};
+use super::origin::{ClusterId, Grant};
 use super::releases::Release;
+use super::task::locked;
+use super::token::Token;
 use super::transport::Client;
+use super::types::Deleted;
+
+/// Until when a session's lease is valid, by [`clock::now`]. It changes at each renewal, and is zero
+/// once the lease may be lost.
+pub(super) type ValidUntil = watch::Receiver<Duration>;
+
+/// A client's running sessions by lease ID, for the guards of their locks.
+pub(super) type Sessions = Mutex<HashMap<u64, ValidUntil>>;
+
+pub(super) async fn expiry(mut until: ValidUntil) {
+    // If the task has stopped, nobody renews the lease.
+    let _ = until.wait_for(Duration::is_zero).await;
+}
 
 impl Client {
     /// Creates a lease and renews it in a background task until the session ends.
@@ -39,14 +57,15 @@ impl Client {
         let client = self.clone();
         tokio::spawn(async move {
             match create(&client, ttl).await {
-                Ok((lease, until)) => {
+                Ok((lease, origin, until)) => {
                     let (valid_until, until) = watch::channel(until);
+                    locked(&client.inner.sessions).insert(lease, until.clone());
                     let (end, ending) = oneshot::channel();
                     let session = Session { client: client.clone(), lease, until, end: Some(end) };
                     // If the caller was cancelled, this drops the session, which revokes the lease.
                     drop(sender.send(Ok(session)));
                     drop(creating);
-                    keep(&client, lease, ttl, valid_until, ending).await;
+                    keep(&client.without_timeout(), lease, origin, ttl, valid_until, ending).await;
                 }
                 Err(error) => drop(sender.send(Err(error))),
             }
@@ -62,17 +81,20 @@ fn trusted(ttl: Duration) -> Duration {
     ttl - ttl / 20
 }
 
-/// Creates a lease. Returns its id and until when it is valid.
-async fn create(client: &Client, ttl: Duration) -> Result<(u64, Duration), Error> {
+/// Creates a lease. Returns its ID, its origin, and until when it is valid.
+async fn create(
+    client: &Client,
+    ttl: Duration,
+) -> Result<(u64, Option<ClusterId>, Duration), Error> {
     let attempt = Some(client.share_of(ttl));
     // Any attempt may have created the lease, so count its lifetime from the first one.
     let since = clock::now();
-    let lease: Lease = client.json(Call { attempt, ..grant(ttl, None) }).await?;
+    let (lease, origin) = client.send_grant(Call { attempt, ..grant(ttl, None) }).await?;
     if clock::now() < since + ttl / 3 {
-        return Ok((lease.id, since + trusted(ttl)));
+        return Ok((lease.id, origin, since + trusted(ttl)));
     }
-    let renewed = client.answer(Call { attempt, ..keep_alive(lease.id) }).await?;
-    Ok((lease.id, renewed.asked + trusted(ttl)))
+    let renewed = client.answer(Call { attempt, ..keep_alive(lease.id, origin.clone()) }).await?;
+    Ok((lease.id, origin, renewed.asked + trusted(ttl)))
 }
 
 /// A request to end the session.
@@ -89,8 +111,7 @@ struct End {
 pub struct Session {
     client: Client,
     lease: u64,
-    /// When the lease expires, by [`clock::now`]. Zero if it may already be lost.
-    until: watch::Receiver<Duration>,
+    until: ValidUntil,
     end: Option<oneshot::Sender<End>>,
 }
 
@@ -110,9 +131,7 @@ impl Session {
     /// Waits until the lease has expired or been revoked, or may have expired because it could not
     /// be renewed in time.
     pub async fn lost(&self) {
-        let mut until = self.until.clone();
-        // If the task has stopped, nobody renews the lease.
-        let _ = until.wait_for(Duration::is_zero).await;
+        expiry(self.until.clone()).await;
     }
 
     /// Revokes the lease. This deletes its keys and releases its locks.
@@ -144,20 +163,29 @@ impl Drop for Session {
 async fn keep(
     client: &Client,
     lease: u64,
+    mut origin: Option<ClusterId>,
     ttl: Duration,
     valid_until: watch::Sender<Duration>,
     mut ending: oneshot::Receiver<End>,
 ) {
     let end = tokio::select! {
         end = &mut ending => end,
-        () = renew(client, lease, ttl, &valid_until) => {
+        why = renew(client, lease, &mut origin, ttl, &valid_until) => {
+            log::warn!("lease {lease} is lost: {why}");
             valid_until.send_replace(Duration::ZERO);
             ending.await
         }
     };
+    valid_until.send_replace(Duration::ZERO);
+    // A session in another cluster may have got the same ID.
+    if let Entry::Occupied(entry) = locked(&client.inner.sessions).entry(lease)
+        && entry.get().borrow().is_zero()
+    {
+        entry.remove();
+    }
     // A session always sends `End`, even when it is dropped.
     let Ok(End { answer, release }) = end else { return };
-    let ended = none_if_missing(client.revoke(lease).await).map(drop);
+    let ended = none_if_missing(client.json::<Deleted>(revoke(lease, origin)).await).map(drop);
     if let Some(answer) = answer {
         // The caller may have stopped waiting.
         drop(answer.send(ended));
@@ -165,25 +193,44 @@ async fn keep(
     drop(release);
 }
 
-/// Renews a lease until it is gone or may have expired.
-async fn renew(client: &Client, lease: u64, ttl: Duration, valid_until: &watch::Sender<Duration>) {
+/// Renews a lease until it is gone or may have expired, and returns the reason.
+async fn renew(
+    client: &Client,
+    lease: u64,
+    origin: &mut Option<ClusterId>,
+    ttl: Duration,
+    valid_until: &watch::Sender<Duration>,
+) -> String {
+    const LATE: &str = "it could not be renewed in time";
+    let settings = &client.inner.settings;
+    let reloads_credentials = settings.tls.identity_files.is_some()
+        || matches!(settings.token, Some(Token::File(_) | Token::Callback(_)));
     loop {
         let until = *valid_until.borrow();
         clock::sleep_until(until.saturating_sub(ttl * 2 / 3)).await;
         let left = until.saturating_sub(clock::now());
         if left.is_zero() {
-            return;
+            return LATE.into();
         }
         let attempt = Some(client.share_of(left));
         let answer = tokio::select! {
-            answer = client.answer(Call { attempt, ..keep_alive(lease) }) => answer,
-            () = clock::sleep_until(until) => return,
+            answer = client.answer(Call { attempt, ..keep_alive(lease, origin.clone()) }) => answer,
+            () = clock::sleep_until(until) => return LATE.into(),
         };
         match answer {
-            Ok(answer) => drop(valid_until.send_replace(answer.asked + trusted(ttl))),
-            Err(error) if !error.is_retryable() => return,
-            // The client's retry deadline has passed, but the lease is still valid, so keep trying.
-            Err(_) => tokio::time::sleep(ttl / 20).await,
+            Ok(answer) => {
+                valid_until.send_replace(answer.asked + trusted(ttl));
+                // The server may have been upgraded since the grant.
+                *origin = origin.take().or(answer.cluster);
+                client.clusters().remember(Grant::Lease(lease), origin.as_ref());
+            }
+            // The lease is still valid, so keep trying beyond the client's deadline.
+            Err(error)
+                if error.is_retryable() || (reloads_credentials && error.is("unauthenticated")) =>
+            {
+                tokio::time::sleep(ttl / 20).await;
+            }
+            Err(error) => return error.to_string(),
         }
     }
 }

@@ -1,8 +1,15 @@
-//! Background tasks that end with their owner.
+//! Background tasks that end with their owner, and the state that tasks share.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::task::JoinHandle;
 
 use super::error::Error;
+
+/// Locks a mutex, even if another task has panicked with it.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// A task that is aborted when this handle is dropped.
 #[derive(Debug)]

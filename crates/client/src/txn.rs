@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use super::call::{Call, Kind};
 use super::error::Error;
 use super::leases::Lease;
+use super::origin::{Grant, Use};
+use super::scope::Scope;
 use super::transport::Client;
 use super::types::{Consistency, Entry, Written, duration_of};
 use api::answers::{Envelope, LeaseMade, StepDeleted, StepItems, StepResult, TxnAnswer};
@@ -161,8 +163,21 @@ impl Op {
         Self::of(&TxnStep::Lease(LeaseStep { ttl: ttl.into() }))
     }
 
-    pub(super) fn json(&self) -> &Value {
-        &self.0
+    /// The step as it is sent, with full keys.
+    pub(super) fn into_json(mut self, scope: &Scope) -> Value {
+        // An empty prefix stays empty, so that the server rejects the deletion.
+        if self.0["delete"]["prefix"] != ""
+            && let Some(step) = self.0.as_object_mut()
+        {
+            step.values_mut().for_each(|fields| scope.expand_fields(fields));
+        }
+        self.0
+    }
+
+    /// Adds the origin of the step's lease, if it names one.
+    pub(super) fn add_origin(&self, client: &Client, call: Call) -> Call {
+        let lease = self.0["put"]["lease"].as_u64();
+        call.origin(Use::Grant, lease.and_then(|id| client.lease_origin(id)))
     }
 
     fn is_read(&self) -> bool {
@@ -321,6 +336,9 @@ impl Txn {
     /// Adds a comparison. All comparisons must hold.
     #[must_use]
     pub fn when(mut self, compare: Compare) -> Self {
+        if compare.0.mod_revision.is_some() || compare.0.create_revision.is_some() {
+            self.call = self.call.origin(Use::Condition, self.client.cluster_id());
+        }
         self.compares.push(compare.0);
         self
     }
@@ -328,6 +346,7 @@ impl Txn {
     /// Adds a step that runs if all comparisons hold.
     #[must_use]
     pub fn then(mut self, op: Op) -> Self {
+        self.call = op.add_origin(&self.client, self.call);
         self.then.push(op);
         self
     }
@@ -335,6 +354,7 @@ impl Txn {
     /// Adds a step that runs if a comparison does not hold.
     #[must_use]
     pub fn or_else(mut self, op: Op) -> Self {
+        self.call = op.add_origin(&self.client, self.call);
         self.otherwise.push(op);
         self
     }
@@ -357,11 +377,31 @@ impl Txn {
     pub async fn commit(self) -> Result<TxnResult, Error> {
         let is_read = self.then.iter().chain(&self.otherwise).all(Op::is_read);
         let kind = if is_read { Kind::Read } else { Kind::Write };
-        let ops = |ops: Vec<Op>| Value::Array(ops.into_iter().map(|op| op.0).collect());
+        let scope = &self.client.scope;
+        let mut compares: Vec<Value> = self.compares.iter().map(|it| json!(it)).collect();
+        for compare in &mut compares {
+            scope.expand_fields(compare);
+        }
+        let ops =
+            |ops: Vec<Op>| Value::Array(ops.into_iter().map(|op| op.into_json(scope)).collect());
         let (then, otherwise) = (ops(self.then), ops(self.otherwise));
-        let body = json!({"if": self.compares, "then": then, "else": otherwise});
+        let body = json!({"if": compares, "then": then, "else": otherwise});
         let call = Call { kind, fenced: !is_read, ..self.call };
-        self.client.json(call.json(&body)).await
+        let answer = self.client.answer(call.json(&body)).await?;
+        let mut done: TxnResult = answer.read()?;
+        for result in &mut done.results {
+            match result {
+                OpResult::Put(written) => scope.strip_entries(&mut written.prev),
+                OpResult::Delete { prev, .. } => scope.strip_entries(prev),
+                OpResult::Get { items, .. } => scope.strip_entries(items),
+                OpResult::Lease(lease) => {
+                    self.client
+                        .clusters()
+                        .remember(Grant::Lease(lease.id), answer.cluster.as_ref());
+                }
+            }
+        }
+        Ok(done)
     }
 }
 

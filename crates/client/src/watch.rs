@@ -1,7 +1,8 @@
 //! Watches. If a node fails, its watches continue on another one without gaps or duplicates.
 //!
 //! A node that is cut off from the quorum still sends progress messages. A watch therefore probes
-//! its node with a linearizable read now and then, and leaves a node that cannot serve it.
+//! its node with a linearizable read now and then, and leaves a node that cannot serve it. It also
+//! leaves a node at which any request of its client has timed out.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -10,12 +11,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 use reqwest::Method;
 use serde::Deserialize;
+use tokio::sync::watch;
 
 use super::body::Body;
 use super::call::{Answer, Call, Kind};
 use super::clock;
-use super::error::Error;
+use super::error::{Error, OTHER_CLUSTER};
 use super::history::Change;
+use super::origin::{ClusterId, Use};
 use super::task::Task;
 use super::transport::Client;
 use super::types::{Entry, bytes_of, value_of};
@@ -27,6 +30,7 @@ pub struct WatchRequest {
     client: Client,
     call: Call,
     after: Option<u64>,
+    origin: Option<ClusterId>,
     progress: bool,
 }
 
@@ -58,7 +62,7 @@ impl Client {
     pub fn watch(&self) -> WatchRequest {
         let call = Call::new(Method::GET, "/v1/watch", Kind::Read);
         let call = call.header("accept", "text/event-stream");
-        WatchRequest { client: self.clone(), call, after: None, progress: false }
+        WatchRequest { client: self.clone(), call, after: None, origin: None, progress: false }
     }
 }
 
@@ -66,14 +70,14 @@ impl WatchRequest {
     /// Adds all keys that begin with `prefix`. It can be called repeatedly.
     #[must_use]
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
-        self.call = self.call.query("prefix", prefix);
+        self.call = self.call.query("prefix", self.client.scope.full(prefix));
         self
     }
 
     /// Adds a key. It can be called repeatedly.
     #[must_use]
     pub fn key(mut self, key: impl AsRef<[u8]>) -> Self {
-        self.call = self.call.query("key", key);
+        self.call = self.call.query("key", self.client.scope.full(key));
         self
     }
 
@@ -100,7 +104,13 @@ impl WatchRequest {
 
     /// Starts with the change after this revision. The default is to start with the next change.
     #[must_use]
-    pub fn after(mut self, revision: u64) -> Self {
+    pub fn after(self, revision: u64) -> Self {
+        let origin = self.client.cluster_id();
+        self.after_at(revision, origin)
+    }
+
+    pub(super) fn after_at(mut self, revision: u64, origin: Option<ClusterId>) -> Self {
+        self.origin = origin;
         self.after = Some(revision);
         self
     }
@@ -112,12 +122,19 @@ impl WatchRequest {
     /// See [`Error`]; `compacted` if the history no longer contains the changes after that
     /// revision.
     pub async fn start(self) -> Result<Watch, Error> {
-        let Self { client, call, after, progress } = self;
+        let Self { client, mut call, after, origin, progress } = self;
+        if let Some(scope) = client.scope.prefix()
+            && !call.has_query("prefix")
+            && !call.has_query("key")
+        {
+            call = call.query("prefix", scope);
+        }
         let mut watch = Watch {
             client,
             call,
             progress,
             after,
+            origin,
             by: Vec::new(),
             connecting: None,
             stream: None,
@@ -130,6 +147,7 @@ impl WatchRequest {
             // to continue.
             watch.step().await?;
         }
+        watch.client = watch.client.without_timeout();
         Ok(watch)
     }
 }
@@ -142,12 +160,14 @@ pub struct Watch {
     progress: bool,
     /// The revision up to which all changes were returned.
     after: Option<u64>,
+    /// The cluster that `after` belongs to.
+    pub(super) origin: Option<ClusterId>,
     /// See [`Watch::by`].
     by: Vec<Option<String>>,
     /// A task, so that failover continues when the caller cancels [`Watch::next`].
     connecting: Option<Task<Answer>>,
     stream: Option<Stream>,
-    /// The stream whose probe has failed. The watch returns to it if no node accepts a new one.
+    /// The stream whose node seems to have failed. The watch returns to it if no node accepts a new one.
     fallback: Option<Stream>,
     /// How many connections in a row delivered nothing.
     failures: u32,
@@ -165,14 +185,19 @@ pub(super) struct Probe {
     pub(super) revision: u64,
 }
 
-async fn probe(client: Client, node: usize, position: u64) -> Result<Probe, Error> {
+async fn probe(
+    client: Client,
+    node: usize,
+    position: u64,
+    origin: Option<ClusterId>,
+) -> Result<Probe, Error> {
     #[derive(Deserialize)]
     struct Read {
         revision: u64,
     }
     // An empty transaction needs no permission.
     let call = Call::new(Method::POST, "/v1/txn", Kind::Read).json(&serde_json::json!({}));
-    let answer = client.answer_of(node, call).await?;
+    let answer = client.answer_of(node, call.origin(Use::Position, origin)).await?;
     Ok(Probe { asked: answer.asked, position, revision: answer.read::<Read>()?.revision })
 }
 
@@ -181,8 +206,9 @@ async fn probe(client: Client, node: usize, position: u64) -> Result<Probe, Erro
 struct Stream {
     body: Body,
     parser: Parser,
-    /// The node; see [`Client::switch_from`].
+    /// The node; see [`crate::endpoints`].
     node: usize,
+    hangs: watch::Receiver<()>,
     probing: Option<Task<Probe>>,
     /// When the connection was opened or last probed, by [`clock::now`].
     probed: Duration,
@@ -214,7 +240,8 @@ impl Watch {
     ///
     /// # Errors
     /// See [`Error`]; `compacted` if the watch is so far behind that the history no longer contains
-    /// its next changes. Then list the keys again, and watch from the revision of the listing.
+    /// its next changes, or if an unrelated cluster responds. Then list the keys again, and watch
+    /// from the revision of the listing.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             if let Some(event) = self.step().await? {
@@ -230,12 +257,20 @@ impl Watch {
             return Ok(None);
         };
         if let Some(message) = stream.parser.next() {
+            if self.origin.as_ref().is_some_and(|it| self.client.clusters().is_superseded(it)) {
+                self.stream = None;
+                return Ok(None);
+            }
             self.failures = 0;
             let waited = clock::now().saturating_sub(stream.probed);
             if stream.probing.is_none() && waited >= self.client.idle_timeout() / PROBES {
                 let position = self.after.unwrap_or_default();
-                stream.probing =
-                    Some(Task::spawn(probe(self.client.clone(), stream.node, position)));
+                stream.probing = Some(Task::spawn(probe(
+                    self.client.clone(),
+                    stream.node,
+                    position,
+                    self.origin.clone(),
+                )));
                 stream.probed = clock::now();
             }
             return self.take(&message);
@@ -246,16 +281,18 @@ impl Watch {
                 self.probe = probe.as_ref().ok().copied();
                 // Another node would apply the same rate limit.
                 let is_limited = |error: &Error| error.problem().is_some_and(|it| it.status == 429);
-                if probe.is_err_and(|error| error.is_retryable() && !is_limited(&error)) {
-                    self.client.switch_from(stream.node);
+                let has_failed = |error: &Error| error.is_retryable() || error.is(OTHER_CLUSTER);
+                if probe.is_err_and(|error| has_failed(&error) && !is_limited(&error)) {
+                    self.client.endpoints().switch_from(stream.node);
                     self.fallback = self.stream.take();
                 }
             }
+            _ = stream.hangs.changed() => self.fallback = self.stream.take(),
             bytes = stream.body.next() => match bytes {
                 Ok(Some(bytes)) => stream.parser.push(&bytes),
                 // The stream ended, failed, or was idle for too long.
                 Ok(None) | Err(_) => {
-                    self.client.switch_from(stream.node);
+                    self.client.endpoints().switch_from(stream.node);
                     self.stream = None;
                 }
             }
@@ -273,7 +310,9 @@ impl Watch {
             self.failures += 1;
             let mut call = self.call.clone();
             if let Some(after) = self.after {
-                call = call.header("last-event-id", after.to_string());
+                call = call
+                    .header("last-event-id", after.to_string())
+                    .origin(Use::Position, self.origin.clone());
             }
             let client = self.client.clone();
             self.connecting = Some(Task::spawn(async move {
@@ -285,14 +324,26 @@ impl Watch {
         }
         let answer = Task::finish(&mut self.connecting).await;
         let fallback = self.fallback.take();
-        if answer.is_err() && fallback.is_some() {
-            self.stream = fallback;
+        if answer.as_ref().is_err_and(|error| !error.is(OTHER_CLUSTER))
+            && let Some(mut fallback) = fallback
+        {
+            // The attempts to connect may have timed out at this node too.
+            fallback.hangs.mark_unchanged();
+            self.stream = Some(fallback);
             return Ok(());
         }
-        let Answer { rest, node, .. } = answer?;
+        let Answer { rest, node, cluster, .. } = answer?;
+        self.origin = cluster.or(self.origin.take());
+        let hangs = self.client.endpoints().hangs(node);
         let parser = Parser::default();
-        self.stream =
-            rest.map(|body| Stream { body, parser, node, probing: None, probed: clock::now() });
+        self.stream = rest.map(|body| Stream {
+            body,
+            parser,
+            node,
+            hangs,
+            probing: None,
+            probed: clock::now(),
+        });
         Ok(())
     }
 
@@ -305,7 +356,11 @@ impl Watch {
                 let by = change.events.iter_mut().map(|it| it.by.take().map(Cow::into_owned));
                 self.by = by.collect();
                 let changes = change.events.into_iter().map(Change::try_from);
-                let changes = changes.collect::<Result<_, _>>()?;
+                let mut changes = changes.collect::<Result<Vec<_>, _>>()?;
+                for change in &mut changes {
+                    self.client.scope.strip(&mut change.key);
+                    self.client.scope.strip_entries(&mut change.prev);
+                }
                 self.after = Some(change.revision);
                 Ok(Some(Event { revision: change.revision, changes }))
             }

@@ -20,7 +20,7 @@ fn now() -> f64 {
 fn connect(endpoints: &str) -> Result<Driver, Error> {
     let variable = |name| std::env::var(name).expect(name);
     let client = Client::builder(endpoints.split(','))
-        .authority(&std::fs::read(variable("MMAPD_CACERT")).expect("the CA"))?
+        .authority_file(variable("MMAPD_CACERT"))?
         .token(variable("MMAPD_TOKEN"))
         .timeout(Duration::from_secs(2))
         .deadline(Duration::from_mins(2))

@@ -1,0 +1,59 @@
+//! Connection pools, one for each tokio runtime.
+//!
+//! A connection is driven by the runtime that opened it, so a request from another runtime would hang
+//! while that one is idle. A pool is replaced when a TLS file changes, because open connections and
+//! resumed TLS sessions would keep the old certificate.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use reqwest::redirect::Policy;
+use tokio::runtime::{Handle, Id};
+use tokio::sync::oneshot;
+
+use super::builder::Builder;
+use super::error::Error;
+use super::names::Names;
+use super::task::locked;
+use super::tls::TlsFiles;
+
+/// An unreachable node must fail fast, even if the client's timeouts are long.
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Pools(Mutex<HashMap<Id, Pool>>);
+
+#[derive(Debug)]
+struct Pool {
+    http: reqwest::Client,
+    files: TlsFiles,
+    /// Closed when the runtime has stopped.
+    runtime: oneshot::Sender<()>,
+}
+
+impl Pools {
+    /// The pool for the current runtime and the current TLS files.
+    pub(super) fn get(&self, settings: &Builder) -> Result<reqwest::Client, Error> {
+        let id = Handle::current().id();
+        let mut pools = locked(&self.0);
+        let files = settings.tls.files();
+        if let Some(pool) = pools.get(&id).filter(|pool| pool.files == files) {
+            return Ok(pool.http.clone());
+        }
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .tls_backend_preconfigured(settings.tls.config(&files)?)
+            .https_only(settings.tls.pin.is_some())
+            .redirect(Policy::none())
+            .dns_resolver(Arc::new(Names::shared()))
+            .connect_timeout(settings.timeout.min(CONNECT_TIMEOUT_MAX))
+            .build()
+            .map_err(|error| Error::Invalid(error.to_string()))?;
+        let (runtime, pool_dropped) = oneshot::channel();
+        tokio::spawn(pool_dropped);
+        pools.retain(|_, pool| !pool.runtime.is_closed());
+        pools.insert(id, Pool { http: http.clone(), files, runtime });
+        Ok(http)
+    }
+}

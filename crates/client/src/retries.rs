@@ -1,0 +1,194 @@
+//! Queues a request, and retries it on one endpoint after another.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::attempt::FailedAttempt;
+use super::call::{Answer, Call, Kind};
+use super::connect;
+use super::error::{Error, OTHER_CLUSTER, Outcome};
+use super::rejection::keep_unknown_outcome;
+use super::transport::Client;
+
+/// Longest pause between two attempts.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// 64 random bits, from the standard library's seeds for hash maps.
+fn random() -> u64 {
+    use std::hash::BuildHasher;
+    std::hash::RandomState::new().hash_one(0)
+}
+
+/// A unique idempotency key.
+pub(super) fn random_key() -> String {
+    format!("{:016x}{:016x}", random(), random())
+}
+
+/// Scales a pause by a random factor between 0.5 and 1.
+fn jittered(pause: Duration) -> Duration {
+    let parts = u32::try_from(512 + random() % 513).unwrap_or(1024);
+    pause * parts / 1024
+}
+
+/// Runs `work`, at most until `limit`.
+async fn until<T>(limit: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match limit {
+        Some(limit) => timeout_at(limit, work).await.ok(),
+        None => Some(work.await),
+    }
+}
+
+/// The attempts of one request.
+pub(super) struct Retries<'a> {
+    client: &'a Client,
+    call: Call,
+    /// Whether to read the whole response, rather than return a stream.
+    whole: bool,
+    /// The end of [`Client::with_timeout`], which also interrupts an attempt.
+    limit: Option<Instant>,
+    /// Whether an attempt may have been applied.
+    unknown: bool,
+}
+
+impl<'a> Retries<'a> {
+    pub(super) async fn send(client: &'a Client, call: Call, whole: bool) -> Result<Answer, Error> {
+        let now = Instant::now();
+        let limit = client.timeout.and_then(|it| now.checked_add(it.saturating_add(call.wait)));
+        let bypasses_queue = call.urgent || !whole || !call.wait.is_zero();
+        let retries = Self { client, call, whole, limit, unknown: false };
+        if bypasses_queue {
+            return retries.run(now).await;
+        }
+        let settings = &client.inner.settings;
+        let entered = client.inner.queue.enter(settings.deadline.max(settings.timeout));
+        let Some((_permit, start)) = until(limit, entered).await.flatten() else {
+            return Err(Error::Unreachable("timed out waiting for a free connection".into()));
+        };
+        let result = retries.run(start).await;
+        if !result.as_ref().is_err_and(Error::is_retryable) {
+            client.inner.queue.record_response();
+        }
+        result
+    }
+
+    async fn run(mut self, start: Instant) -> Result<Answer, Error> {
+        let settings = &self.client.inner.settings;
+        let endpoints = self.client.endpoints();
+        let mut end = start + settings.connect_deadline.min(settings.deadline);
+        let mut pause = settings.pause;
+        let mut attempt = 0;
+        let mut causes = BTreeMap::new();
+        // The endpoints whose latest attempt ended with `no-leader`.
+        let mut leaderless = BTreeMap::new();
+        let last = loop {
+            attempt += 1;
+            let mut node = endpoints.current();
+            let result = self.attempt_at_origin(&mut node).await;
+            let endpoint = node % endpoints.count();
+            let error = match result {
+                Ok(answer) => return Ok(answer),
+                // Each endpoint may be unreachable for a different reason.
+                Err(Error::Unreachable(why)) => {
+                    causes.insert(endpoint, why);
+                    connect::combine(causes.values().cloned())
+                }
+                Err(error) => error,
+            };
+            if error.is("no-leader") {
+                leaderless.insert(endpoint, error.clone());
+            } else {
+                leaderless.remove(&endpoint);
+            }
+            if !matches!(error, Error::Unreachable(_)) {
+                end = start + settings.deadline + self.call.wait;
+            }
+            let may_again = self.may_retry(&error) && !error.is(OTHER_CLUSTER);
+            if !error.is_retryable() || !may_again || attempt >= settings.attempts {
+                break error;
+            }
+            endpoints.switch_from(node);
+            // Try all nodes once before the first pause.
+            let others = attempt < u32::try_from(endpoints.count()).unwrap_or(u32::MAX);
+            let rest = match &error {
+                Error::Unreachable(_) if others => Duration::ZERO,
+                Error::Refused(problem) => jittered(pause).max(problem.retry_after),
+                Error::Unreachable(_)
+                | Error::Broken(_)
+                | Error::Unexpected(_)
+                | Error::Invalid(_) => jittered(pause),
+            };
+            if rest > Duration::ZERO {
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
+            if Instant::now() + rest >= end.min(self.limit.unwrap_or(end)) {
+                break error;
+            }
+            tokio::time::sleep(rest).await;
+        };
+        // Without a quorum, a surviving node explains the failure better than a dead one.
+        let survivor =
+            leaderless.into_values().next().filter(|_| matches!(last, Error::Unreachable(_)));
+        Err(keep_unknown_outcome(survivor.unwrap_or(last), self.unknown))
+    }
+
+    fn may_retry(&self, error: &Error) -> bool {
+        error.outcome() == Outcome::NotApplied || self.call.is_safe_to_retry()
+    }
+
+    async fn attempt(&mut self, node: usize) -> Result<Answer, FailedAttempt> {
+        // Boxed, so that queued requests need little memory.
+        let attempt = Box::pin(self.client.attempt(&self.call, node, self.whole));
+        let result = until(self.limit, attempt)
+            .await
+            .unwrap_or_else(|| Err(Error::Broken("the request timed out".into()).into()));
+        self.unknown |= result.as_ref().is_err_and(|it| it.error.outcome() == Outcome::Unknown);
+        result
+    }
+
+    /// Makes an attempt. If the node belongs to another cluster, tries each other endpoint once,
+    /// because one wiped node must not end a lock. `node` becomes the last one that was tried.
+    async fn attempt_at_origin(&mut self, node: &mut usize) -> Result<Answer, Error> {
+        let (mut rejected, origin) = match (self.attempt(*node).await, &self.call.origin) {
+            (Err(failed), Some(origin)) if failed.error.is(OTHER_CLUSTER) => {
+                (failed, origin.clone())
+            }
+            (result, _) => return result.map_err(|failed| failed.error),
+        };
+        for _ in 1..self.client.endpoints().count() {
+            self.client.endpoints().switch_from(*node);
+            *node = node.wrapping_add(1);
+            let FailedAttempt { error, cluster } = match self.attempt(*node).await {
+                Ok(answer) => return Ok(answer),
+                Err(failed) => failed,
+            };
+            if cluster.is_some_and(|it| it.continues(&origin.cluster)) || !self.may_retry(&error) {
+                return Err(error);
+            }
+        }
+        if let Some(cluster) = &rejected.cluster {
+            self.client.clusters().record(cluster);
+        }
+        if let Error::Refused(problem) = &mut rejected.error {
+            problem.status = origin.used_as.status();
+            if self.unknown && self.call.kind == Kind::Write {
+                problem.outcome = Outcome::Unknown;
+            }
+        }
+        Err(rejected.error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_are_shortened_to_half_at_most() {
+        let pause = Duration::from_secs(1);
+        let all: Vec<Duration> = (0..64).map(|_| jittered(pause)).collect();
+        assert!(all.iter().all(|it| (pause / 2..=pause).contains(it)));
+        assert!(all.iter().any(|it| *it != all[0]));
+    }
+}
