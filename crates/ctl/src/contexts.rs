@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::endpoints::read_pem_file;
+use super::credentials::read_pem_file;
 use super::{CONNECT_TIMEOUT, Common, Failure, Output, check_same_cluster, show};
 use api::node_url;
 use api::text::{read_pem, read_text};

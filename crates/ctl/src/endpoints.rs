@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::hash::BuildHasher;
-use std::path::Path;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -12,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::signals::Signals;
 use super::{Common, Failure, show};
 use api::units::{DURATION_FORMS, SIZE_FORMS, parse_duration, parse_size};
-use client::{Builder, Client, Error, url_without_user};
+use client::{Client, Error, url_without_user};
 
 /// How long to wait for the first endpoint to report its cluster id.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
@@ -98,34 +97,6 @@ pub async fn check_same_cluster(common: &Common) -> Result<Common, Failure> {
     Ok(common)
 }
 
-/// Adds the CA and the client certificate of the options.
-pub(super) fn with_tls(common: &Common, builder: Builder) -> Result<Builder, Failure> {
-    let builder = match &common.cacert {
-        Some(file) => builder
-            .authority(&read_pem_file(file)?)
-            .map_err(|error| Failure::from(error).about(&file.to_string_lossy()))?,
-        None => builder.authority(common.context_ca.as_bytes())?,
-    };
-    match (&common.cert, &common.cert_key) {
-        (Some(cert), Some(key)) => builder
-            .certificate(&read_pem_file(cert)?, &read_pem_file(key)?)
-            .map_err(|error| Failure::from(error).about("--cert and --key")),
-        (None, None) => Ok(builder),
-        (Some(_), None) | (None, Some(_)) => {
-            Err(Failure::usage("--cert and --key (or --cert-key) must be given together"))
-        }
-    }
-}
-
-pub(super) fn read_pem_file(file: &Path) -> Result<Vec<u8>, Failure> {
-    let wrong = |why: String| Failure::usage(format!("{}: {why}", file.display()));
-    let pem = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
-    if pem.is_empty() {
-        return Err(wrong("the certificate file is empty".into()));
-    }
-    Ok(pem)
-}
-
 /// Creates a client for each endpoint.
 pub(super) fn node_clients(common: &Common, timeout: Duration) -> Result<Vec<Client>, Failure> {
     common.endpoints.iter().map(|url| node_client(common, url, timeout)).collect()
@@ -139,6 +110,8 @@ pub(super) fn node_client(
     timeout: Duration,
 ) -> Result<Client, Failure> {
     let builder = common.client_of([url.to_owned()])?.attempts(1).without_idempotency_keys();
+    // `torture` chooses its own concurrency.
+    let builder = builder.max_connections(usize::MAX);
     Ok(builder.timeout(timeout).response_timeout(timeout).build()?)
 }
 

@@ -147,7 +147,7 @@ impl From<Error> for Failure {
             Error::Unreachable(_) => UNAVAILABLE,
             error if error.outcome() == Outcome::Unknown => UNKNOWN,
             Error::Refused(problem) => match problem.status {
-                404 if problem.code == "not-found" => NOT_FOUND,
+                404 if error.is("not-found") => NOT_FOUND,
                 409 | 412 => PRECONDITION,
                 429 | 503 => UNAVAILABLE,
                 _ if problem.retryable => UNAVAILABLE,

@@ -1,9 +1,8 @@
 //! `mmapctl lock run`: runs a command while it holds a lock.
 //!
 //! The lock is lost if its lease expires, or if another client releases it by its token. The guard
-//! reports the first case. For the second one this program checks the lock regularly. In both cases
-//! it kills the command. If the lock is lost after the last check, releasing it at the end reveals
-//! that.
+//! reports both, and this program then kills the command. If the lock is lost after the last renewal,
+//! releasing it at the end reveals that.
 //!
 //! The command runs in a process group of its own, together with the processes that it starts.
 //! Signals go to the whole group. The exception is a command whose standard input is a terminal. To
@@ -17,7 +16,6 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
-use std::pin::pin;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -28,7 +26,7 @@ use tokio::process::{Child, Command};
 use super::endpoints::parse_time;
 use super::signals::Signals;
 use super::{Common, Failure};
-use client::{Client, Lock, LockGuard, LockOptions};
+use client::{LockGuard, LockOptions};
 
 /// Run a command while holding a lock.
 #[derive(Args, Debug)]
@@ -70,7 +68,7 @@ impl Run {
             _ = signals.next() => Err(Failure::other("expired while it waited")),
         };
         let ended = match held {
-            Ok(guard) => self.hold(client, &guard, &mut signals).await.map(|code| (guard, code)),
+            Ok(guard) => self.hold(&guard, &mut signals).await.map(|code| (guard, code)),
             Err(failure) => Err(failure),
         };
         let (guard, code) = match ended {
@@ -92,25 +90,20 @@ impl Run {
     }
 
     /// Runs the command until it exits, and returns its exit code.
-    async fn hold(
-        &self,
-        client: &Client,
-        guard: &LockGuard,
-        signals: &mut Signals,
-    ) -> Result<u8, Failure> {
+    async fn hold(&self, guard: &LockGuard, signals: &mut Signals) -> Result<u8, Failure> {
         let lock = guard.lock();
         let mut fence = self.name.clone();
         fence.push(format!(":{}", lock.token));
-        let mut job = RunningCommand::start(&self.command, Some(&fence))?;
-        let mut lost = pin!(wait_until_lost(client, lock, self.ttl / 3));
+        let mut job = RunningCommand::start(&self.command, Some(("MMAPD_FENCE", &fence)))?;
         loop {
             tokio::select! {
                 code = job.exit_code() => return code,
                 signal = signals.next() => job.forward(signal),
                 // Another client may hold the lock now. The service rejects writes with the old
                 // token.
-                () = guard.lost() => return Err(job.kill("may be").await),
-                () = &mut lost => return Err(job.kill("is").await),
+                () = guard.lost() => {
+                    return Err(job.kill(if guard.is_evicted() { "is" } else { "may be" }).await);
+                }
             }
         }
     }
@@ -118,20 +111,6 @@ impl Run {
 
 /// The message if the loss of the lock is only noticed at the end.
 const LOST: &str = "the lock was lost before the command ended";
-
-/// Returns when the lock is no longer held with this token.
-async fn wait_until_lost(client: &Client, lock: &Lock, pause: Duration) {
-    loop {
-        tokio::time::sleep(pause).await;
-        match client.lock_info(&lock.name).await {
-            Ok(Some(info)) if info.holder.token == lock.token => {}
-            Ok(Some(_) | None) => return,
-            // If the nodes stay unreachable, the session ends. If the caller may not read the lock,
-            // the release at the end shows whether it was held.
-            Err(_) => {}
-        }
-    }
-}
 
 /// The exit code as a shell reports it.
 fn exit_code(status: ExitStatus) -> u8 {
@@ -148,11 +127,14 @@ pub(super) struct RunningCommand {
 }
 
 impl RunningCommand {
-    pub(super) fn start(command: &[OsString], fence: Option<&OsStr>) -> Result<Self, Failure> {
+    pub(super) fn start(
+        command: &[OsString],
+        variable: Option<(&str, &OsStr)>,
+    ) -> Result<Self, Failure> {
         let name = command[0].to_string_lossy().into_owned();
         let group = !io::stdin().is_terminal();
         let mut new = Command::new(&command[0]);
-        new.args(&command[1..]).envs(fence.map(|it| ("MMAPD_FENCE", it))).kill_on_drop(true);
+        new.args(&command[1..]).envs(variable).kill_on_drop(true);
         if group {
             new.process_group(0);
         }

@@ -14,9 +14,11 @@ mod changes;
 mod cluster;
 mod contexts;
 mod copy;
+mod credentials;
 mod debug;
 mod endpoints;
 mod enrollment;
+mod events;
 mod exit;
 mod folder;
 mod health;
@@ -94,7 +96,7 @@ pub struct Common {
         value_hint = ValueHint::Url
     )]
     pub(crate) endpoints: Vec<String>,
-    /// The token to authenticate with.
+    /// The token to authenticate with [default: from the file in MMAPD_TOKEN_FILE].
     #[arg(long, global = true, env = "MMAPD_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
     /// A PEM file with the CA certificates to trust; system CAs are not used.
@@ -116,6 +118,9 @@ pub struct Common {
     /// Use this context of `login` instead of the current one.
     #[arg(long, global = true, env = "MMAPD_CONTEXT", hide_env_values = true, value_name = "NAME")]
     context: Option<String>,
+    /// The file that `token` was read from.
+    #[arg(skip)]
+    token_file: Option<PathBuf>,
     /// The context's CA certificates, in PEM.
     #[arg(skip)]
     context_ca: String,
@@ -143,6 +148,7 @@ impl Common {
                 *file = plain(name)?.into();
             }
         }
+        credentials::read_token_file(&mut self)?;
         contexts::apply(&mut self)?;
         if let Some(key) = &self.cert_key {
             show::warn_if_exposed(key);
@@ -195,16 +201,11 @@ impl Common {
         let attempt = self.timeout().min(ATTEMPT);
         // With a single node there is no other one to try, so wait as long as possible.
         let response_timeout = if nodes.len() == 1 { self.timeout() } else { Duration::ZERO };
-        let mut builder = Client::builder(nodes)
+        let builder = Client::builder(nodes)
             .deadline(self.timeout())
             .timeout(attempt)
             .response_timeout(response_timeout);
-        // Scripts set an empty variable to mean "no token".
-        if let Some(token) = self.token.as_deref().map(api::text::bare).filter(|it| !it.is_empty())
-        {
-            builder = builder.token(token);
-        }
-        endpoints::with_tls(self, builder)
+        credentials::add(self, builder)
     }
 }
 
@@ -262,6 +263,8 @@ pub enum Command {
     Lock(leases::Lock),
     /// Check whether the cluster is safe, and show how to fix what is not.
     Health(health::Check),
+    /// List restores, membership changes and other cluster events.
+    Events(events::Events),
     /// Show the status of each node.
     Status,
     /// Show the token's name, expiry and permissions.
@@ -350,6 +353,7 @@ impl Command {
             | Self::Apply(_)
             | Self::Sync(_)
             | Self::Health(_)
+            | Self::Events(_)
             | Self::Whoami
             | Self::Role(_)
             | Self::Token(_)
@@ -412,6 +416,7 @@ impl Command {
             Self::Del(it) => it.run(any).await,
             Self::Ls(it) => it.run(any).await,
             Self::Du(it) => it.run(any).await,
+            Self::Events(it) => it.run(any).await,
             Self::Settings(it) => it.run(any).await,
             Self::Quota(it) => it.run(any).await,
             Self::Top(it) => it.run(any).await,

@@ -1,0 +1,83 @@
+//! The token, CA and client certificate of a command. The client reloads their files.
+
+use std::path::{Path, PathBuf};
+
+use super::{Common, Failure, plain, show};
+use api::text::bare;
+use client::{Builder, parse_token_file};
+
+const TOKEN_FILE: &str = "MMAPD_TOKEN_FILE";
+
+/// Takes the token from `MMAPD_TOKEN_FILE`, unless `--token` or `MMAPD_TOKEN` is given.
+pub(super) fn read_token_file(common: &mut Common) -> Result<(), Failure> {
+    let name = std::env::var_os(TOKEN_FILE).unwrap_or_default();
+    let path: PathBuf = match name.to_str() {
+        Some(name) => plain(name)?.into(),
+        None => name.into(),
+    };
+    if common.token.is_some() || path.as_os_str().is_empty() {
+        return Ok(());
+    }
+    // The variable may hold a token by mistake, so the message omits its value.
+    let contents =
+        std::fs::read(&path).map_err(|error| Failure::usage(format!("{TOKEN_FILE}: {error}")))?;
+    let token =
+        parse_token_file(&contents).map_err(|error| Failure::from(error).about(TOKEN_FILE))?;
+    common.token = Some(token);
+    // A pipe can be read only once.
+    common.token_file = path.is_file().then_some(path);
+    Ok(())
+}
+
+/// Adds the credentials of the options.
+pub(super) fn add(common: &Common, mut builder: Builder) -> Result<Builder, Failure> {
+    if log::set_logger(&ReloadWarnings).is_ok() {
+        log::set_max_level(log::LevelFilter::Warn);
+    }
+    // Scripts set an empty variable to mean "no token".
+    let token = common.token.as_deref().map(bare).filter(|it| !it.is_empty());
+    if let Some(file) = &common.token_file {
+        builder = builder.token_file(file)?;
+    } else if let Some(token) = token {
+        builder = builder.token(token);
+    }
+    let builder = match &common.cacert {
+        Some(file) => builder.authority_file(file)?,
+        None => builder.authority(common.context_ca.as_bytes())?,
+    };
+    match (&common.cert, &common.cert_key) {
+        (Some(cert), Some(key)) => builder
+            .certificate_files(cert, key)
+            .map_err(|error| Failure::from(error).about("--cert and --key")),
+        (None, None) => Ok(builder),
+        (Some(_), None) | (None, Some(_)) => {
+            Err(Failure::usage("--cert and --key (or --cert-key) must be given together"))
+        }
+    }
+}
+
+pub(super) fn read_pem_file(file: &Path) -> Result<Vec<u8>, Failure> {
+    let wrong = |why: String| Failure::usage(format!("{}: {why}", file.display()));
+    let pem = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
+    if pem.is_empty() {
+        return Err(wrong("the certificate file is empty".into()));
+    }
+    Ok(pem)
+}
+
+/// Prints the client's warnings about its files. Commands report its other problems themselves.
+struct ReloadWarnings;
+
+impl log::Log for ReloadWarnings {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        metadata.target() == "mmapd_client::reload"
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        if self.enabled(record.metadata()) {
+            show::aside(&format!("warning: {}", record.args()));
+        }
+    }
+
+    fn flush(&self) {}
+}
