@@ -1,6 +1,13 @@
 //! The Rust client against real servers: every call against a node alone, and what it promises
 //! about retries and watches against a cluster whose leaders are killed.
 
+mod connections;
+mod credentials;
+mod evictions;
+mod origins;
+mod proxy;
+mod scopes;
+
 use crate::support;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -20,6 +27,8 @@ use tokio::runtime::Runtime;
 
 /// Longer than anything takes.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// A time that never passes during a test.
+const HOUR: Duration = Duration::from_hours(1);
 
 fn runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_multi_thread();

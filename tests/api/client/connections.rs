@@ -1,0 +1,137 @@
+//! The request queue, timeouts, hung nodes, failing proxies, and several runtimes.
+
+use std::time::Duration;
+
+use client::{Client, Error, LockOptions, Outcome};
+use tokio::task::JoinSet;
+
+use super::proxy::{Backend, Proxy};
+use super::{HOUR, alone, run, seconds};
+use crate::support::process::Cluster;
+use crate::tls::{Authority, secure};
+
+#[test]
+fn burst_of_reads_over_tls_uses_few_connections_and_loses_no_lock() -> Result<(), Error> {
+    let authority = Authority::new("CA");
+    let mut cluster = Cluster::new(1, "");
+    let node = &mut cluster.nodes[0];
+    secure(node, &authority);
+    node.spawn();
+    run(async {
+        let proxy = Proxy::start(node.addr).await;
+        let client = Client::builder([format!("https://{}", proxy.address)]);
+        let client = client.authority(authority.pem().as_bytes())?.build()?;
+        client.put("key", "value").await?;
+        let options = LockOptions { ttl: Some(seconds(5)), ..LockOptions::default() };
+        let guard = client.hold("jobs", &options).await?;
+        let reads: JoinSet<_> = (0..10_000).map(|_| client.get("key").into_future()).collect();
+        for read in reads.join_all().await {
+            assert_eq!(read?.expect("the key").value, "value");
+        }
+        assert!(proxy.connections() < 250, "{} connections", proxy.connections());
+        assert!(guard.is_alive() && guard.release().await?);
+        Ok(())
+    })
+}
+
+#[test]
+fn locks_streams_and_long_polls_bypass_a_full_queue() -> Result<(), Error> {
+    let (server, writer) = alone();
+    let client = Client::builder([format!("http://{}", server.address)]);
+    let client = client.max_connections(1).deadline(HOUR).build()?;
+    run(async {
+        let old = writer.put("key", "old").await?.revision;
+        writer.put("key", "new").await?;
+        // This read holds the only permit for as long as it is not polled again.
+        let mut stalled = client.get("key").min_revision(1 << 40).into_future();
+        assert!(tokio::time::timeout(Duration::ZERO, &mut stalled).await.is_err());
+        let queued = client.with_timeout(Duration::from_millis(50)).put("key", "late").await;
+        assert_eq!(queued.expect_err("a full queue").outcome(), Outcome::NotApplied);
+
+        let guard = client.hold("jobs", &LockOptions::default()).await?;
+        client.keep_alive(guard.lock().lease).await?;
+        assert!(guard.release().await?);
+        client.watch().after(old).start().await?.next().await?;
+        assert!(client.changed("key", old, seconds(30)).await?.is_some());
+        drop(stalled);
+        client.get("key").await.map(drop)
+    })
+}
+
+#[test]
+fn outage_fails_the_whole_queue_and_a_timeout_reports_the_outcome() -> Result<(), Error> {
+    let (server, _) = alone();
+    run(async {
+        let proxy = Proxy::start(server.address).await;
+        proxy.switch(Backend::Hung);
+        let short = Duration::from_millis(100);
+        let builder = Client::builder([proxy.url()]);
+        let client = builder.clone().max_connections(1).timeout(short).deadline(short).build()?;
+        let reads: JoinSet<_> = (0..1000).map(|_| client.get("key").into_future()).collect();
+        assert!(reads.join_all().await.iter().all(Result::is_err));
+
+        let client = builder.response_timeout(HOUR).deadline(HOUR).build()?;
+        let error = client.with_timeout(short).put("key", "value").await.expect_err("a timeout");
+        assert_eq!(error.outcome(), Outcome::Unknown);
+        proxy.switch(Backend::Node(server.address));
+        client.with_timeout(Duration::MAX).get("key").await.map(drop)
+    })
+}
+
+#[test]
+fn cache_leaves_a_node_that_another_request_finds_hung() -> Result<(), Error> {
+    let (server, writer) = alone();
+    run(async {
+        let proxy = Proxy::start(server.address).await;
+        let client = Client::builder([proxy.url(), format!("http://{}", server.address)]);
+        let client = client.timeout(seconds(1)).idle_timeout(HOUR).build()?;
+        let cache = client.cache("").await?;
+        cache.wait_for(writer.put("key", "1").await?.revision).await;
+        proxy.switch(Backend::Hung);
+        cache.wait_for(client.put("key", "2").await?.revision).await;
+        Ok(())
+    })
+}
+
+#[test]
+fn proxy_errors_are_retried_only_at_an_endpoint_that_has_worked() -> Result<(), Error> {
+    let (server, _) = alone();
+    run(async {
+        let proxy = Proxy::start(server.address).await;
+        let client = Client::builder([proxy.url()]).deadline(HOUR).build()?;
+        let mut watch = client.watch().start().await?;
+        for status in [404, 403, 405] {
+            proxy.switch(Backend::ErrorPage(status));
+            assert!(!proxy.client().get("key").await.expect_err("a wrong URL").is_retryable());
+            assert!(client.batch().put("key", "once").send().await.is_err());
+            let before = proxy.connections();
+            let recover = async {
+                while proxy.connections() <= before + 6 {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                proxy.switch(Backend::Node(server.address));
+            };
+            let (written, head, event, ()) =
+                tokio::join!(client.put("key", "v"), client.get("a").head(), watch.next(), recover);
+            assert_eq!(event?.revision, written?.revision);
+            assert_eq!(head?, None);
+        }
+        proxy.switch(Backend::ErrorPage(413));
+        assert!(!client.put("key", "v").await.expect_err("too large").is_retryable());
+        Ok(())
+    })
+}
+
+#[test]
+fn client_works_in_a_second_runtime_and_reports_tasks_that_have_stopped() -> Result<(), Error> {
+    let (server, _) = alone();
+    let client = Client::builder([format!("http://{}", server.address)]).attempts(1).build()?;
+    let first =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let cache = first.block_on(client.cache(""))?;
+    let guard = first.block_on(client.hold("jobs", &LockOptions::default()))?;
+    run(client.put("key", "while the first runtime is idle").into_future())?;
+    drop(first);
+    assert!(cache.error().is_some() && !guard.is_alive());
+    run(client.get("key").into_future()).map(drop)
+}
