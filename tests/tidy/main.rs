@@ -267,6 +267,8 @@ fn metric_names(source: &Source) -> impl Iterator<Item = (usize, String)> {
         })
         // What all names begin with is none: tokens begin so as well.
         .filter(|(_, name)| name != "mmapd_")
+        // A module path, such as a log target, is not a metric either.
+        .filter(|(_, name)| !name.contains("::"))
 }
 
 #[test]
