@@ -15,12 +15,13 @@ static VALUE: [u8; 256] = [b'v'; 256];
 const WRITTEN: &str = r#"{"key":"bench/1234","revision":123456,"create_revision":1234,"version":12,"created":false,"lease":null,"ttl":null}"#;
 
 /// What every answer of mmapd says.
-const ALWAYS: [(&str, &str); 6] = [
+const ALWAYS: [(&str, &str); 7] = [
     ("etag", "\"123456\""),
     ("request-id", "6b75-12345"),
     ("mmapd-node", "1"),
     ("mmapd-term", "1"),
     ("mmapd-revision", "123456"),
+    ("mmapd-cluster", "0123456789abcdef0123456789abcdef"),
     ("cache-control", "no-cache"),
 ];
 

@@ -104,7 +104,7 @@ impl Probes {
 }
 
 async fn no_route(uri: Uri) -> HttpError {
-    HttpError(ApiError::NotFound(format!(
+    HttpError(ApiError::NoRoute(format!(
         "there is no route {} here, but only /livez, /readyz, /health and /metrics",
         uri.path()
     )))

@@ -237,7 +237,7 @@ fn where_nothing_is_for_strangers_nothing_is_told_to_them() {
     // Whoever has a token without rights learns from no refusal how far the cluster is.
     let reply = ask(&server, "nobody-token", "GET", "/v1/keys/%zz", "");
     assert_eq!(reply.status(), 400);
-    for name in ["mmapd-term", "mmapd-revision", "mmapd-node"] {
+    for name in ["mmapd-term", "mmapd-revision", "mmapd-node", "mmapd-cluster"] {
         assert_eq!(reply.header(name), None);
         let known = ask(&server, "app-token", "GET", "/v1/keys/%zz", "");
         assert!(known.header(name).is_some(), "{name}");

@@ -34,6 +34,7 @@ mod pieces;
 mod preflight;
 mod probes;
 mod quotas;
+mod renewals;
 mod renewed;
 mod revoked;
 mod secrets;

@@ -560,3 +560,52 @@ fn overwrites_in_a_large_store_survive_a_kill_and_a_restore() {
         }
     }
 }
+
+#[test]
+fn a_cluster_accepts_requests_for_itself_and_its_predecessors() {
+    const IF: &str = "Mmapd-If-Cluster";
+    const UNLESS: &str = "Mmapd-Unless-Cluster";
+    let dir = tempfile::tempdir().expect("a directory");
+    let restored = |from: &Node, name| {
+        let home = dir.path().join(name);
+        let mut node = alone(&home);
+        fs::write(home.join("b"), backup(&mut from.client()).body).expect("a file");
+        ends(&restore(&home, &["b", "--db", "db", "--log", "log"]), 0, "restored");
+        node.start();
+        node
+    };
+    let mut first = alone(&dir.path().join("first"));
+    first.start();
+    process::wait_for_newest_rules(first.addr, "");
+    let second = restored(&first, "second");
+    let third = restored(&second, "third");
+    let [first_id, second_id, third_id] = [&first, &second, &third].map(cluster_id);
+    let predecessors = format!("{second_id},{first_id}");
+    let unrelated = "f".repeat(32);
+
+    for (node, name, value, code) in [
+        (&first, IF, &*first_id, None),
+        (&third, IF, &first_id.to_uppercase(), None),
+        (&third, IF, &second_id, None),
+        (&third, UNLESS, &predecessors, None),
+        (&third, IF, &unrelated, Some("other-cluster")),
+        (&first, IF, &third_id, Some("other-cluster")),
+        (&first, UNLESS, &predecessors, Some("superseded-cluster")),
+        (&first, IF, "7", Some("bad-request")),
+        (&first, UNLESS, "", Some("bad-request")),
+    ] {
+        let ask = |method, path| {
+            node.client().ask(method, path, &[(name, value)], b"").expect("a response")
+        };
+        let put = ask("PUT", "/v1/keys/a");
+        assert_eq!(put.json()["code"].as_str(), code, "{name}: {value}");
+        let id = cluster_id(node);
+        assert_eq!(put.header("mmapd-cluster"), Some(&*id));
+        assert_eq!(put.header("mmapd-restored-from"), (id == third_id).then_some(&*predecessors));
+        assert_eq!(node.client().list("").expect("a listing").is_empty(), code.is_some());
+        node.client().delete("a").expect("a response");
+        if code.is_some() {
+            assert_eq!(ask("GET", "/v1/watch?prefix=").json()["code"].as_str(), code);
+        }
+    }
+}

@@ -6,7 +6,9 @@ pub mod accounts;
 pub mod answers;
 pub mod encoding;
 pub mod enrollment;
+pub mod events;
 pub mod exported;
+pub mod headers;
 pub mod health;
 #[cfg(feature = "moment")]
 pub mod moment;

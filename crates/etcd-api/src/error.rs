@@ -137,7 +137,7 @@ impl Status {
             E::QuotaExceeded { .. } | E::NoSpace(_) => NO_SPACE,
             E::OverQuota(_) => own(Code::ResourceExhausted),
             E::Damaged(_) => CORRUPT,
-            E::NotFound(_) => own(Code::NotFound),
+            E::NotFound(_) | E::NoRoute(_) => own(Code::NotFound),
             E::Conflict(_) | E::StillQueued | E::Unprocessable(_) | E::Beyond { .. } => {
                 own(Code::FailedPrecondition)
             }
@@ -147,6 +147,8 @@ impl Status {
             | E::TooSlow
             | E::PreconditionFailed { .. }
             | E::Fenced(_)
+            | E::OtherCluster(_)
+            | E::SupersededCluster
             | E::UnsupportedType { .. }
             | E::Encoded
             | E::Misdirected(_)

@@ -38,7 +38,11 @@ const SECONDS: [(&str, &str); 8] = [
         title = "mmapd",
         description = "A distributed, strongly consistent key-value store. Any node serves any request; \
          reads and writes are linearizable unless a request chooses weaker consistency; \
-         every failure says whether the write happened.",
+         every failure says whether the write happened.\n\n\
+         Responses under `/v1` name their cluster in `Mmapd-Cluster`, and a restored cluster's four \
+         latest predecessors in `Mmapd-Restored-From`. A request with `Mmapd-If-Cluster: ID` gets 412 \
+         `other-cluster` unless the cluster has that ID or was restored from it. A request with \
+         `Mmapd-Unless-Cluster: ID,ID` gets 412 `superseded-cluster` from those clusters.",
     ),
     security(()),
     servers((url = "/", description = "this node")),

@@ -19,8 +19,9 @@ pub enum ApiError {
     Forbidden(String),
     /// A browser sent the request for a page that may not do this, for the given reason.
     FromPage(&'static str),
-    /// There is no such route, member or lock.
+    /// There is no such member or lock.
     NotFound(String),
+    NoRoute(String),
     NoKey,
     NoLease(u64),
     LeaseExists(u64),
@@ -37,6 +38,10 @@ pub enum ApiError {
     },
     /// The lock that the fence names is not held with its token.
     Fenced(String),
+    /// The request is for the cluster with this ID, from which this one was not restored.
+    OtherCluster(String),
+    /// The client has seen a cluster that was restored from this one.
+    SupersededCluster,
     /// A key over the limit.
     KeyTooLarge {
         limit: u64,
@@ -136,6 +141,9 @@ impl ApiError {
     pub const ACCOUNTS_BEHIND: Self =
         Self::NoLeader("this node could not confirm the credentials in time; try another node");
 
+    pub const NOT_INITIALIZED: Self =
+        Self::NoLeader("this node has not received the cluster's state yet");
+
     pub fn shutting_down() -> Self {
         Self::Draining("this node is shutting down".into())
     }
@@ -146,10 +154,12 @@ impl ApiError {
             Self::BadRequest(_) => "bad-request",
             Self::Unauthenticated => "unauthenticated",
             Self::Forbidden(_) | Self::FromPage(_) => "forbidden",
-            Self::NotFound(_) | Self::NoKey | Self::NoLease(_) => "not-found",
+            Self::NotFound(_) | Self::NoRoute(_) | Self::NoKey | Self::NoLease(_) => "not-found",
             Self::MethodNotAllowed => "method-not-allowed",
             Self::TooSlow => "request-timeout",
             Self::PreconditionFailed { .. } | Self::Fenced(_) => "precondition-failed",
+            Self::OtherCluster(_) => "other-cluster",
+            Self::SupersededCluster => "superseded-cluster",
             Self::KeyTooLarge { .. }
             | Self::HeadTooLarge { .. }
             | Self::TooManyHeaders { .. }
@@ -189,6 +199,7 @@ impl ApiError {
             Self::LeaseExists(id) => format!("lease {id} already exists"),
             Self::BadRequest(detail)
             | Self::NotFound(detail)
+            | Self::NoRoute(detail)
             | Self::Misdirected(detail)
             | Self::Unprocessable(detail)
             | Self::NotTransferred(detail)
@@ -211,6 +222,13 @@ impl ApiError {
             Self::StillQueued => {
                 "the lock is still held; repeat the request to keep waiting".into()
             }
+            Self::OtherCluster(id) => format!(
+                "the request's revision, lease or fence came from cluster {id}, but this node \
+                 belongs to an unrelated cluster"
+            ),
+            Self::SupersededCluster => "the client has used a cluster that was restored from this \
+                                        one; correct its endpoints, or restart it to go back"
+                .into(),
             Self::TooSlow => "the body did not arrive in time".into(),
             Self::PreconditionFailed { current: Some(revision), has_weak_tag: false } => {
                 format!("the key is at revision {revision}")
@@ -290,6 +308,9 @@ impl ApiError {
             | Self::Forbidden(_)
             | Self::FromPage(_)
             | Self::NotFound(_)
+            | Self::NoRoute(_)
+            | Self::OtherCluster(_)
+            | Self::SupersededCluster
             | Self::NoKey
             | Self::NoLease(_)
             | Self::LeaseExists(_)

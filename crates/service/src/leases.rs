@@ -11,8 +11,25 @@ use super::lease_access::{self, Attachments};
 use super::reads::Reader;
 use super::writes::{Committed, WriteOptions, propose, typed};
 use credentials::auth::{Permission, Verb};
-use state::{Applied, Command, Granted, KeyRange, LeaseView, View};
+use state::{Applied, Command, Granted, KeyRange, LeaseView, Reason, View};
 use store::StoreError;
+
+/// How long [`key_state`] may delay a renewal's response while this replica catches up.
+const CATCH_UP: Duration = Duration::from_millis(100);
+
+/// What became of a key that was written with a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    Attached,
+    /// It exists with another lease, or with none.
+    Replaced,
+    /// A lease's end or a TTL removed it.
+    Expired,
+    /// A request deleted it.
+    Deleted,
+    /// It does not exist, and the history has no cause.
+    Missing,
+}
 
 /// With `id` 0 the cluster chooses the id.
 pub async fn grant(
@@ -33,6 +50,36 @@ pub async fn renew(
 ) -> Result<Committed<Vec<Option<u64>>>, ApiError> {
     let committed = propose(context, options, Command::KeepAlive { ids }).await?;
     typed!(committed, Applied::KeptAlive { ttls_ms } => ttls_ms)
+}
+
+/// The state of `key` after lease `id` was renewed at `revision`. `None`: the caller may neither
+/// write nor read the key, or this replica is behind. Neither may fail the renewal.
+///
+/// Write permission is enough, because a write also reveals whether the key existed.
+pub async fn key_state(
+    context: &RequestContext,
+    id: u64,
+    key: &[u8],
+    revision: u64,
+) -> Option<KeyState> {
+    if !context.handle.reached(revision, CATCH_UP).await {
+        return None;
+    }
+    let view = context.handle.local_view().ok()?;
+    // The accounts are now at least as new as the view.
+    let may = |verb| context.has(&Permission::new(verb, KeyRange::key(key)));
+    if !may(Verb::Write) && !may(Verb::Read) {
+        return None;
+    }
+    Some(match view.get(key).ok()? {
+        Some(record) if record.lease == id => KeyState::Attached,
+        Some(_) => KeyState::Replaced,
+        None => match view.last_cause(key, view.revision()).ok()? {
+            Some((Reason::Lease | Reason::Ttl, _)) => KeyState::Expired,
+            Some((Reason::Request, _)) => KeyState::Deleted,
+            None => KeyState::Missing,
+        },
+    })
 }
 
 /// Revokes a lease and deletes its keys.

@@ -36,6 +36,16 @@ impl NodeInfo<'_> {
         self.0.cluster_id()
     }
 
+    /// The IDs of the clusters from which this one was restored, newest first. `None` while this
+    /// node cannot read the cluster's state.
+    pub fn restored_from(self) -> Option<Vec<String>> {
+        if !self.0.is_initialized() {
+            return None;
+        }
+        let ancestors = self.0.local_view().ok()?.ancestors().ok()?;
+        Some(ancestors.iter().map(|it| format!("{:032x}", it.cluster)).collect())
+    }
+
     #[inline]
     pub fn short_cluster_id(self) -> u64 {
         self.0.short_cluster_id()

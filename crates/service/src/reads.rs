@@ -146,7 +146,7 @@ impl Reader {
     /// The newest local state, for a request that continues after its first view.
     pub fn newest_view(&self, context: &RequestContext) -> Result<View, ApiError> {
         if !context.handle.is_initialized() {
-            return Err(ApiError::NoLeader("this node has not received the cluster's state yet"));
+            return Err(ApiError::NOT_INITIALIZED);
         }
         let view = context.handle.local_view()?;
         self.check(context)?;

@@ -272,8 +272,8 @@ impl Player {
         let given = reply.header("request-id").unwrap_or_default();
         let id = if given.starts_with(&made_up) { given } else { "\0" };
         writeln!(self.out, "< {}", reply.line).expect("a string grows");
-        // On every answer.
-        let usual = ["date", "cross-origin-resource-policy"];
+        // On nearly every response.
+        let usual = ["date", "cross-origin-resource-policy", "mmapd-cluster"];
         let headers = reply.headers.iter().filter(|(name, _)| !usual.contains(&name.as_str()));
         // A problem has the id within, and a lock its age.
         let length_varies = (id != "\0" && reply.status() >= 400)

@@ -35,6 +35,10 @@ pub struct Problem {
     pub status: u16,
     /// The error code. It is a stable part of the API.
     pub code: Cow<'static, str>,
+    /// Tells errors with the same code apart. For `not-found`: `key`, `lease`, `route` or `other`.
+    /// For `precondition-failed`: `condition` or `fence`. Later versions may add values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Cow<'static, str>>,
     /// An explanation of this occurrence.
     #[serde(default)]
     #[cfg_attr(feature = "schema", schema(required = true))]

@@ -20,6 +20,7 @@ use futures_util::FutureExt as _;
 use tracing::Instrument;
 
 use super::access_log::RequestLog;
+use super::cluster::ClusterHeaders;
 use super::policy::{Audience, Policy};
 use super::problem::{HttpError, ToProblem, name_unreachable, write_problem};
 use super::{activity, authenticate, numbered};
@@ -91,6 +92,7 @@ struct Route {
     policy: Policy,
     protocol: Protocol,
     node_id: HeaderValue,
+    cluster: ClusterHeaders,
 }
 
 impl RouteLayer {
@@ -160,7 +162,9 @@ impl RouteLayer {
     ) -> Self {
         let name = name.into();
         let node_id = context.node().id().into();
-        Self(Arc::new(Route { context: context.clone(), name, series, policy, protocol, node_id }))
+        let cluster = ClusterHeaders::new(context);
+        let context = context.clone();
+        Self(Arc::new(Route { context, name, series, policy, protocol, node_id, cluster }))
     }
 }
 
@@ -175,7 +179,7 @@ struct Exchange {
     route: Arc<Route>,
     id: HeaderValue,
     log: RequestLog,
-    /// The response names the node and the revision.
+    /// The response names the cluster, the node and the revision.
     learns_revision: bool,
     /// `None`: its caller is not known.
     origin: Option<Arc<Origin>>,
@@ -244,6 +248,10 @@ impl Exchange {
             self.route
                 .take_permit(request, origin, arrival)
                 .map_err(|error| Box::new(HttpError(error).into_response()))?;
+        }
+        if self.learns_revision {
+            let checked = self.route.cluster.check(&self.route.context, request.headers());
+            checked.map_err(|error| Box::new(HttpError(error).into_response()))?;
         }
         Ok(Admission::Admitted)
     }
@@ -477,13 +485,17 @@ impl Route {
         Ok(())
     }
 
-    /// Names the node, its term and the revision: the one that was `viewed`, or else the newest.
+    /// Names the cluster, the node, its term, and the `viewed` or else the newest revision.
     fn add_node_headers(&self, viewed: Option<u64>, headers: &mut HeaderMap) {
         let node = self.context.node();
         let revision = viewed.unwrap_or_else(|| node.known_revision());
         headers.entry(NODE).or_insert_with(|| self.node_id.clone());
         headers.entry(TERM).or_insert_with(|| node.term().into());
         headers.entry(REVISION).or_insert_with(|| revision.into());
+        // To a peer, the cluster's ID in a rejection means that its message was misdirected.
+        if self.policy.audience != Audience::Peers {
+            self.cluster.add_to(&self.context, headers);
+        }
     }
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod access_log;
 mod activity;
 pub mod authenticate;
 pub mod byte_range;
+mod cluster;
 pub mod counted_body;
 pub mod extract;
 pub mod json_body;

@@ -88,6 +88,6 @@ impl Policy {
             Port::Peer if !is_on_peer_port => "this is the peer port; use a client URL",
             Port::Shared | Port::Client | Port::Peer => return Ok(()),
         };
-        Err(ApiError::NotFound(why.into()))
+        Err(ApiError::NoRoute(why.into()))
     }
 }

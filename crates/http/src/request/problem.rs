@@ -34,7 +34,7 @@ impl ToProblem for ApiError {
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "Bad request"),
             Self::Unauthenticated => (StatusCode::UNAUTHORIZED, "Not authenticated"),
             Self::Forbidden(_) | Self::FromPage(_) => (StatusCode::FORBIDDEN, "Forbidden"),
-            Self::NotFound(_) | Self::NoKey | Self::NoLease(_) => {
+            Self::NotFound(_) | Self::NoRoute(_) | Self::NoKey | Self::NoLease(_) => {
                 (StatusCode::NOT_FOUND, "Not found")
             }
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "Method not allowed"),
@@ -42,6 +42,8 @@ impl ToProblem for ApiError {
             Self::PreconditionFailed { .. } | Self::Fenced(_) => {
                 (StatusCode::PRECONDITION_FAILED, "Precondition failed")
             }
+            Self::OtherCluster(_) => (StatusCode::PRECONDITION_FAILED, "Other cluster"),
+            Self::SupersededCluster => (StatusCode::PRECONDITION_FAILED, "Superseded cluster"),
             Self::KeyTooLarge { .. } => (StatusCode::URI_TOO_LONG, "Key too large"),
             Self::HeadTooLarge { .. } | Self::TooManyHeaders { .. } => {
                 (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "Headers too large")
@@ -94,6 +96,7 @@ impl ToProblem for ApiError {
             title: title.into(),
             status: status.as_u16(),
             code: code.into(),
+            reason: reason(self).map(Into::into),
             detail: self.detail(),
             outcome: self.outcome(),
             retryable: self.is_retryable(),
@@ -103,6 +106,20 @@ impl ToProblem for ApiError {
             current_etag,
             oldest_revision,
         }
+    }
+}
+
+/// See [`Problem::reason`].
+#[expect(clippy::wildcard_enum_match_arm, reason = "the code identifies all other errors")]
+fn reason(error: &ApiError) -> Option<&'static str> {
+    match error {
+        ApiError::NoKey => Some("key"),
+        ApiError::NoLease(_) => Some("lease"),
+        ApiError::NoRoute(_) => Some("route"),
+        ApiError::NotFound(_) => Some("other"),
+        ApiError::PreconditionFailed { .. } => Some("condition"),
+        ApiError::Fenced(_) => Some("fence"),
+        _ => None,
     }
 }
 
@@ -121,6 +138,9 @@ fn numbers(error: &ApiError) -> (Option<u64>, Option<u64>) {
         | ApiError::Forbidden(_)
         | ApiError::FromPage(_)
         | ApiError::NotFound(_)
+        | ApiError::NoRoute(_)
+        | ApiError::OtherCluster(_)
+        | ApiError::SupersededCluster
         | ApiError::NoKey
         | ApiError::NoLease(_)
         | ApiError::LeaseExists(_)

@@ -84,7 +84,7 @@ pub fn with_fallbacks(router: Router, context: &RequestContext) -> Router {
 }
 
 async fn no_route(method: Method, uri: Uri) -> Response {
-    unmatched(&method, ApiError::NotFound(format!("there is no route {}", uri.path())))
+    unmatched(&method, ApiError::NoRoute(format!("there is no route {}", uri.path())))
 }
 
 async fn no_method(method: Method) -> Response {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Request};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
 use super::pages::page_limit;
 use super::redirect::leader_redirect;
-use super::write::write_options;
+use super::write::{single, write_options};
 use crate::declared::{Declared, routes};
 use crate::routes::write::{FenceHeader, WriteHeaders, lease_ttl_ms};
 use api::answers::{
@@ -25,6 +25,7 @@ use mmapd_http::request::parameters::{Forwarding, NUMBER_MAX, Reading, parameter
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::{extract, json_body};
 use service::keys::Deletion;
+use service::leases::KeyState;
 use service::reads::long_read;
 use service::{ApiError, Committed, RequestContext, leases};
 use state::{Granted, LeaseView, View};
@@ -42,6 +43,7 @@ pub(crate) fn routes() -> Vec<Declared> {
 const BODY_MAX: u64 = 64 << 10;
 /// Most leases that one request can keep alive.
 const KEEPALIVE_MAX: u64 = 1000;
+const CHECK_KEY: HeaderName = HeaderName::from_static(api::headers::CHECK_KEY);
 
 pub(crate) fn lease_made(granted: Granted) -> LeaseMade {
     LeaseMade { id: granted.id, id_text: id_text(granted.id), ttl: format_ms(granted.ttl_ms) }
@@ -211,15 +213,19 @@ pub(crate) async fn look(
 /// Keep a lease alive
 ///
 /// The lease lasts for another `ttl` from now on. Any node accepts the request.
+///
+/// A lock's holder sends `Mmapd-Fence` to learn of its eviction. A key's owner sends
+/// `Mmapd-Check-Key` to learn of the key's loss. Neither counts towards a rate quota.
 #[utoipa::path(
     post, path = "/v1/leases/{id}/keepalive", operation_id = "keepLeaseAlive", tag = "leases",
     params(
         ("id" = u64, Path, description = "the lease", example = 17),
         Forwarding,
         FenceHeader,
+        ("Mmapd-Check-Key" = Option<String>, Header, description = "a percent-encoded key whose state the response reports"),
     ),
     responses(
-        (status = 200, body = LeaseMade, description = "the lease was renewed"),
+        (status = 200, body = LeaseMade, description = "the lease was renewed", headers(("Mmapd-Key-State" = String, description = "the key in `Mmapd-Check-Key` is `attached` to this lease, was `replaced` by a write without this lease, has `expired` with a lease or TTL, was `deleted` by a request, or is `missing` without a cause in the history. Absent if the caller may neither write nor read the key, or if this node is behind"))),
         (status = 404, description = "`not-found`: there is no such lease"),
         (status = 422, description = "`unprocessable`: the `Idempotency-Key` was used for another request"),
     ),
@@ -238,9 +244,34 @@ pub(crate) async fn keep_one(
         return Ok(redirect);
     }
     let options = write_options(&head.headers, timeout)?;
-    let ttls_ms = leases::renew(&context, options, vec![id]).await?.result;
-    let ttl_ms = ttls_ms.first().copied().flatten().ok_or(ApiError::NoLease(id))?;
-    Ok(Json(lease_made(Granted { id, ttl_ms })).into_response())
+    let key = key_to_check(&head.headers)?;
+    let Committed { result, receipt, .. } = leases::renew(&context, options, vec![id]).await?;
+    let ttl_ms = result.first().copied().flatten().ok_or(ApiError::NoLease(id))?;
+    let state = match key {
+        Some(key) => leases::key_state(&context, id, &key, receipt.revision).await,
+        None => None,
+    };
+    let header = state.map(|state| [(api::headers::KEY_STATE, state_name(state))]);
+    Ok((header, Json(lease_made(Granted { id, ttl_ms }))).into_response())
+}
+
+fn key_to_check(headers: &HeaderMap) -> Result<Option<Vec<u8>>, ApiError> {
+    let Some(value) = single(headers, &CHECK_KEY)? else { return Ok(None) };
+    let invalid = |why: &str| ApiError::BadRequest(format!("header {CHECK_KEY}: {why}"));
+    let text = str::from_utf8(value).map_err(|_| invalid("expected a percent-encoded key"))?;
+    let key = extract::percent_decode(text, false).map_err(|error| invalid(&error.detail()))?;
+    extract::check_key(&key).map_err(|error| invalid(&error.detail()))?;
+    Ok(Some(key.into_owned()))
+}
+
+fn state_name(state: KeyState) -> &'static str {
+    match state {
+        KeyState::Attached => "attached",
+        KeyState::Replaced => "replaced",
+        KeyState::Expired => "expired",
+        KeyState::Deleted => "deleted",
+        KeyState::Missing => "missing",
+    }
 }
 
 /// Keep many leases alive

@@ -84,7 +84,10 @@ pub(crate) fn fence(headers: &HeaderMap) -> Result<Option<Fence>, ApiError> {
     Ok(Some(Fence { name: name.into_owned().into(), token }))
 }
 
-fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a [u8]>, ApiError> {
+pub(super) fn single<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> Result<Option<&'a [u8]>, ApiError> {
     let mut values = headers.get_all(name).iter();
     let first = values.next().map(HeaderValue::as_bytes);
     if values.next().is_some() {

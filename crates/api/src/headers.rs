@@ -1,0 +1,14 @@
+//! The names of the headers that identify a cluster and check a lease's key.
+
+/// In a response: the cluster's ID, as 32 hexadecimal digits.
+pub const CLUSTER: &str = "mmapd-cluster";
+/// In a restored cluster's response: the IDs of its latest predecessors, newest first.
+pub const RESTORED_FROM: &str = "mmapd-restored-from";
+/// In a request: only this cluster, or one restored from it, may execute the request.
+pub const IF_CLUSTER: &str = "mmapd-if-cluster";
+/// In a request: none of these clusters may execute the request.
+pub const UNLESS_CLUSTER: &str = "mmapd-unless-cluster";
+/// In a renewal: a percent-encoded key whose state the response reports.
+pub const CHECK_KEY: &str = "mmapd-check-key";
+/// In the response to [`CHECK_KEY`]: `attached`, `replaced`, `expired`, `deleted` or `missing`.
+pub const KEY_STATE: &str = "mmapd-key-state";
