@@ -2,6 +2,7 @@
 
 mod apply;
 mod authors;
+mod events;
 mod formats;
 mod habits;
 mod help;
@@ -413,6 +414,10 @@ fn signals_that_end_lock_run_reach_its_command() {
     let cluster = Cluster::start(1, "");
     let ctl = Ctl::of(&cluster);
     let dir = tempfile::tempdir().expect("a folder");
+    // Under `nohup`, children would inherit an ignored SIGHUP. They do not inherit a handler.
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let hangup = tokio::signal::unix::SignalKind::hangup();
+    drop(runtime.block_on(async { tokio::signal::unix::signal(hangup) }).expect("a handler"));
     let all = [("HUP", Signal::HUP), ("QUIT", Signal::QUIT), ("INT", Signal::INT)];
     for (code, (name, signal)) in (20..).zip(all) {
         let script =

@@ -1,16 +1,23 @@
 //! `mmapctl apply`: makes a prefix match a directory.
 
 mod diff;
+mod filter;
 mod source;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Args;
 
 use super::plan::{self, Change, Plan};
-use super::{Common, Failure, Output, folder};
+use super::{Common, Failure, Output, folder, show};
 use client::Entry;
+use filter::Exclusions;
+use source::Source;
+
+/// How many ignored files the warning names.
+const NAMED_MAX: usize = 10;
 
 /// Make a prefix match a directory.
 #[derive(Args, Debug)]
@@ -27,13 +34,17 @@ pub struct Apply {
     #[arg(long)]
     check: bool,
     #[command(flatten)]
+    exclusions: Exclusions,
+    #[command(flatten)]
     options: plan::Apply,
 }
 
 impl Apply {
     pub(super) async fn run(mut self, common: &Common) -> Result<(), Failure> {
         let unchanged = |failure: Failure| failure.more("nothing was changed");
-        let mut files = source::read(&self.dir).map_err(unchanged)?;
+        let mut source = Source::read(&self.dir, &self.exclusions).map_err(unchanged)?;
+        warn_of_ignored(&source.ignored);
+        let mut files = std::mem::take(&mut source.files);
         if self.prune && files.is_empty() {
             return Err(Failure::other(format!(
                 "{} has no files, so --prune would delete every key; use `del --prefix` for that",
@@ -45,9 +56,13 @@ impl Apply {
         let mut deletes = Vec::new();
         let mut plan = Plan::default();
         for current in listing.map_err(Failure::of_read).map_err(unchanged)? {
-            match files.remove(current.key.get(self.prefix.len()..).unwrap_or_default()) {
+            let path = self.path_of(&current.key);
+            match files.remove(path) {
                 Some(value) if value == current.value && !expires(&current) => {}
                 Some(value) => puts.push((current.key.clone(), value, Some(current))),
+                None if source.is_excluded(path).map_err(unchanged)? => {
+                    plan.skipped.push((current.key, "excluded".into()));
+                }
                 None if self.prune => deletes.push(current),
                 None => plan.skipped.push((current.key, "no file; --prune deletes it".into())),
             }
@@ -56,11 +71,17 @@ impl Apply {
         puts.extend(files.into_iter().map(|(path, value)| (key_of(path), value, None)));
         puts.sort_by(|a, b| a.0.cmp(&b.0));
 
-        let diff = |old: &[u8], new: &[u8]| {
-            if common.output == Output::Table { diff::unified(old, new) } else { String::new() }
+        let mut diff = |key: &[u8], old: &[u8], new: &[u8]| {
+            if common.output != Output::Table {
+                String::new()
+            } else if source.is_secret(self.path_of(key)) {
+                "  not shown, because git ignores the file\n".into()
+            } else {
+                diff::unified(old, new)
+            }
         };
         for (key, value, current) in puts {
-            let mut detail = diff(current.as_ref().map_or(&[], |it| &it.value), &value);
+            let mut detail = diff(&key, current.as_ref().map_or(&[], |it| &it.value), &value);
             if common.output == Output::Table && current.as_ref().is_some_and(expires) {
                 detail += "  the key will no longer expire\n";
             }
@@ -69,7 +90,8 @@ impl Apply {
         }
         // If the plan needs several transactions, a renamed key is never missing.
         for current in deletes {
-            plan.steps.push(vec![Change::delete(&current).with_detail(diff(&current.value, &[]))]);
+            let detail = diff(&current.key, &current.value, &[]);
+            plan.steps.push(vec![Change::delete(&current).with_detail(detail)]);
         }
 
         let has_drift = !plan.steps.is_empty();
@@ -80,6 +102,24 @@ impl Apply {
         }
         Ok(())
     }
+
+    fn path_of<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        key.get(self.prefix.len()..).unwrap_or_default()
+    }
+}
+
+fn warn_of_ignored(paths: &BTreeSet<Vec<u8>>) {
+    if paths.is_empty() {
+        return;
+    }
+    let mut names: Vec<_> = paths.iter().take(NAMED_MAX).map(|path| show::text(path)).collect();
+    if paths.len() > NAMED_MAX {
+        names.push(format!("and {} more", paths.len() - NAMED_MAX));
+    }
+    show::aside(&format!(
+        "warning: including files that git ignores: {}; pass --gitignore to skip them",
+        names.join(", ")
+    ));
 }
 
 fn expires(entry: &Entry) -> bool {

@@ -1,5 +1,7 @@
 //! Signals that ask a command to stop, for commands that must clean up first.
 
+use std::process::Command;
+
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -12,7 +14,8 @@ use super::Failure;
 pub struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    hangup: unix::Signal,
+    /// `None` if the process was started to ignore it, as by `nohup`.
+    hangup: Option<unix::Signal>,
     quit: unix::Signal,
 }
 
@@ -23,10 +26,11 @@ impl Signals {
     /// The system refuses to install a handler.
     pub fn new() -> Result<Self, Failure> {
         let deaf = |error| Failure::other(format!("cannot install signal handlers: {error}"));
+        let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
         Ok(Self {
             interrupt: signal(SignalKind::interrupt()).map_err(deaf)?,
             terminate: signal(SignalKind::terminate()).map_err(deaf)?,
-            hangup: signal(SignalKind::hangup()).map_err(deaf)?,
+            hangup: hangup.transpose().map_err(deaf)?,
             quit: signal(SignalKind::quit()).map_err(deaf)?,
         })
     }
@@ -36,10 +40,22 @@ impl Signals {
         tokio::select! {
             _ = self.interrupt.recv() => Signal::INT,
             _ = self.terminate.recv() => Signal::TERM,
-            _ = self.hangup.recv() => Signal::HUP,
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => Signal::HUP,
             _ = self.quit.recv() => Signal::QUIT,
         }
     }
+}
+
+/// Whether SIGHUP is ignored. Calling `sigaction` would need `unsafe`.
+fn ignores_hangup() -> bool {
+    const HANGUP_BIT: u128 = 1;
+    let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
+        // macOS has no /proc, but a child inherits ignored signals.
+        let shell = Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status();
+        return shell.is_ok_and(|status| status.success());
+    };
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
+    u128::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & HANGUP_BIT != 0)
 }
 
 /// Runs `work` on a thread of its own, so that the caller can react to signals meanwhile. If the

@@ -2,9 +2,11 @@
 //!
 //! The directory is never updated while the command runs, so the command sees exactly one revision.
 
+mod layout;
 mod mirror;
+mod preview;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 use super::hold::RunningCommand;
 use super::signals::Signals;
 use super::{Common, Failure, folder, show};
-use client::{Cache, Client, Error};
+use client::{Cache, Client, Error, Snapshot};
 use mirror::Mirror;
 
 /// Changes have settled when none has arrived for this long.
@@ -41,12 +43,31 @@ pub struct SyncDirectory {
     /// Run this shell command after the files have changed.
     #[arg(long, value_name = "COMMAND")]
     exec: Option<OsString>,
+    /// Run this shell command on the new files in `$MMAPD_SYNC_DIR`; if it fails, change no file.
+    #[arg(long, value_name = "COMMAND")]
+    validate: Option<OsString>,
+    /// Delete the files even if the empty prefix is in another cluster than they came from.
+    #[arg(long)]
+    allow_empty: bool,
     /// Update the directory once, and exit.
     #[arg(long)]
     once: bool,
     /// The files' permissions in octal, such as 644 [default: 600, or those of the replaced file].
     #[arg(long, value_parser = parse_mode)]
     mode: Option<u32>,
+}
+
+/// How an attempt to update the directory ended.
+enum Update {
+    Done {
+        skipped: usize,
+    },
+    /// No file was changed. `--once` exits with `code`.
+    Withheld {
+        code: u8,
+        why: String,
+    },
+    Interrupted,
 }
 
 fn parse_mode(text: &str) -> Result<u32, &'static str> {
@@ -68,9 +89,28 @@ impl SyncDirectory {
             listed = keys.changed() => listed.is_ok(),
             _ = signals.next() => return Ok(()),
         };
+        let mut last_warning = String::new();
         while is_following {
             let Some(cache) = keys.borrow_and_update().clone() else { break };
-            mirror.update(&cache.snapshot(), common.output)?;
+            mirror.reopen()?;
+            match self.update(common, &cache.snapshot(), &mut mirror, &mut signals).await {
+                Ok(Update::Done { .. }) => last_warning.clear(),
+                Ok(Update::Withheld { why, .. }) => {
+                    if why != last_warning {
+                        show::aside(&why);
+                    }
+                    last_warning = why;
+                }
+                Ok(Update::Interrupted) => return Ok(()),
+                Err(failure) => {
+                    // A recursive removal reaches the directory itself last.
+                    sleep(QUIET).await;
+                    if mirror.is_displaced() {
+                        continue;
+                    }
+                    return Err(failure);
+                }
+            }
             match self.run_command(&mut mirror, &mut signals).await? {
                 None => return Ok(()),
                 Some(0) => {}
@@ -96,12 +136,60 @@ impl SyncDirectory {
             cache = client.cache(&self.prefix) => cache.map_err(Failure::of_read)?.snapshot(),
             _ = signals.next() => return Err(interrupted()),
         };
-        let skipped = mirror.update(&keys, common.output)?;
+        let skipped = match self.update(common, &keys, mirror, signals).await? {
+            Update::Done { skipped } => skipped,
+            Update::Withheld { code, why } => return Err(Failure::of_program(code, why)),
+            Update::Interrupted => return Err(interrupted()),
+        };
         match self.run_command(mirror, signals).await?.ok_or_else(interrupted)? {
             0 if skipped > 0 => Err(Failure::other("not all keys were written")),
             0 => Ok(()),
             code => Err(Failure::of_program(code, format!("the command exited with {code}"))),
         }
+    }
+
+    /// Updates the directory, unless the keys are another cluster's empty prefix or fail validation.
+    async fn update(
+        &self,
+        common: &Common,
+        keys: &Snapshot,
+        mirror: &mut Mirror,
+        signals: &mut Signals,
+    ) -> Result<Update, Failure> {
+        let layout = mirror.layout(keys);
+        if layout.files.is_empty() && !self.allow_empty && mirror.is_from_other_cluster(keys) {
+            let why = format!(
+                "keeping the files: they came from another cluster, and this one has nothing under \
+                 \"{}\"; check the endpoints, store the keys again with `apply`, or pass \
+                 --allow-empty to delete the files",
+                show::text(&self.prefix)
+            );
+            return Ok(Update::Withheld { code: 1, why });
+        }
+        if let Some(command) = &self.validate
+            && let Some(preview) = mirror.preview(&layout).transpose()
+        {
+            let preview = match preview {
+                Ok(preview) => preview,
+                Err(error) => {
+                    let why = format!("keeping the files: cannot write a temporary copy: {error}");
+                    return Ok(Update::Withheld { code: 1, why });
+                }
+            };
+            let variable = ("MMAPD_SYNC_DIR", preview.path().as_os_str());
+            let (code, is_stopping) = self.run_shell(command, Some(variable), signals).await?;
+            if is_stopping {
+                return Ok(Update::Interrupted);
+            }
+            if code != 0 {
+                let revision = keys.revision();
+                let why = format!(
+                    "keeping the files: --validate exited with {code} at revision {revision}"
+                );
+                return Ok(Update::Withheld { code, why });
+            }
+        }
+        Ok(Update::Done { skipped: mirror.update(layout, common.output)? })
     }
 
     /// Runs the command if it is due, and returns its exit code. `None`: a signal asked to stop.
@@ -110,10 +198,25 @@ impl SyncDirectory {
         mirror: &mut Mirror,
         signals: &mut Signals,
     ) -> Result<Option<u8>, Failure> {
-        let Some(command) = self.exec.clone().filter(|_| mirror.is_command_due()) else {
+        let Some(command) = self.exec.as_ref().filter(|_| mirror.is_command_due()) else {
             return Ok(Some(0));
         };
-        let mut job = RunningCommand::start(&["/bin/sh".into(), "-c".into(), command], None)?;
+        let (code, is_stopping) = self.run_shell(command, None, signals).await?;
+        if code == 0 {
+            mirror.command_succeeded()?;
+        }
+        Ok((!is_stopping).then_some(code))
+    }
+
+    /// Returns the command's exit code, and whether a signal asked to stop.
+    async fn run_shell(
+        &self,
+        command: &OsStr,
+        variable: Option<(&str, &OsStr)>,
+        signals: &mut Signals,
+    ) -> Result<(u8, bool), Failure> {
+        let shell = ["/bin/sh".into(), "-c".into(), command.into()];
+        let mut job = RunningCommand::start(&shell, variable)?;
         let mut is_stopping = false;
         let mut slow = interval_at(Instant::now() + SLOW, SLOW);
         let code = loop {
@@ -128,10 +231,7 @@ impl SyncDirectory {
                 }
             }
         };
-        if code == 0 {
-            mirror.command_succeeded()?;
-        }
-        Ok((!is_stopping).then_some(code))
+        Ok((code, is_stopping))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
@@ -41,6 +41,14 @@ impl Tree {
             // Network file systems may be unable to lock a directory.
             Ok(()) | Err(TryLockError::Error(_)) => Ok(Self { root, directory_mode }),
         }
+    }
+
+    /// Whether `root` still leads to this tree.
+    #[must_use]
+    pub fn is_at(&self, root: &Path) -> bool {
+        let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let own = self.root.metadata().map(id);
+        own.is_ok_and(|own| fs::metadata(root).is_ok_and(|found| id(found) == own))
     }
 
     /// Checks a path without looking at the file system.

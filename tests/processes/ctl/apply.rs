@@ -151,3 +151,53 @@ fn a_concurrent_write_is_kept_and_a_large_plan_is_split() {
     has(&text(&output.stderr), "not atomic");
     ctl.says(&apply(dir, &["--prune", "--check"]));
 }
+
+#[test]
+fn ignored_files_are_never_printed_and_excluded_keys_are_never_pruned() {
+    let cluster = Cluster::start(1, "");
+    let ctl = Ctl::of(&cluster);
+    let temporary = tempfile::tempdir().expect("a directory");
+    write(temporary.path(), ".gitignore", "*.toml\n");
+    let repository = &temporary.path().join("repository");
+    write(repository, ".git/info/exclude", "local\n");
+    write(repository, ".gitignore", "\u{feff}*.env\r\n/config/cache/\r\n");
+    let dir = &repository.join("config");
+    write(dir, "sub/.gitignore", "!public.env\n");
+    for path in [".env", "local", "cache/a"] {
+        write(dir, path, "SECRET");
+    }
+    for path in ["app.toml", "sub/public.env", "docs/a", "#draft#"] {
+        write(dir, path, "plain");
+    }
+    let exclude =
+        ["--gitignore", "--exclude=./docs/", "--exclude=.git*", "--exclude=#*", "--prune"];
+    symlink("nowhere", dir.join("broken.env")).expect("a link");
+    ctl.says(&apply(dir, &exclude));
+    assert_eq!(ctl.says(&["ls", "-o=raw"]), "app/app.toml\napp/sub/public.env\n");
+    fs::remove_file(dir.join("broken.env")).expect("a link");
+
+    symlink(".env", dir.join("alias")).expect("a link");
+    has(&ctl.fails(&apply(dir, &exclude)).1, "alias: git ignores");
+    has(&ctl.fails(&apply(&dir.join("cache"), &exclude)).1, "cache: git ignores");
+    ctl.says(&["put", "app/old.env", "SECRET"]);
+    let all = ctl.run(&apply(dir, &["--prune"]));
+    has(&text(&all.stderr), "git ignores: .env, alias, cache/a, local; pass --gitignore");
+    has(&text(&all.stdout), "+plain");
+    assert!(!text(&all.stdout).contains("SECRET"), "{all:?}");
+    assert_eq!(ctl.says(&["get", "app/.env"]), "SECRET");
+
+    fs::remove_file(dir.join("alias")).expect("a link");
+    for odd in ["app//absolute", "app/../up", "app/"] {
+        ctl.says(&["put", odd, "x"]);
+    }
+    let pruned = ctl.says(&apply(dir, &exclude));
+    has(&pruned, "skip app/docs/a (excluded)");
+    has(&pruned, "6 skipped; 0 created, 0 overwritten, 4 deleted");
+    assert_eq!(ctl.fails(&apply(dir, &["--exclude=[a"])).0, USAGE);
+    has(&ctl.fails(&apply(dir, &["--exclude=*", "--prune"])).1, "has no files");
+    write(repository, ".gitignore", b"# caf\xe9\n*.env\n");
+    has(&ctl.says(&apply(dir, &exclude)), "skip app/.env (excluded)");
+    write(repository, ".gitignore", "[z-a]");
+    has(&ctl.fails(&apply(dir, &exclude)).1, ".gitignore: line 1");
+    ctl.says(&apply(dir, &[]));
+}

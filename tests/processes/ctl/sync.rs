@@ -64,7 +64,11 @@ impl Site {
 
     /// Runs `sync --once` after a shell command that changes the process's limits.
     fn once_after(&self, setup: &str, options: &[&str]) -> Output {
-        let sync = self.ctl.command(&["sync", "app", "out", "--once"]);
+        self.sync_after(setup).arg("--once").args(options).output().expect("it runs")
+    }
+
+    fn sync_after(&self, setup: &str) -> Command {
+        let sync = self.ctl.command(&["sync", "app", "out"]);
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(format!("{setup}; exec \"$0\" \"$@\"")).arg(sync.get_program());
         for (name, value) in sync.get_envs() {
@@ -73,7 +77,8 @@ impl Site {
                 None => shell.env_remove(name),
             };
         }
-        shell.args(sync.get_args()).args(options).current_dir(&self.dir).output().expect("it runs")
+        shell.args(sync.get_args()).current_dir(&self.dir);
+        shell
     }
 
     fn synced(&self, options: &[&str]) -> String {
@@ -96,6 +101,16 @@ impl Site {
             self.read(path).filter(|it| it.ends_with(end))
         });
     }
+}
+
+/// Replaces a single node with an empty, unrelated cluster at the same address.
+fn reinstall(cluster: &mut Cluster) {
+    cluster.nodes[0].kill();
+    let dir = &cluster.nodes[0].dir;
+    let settings = fs::read(dir.join("node.toml")).expect("a file");
+    fs::remove_dir_all(dir).expect("a directory");
+    write(dir, "node.toml", settings);
+    cluster.start_all();
 }
 
 #[test]
@@ -291,13 +306,87 @@ fn it_follows_a_cluster_that_was_set_up_anew() {
     // The watch resumes without noticing an outage.
     let pid = Pid::from_child(&daemon.0);
     kill_process(pid, Signal::STOP).expect("a child of ours");
-    cluster.nodes[0].kill();
-    let dir = &cluster.nodes[0].dir;
-    let settings = fs::read(dir.join("node.toml")).expect("a file");
-    fs::remove_dir_all(dir).expect("a directory");
-    write(dir, "node.toml", settings);
-    cluster.start_all();
+    reinstall(&mut cluster);
     site.put("a", "new");
     kill_process(pid, Signal::CONT).expect("a child of ours");
     site.wait_for("out/a", "new");
+}
+
+#[test]
+fn files_survive_an_unrelated_empty_cluster() {
+    let mut cluster = Cluster::start(1, "");
+    let site = Site::of(&cluster);
+    site.put("a", "1");
+    let daemon = site.start("echo run >>runs");
+    site.wait_for("runs", "run\n");
+    reinstall(&mut cluster);
+    site.wait_for("log", "--allow-empty to delete the files\n");
+    drop(daemon);
+    // The revision no longer reveals the new cluster.
+    for _ in 0..5 {
+        site.ctl.says(&["put", "other", "x"]);
+    }
+    assert_eq!(site.once(&[]).status.code(), FAILURE);
+    assert_eq!(site.read("out/a").as_deref(), Some("1"));
+    assert_eq!(site.read("runs").as_deref(), Some("run\n"));
+    has(&site.synced(&["--allow-empty"]), "1 deleted");
+
+    site.put("b", "2");
+    site.synced(&[]);
+    site.ctl.says(&["del", "app/b"]);
+    has(&site.synced(&[]), "1 deleted");
+}
+
+#[test]
+fn a_live_file_survives_a_key_below_it_a_hangup_and_the_loss_of_its_directory() {
+    let cluster = Cluster::start(1, "");
+    let site = Site::of(&cluster);
+    site.put("a", "1");
+    site.synced(&[]);
+    site.put("a/old", "copy");
+    has(&text(&site.once(&[]).stderr), "skipping key \"app/a/old\"");
+    let mut sync = site.sync_after("trap '' HUP; exec >log 2>&1");
+    let daemon =
+        Daemon(sync.arg("--exec=cat out/a >>runs; rm -rf $(cat doomed)").spawn().expect("it runs"));
+    site.wait_for("log", "1 skipped\n");
+    kill_process(Pid::from_child(&daemon.0), Signal::HUP).expect("a child of ours");
+    fs::rename(site.path("out"), site.path("moved")).expect("a directory");
+    // The command removes the directory before its success is recorded there.
+    write(site.dir.path(), "doomed", "out doomed");
+    site.put("a", "2");
+    wait("the directory is removed", || site.read("doomed").is_none().then_some(()));
+    site.put("a", "3");
+    site.wait_for("runs", "23");
+    assert_eq!(site.read("moved/a").as_deref(), Some("1"));
+    site.ctl.says(&["del", "app/a"]);
+    site.wait_for("out/a/old", "copy");
+}
+
+#[test]
+fn validation_sees_the_next_state_before_any_file_changes() {
+    let cluster = Cluster::start(1, "");
+    let site = Site::of(&cluster);
+    write(site.dir.path(), "out/sub/foreign", "foreign ");
+    for key in ["a", "same", "sub/gone"] {
+        site.put(key, "good ");
+    }
+    site.synced(&[]);
+    site.synced(&["--validate=false"]);
+    site.put("a", "bad ");
+    site.ctl.says(&["del", "app/sub/gone"]);
+    let validate = "--validate=d=$MMAPD_SYNC_DIR; printf %s $d >preview; \
+                    cat $d/a $d/same $d/sub/* >seen; grep -q good $d/a || exit 9";
+    let options = [validate, "--exec=cat out/a >>runs"];
+    assert_eq!(site.once(&options).status.code(), Some(9));
+    assert_eq!(site.read("seen").as_deref(), Some("bad good foreign "));
+    assert!(!site.path(&site.read("preview").expect("a path")).exists());
+
+    let _daemon = Daemon(site.sync_after("exec >log 2>&1").args(options).spawn().expect("it runs"));
+    wait("a warning", || site.read("log").filter(|it| it.contains("--validate exited with 9")));
+    assert_eq!(site.read("out/a").as_deref(), Some("good "));
+    assert_eq!(site.names("out/sub"), ["foreign", "gone"]);
+    assert_eq!(site.read("runs"), None);
+    site.put("a", "good again");
+    site.wait_for("runs", "good again");
+    assert_eq!(site.names("out/sub"), ["foreign"]);
 }

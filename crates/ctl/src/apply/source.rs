@@ -1,7 +1,8 @@
 //! Reads the directory of `apply`. Anything that cannot be read is an error, because `--prune` would
 //! take it for a deleted file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -9,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::filter::{Exclusions, Filter};
 use crate::folder::{VALUE_MAX, is_reserved};
 use crate::{Failure, show};
 
@@ -16,24 +18,43 @@ use crate::{Failure, show};
 /// The visible names are links through it, and all of Kubernetes' own names begin with `..`.
 const VOLUME_DATA: &str = "..data";
 
-/// The content of each file, by its path below the directory.
-pub(super) type Files = BTreeMap<Vec<u8>, Bytes>;
-
-pub(super) fn read(dir: &Path) -> Result<Files, Failure> {
-    let root = dir.canonicalize().map_err(|error| failure(dir, &error))?;
-    let mut walk = Walk { ancestors: vec![root.clone()], root, files: Files::new() };
-    walk.directory(dir, b"")?;
-    Ok(walk.files)
-}
-
-struct Walk {
+pub(super) struct Source {
+    /// The content of each file, by its path below the directory.
+    pub(super) files: BTreeMap<Vec<u8>, Bytes>,
+    /// The `files` that git ignores, or that are links to such files.
+    pub(super) ignored: BTreeSet<Vec<u8>>,
+    filter: Filter,
     root: PathBuf,
     /// The real paths of the directories that are being read.
     ancestors: Vec<PathBuf>,
-    files: Files,
 }
 
-impl Walk {
+impl Source {
+    pub(super) fn read(dir: &Path, exclusions: &Exclusions) -> Result<Self, Failure> {
+        let root = dir.canonicalize().map_err(|error| failure(dir, &error))?;
+        let mut source = Self {
+            files: BTreeMap::new(),
+            ignored: BTreeSet::new(),
+            filter: Filter::new(&root, exclusions)?,
+            ancestors: vec![root.clone()],
+            root,
+        };
+        source.reject_ignored(Path::new(""), true).map_err(|error| failure(dir, &error))?;
+        source.directory(dir, b"")?;
+        Ok(source)
+    }
+
+    /// Whether a key is excluded. `path` is its name without the prefix.
+    pub(super) fn is_excluded(&mut self, path: &[u8]) -> Result<bool, Failure> {
+        let is_excluded = self.filter.is_excluded(as_path(path), path.ends_with(b"/"));
+        is_excluded.map_err(|error| failure(as_path(path), &error))
+    }
+
+    /// Whether a key's values must not be printed, even if its file is gone.
+    pub(super) fn is_secret(&mut self, path: &[u8]) -> bool {
+        self.ignored.contains(path) || self.filter.is_ignored(as_path(path), false).unwrap_or(true)
+    }
+
     fn directory(&mut self, dir: &Path, prefix: &[u8]) -> Result<(), Failure> {
         let volume_version = || fs::read_link(dir.join(VOLUME_DATA)).ok();
         let version = volume_version();
@@ -45,19 +66,39 @@ impl Walk {
             }
             let path = dir.join(&name);
             let key = [prefix, name.as_bytes()].concat();
-            let real = self.resolve(&path).map_err(|error| failure(&path, &error))?;
-            if real.is_dir() {
+            let failed = |error| failure(&path, &error);
+            let is_dir = path.is_dir();
+            if self.filter.is_excluded(as_path(&key), is_dir).map_err(failed)? {
+                continue;
+            }
+            let real = self.resolve(&path).map_err(failed)?;
+            let target = real.strip_prefix(&self.root).unwrap_or(&real);
+            self.reject_ignored(target, is_dir).map_err(failed)?;
+            if is_dir {
                 self.ancestors.push(real);
                 self.directory(&path, &[&key[..], b"/"].concat())?;
                 self.ancestors.pop();
             } else {
-                self.files.insert(key, content(&real).map_err(|error| failure(&path, &error))?);
+                if self.is_secret(&key) || self.is_secret(target.as_os_str().as_bytes()) {
+                    self.ignored.insert(key.clone());
+                }
+                self.files.insert(key, content(&real).map_err(failed)?);
             }
         }
         if volume_version() != version {
             return Err(failure(
                 dir,
                 &io::Error::other("the volume was updated while it was read"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// With `--gitignore`, neither the directory itself nor a link's target may be ignored.
+    fn reject_ignored(&mut self, target: &Path, is_dir: bool) -> io::Result<()> {
+        if self.filter.excludes_ignored() && self.filter.is_ignored(target, is_dir)? {
+            return Err(io::Error::other(
+                "git ignores what this path leads to; use --exclude, or omit --gitignore",
             ));
         }
         Ok(())
@@ -75,6 +116,10 @@ impl Walk {
         }
         Ok(real)
     }
+}
+
+fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
 }
 
 fn content(path: &Path) -> io::Result<Bytes> {

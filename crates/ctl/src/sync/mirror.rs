@@ -12,10 +12,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use tempfile::TempDir;
 
-use crate::folder::{MANIFEST, VALUE_MAX, is_reserved};
+use super::layout::Layout;
+use super::preview;
+use crate::folder::{MANIFEST, VALUE_MAX};
 use crate::{Failure, Output, show};
-use client::{Entry, Snapshot};
+use client::Snapshot;
 use files::Tree;
 
 const PRIVATE: u32 = 0o600;
@@ -23,6 +26,11 @@ const PRIVATE: u32 = 0o600;
 #[derive(Clone, Default, PartialEq, Deserialize, Serialize)]
 struct Manifest {
     prefix: String,
+    /// The cluster that the files came from.
+    cluster: Option<String>,
+    /// The revision of their newest key.
+    #[serde(default)]
+    revision: u64,
     /// The SHA-256 of each file. During an update, a file has its old one or its new one.
     files: BTreeMap<String, BTreeSet<String>>,
     directories: BTreeSet<String>,
@@ -94,30 +102,73 @@ impl Mirror {
 
     pub(super) fn command_succeeded(&mut self) -> Result<(), Failure> {
         self.manifest.is_command_due = false;
-        self.save()
+        self.save().or_else(|failure| if self.is_displaced() { Ok(()) } else { Err(failure) })
     }
 
-    /// Makes the directory equal to `keys`, and prints the changes. Returns how many keys it skipped.
-    pub(super) fn update(&mut self, keys: &Snapshot, output: Output) -> Result<usize, Failure> {
-        let was_due = self.manifest.is_command_due;
-        let mut report = Report::default();
-        let mut wanted = BTreeMap::new();
-        for Entry { key, value, .. } in keys.entries() {
-            // Consul's exports mark folders in this way.
-            if key.ends_with(b"/") && value.is_empty() {
-                continue;
+    /// Whether the directory was moved, removed or replaced.
+    pub(super) fn is_displaced(&self) -> bool {
+        !self.tree.is_at(&self.dir)
+    }
+
+    /// Follows the directory's path, and notices a removed manifest.
+    pub(super) fn reopen(&mut self) -> Result<(), Failure> {
+        if self.is_displaced() {
+            show::aside(&format!("{} was moved or removed; writing it again", self.dir.display()));
+            let new = Self::open(&self.dir, &self.prefix, self.mode, self.has_command)?;
+            let old = std::mem::replace(self, new).manifest;
+            if self.manifest.files.is_empty() {
+                // The same files stay live.
+                self.manifest = Manifest { directories: BTreeSet::new(), ..old };
             }
-            match path_of(key, self.prefix.len()) {
-                Ok(path) => _ = wanted.insert(path, &value[..]),
-                Err(error) => _ = report.skipped.insert((key.clone(), error.to_string())),
-            }
+        } else if matches!(self.tree.open(MANIFEST), Ok(None)) {
+            self.saved = Manifest { prefix: self.manifest.prefix.clone(), ..Manifest::default() };
         }
-        // If a key is also the folder of other keys, the folder wins.
-        let paths: Vec<_> = wanted.keys().copied().collect();
-        for folder in paths.iter().flat_map(|it| it.match_indices('/').map(|(end, _)| &it[..end])) {
-            if wanted.remove(folder).is_some() {
-                let why = "other keys need a directory with that name";
-                report.skipped.insert((self.key_of(folder), why.into()));
+        Ok(())
+    }
+
+    pub(super) fn layout<'a>(&self, keys: &'a Snapshot) -> Layout<'a> {
+        Layout::new(keys, &self.prefix, |path| {
+            self.manifest.files.contains_key(path) || matches!(self.tree.open(path), Ok(Some(_)))
+        })
+    }
+
+    /// Whether the files came from a cluster that is unrelated to that of `keys`.
+    pub(super) fn is_from_other_cluster(&self, keys: &Snapshot) -> bool {
+        let Manifest { files, cluster, revision, .. } = &self.manifest;
+        if files.is_empty() {
+            return false;
+        }
+        match keys.cluster().zip(cluster.as_ref().and_then(|id| id.parse().ok())) {
+            Some((new, old)) => !new.continues(&old),
+            // 0.4.0 names no cluster. But revisions only grow, and no key has revision 0.
+            None => keys.revision() < (*revision).max(1),
+        }
+    }
+
+    /// The directory as [`Self::update`] would leave it. `None` if no file would change.
+    pub(super) fn preview(&self, layout: &Layout<'_>) -> io::Result<Option<TempDir>> {
+        let stale = self.stale(&layout.files);
+        let differs = |(path, value): (&&str, &&[u8])| match self.inspect(path) {
+            Ok(found) => found.is_none_or(|(found, _)| found != digest(value)),
+            Err(error) => !is_about_path(&error),
+        };
+        if stale.is_empty() && !layout.files.iter().any(differs) {
+            return Ok(None);
+        }
+        let mode_of =
+            |path: &str| self.mode.or_else(|| Some(self.inspect(path).ok()??.1)).unwrap_or(PRIVATE);
+        preview::create(&self.dir, &layout.files, &stale, mode_of).map(Some)
+    }
+
+    /// Makes the directory equal to `layout`, and prints the changes. Returns how many keys it skipped.
+    pub(super) fn update(&mut self, layout: Layout<'_>, output: Output) -> Result<usize, Failure> {
+        let Layout { keys, files: wanted, skipped } = layout;
+        let was_due = self.manifest.is_command_due;
+        let mut report = Report { skipped, ..Report::default() };
+        if let Some(newest) = keys.entries().map(|entry| entry.mod_revision).max() {
+            self.manifest.revision = newest;
+            if let Some(cluster) = keys.cluster() {
+                self.manifest.cluster = Some(cluster.to_string());
             }
         }
         // Deletions come first, because a file may take a directory's name, or the reverse.
@@ -137,13 +188,18 @@ impl Mirror {
         Ok(self.skipped.insert(report.skipped).len())
     }
 
+    /// The written files whose keys are gone.
+    fn stale(&self, wanted: &BTreeMap<&str, &[u8]>) -> Vec<String> {
+        let paths = self.manifest.files.keys().filter(|path| !wanted.contains_key(path.as_str()));
+        paths.cloned().collect()
+    }
+
     fn delete_others(
         &mut self,
         wanted: &BTreeMap<&str, &[u8]>,
         report: &mut Report,
     ) -> Result<(), Failure> {
-        let paths = self.manifest.files.keys().filter(|path| !wanted.contains_key(path.as_str()));
-        let stale: Vec<String> = paths.cloned().collect();
+        let stale = self.stale(wanted);
         if stale.is_empty() {
             return Ok(());
         }
@@ -283,17 +339,6 @@ impl Report {
 fn load(tree: &Tree) -> io::Result<Option<Manifest>> {
     let Some(file) = tree.open(MANIFEST)? else { return Ok(None) };
     Ok(Some(serde_json::from_reader(io::BufReader::new(file))?))
-}
-
-/// The path of a key's file.
-fn path_of(key: &[u8], prefix_len: usize) -> io::Result<&str> {
-    let path = str::from_utf8(key.get(prefix_len..).unwrap_or_default());
-    let path = path.map_err(|_| io::Error::other("the name is not UTF-8"))?;
-    Tree::check(path)?;
-    if path.split('/').any(|name| is_reserved(name.as_bytes())) {
-        return Err(io::Error::other(format!("the names .git and {MANIFEST} are reserved")));
-    }
-    Ok(path)
 }
 
 fn is_about_path(error: &io::Error) -> bool {

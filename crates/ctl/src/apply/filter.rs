@@ -1,0 +1,86 @@
+//! Decides which paths `apply` leaves alone, and which ones git ignores.
+//!
+//! Paths are relative to the directory, and need not exist: the same rules protect keys from
+//! `--prune`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use ignore::{IncrementalIgnore, WalkBuilder};
+
+use crate::{Failure, show};
+
+#[derive(Args, Debug)]
+#[group(skip)]
+pub(super) struct Exclusions {
+    /// Skip files and keys that match this .gitignore pattern; can be repeated.
+    #[arg(long, value_name = "PATTERN")]
+    exclude: Vec<String>,
+    /// Skip files and keys that match git's ignore rules.
+    #[arg(long)]
+    gitignore: bool,
+}
+
+pub(super) struct Filter {
+    patterns: Gitignore,
+    /// The rules of the whole working tree, or of the directory if it is not in one.
+    git: IncrementalIgnore,
+    /// The directory's path in the working tree.
+    base: PathBuf,
+    excludes_ignored: bool,
+}
+
+impl Filter {
+    /// `root` is the directory's real path.
+    pub(super) fn new(root: &Path, options: &Exclusions) -> Result<Self, Failure> {
+        let invalid = |error: ignore::Error| {
+            Failure::usage(format!("--exclude: {}", show::text(error.to_string().as_bytes())))
+        };
+        let mut patterns = GitignoreBuilder::new(".");
+        patterns.allow_unclosed_class(false);
+        for pattern in &options.exclude {
+            // In git's syntax, `./a` matches nothing, and `#a` is a comment.
+            let line = match pattern.strip_prefix("./") {
+                Some(rest) => format!("/{rest}"),
+                None if pattern.starts_with('#') => format!("\\{pattern}"),
+                None => pattern.clone(),
+            };
+            patterns.add_line(None, &line).map_err(invalid)?;
+        }
+        let repository = root.ancestors().find(|dir| dir.join(".git").exists());
+        let top = repository.unwrap_or(root);
+        let mut git = WalkBuilder::new(top);
+        git.current_dir(top).hidden(false).ignore(false).parents(false);
+        git.require_git(repository.is_some());
+        Ok(Self {
+            patterns: patterns.build().map_err(invalid)?,
+            git: git.build_matchers().pop().expect("one matcher for each root"),
+            base: root.iter().skip(top.iter().count()).collect(),
+            excludes_ignored: options.gitignore,
+        })
+    }
+
+    pub(super) fn excludes_ignored(&self) -> bool {
+        self.excludes_ignored
+    }
+
+    pub(super) fn is_excluded(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
+        let mut parents = path.ancestors().skip(1).filter(|it| it.file_name().is_some());
+        Ok(self.patterns.matched(path, is_dir).is_ignore()
+            || parents.any(|parent| self.patterns.matched(parent, true).is_ignore())
+            || (self.excludes_ignored && self.is_ignored(path, is_dir)?))
+    }
+
+    /// Whether git's rules match. An invalid rule is an error only with `--gitignore`.
+    pub(super) fn is_ignored(&mut self, path: &Path, is_dir: bool) -> io::Result<bool> {
+        let path: PathBuf = self.base.iter().chain(path).collect();
+        match self.git.matched_with_errors(path, is_dir) {
+            (_, Some(error)) if self.excludes_ignored => {
+                Err(io::Error::other(show::text(error.to_string().as_bytes())))
+            }
+            (matched, _) => Ok(matched.is_ignore()),
+        }
+    }
+}
