@@ -91,6 +91,16 @@ groups:
             missing, stop it and mount the volume.
           runbook: docs/runbook.md#mmapdothercluster
 
+      - alert: MmapdFilesDisplaced
+        expr: mmapd_alarm{job="mmapd", alarm="files-displaced"} == 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.cluster }} has lost its data files"
+          description: >-
+            They were deleted, replaced or hidden by a mount. The process may have the only copy, so run
+            `mmapctl health` before you restart it.
+          runbook: docs/runbook.md#mmapdfilesdisplaced
+
       - alert: MmapdDuplicateMember
         expr: max by (cluster) (mmapd_alarm{job="mmapd", alarm="duplicate-member"}) == 1
         labels: {severity: ticket}
@@ -281,6 +291,15 @@ groups:
           summary: "Continuous backups of {{ $labels.cluster }} are failing"
           description: Recent writes may not be restorable. `mmapctl backups` shows the cause.
           runbook: docs/runbook.md#mmapdbackupfailing
+
+      # The finding lasts for a day, or until it is acknowledged.
+      - alert: MmapdIncident
+        expr: max by (cluster, name) (mmapd_health_finding{job="mmapd", name=~"restored|restore-points-lost"}) == 1
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.cluster }} has an unacknowledged incident: {{ $labels.name }}"
+          description: Writes or restore points may be lost. Review `mmapctl events`, then run `mmapctl events ack`.
+          runbook: docs/runbook.md#mmapdincident
 
       # Disabled backups raise no alarm. The alert ends a day after the last restorable point was reported.
       - alert: MmapdBackupsStopped

@@ -167,6 +167,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="MmapdOtherCluster", cluster="a", instance="1"}', value: 1}
 
+  - name: MmapdFilesDisplaced
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_alarm{job="mmapd", cluster="a", instance="1", alarm="files-displaced"}', values: '0x5 1x10'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="MmapdFilesDisplaced", cluster="a", instance="1"}', value: 1}
+
   # Two nodes report the same copy.
   - name: MmapdDuplicateMember
     interval: 1m
@@ -789,3 +802,23 @@ tests:
         eval_time: 18m
         exp_samples:
           - {labels: '{alertname="MmapdTenantQuotaNear", cluster="a"}', value: 1}
+
+  # Two nodes report one restore. Both incidents are acknowledged after ten minutes.
+  - name: MmapdIncident
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x100'}
+      - {series: 'mmapd_health_finding{job="mmapd", cluster="a", instance="1", name="restored"}', values: '_x5 1x10 stale'}
+      - {series: 'mmapd_health_finding{job="mmapd", cluster="a", instance="2", name="restored"}', values: '_x5 1x10 stale'}
+      - {series: 'mmapd_health_finding{job="mmapd", cluster="b", instance="1", name="restore-points-lost"}', values: '_x5 1x10 stale'}
+      - {series: 'mmapd_health_finding{job="mmapd", cluster="c", instance="1", name="single-voter"}', values: '1x100'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="MmapdIncident", cluster="a"}', value: 1}
+          - {labels: '{alertname="MmapdIncident", cluster="b"}', value: 1}
+      - expr: *firing
+        eval_time: 17m

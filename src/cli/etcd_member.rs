@@ -66,11 +66,19 @@ async fn maintain_file(handle: &Handle, dir: &Path) {
         () = due(handle) => {}
         () = ready(handle) => {
             // A file that earlier data left here would prevent a rollback.
-            let _ = std::fs::remove_file(dir.join(DataDir::MEMBER));
+            if !handle.has_displaced_files() {
+                let _ = std::fs::remove_file(dir.join(DataDir::MEMBER));
+            }
             due(handle).await;
         }
     }
-    while let Err(error) = tokio::task::block_in_place(|| keep_etcd_out(dir)) {
+    let create = || {
+        if handle.has_displaced_files() {
+            return Err(io::Error::other("the path no longer leads to this node's files"));
+        }
+        keep_etcd_out(dir)
+    };
+    while let Err(error) = tokio::task::block_in_place(create) {
         let dir = dir.display();
         tracing::warn!(%dir, %error, "cannot create the file `member`, which keeps etcd from starting here");
         sleep(RETRY).await;

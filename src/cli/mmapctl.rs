@@ -219,6 +219,9 @@ pub(super) struct Backup {
     /// The backup file; - for standard output. An existing backup is replaced only after the new
     /// one is verified. Other files are never overwritten.
     file: PathBuf,
+    /// Save the node's own state, which needs no quorum but may lack the latest writes.
+    #[arg(long)]
+    stale: bool,
 }
 
 impl Backup {
@@ -234,7 +237,7 @@ impl Backup {
         }
         ctl::check_same_cluster(common).await?;
         if self.file == Path::new("-") {
-            fetch(common, &mut io::stdout().lock(), |_| false).await?;
+            fetch(common, self.consistency(), &mut io::stdout().lock(), |_| false).await?;
             return Ok(());
         }
         let older = self.older()?;
@@ -258,6 +261,10 @@ impl Backup {
             let file = self.file.display();
             format!("{file}: revision {}, {}", done.revision, show::size(done.bytes))
         })
+    }
+
+    fn consistency(&self) -> client::Consistency {
+        if self.stale { client::Consistency::Stale } else { client::Consistency::Linearizable }
     }
 
     /// The existing backup at this path, if any.
@@ -294,7 +301,7 @@ impl Backup {
         };
         let (draft, mut file) = Draft::create(&to).map_err(wrong)?;
         let empty = |file: &mut File| file.set_len(0).and_then(|()| file.rewind()).is_ok();
-        let revision = fetch(common, &mut file, empty).await?;
+        let revision = fetch(common, self.consistency(), &mut file, empty).await?;
         file.sync_all().map_err(wrong)?;
         let part = draft.path().to_owned();
         let done = apart(move || verify_transfer(&part)).await?.map_err(failure)?;
@@ -326,13 +333,14 @@ const TRANSFERS: usize = 3;
 /// discard what was written, it starts again, perhaps on another node.
 async fn fetch<W: Write>(
     common: &Common,
+    consistency: client::Consistency,
     out: &mut W,
     empty: fn(&mut W) -> bool,
 ) -> Result<u64, Failure> {
     let template = "{spinner} {msg} {bytes} {binary_bytes_per_sec}";
     let unwritten = |error: io::Error| Failure::other(format!("writing it: {error}"));
     let (client, mut transfers) = (common.client()?, 0);
-    let mut backup = client.backup().await.map_err(Failure::of_read)?;
+    let mut backup = client.backup_with(consistency).await.map_err(Failure::of_read)?;
     let progress = show::progress(None, template, "backup".into());
     loop {
         match backup.next().await {
@@ -344,7 +352,7 @@ async fn fetch<W: Write>(
             Err(broken) => {
                 transfers += 1;
                 // A node cannot report why it aborts a body. Its next response has the cause.
-                backup = match client.backup().await {
+                backup = match client.backup_with(consistency).await {
                     Err(why @ client::Error::Refused(_)) => return Err(Failure::of_read(why)),
                     Ok(again) if transfers < TRANSFERS && empty(out) => again,
                     Ok(_) | Err(_) => return Err(Failure::of_read(broken)),

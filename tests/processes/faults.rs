@@ -523,6 +523,13 @@ impl Drop for Undo {
     }
 }
 
+pub(crate) fn bind(volume: &Path, at: &Path, undo: &mut Undo) -> Result<(), String> {
+    let at = at.to_str().unwrap();
+    system(&["mount", "--bind", volume.to_str().unwrap(), at])?;
+    undo.later(&["umount", "--lazy", at]);
+    Ok(())
+}
+
 pub(crate) fn tmpfs(at: &Path, size: &str, undo: &mut Undo) -> Result<(), String> {
     fs::create_dir_all(at).map_err(|error| error.to_string())?;
     let path = at.to_str().unwrap();

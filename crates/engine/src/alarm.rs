@@ -56,6 +56,7 @@ alarms! {
     HistoryShort "history-short",
     Backup "backup",
     NoSpace "no-space",
+    FilesDisplaced "files-displaced",
     OtherCluster "other-cluster",
 }
 

@@ -31,10 +31,12 @@ pub enum Event<W> {
     Located(NodeId, u64, String),
     /// A member reports that this node does not belong to the cluster.
     Disowned,
+    /// A new result of [`store::Disk::displaced`].
+    Displaced(Option<PathBuf>),
     /// Clients propose these commands, in this order.
     Propose(Vec<(W, Bytes)>),
-    /// An operator asks for a change of the membership.
-    ChangeMembers(W, MemberChange),
+    /// An operator asks for a change of the membership. The text is the author of its event.
+    ChangeMembers(W, MemberChange, String),
     /// Clients ask for linearizable reads.
     Read(Vec<W>),
     /// Clients ask for reads that the leader's lease may answer.
@@ -75,8 +77,8 @@ pub enum Event<W> {
     },
     /// A client asks to move leadership to this voter, or to the one that is most caught up.
     HandOver(Option<NodeId>, W),
-    /// An operator finalizes an upgrade that members hold.
-    FinalizeUpgrade,
+    /// An operator finalizes an upgrade that members hold. The text is the author of its event.
+    FinalizeUpgrade(String),
     /// This node shuts down and should hand leadership to the most caught-up voter.
     StepDown,
 }

@@ -99,6 +99,12 @@ impl ProcessTable {
         accepted.process == process
     }
 
+    /// Call for a process without a [`MemberRecord`]. It may run on the volume of a replaced member,
+    /// and must be heard to learn that, although that member's last process was another one.
+    pub fn forget(&mut self, process: Process) {
+        self.0.retain(|_, accepted| !accepted.process.has_identity_of(process));
+    }
+
     fn same_identity(&mut self, process: Process) -> Option<&mut Accepted> {
         self.0.get_mut(&process.node).filter(|it| it.process.has_identity_of(process))
     }
@@ -191,6 +197,16 @@ mod tests {
         assert_eq!(check(&mut table, 1, &record(), &[("a", 1), ("b", 2)]), Verdict::Accept);
         assert!(!table.hear(process(2)));
         assert!(table.hear(Process { incarnation: 8, ..process(2) }));
+    }
+
+    #[test]
+    fn replaced_member_is_heard_after_a_restart_and_its_successor_stays_accepted() {
+        let mut table = ProcessTable::default();
+        check(&mut table, 1, &record(), &[("a", 1)]);
+        table.forget(Process { incarnation: 8, ..process(2) });
+        assert!(!table.hear(process(2)));
+        table.forget(process(2));
+        assert!(table.hear(process(2)));
     }
 
     #[test]

@@ -73,4 +73,9 @@ pub enum Unavailable {
     /// Its log cannot be synced, and another node leads.
     #[error("this node's disk has not finished a sync for seconds; use another node")]
     DiskStalled,
+    #[error(
+        "this node's data files were deleted, replaced or hidden by a mount; run `mmapctl health` \
+         before you stop it"
+    )]
+    FilesDisplaced,
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use super::audit;
 use super::context::RequestContext;
 use super::error::ApiError;
-use super::operation::Operation;
+use super::operation::{Operation, Relay};
 use super::peer_requests::{StatusRequest, ask_others};
 use super::writes::{Committed, WriteOptions, propose, typed};
-use replica::node::{DefragError, DefragRequestError, Defragmented, ScrubError, Scrubbed};
+use api::answers::ClusterBody;
+use replica::node::{DefragError, DefragRequestError, Defragmented, NodeId, ScrubError, Scrubbed};
 use replica::tasks;
 use state::{Applied, Command, PREVIOUS_RULES, RULES, View, rules};
 use telemetry::logs::Filter;
@@ -84,7 +85,7 @@ pub async fn scrub(Operation { context, .. }: &Operation<'_>) -> Result<Scrubbed
 
 /// Activates the newest rules although `cluster.hold_upgrade` is set.
 pub async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), ApiError> {
-    let (context, timeout) = (operation.context, operation.time_left());
+    let context = operation.context;
     audit::describe(context, "finalize", || format!("upgrade to feature version {}", RULES.0));
     operation.confirm().await?;
     if context.handle.status().rules < RULES.0 {
@@ -101,7 +102,13 @@ pub async fn finalize_upgrade(operation: &Operation<'_>) -> Result<(), ApiError>
                 reasons.join(", ")
             )));
         }
-        if !context.handle.finalize_upgrade(timeout).await {
+        // Any node can finalize, but only the leader can name the author in the event.
+        let leader = context.handle.status().leader.filter(|id| *id != context.handle.id());
+        if leader.is_some() && !operation.author().is_empty() {
+            let request = Relay::new("POST", "/v1/cluster/upgrade", &());
+            drop(operation.relay::<ClusterBody>(leader.map(NodeId), &request).await);
+        }
+        if !context.handle.finalize_upgrade(operation.author(), operation.time_left()).await {
             return Err(ApiError::OutcomeUnknown(
                 "the new feature version was not activated in time",
             ));
@@ -140,6 +147,9 @@ impl From<DefragRequestError> for ApiError {
             }
             DefragRequestError::Refused(DefragError::Superseded) => {
                 Self::Conflict("a snapshot replaced the database during the compaction".into())
+            }
+            DefragRequestError::Refused(DefragError::Displaced) => {
+                Self::Conflict(replica::node::Unavailable::FilesDisplaced.to_string())
             }
             DefragRequestError::Refused(DefragError::NoSpace) => {
                 Self::NoSpace("the disk has no space for a second database file")

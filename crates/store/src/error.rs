@@ -112,6 +112,16 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Whether an operation on a file's name failed. Unlike a failed write or sync, that leaves the
+    /// open files trustworthy.
+    #[must_use]
+    pub fn is_about_path(&self) -> bool {
+        matches!(
+            self,
+            Self::Io { action: "create" | "open" | "rename" | "unlink", .. } | Self::Invalid { .. }
+        )
+    }
+
     /// Returns a closure for `map_err` that builds a [`StoreError::Io`].
     pub fn io(action: &'static str, file: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let file = file.into();

@@ -1,10 +1,12 @@
 //! Keeps a running node's credentials in line with the replicated roster, by executing the steps
 //! that [`AgentState`] decides.
 
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::successor::until_succeeded;
 use super::{failure, files};
 use crate::cli::exit::Fatal;
 use crate::config::{Config, TlsFiles};
@@ -20,6 +22,7 @@ use credentials::agent::{
 use credentials::pki::{Authority, PrivateKey};
 use credentials::stored::{Credential, StoredRoster};
 use state::{Table, rules};
+use store::disk::{Disk, LinuxDisk, parent};
 
 const ROUND: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +30,8 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// How often the files are checked for corruption.
 const INSPECTION_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Returns only if the node's files cannot be read at startup. Does nothing without `tls.managed`.
+/// Returns only if the node's files cannot be read at startup, or its cluster has a successor. Does
+/// nothing without `tls.managed`.
 pub(in crate::cli) async fn maintain(
     handle: &Handle,
     config: &Config,
@@ -36,10 +40,17 @@ pub(in crate::cli) async fn maintain(
     if !config.tls.managed {
         return std::future::pending().await;
     }
-    let mut agent = match Agent::load(handle, config, credentials) {
+    let agent = match Agent::load(handle, config, credentials) {
         Ok(agent) => agent,
         Err(fatal) => return fatal,
     };
+    tokio::select! {
+        never = run(agent) => match never {},
+        fatal = until_succeeded(handle, config) => fatal,
+    }
+}
+
+async fn run(mut agent: Agent<'_>) -> Infallible {
     let mut warned = None;
     loop {
         if let Err(Fatal { message: error, .. }) = agent.round().await
@@ -63,6 +74,8 @@ fn is_due(last: &mut Option<Instant>, interval: Duration) -> bool {
 struct Agent<'a> {
     handle: &'a Handle,
     tls: &'a TlsFiles,
+    /// The directory of those files, as it was at startup.
+    directory: LinuxDisk,
     /// The credentials that connections use.
     live: &'a Credentials,
     state: AgentState<PrivateKey>,
@@ -78,6 +91,7 @@ impl<'a> Agent<'a> {
         let corrupt = |path: &std::path::Path| {
             Fatal::failure(format!("{} is corrupt; run `mmapd check`", path.display()))
         };
+        let directory = LinuxDisk::anchored(None, &[&parent(&tls.key)])?;
         files::remove_drafts(tls);
         let ca_keys = files::read_keys(&tls.ca_key())?;
         live.certificates.set_ca_keys(ca_keys.clone());
@@ -92,6 +106,7 @@ impl<'a> Agent<'a> {
         Ok(Self {
             handle,
             tls,
+            directory,
             live,
             state: AgentState::new(own),
             table_version: 0,
@@ -244,7 +259,20 @@ impl<'a> Agent<'a> {
         Ok(())
     }
 
+    /// Protects the keys on a volume that was mounted over the node's directory. An operator may
+    /// still replace `tls/` alone, and files that were deleted from it are written again.
+    fn check_directory(&self) -> Result<(), Fatal> {
+        match self.directory.displaced().filter(|_| self.handle.has_displaced_files()) {
+            Some(path) => Err(Fatal::failure(format!(
+                "{} is no longer this node's directory; run `mmapctl health`",
+                path.display()
+            ))),
+            None => Ok(()),
+        }
+    }
+
     fn save(&mut self, file: Credential) -> Result<(), Fatal> {
+        self.check_directory()?;
         let own = &self.state.credentials;
         let path = files::path_of(self.tls, file);
         match file {
@@ -261,6 +289,7 @@ impl<'a> Agent<'a> {
     }
 
     fn save_ca_keys(&mut self, keys: Vec<PrivateKey>) -> Result<(), Fatal> {
+        self.check_directory()?;
         files::write(&self.tls.ca_key(), &keys.iter().map(PrivateKey::pem).collect::<String>())?;
         self.live.certificates.set_ca_keys(keys.clone());
         self.state.credentials.ca_keys = keys;
@@ -268,6 +297,7 @@ impl<'a> Agent<'a> {
     }
 
     fn save_next_key(&mut self) -> Result<(), Fatal> {
+        self.check_directory()?;
         let own = &mut self.state.credentials;
         let next = own.next_key.clone().map_or_else(PrivateKey::generate, Ok)?;
         files::write(&self.tls.next_key(), &next.pem())?;

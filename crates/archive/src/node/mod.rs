@@ -1,8 +1,10 @@
-//! Runs the crate `archiver` on a node: its two loops on threads of their own, so that a hung
+//! Runs the crate `archiver` on a node: its loops on threads of their own, so that a hung
 //! destination never delays a request.
 
 mod destination;
+mod forecast;
 mod host;
+mod neighbours;
 mod probe;
 
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -12,14 +14,16 @@ use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::bucket::Bucket;
 use crate::destination::Destination;
 use crate::encryption::Recipients;
-use api::answers::{BackupsBody, NodeBackups};
+use api::answers::{Archives, BackupsBody, NodeBackups};
 use api::health::BackupEvidence;
 use archiver::{Fault, Host, Maintainer, Observed, Timing, Uploader};
 use destination::ClusterBucket;
+use forecast::Forecast;
 use host::NodeHost;
-use replica::node::Handle;
+use replica::node::{Alarm, Handle};
 use settings::Config;
 
 pub use probe::{Probe, is_location};
@@ -34,10 +38,17 @@ const POLL: Duration = Duration::from_secs(1);
 
 /// Validates `[backup]` without contacting the destination.
 pub fn check_settings(settings: &settings::Backup) -> Result<(), Fault> {
+    if !settings.restore_from.is_empty() {
+        let opened = Destination::new(&settings.restore_from, settings).and_then(Bucket::open);
+        opened.map_err(|why| Fault::Config(format!("cannot use backup.restore_from: {why}")))?;
+    }
     if settings.url.is_empty() {
         return Ok(());
     }
-    let opened = Destination::new(&settings.url, settings).and_then(crate::bucket::Bucket::open);
+    let opened = Destination::new(&settings.url, settings).and_then(|destination| {
+        destination.check_writable(settings)?;
+        Bucket::open(destination)
+    });
     opened.map_err(|why| Fault::Config(format!("cannot use backup.url: {why}")))?;
     Recipients::parse(&settings.encrypt_to).map(drop)
 }
@@ -50,6 +61,7 @@ pub struct Archiver(Arc<OnceLock<Arc<Shared>>>);
 struct Shared {
     host: NodeHost,
     archiver: archiver::Archiver<ClusterBucket>,
+    forecast: Mutex<Forecast>,
     /// Counts the calls of [`Shared::wake`].
     wakeups: Mutex<u64>,
     woken: Condvar,
@@ -63,13 +75,17 @@ impl Archiver {
             Arc::new(Shared {
                 host: NodeHost::new(config, node),
                 archiver: archiver::Archiver::default(),
+                forecast: Mutex::default(),
                 wakeups: Mutex::default(),
                 woken: Condvar::new(),
                 has_finished: watch::Sender::new(false),
             })
         });
-        let loops =
-            [("backup-log", Shared::upload as fn(&Shared)), ("backup-full", Shared::maintain)];
+        let loops = [
+            ("backup-log", Shared::upload as fn(&Shared)),
+            ("backup-full", Shared::maintain),
+            ("backup-forecast", Shared::keep_forecast),
+        ];
         for (name, run) in loops {
             let shared = Arc::clone(shared);
             std::thread::Builder::new().name(name.into()).spawn(move || run(&shared))?;
@@ -144,6 +160,13 @@ impl Archiver {
         self.0.get().and_then(|shared| describe(shared)).unwrap_or_default()
     }
 
+    /// The archives at the backup URL, which only the leader knows.
+    #[must_use]
+    pub fn archives(&self) -> Archives {
+        let list = |shared: &Arc<Shared>| Some(shared.archives(&shared.host.observe().ok()?));
+        self.0.get().and_then(list).unwrap_or_default()
+    }
+
     /// This node's own settings, and why it raises the `backup` alarm.
     #[must_use]
     pub fn node_status(&self) -> Option<NodeBackups> {
@@ -172,6 +195,7 @@ impl Archiver {
             checked_ms: archiver.checked_ms(&seen),
             verified_ms: archiver.verified_ms(&seen),
             verify_interval_ms: seen.timing.verify_interval,
+            restore: Some(self.0.get()?.restore_evidence(&seen)),
         })
     }
 
@@ -237,7 +261,11 @@ impl Shared {
         let mut began = Instant::now();
         while !self.host.is_stopping() {
             let rest = self.period(|it| it.interval).saturating_sub(began.elapsed());
-            if rest.is_zero() {
+            if self.host.node.status().alarms.contains(&Alarm::FilesDisplaced) {
+                // This process may have the only copy, and the cluster no leader.
+                complete(uploader.finish(&self.host, &self.archiver));
+                self.sleep(POLL, &mut wakeups);
+            } else if rest.is_zero() {
                 began = Instant::now();
                 complete(uploader.round(&self.host, &self.archiver));
             } else {

@@ -26,6 +26,9 @@ impl<W> Core<W> {
         if self.ticks - self.member_at_tick > timeout / 2 {
             return Some(Unavailable::Removed);
         }
+        if self.lags_while_displaced() {
+            return Some(Unavailable::FilesDisplaced);
+        }
         // The ticks do not count the time for which the process was paused.
         let is_stalled = self.syncing
             && self.ticks - self.wrote_at_tick > timeout

@@ -172,7 +172,8 @@ impl<W> Core<W> {
                 self.defrag = Some(defrag);
                 return Ok(());
             }
-            (copy.state() != self.db.state()).then_some(DefragError::Differs)
+            let differs = (copy.state() != self.db.state()).then_some(DefragError::Differs);
+            differs.or_else(|| self.check_displaced().then_some(DefragError::Displaced))
         };
         let Defrag { waiter, since_us, path, .. } = defrag;
         if let Some(why) = refusal {

@@ -73,6 +73,8 @@ pub enum DefragError {
     /// Another defragmentation is running.
     Busy,
     NoSpace,
+    /// The node's files were deleted, replaced or hidden by a mount.
+    Displaced,
     /// The copy became useless, for example because a snapshot was installed meanwhile.
     Superseded,
     /// The database is corrupt, with a description.
@@ -109,6 +111,8 @@ impl DefragJob {
             Ok(Some(copy)) => Ok(Box::new(copy)),
             Ok(None) => Err(DefragError::Superseded),
             Err(StoreError::Ended) => Err(DefragError::Ended),
+            // The copy is given up, so even a failed sync does no harm.
+            Err(_) if disk.displaced().is_some() => Err(DefragError::Displaced),
             Err(error) if is_no_space(&error) => Err(DefragError::NoSpace),
             Err(StoreError::Full { .. }) => Err(DefragError::NoSpace),
             Err(error @ StoreError::Corrupt { .. }) => Err(DefragError::Damaged(error.to_string())),

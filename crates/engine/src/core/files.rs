@@ -119,6 +119,10 @@ impl<W> Core<W> {
         }
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
         let Arrived { waiter, from, term, meta, chain, path } = arrived;
+        if self.check_displaced() {
+            actions.answers.push((waiter, Answer::Installed(None)));
+            return Ok(());
+        }
         if self.health.stateless && meta.last.index <= self.raft.commit() {
             return self.restore_state(Arrived { waiter, from, term, meta, chain, path }, actions);
         }

@@ -125,6 +125,9 @@ impl<W> Core<W> {
         target: Membership,
         actions: &mut Actions<W>,
     ) -> Result<Result<LogId, MembershipError>, StoreError> {
+        if self.is_displaced() && self.raft.is_leader() {
+            return Ok(Err(MembershipError::Busy("the leader's data files are displaced")));
+        }
         // A joint configuration is at most as large as both configurations together.
         let encoded = |membership| wire::encode_membership(membership).len();
         if encoded(&target) + encoded(self.raft.membership()) > wire::MEMBERSHIP_MAX {
@@ -156,6 +159,7 @@ impl<W> Core<W> {
         // If the recorded incarnation is running as well, the notice would reach that one.
         let is_other_there = self.was_known_within(from, NOTIFY_TICKS);
         if !(is_known || is_other_there || membership.voters.is_empty())
+            && !self.replays_older_members()
             && self.incarnations.notified.insert(from)
         {
             actions.packets.push(self.maintenance_packet(
@@ -291,6 +295,15 @@ impl<W> Core<W> {
         !self.incarnations.is_disowned
             && membership.members().contains(&self.us.node)
             && membership.knows(self.us.node, self.us.incarnation)
+    }
+
+    /// Whether this is a new member that is still receiving the log from before its admission. The
+    /// configurations there do not list it, and name incarnations that were replaced since.
+    pub(super) fn replays_older_members(&self) -> bool {
+        self.raft.leader().is_some_and(|leader| leader != self.us.node)
+            && !self.keeps_up()
+            && !self.incarnations.is_disowned
+            && !self.is_member()
     }
 
     /// Whether the database is at least as new as this node's admission to the cluster, and as

@@ -38,8 +38,10 @@ mod damage;
 mod defrag;
 pub(super) mod defrag_job;
 mod disk_rollback;
+mod displaced;
 pub(super) mod duplicate;
 mod ending;
+mod events;
 mod files;
 mod full_disk;
 mod handover;
@@ -189,6 +191,8 @@ pub struct Core<W> {
     /// No spare segment is made before this tick, because the disk had no space for the last one.
     spare_at_tick: u64,
     disk_space: full_disk::DiskSpace,
+    /// Set while the paths do not lead to the open files.
+    displacement: Option<displaced::Displacement>,
     clock: ReplicatedClock,
     /// By how much the leader's wall-clock time was ahead of this node's at its last heartbeat.
     leader_ahead_ms: i64,
@@ -210,6 +214,7 @@ pub struct Core<W> {
     /// Set when the process must exit.
     ending: Option<ending::Ending>,
     addresses: addresses::Addresses,
+    authors: events::Authors,
 }
 
 impl<W> Core<W> {
@@ -235,6 +240,7 @@ impl<W> Core<W> {
             clock: ReplicatedClock::new(time_ms, options.clock_step_us),
             spare_at_tick: 0,
             disk_space: full_disk::DiskSpace::default(),
+            displacement: None,
             amnesia_noted: raft.is_amnesiac(),
             health,
             readiness: Readiness::default(),
@@ -244,6 +250,7 @@ impl<W> Core<W> {
             reports: replaced::Reports::load(&*disk, &db),
             ending: None,
             addresses: addresses::Addresses::default(),
+            authors: events::Authors::default(),
             incarnations: Incarnations::default(),
             member_rules: rules::MemberRules::new(),
             sweep_state: sweep::SweepState::default(),
@@ -339,7 +346,12 @@ impl<W> Core<W> {
         match event {
             Event::Tick => self.tick(actions),
             Event::Packet(packet) => self.receive(packet, actions),
-            Event::ChangeMembers(waiter, change) => self.change_members(waiter, &change, actions),
+            Event::ChangeMembers(waiter, change, author) => {
+                self.authors.members = author;
+                let outcome = self.change_members(waiter, &change, actions);
+                self.authors.members.clear();
+                outcome
+            }
             Event::Propose(batch) => self.propose(batch, actions),
             Event::Read(waiters) => {
                 self.submit_reads(waiters, actions, |token| Input::Read { token })
@@ -383,6 +395,10 @@ impl<W> Core<W> {
                 self.locate(id, incarnation, url);
                 Ok(())
             }
+            Event::Displaced(path) => {
+                self.set_displaced(path);
+                Ok(())
+            }
             Event::Disowned => {
                 self.disowned();
                 Ok(())
@@ -412,8 +428,8 @@ impl<W> Core<W> {
                 Ok(())
             }
             Event::HandOver(to, waiter) => self.hand_over(to, waiter, actions),
-            Event::FinalizeUpgrade => {
-                self.finalize_upgrade(actions);
+            Event::FinalizeUpgrade(author) => {
+                self.finalize_upgrade(author, actions);
                 Ok(())
             }
             Event::StepDown => match self.raft.most_caught_up() {
@@ -427,6 +443,7 @@ impl<W> Core<W> {
         self.ticks += 1;
         self.check_health(actions)?;
         self.reclaim_space_when_full(actions)?;
+        self.hand_over_when_displaced(actions)?;
         // The tick may send heartbeats, and a lease is counted from the time when they are sent.
         self.step_raft(Input::Clock { now: self.now.mono_us }, actions)?;
         self.step_raft(Input::Tick, actions)?;
@@ -535,6 +552,11 @@ impl<W> Core<W> {
         actions: &mut Actions<W>,
     ) -> Result<(), StoreError> {
         let (waiters, payloads): (Vec<W>, Vec<Bytes>) = batch.into_iter().unzip();
+        if let Some(error) = self.displaced_write_error() {
+            let refused = waiters.into_iter().map(|it| (it, Answer::Write(Err(error.clone()), 0)));
+            actions.answers.extend(refused);
+            return Ok(());
+        }
         let sizes = payloads
             .iter()
             .map(|payload| u32::try_from(payload.len()).expect("values are far below 4 GiB"))
@@ -566,6 +588,9 @@ impl<W> Core<W> {
         payload: Bytes,
         actions: &mut Actions<W>,
     ) -> Result<Option<LogId>, StoreError> {
+        if self.is_displaced() {
+            return Ok(None);
+        }
         let sizes = vec![u32::try_from(payload.len()).expect("it is a few numbers")];
         self.effects().proposed = None;
         self.step_raft_with(
@@ -694,14 +719,14 @@ impl<W> Core<W> {
                 // begin the next rules if there are any.
                 match self.next_rules() {
                     Some(rules) => {
-                        let payload = rules.encode();
+                        let payload = self.rules_payload(rules);
                         self.log.stage_own(first, EntryKind::Rules, &payload, self.time_ms);
                     }
                     None => self.log.stage_own(first, EntryKind::Noop, &[], self.time_ms),
                 }
             }
             AppendSource::Config => {
-                let config = wire::encode_membership(self.raft.membership_at(append.first));
+                let config = self.config_payload(append.first);
                 self.log.stage_own(first, EntryKind::Config, &config, self.time_ms);
             }
             AppendSource::Proposed => {
@@ -767,10 +792,17 @@ impl<W> Core<W> {
                 Some(run) => *entries = run,
                 None => return Ok(()),
             }
+            // A displaced node must not exit, because its entries would be gone with it.
             if let Some((first, last)) = self.committed_conflict(term, *prev, entries) {
+                if self.is_displaced() {
+                    return Ok(());
+                }
                 self.end_replaced(first, last, actions);
                 return Ok(());
             }
+        }
+        if self.drops_while_displaced(&envelope.message) {
+            return Ok(());
         }
         telemetry::log!(target: RAFT, TRACE, ?envelope, "message received");
         // A 0.1.0 leader does not send `Acknowledged`. Derive it from the heartbeat, unless that

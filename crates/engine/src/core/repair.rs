@@ -106,8 +106,9 @@ impl<W> Core<W> {
             (Alarm::DiskDamage, self.health.disk_damage),
             (Alarm::DigestMismatch, self.health.disputed.is_some()),
             (Alarm::EntriesReplaced, !self.replaced().is_empty()),
-            (Alarm::NotAMember, !self.is_member()),
-            (Alarm::ForeignMember, self.has_foreign_member()),
+            (Alarm::FilesDisplaced, self.is_displaced()),
+            (Alarm::NotAMember, !self.is_member() && !self.replays_older_members()),
+            (Alarm::ForeignMember, self.has_foreign_member() && !self.replays_older_members()),
             (Alarm::PeerSilent, self.silence.is_alarm()),
             (Alarm::SnapshotRefused, self.transfers.is_alarm()),
             (Alarm::LearnerStalled, self.learners.is_alarm()),
@@ -219,6 +220,7 @@ impl<W> Core<W> {
             damaged: self.damaged_ahead(),
             unfit_to_lead: self.log.damaged().is_some()
                 || self.ending.is_some()
+                || self.is_unfit_while_displaced()
                 || self.blocks_writes(),
             lacks_state: self.health.rebuild_to.is_some(),
         };

@@ -33,13 +33,16 @@ fn queue(orders: &mut Vec<Replicate>, order: Replicate) {
 impl<W> Core<W> {
     /// Writes what is staged, unless a sync is running.
     pub(super) fn write(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
-        if self.syncing || !self.log.has_staged() || !self.may_write() {
+        if self.syncing || !self.log.has_staged() || !self.may_write() || self.is_log_blocked() {
             return Ok(());
         }
         self.promise_rules()?;
         let before = self.log.written().index;
         self.log.set_commit(self.commit);
         let written = self.log.write(self.io);
+        if written.as_ref().is_err_and(|error| self.block_log_if_displaced(error)) {
+            return Ok(());
+        }
         let found_space = !written.as_ref().is_err_and(is_no_space);
         self.found_space(found_space);
         if !found_space {

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::Dialer;
+use super::{Dialer, Peers};
 use raft::types::NodeId;
 
 /// How long the node may take to answer.
@@ -19,6 +19,14 @@ const BODY_MAX: usize = 64 << 10;
 struct Status {
     id: u64,
     cluster_id: String,
+}
+
+impl Peers {
+    /// Whether any response comes from `url`.
+    pub async fn is_listening(&self, url: &str) -> bool {
+        let request = self.inner.client.separate().request(Method::GET, format!("{url}/livez"));
+        request.timeout(TIMEOUT).send().await.is_ok()
+    }
 }
 
 /// Checks that node `id` of `cluster` responds at `url`. The error describes what responded

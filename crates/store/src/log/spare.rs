@@ -50,10 +50,11 @@ pub struct SpareJob {
 #[derive(Debug)]
 pub struct SpareDone {
     made: Option<Spare>,
+    disk_full: bool,
 }
 
 impl SpareDone {
-    /// Whether the spare was created. If not, the disk was full: retry later.
+    /// Whether the spare was created. If not, retry later.
     #[must_use]
     pub fn is_made(&self) -> bool {
         self.made.is_some()
@@ -62,18 +63,27 @@ impl SpareDone {
 
 impl SpareJob {
     /// Writes and syncs the zeros. If the disk is full, does not wait for space but returns without
-    /// a spare.
+    /// a spare. It does the same if the log's directory was deleted.
     ///
     /// # Errors
     /// `Io`, except for a full disk.
     pub fn run(self, throttle: &dyn Throttle) -> Result<SpareDone, StoreError> {
+        match self.create(throttle) {
+            Err(error) if error.is_about_path() && self.disk.displaced().is_some() => {
+                Ok(SpareDone { made: None, disk_full: false })
+            }
+            created => created.map(|made| SpareDone { disk_full: made.is_none(), made }),
+        }
+    }
+
+    fn create(&self, throttle: &dyn Throttle) -> Result<Option<Spare>, StoreError> {
         let draft = self.path.with_extension("tmp");
         let dir = crate::disk::parent(&self.path);
         if self.disk.free_bytes(&dir).is_some_and(|free| free < self.len) {
-            return Ok(SpareDone { made: None });
+            return Ok(None);
         }
         let region = match self.disk.create(&draft, FileKind::Log, self.len) {
-            Err(error) if is_no_space(&error) => return Ok(SpareDone { made: None }),
+            Err(error) if is_no_space(&error) => return Ok(None),
             created => created?,
         };
         let grow = |len| grow_with_zeros(&*region, len);
@@ -83,12 +93,12 @@ impl SpareJob {
             }
             drop(region);
             self.disk.remove(&draft)?;
-            return Ok(SpareDone { made: None });
+            return Ok(None);
         }
         drop(region);
         self.disk.rename(&draft, &self.path)?;
         self.disk.sync_dir(&dir)?;
-        Ok(SpareDone { made: Some(Spare { path: self.path, len: self.len }) })
+        Ok(Some(Spare { path: self.path.clone(), len: self.len }))
     }
 }
 
@@ -123,7 +133,7 @@ impl Log {
     /// Takes the result of a job.
     pub fn spare_ready(&mut self, done: SpareDone) {
         self.spares.running = false;
-        self.spares.disk_full = done.made.is_none();
+        self.spares.disk_full = done.disk_full;
         self.spares.ready.extend(done.made);
     }
 

@@ -48,7 +48,11 @@ impl Log {
     /// means that a segment was lost.
     fn remove(&self, gone: &[SegmentFile]) -> Result<(), StoreError> {
         for segment in gone {
-            self.disk.remove(&path_of(&self.options.dir, segment.header.sequence))?;
+            match self.disk.remove(&path_of(&self.options.dir, segment.header.sequence)) {
+                // Another process has deleted or replaced the segment.
+                Err(_) if self.disk.displaced().is_some() => {}
+                removed => removed?,
+            }
             self.disk.sync_dir(&self.options.dir)?;
         }
         Ok(())

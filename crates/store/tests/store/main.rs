@@ -14,6 +14,7 @@ use allocator as _;
 /// are complete.
 const QUICK: bool = cfg!(debug_assertions);
 
+mod anchors;
 #[cfg(target_os = "linux")]
 mod cold_cache;
 mod crash_db;

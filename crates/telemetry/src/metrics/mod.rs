@@ -64,12 +64,13 @@ const REQUEST_DURATION: &str = "mmapd_http_request_duration_seconds";
 const REQUESTS: &str = "mmapd_http_requests_total";
 
 /// All values that `alarms` of `/v1/status` can have. Each has a series from the first scrape on.
-pub const ALARMS: [&str; 23] = [
+pub const ALARMS: [&str; 24] = [
     "quota",
     "audit",
     "tokens-differ",
     "settings-differ",
     "no-space",
+    "files-displaced",
     "log-damaged",
     "log-lost",
     "database-damaged",

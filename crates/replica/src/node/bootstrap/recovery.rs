@@ -44,7 +44,9 @@ fn order(config: &Config) -> Option<RecoveryOrder> {
 /// Tells the operator of a node without a quorum how to recover, if it has automatic membership.
 #[must_use]
 pub fn recovery_hint(handle: &Handle, config: &Config) -> Option<String> {
-    config.cluster.automatic.then(|| {
+    // A restart would discard files that only this process still has.
+    let may_restart = !handle.status().alarms.contains(&engine::Alarm::FilesDisplaced);
+    (config.cluster.automatic && may_restart).then(|| {
         format!(
             "If most volumes are lost for good, restart all nodes with cluster.recover = {}:{}",
             handle.cluster_id(),

@@ -39,7 +39,10 @@ impl Handle {
         if self.duplicates().table.is_accepted(claimant) {
             return self.hear(claimant);
         }
-        let Some(record) = self.member_record(claimant).await? else { return Ok(()) };
+        let Some(record) = self.member_record(claimant).await? else {
+            self.duplicates().table.forget(claimant);
+            return Ok(());
+        };
         let turn = Arc::clone(self.duplicates().checks.entry(claimant.node).or_default());
         let turn = turn.lock_owned().await;
         if self.duplicates().table.is_accepted(claimant) {

@@ -13,6 +13,11 @@ use engine::{Event, MemberChange, MembershipError};
 use raft::types::{Index, NodeId};
 
 impl Handle {
+    /// Whether a server responds at `url`, even one that is waiting for its cluster.
+    pub async fn is_listening(&self, url: &str) -> bool {
+        self.shared.peers.is_listening(url).await
+    }
+
     /// Forwards an operator's request to another node and returns its response.
     pub async fn relay(
         &self,
@@ -22,7 +27,21 @@ impl Handle {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Relayed, RelayError> {
-        self.shared.peers.relay(to, method, path, body, timeout, self.trace.as_deref()).await
+        self.relay_as(None, to, method, path, body, timeout).await
+    }
+
+    /// Like [`Handle::relay`], with a value for the header [`crate::peers::AUTHOR`].
+    pub async fn relay_as(
+        &self,
+        author: Option<&str>,
+        to: NodeId,
+        method: &str,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Relayed, RelayError> {
+        let origin = (self.trace.as_deref(), author);
+        self.shared.peers.relay(to, method, path, body, timeout, origin).await
     }
 
     /// Whether `tls.extra_hosts` has this host, according to the local state.
@@ -79,13 +98,14 @@ impl Handle {
     pub async fn change_members(
         &self,
         change: MemberChange,
+        author: &str,
         timeout: Duration,
     ) -> Result<bool, MembershipError> {
         let deadline = Instant::now() + timeout;
         let mut status = self.shared.status.clone();
         let index = loop {
             status.mark_unchanged();
-            match self.change_once(change.clone(), deadline).await {
+            match self.change_once(change.clone(), author, deadline).await {
                 Ok(index) => break index,
                 Err(MembershipError::Unchanged) => return Ok(false),
                 // Both conditions are transient.
@@ -104,11 +124,12 @@ impl Handle {
     async fn change_once(
         &self,
         change: MemberChange,
+        author: &str,
         deadline: Instant,
     ) -> Result<Index, MembershipError> {
         let (waiter, answer) = Waiter::new(Waiter::Change);
         let stopped = MembershipError::Unknown("the node stopped");
-        let task = Task::Event(Event::ChangeMembers(waiter, change));
+        let task = Task::Event(Event::ChangeMembers(waiter, change, author.to_owned()));
         if self.shared.inbox.send(task).await.is_err() {
             return Err(MembershipError::NotLeader(None));
         }

@@ -2,6 +2,7 @@
 //! and its result returns through a channel. A follower forwards writes to the leader, and its
 //! reads wait for a read index.
 
+mod displaced;
 pub(super) mod duplicates;
 mod handover;
 mod leader_probe;

@@ -105,6 +105,9 @@ impl Handle {
         mut body: impl ByteStream,
         resume: bool,
     ) -> Result<Bytes, PeerError> {
+        if self.status().alarms.contains(&engine::Alarm::FilesDisplaced) {
+            return Err(PeerError::Unavailable(engine::Unavailable::FilesDisplaced.to_string()));
+        }
         let shared = self.shared.clone();
         let (head, begun) = read_head(shared.us, &mut body).await?;
         let term = head.1;

@@ -2,7 +2,8 @@
 
 use super::capacity::describe_disk;
 use super::findings::{self, Findings, Kind, about};
-use super::{Facts, Report};
+use super::{Facts, Report, members};
+use api::health::HealthFinding;
 use api::health::Severity::{Advice, Failure};
 use files::printable_shell_word;
 use replica::node::Alarm;
@@ -58,6 +59,11 @@ fn describe(alarm: Alarm) -> (&'static str, &'static str) {
             ("short-history", "has dropped changes that are younger than storage.history_age")
         }
         Alarm::Backup => ("mmapdbackupfailing", "reports that continuous backups are failing"),
+        Alarm::FilesDisplaced => (
+            "mmapdfilesdisplaced",
+            "acknowledges no writes, because its data files were deleted, replaced or hidden by a \
+             mount",
+        ),
         Alarm::NoSpace => ("mmapddiskfull", "has a full disk"),
         Alarm::OtherCluster => {
             ("mmapdothercluster", "finds nodes of another cluster at the addresses of members")
@@ -105,12 +111,34 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         let severity = if alarm == Alarm::HistoryShort { Advice } else { Failure };
         let finding = found.add(severity, kind(alarm), Some(id), sentences.join(" "));
         if alarm == Alarm::DiskDamage {
-            let member = facts.cluster().members.iter().find(|it| it.id == id);
-            let url = report.client_url.as_ref().or(member.map(|it| &it.url));
-            let url = url.and_then(|url| printable_shell_word(url.as_bytes()));
-            finding.command = url.map(|url| format!("mmapctl --endpoint {url} scrub"));
+            finding.command = command_at(facts, report, "scrub");
+        }
+        if alarm == Alarm::FilesDisplaced {
+            advise_on_displaced_files(facts, finding);
         }
     }
+}
+
+/// An `mmapctl` command for the member that sent `report`.
+fn command_at(facts: &Facts, report: &Report, arguments: &str) -> Option<String> {
+    let member = facts.cluster().members.iter().find(|it| it.id == report.status.id);
+    let url = report.client_url.as_ref().or(member.map(|it| &it.url))?;
+    Some(format!("mmapctl --endpoint {} {arguments}", printable_shell_word(url.as_bytes())?))
+}
+
+/// A restart discards the open files, so it is safe only if other nodes have every write.
+fn advise_on_displaced_files(facts: &Facts, finding: &mut HealthFinding) {
+    if members::has_unaffected_quorum(facts) {
+        finding.observed += " The unaffected voters are a quorum, so restart this node. If its \
+                             files are gone, it must join again.";
+        return;
+    }
+    finding.observed += " Do not stop it: no quorum of unaffected voters has taken over, so the \
+                         process may have the only copy. Take a backup now, and restore it unless \
+                         the files or the quorum return.";
+    let readable = facts.reports.values().filter(|it| !it.raises(Alarm::DatabaseRebuilding));
+    let newest = readable.max_by_key(|it| it.status.applied_index);
+    finding.command = newest.and_then(|it| command_at(facts, it, "backup --stale rescue.backup"));
 }
 
 /// Sentences with what else the member has reported about the alarm.

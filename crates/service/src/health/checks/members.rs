@@ -85,7 +85,9 @@ fn is_too_old(facts: &Facts, member: &Member) -> bool {
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
     let (voters, responding, quorum) = count(facts);
     let node = facts.local.node;
-    let hint = facts.recovery_hint.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
+    // The hint advises a restart of all nodes.
+    let hint = facts.recovery_hint.as_ref().filter(|_| !facts.is_raised(Alarm::FilesDisplaced));
+    let hint = hint.map(|it| format!(" {it}")).unwrap_or_default();
     if responding < quorum {
         let observed = format!(
             "Node {node} reaches {responding} of {voters} voters, and a quorum needs {quorum}.{hint}"

@@ -342,6 +342,16 @@ fn displaced_node_may_restart_only_after_an_unaffected_quorum_has_taken_over() {
 }
 
 #[test]
+fn recovery_by_restart_is_not_advised_while_a_process_has_the_only_copy() {
+    let health = after(|it| {
+        it.recovery_hint = Some("restart all nodes".into());
+        it.stop(1);
+        it.raise(3, "files-displaced");
+    });
+    assert!(health.findings.iter().all(|it| !it.observed.contains("restart")), "{health:?}");
+}
+
+#[test]
 fn listed_node_is_a_failure_only_while_it_runs_with_a_removed_id() {
     for (id, is_removed, responds, expected) in [
         (4, true, true, Some("failure node-not-joined: mmapctl member admit 4")),
