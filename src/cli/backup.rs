@@ -3,20 +3,24 @@
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use indicatif::ProgressStyle;
 
 use super::exit::{Exit, Fatal};
 use super::node_files::{NodeFiles, bar};
+use crate::config::Config;
 use crate::node::backup::Backup;
 use crate::node::node_ids;
-use crate::node::offline::{Files, OfflineError, Saved};
+use crate::node::offline::{Files, Survey};
+use archive::Target;
+use archive::recovery::{ArchiveUrl, Inputs, RecoverySource, plan};
 use files::Draft;
 
 /// Writes a backup for `mmapd restore` from the files of a stopped node, without changing them. The
-/// backup includes all entries of the node's log. Use this for the last node of a cluster that has
-/// permanently lost its quorum. If a quorum can still be started, start it and use GET /v1/backup.
+/// backup includes all entries of the node's log. If the cluster has permanently lost its quorum, use
+/// `mmapd recover` instead. If a quorum can still be started, start it and use GET /v1/backup.
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupArgs {
     /// The file to write, which must not exist. Its directory needs space for a copy of the
@@ -33,6 +37,8 @@ pub(super) struct BackupArgs {
 
 /// The interval of progress updates.
 const TICK: Duration = Duration::from_millis(100);
+/// How long the comparison with the archive may delay the end of the command.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn backup(args: &BackupArgs) -> Result<Exit, Fatal> {
     let config = args.node_files.load()?;
@@ -51,18 +57,50 @@ pub(super) fn backup(args: &BackupArgs) -> Result<Exit, Fatal> {
     let progress = bar(0, "copying the database");
     progress.set_style(ProgressStyle::default_spinner());
     progress.enable_steady_tick(TICK);
-    let made = files.backup(&ids, config.storage.map_max, args.majority_is_lost, &db);
-    progress.finish_and_clear();
-    let done = made.map_err(refused).and_then(|(saved, backup)| {
-        write(backup, file, failed)?;
-        Ok(saved)
+    let made = files.survey(&ids, config.storage.map_max).map_err(Fatal::from).and_then(|survey| {
+        if !args.majority_is_lost {
+            check_alone(&survey)?;
+        }
+        Ok((survey.backup(&db)?, survey))
     });
+    progress.finish_and_clear();
+    let done = made.and_then(|(backup, survey)| write(backup, file, failed).map(|()| survey));
     // The temporary copy is removed in any case. It may not exist.
     let _ = fs::remove_file(&db);
-    let done = done?;
+    let survey = done?;
     draft.publish().map_err(failed)?;
-    let _ = io::stderr().write_all(summary(&done, args).as_bytes());
+    let _ = io::stderr().write_all(summary(&survey, args).as_bytes());
+    if args.majority_is_lost
+        && let Some(warning) = archive_warning(config, survey)
+    {
+        super::print_warnings(&[format!("{warning}; `mmapd recover` takes the newer of the two")]);
+    }
     Ok(Exit::Normal)
+}
+
+/// `None` if the cluster has no archive, or the node has all of its entries.
+fn archive_warning(config: Config, survey: Survey) -> Option<String> {
+    let compare = move || {
+        let inputs = Inputs {
+            config: &config,
+            survivor: Some(&survey),
+            cluster: None,
+            url: ArchiveUrl::Stored,
+            identity: None,
+            target: Target::Latest,
+        };
+        let plan = plan(inputs, &drop).map_err(|error| error.to_string())?;
+        let newer = plan.archive.filter(|_| plan.source == RecoverySource::Archive);
+        Ok(newer.map(|it| {
+            format!("the archive {} is newer than this backup, and ends at {}", it.url(), it.latest)
+        }))
+    };
+    let (sender, compared) = mpsc::channel::<Result<_, String>>();
+    std::thread::spawn(move || sender.send(compare()));
+    let compared = compared.recv_timeout(ARCHIVE_TIMEOUT);
+    compared
+        .unwrap_or_else(|_| Err("it does not respond".into()))
+        .unwrap_or_else(|why| Some(format!("the archive may be newer than this backup ({why})")))
 }
 
 fn copy_beside(part: &Path) -> PathBuf {
@@ -85,20 +123,21 @@ fn write(mut backup: Backup, file: File, failed: impl Fn(io::Error) -> Fatal) ->
     Ok(())
 }
 
-fn summary(saved: &Saved, args: &BackupArgs) -> String {
-    let Saved { keys, revision, last, committed, node, voters } = saved;
-    let keys = api::show_keys(*keys);
+fn summary(survey: &Survey, args: &BackupArgs) -> String {
+    let Survey { identity, last, committed, voters, view, .. } = survey;
+    let keys = api::show_keys(view.keys());
+    let revision = view.revision();
     let mut text = format!(
         "mmapd: wrote {keys} at revision {revision} to {}; the last entry is {} of term {}\n",
         args.file.display(),
         last.index,
         last.term
     );
-    if *voters != [*node] {
-        if *committed < last.index {
+    if *voters != [identity.node] {
+        if committed < last {
             text.push_str(&format!(
                 "mmapd: entries {} to {} are included, but are not known to be committed\n",
-                committed.next(),
+                committed.index.next(),
                 last.index
             ));
         }
@@ -110,20 +149,18 @@ fn summary(saved: &Saved, args: &BackupArgs) -> String {
     text
 }
 
-fn refused(error: OfflineError) -> Fatal {
-    match error {
-        OfflineError::NotAlone { node, voters } => {
-            let voters: Vec<String> = voters.iter().map(|voter| voter.0.to_string()).collect();
-            let message = format!(
-                "node {} is not the only voter of its cluster, whose voters are {}: the \
-                 others may have writes that were acknowledged and are not here. If a \
-                 majority of them can be started, start it and use GET /v1/backup. If it is \
-                 lost for good, pass --majority-is-lost",
-                node.0,
-                voters.join(", ")
-            );
-            Fatal { exit: Exit::Usage, message }
-        }
-        OfflineError::Store(error) => error.into(),
+fn check_alone(Survey { identity, voters, .. }: &Survey) -> Result<(), Fatal> {
+    if *voters == [identity.node] {
+        return Ok(());
     }
+    let voters: Vec<String> = voters.iter().map(|voter| voter.0.to_string()).collect();
+    let message = format!(
+        "node {} is not the only voter of its cluster, whose voters are {}: the others may have \
+         writes that were acknowledged and are not here. If a majority of them can be started, \
+         start it and use GET /v1/backup. If it is lost for good, run `mmapd recover`, or pass \
+         --majority-is-lost",
+        identity.node.0,
+        voters.join(", ")
+    );
+    Err(Fatal { exit: Exit::Usage, message })
 }

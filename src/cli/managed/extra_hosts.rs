@@ -51,8 +51,7 @@ impl ExtraHostArgs {
             let text = self.extra_host.join(",");
             store(handle, EXTRA_HOSTS, &text, timeout).await.map_err(failure)?;
         }
-        let view = handle.view(Consistency::Linearizable, timeout).await;
-        stored_extra_hosts(&view.map_err(|error| failure(error.into()))?).map_err(failure)
+        read_extra_hosts(handle, timeout).await
     }
 
     /// A repeated `init` leaves the setting alone, because an operator may have changed it since.
@@ -66,4 +65,12 @@ impl ExtraHostArgs {
             ));
         }
     }
+}
+
+pub(super) async fn read_extra_hosts(
+    handle: &Handle,
+    timeout: Duration,
+) -> Result<Option<Hosts>, Fatal> {
+    let view = handle.view(Consistency::Linearizable, timeout).await;
+    stored_extra_hosts(&view.map_err(|error| failure(error.into()))?).map_err(failure)
 }

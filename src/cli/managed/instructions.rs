@@ -49,7 +49,7 @@ impl Created {
     /// Prints the next commands. They contain no secret if the admin token goes to a file.
     pub(super) fn print(&self, token_file: Option<&Path>) -> Result<(), Fatal> {
         let Self { cluster, url, pin, admin_token, .. } = self;
-        let options = if self.has_systemd { "--systemd --advertise" } else { "--advertise" };
+        let options = join_options(self.has_systemd);
         let login = format!("mmapctl login --endpoint {url} --ca-pin {pin}");
         let steps = if let Some(path) = token_file.map(shell_word) {
             format!(
@@ -60,14 +60,23 @@ impl Created {
                  mmapd join --token-file join.token {options} HOST\n"
             )
         } else {
-            let join = |token| format!("  mmapd join {token} {options} HOST\n");
-            let joins: String = self.join_tokens.iter().map(join).collect();
+            let joins = join_commands(&self.join_tokens, self.has_systemd);
             format!(
-                "Within an hour, run one of these on each of two other machines:\n{joins}\
-                 Then log in. The admin token is shown only once:\n  \
+                "{joins}Then log in. The admin token is shown only once:\n  \
                  {login} --token {admin_token}\n"
             )
         };
         print(&format!("Created cluster {cluster}.\n{steps}"))
     }
+}
+
+fn join_options(has_systemd: bool) -> &'static str {
+    if has_systemd { "--systemd --advertise" } else { "--advertise" }
+}
+
+pub(super) fn join_commands(tokens: &[String], has_systemd: bool) -> String {
+    let options = join_options(has_systemd);
+    let joins: String =
+        tokens.iter().map(|it| format!("  mmapd join {it} {options} HOST\n")).collect();
+    format!("Within an hour, run one of these on each of two other machines:\n{joins}")
 }

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::files;
+use super::journal::refuse_unfinished;
 use crate::cli::exit::{Exit, Fatal};
 use crate::cli::node_files::CONFIG_FILE;
 use crate::config::{Config, Loaded, Sources, includes, load_with};
@@ -56,7 +57,7 @@ pub(in crate::cli) fn load_repaired(sources: &Sources) -> Result<Loaded, Fatal> 
     let mut warnings = config_warnings(&sources.files);
     let mut repaired = Ok(Vec::new());
     let loaded = load_with(sources, &mut |config| {
-        repaired = repair(config);
+        repaired = refuse_unfinished(config).and_then(|()| repair(config));
         repaired.is_ok()
     });
     let loaded = repaired.and_then(|repairs| {

@@ -1,4 +1,4 @@
-//! What `init` and `join` share: their options, and the node's directory and config file.
+//! What `init`, `join` and `recover` share: their options, and the node's directory and config file.
 //!
 //! The config file is written last. A directory without one is set up again from the start. If a
 //! command fails before that, the files and directories that it has created are removed.
@@ -41,16 +41,24 @@ pub(super) struct SetupArgs {
     pub(super) listen: Option<SocketAddr>,
     /// The directory for the node's data, certificates and config file
     #[arg(long, value_name = "DIR", default_value = "data")]
-    dir: String,
+    pub(super) dir: String,
     /// A file with further settings; the generated config file includes it, and takes precedence
     #[arg(long, value_name = "FILE")]
-    config: Vec<PathBuf>,
+    pub(super) config: Vec<PathBuf>,
     /// Write the files without starting the node
     #[arg(long)]
     pub(super) no_start: bool,
     /// Set up /var/lib/mmapd and start the systemd service instead of running in the foreground
     #[arg(long, conflicts_with_all = ["dir", "config", "no_start"])]
     pub(super) systemd: bool,
+}
+
+impl SetupArgs {
+    /// The addresses, for the child process of `--systemd`.
+    pub(super) fn flags(&self) -> impl Iterator<Item = String> {
+        let listen = self.listen.map(|listen| format!("--listen={listen}"));
+        std::iter::once(format!("--advertise={}", self.advertise)).chain(listen)
+    }
 }
 
 pub(super) fn parse_advertise(text: &str) -> Result<String, &'static str> {
@@ -181,7 +189,7 @@ impl<'a> Setup<'a> {
         }
     }
 
-    fn config_path(&self) -> PathBuf {
+    pub(super) fn config_path(&self) -> PathBuf {
         self.dir.join(CONFIG_FILE)
     }
 
@@ -259,7 +267,7 @@ impl<'a> Setup<'a> {
         Ok(())
     }
 
-    /// Writes the config file. In an existing one, only the addresses change.
+    /// Writes the config file. In an existing one, only the addresses and the cluster change.
     pub(super) fn write_config(&self, config: &Config) -> Result<(), Fatal> {
         let path = |path: &PathBuf| Value::from(&*path.to_string_lossy());
         let mut settings = vec![
@@ -267,10 +275,14 @@ impl<'a> Setup<'a> {
             ("node", "listen", self.listen().to_string().into()),
             ("cluster", "join", config.cluster.join.as_str().into()),
         ];
+        let is_new_cluster =
+            self.existing.as_ref().is_none_or(|it| it.cluster.id != config.cluster.id);
+        if is_new_cluster {
+            settings.push(("cluster", "id", config.cluster.id.as_str().into()));
+        }
         if self.existing.is_none() {
             settings.extend([
                 ("node", "id", config.node.id.cast_signed().into()),
-                ("cluster", "id", config.cluster.id.as_str().into()),
                 ("storage", "db", path(&config.storage.db)),
                 ("storage", "log", path(&config.storage.log)),
                 ("auth", "required", true.into()),
@@ -288,7 +300,7 @@ impl<'a> Setup<'a> {
         }
         // `mmapd move` may have listed the members, which excludes `cluster.join`.
         if let Some(Value::Table(cluster)) = file.get_mut("cluster")
-            && !config.cluster.join.is_empty()
+            && (is_new_cluster || !config.cluster.join.is_empty())
         {
             cluster.remove("peers");
         }
@@ -361,7 +373,7 @@ impl<'a> Setup<'a> {
     }
 }
 
-fn bind(address: SocketAddr, setting: &str) -> Result<TcpListener, Fatal> {
+pub(super) fn bind(address: SocketAddr, setting: &str) -> Result<TcpListener, Fatal> {
     TcpListener::bind(address).map_err(|error| {
         Fatal::failure(format!(
             "cannot listen on {address}: {error}; free the port, or change {setting}"
@@ -369,7 +381,7 @@ fn bind(address: SocketAddr, setting: &str) -> Result<TcpListener, Fatal> {
     })
 }
 
-fn create_directory(path: &Path) -> Result<(), Fatal> {
+pub(super) fn create_directory(path: &Path) -> Result<(), Fatal> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_failure(path))
 }
 

@@ -8,7 +8,6 @@ use std::process::{Command, Stdio};
 use rustix::fs::{Access, access};
 
 use super::files::io_failure;
-use super::setup::SetupArgs;
 use crate::cli::exit::Fatal;
 use crate::cli::rollback::Rollback;
 
@@ -79,21 +78,18 @@ impl Service {
         command
     }
 
-    /// Sets up the node, and starts the service. `set_up` runs `init` or `join` as the service user,
+    /// Sets up the node, and starts the service. `set_up` runs the command as the service user,
     /// so that root never writes into that user's directory.
     pub(super) fn install(
         &self,
-        args: &SetupArgs,
-        set_up: impl FnOnce(Child<'_>) -> Result<(), Fatal>,
+        set_up: impl FnOnce(Child) -> Result<(), Fatal>,
     ) -> Result<(), Fatal> {
         let mut rollback = Rollback::default();
         rollback.add(DROP_INS.as_ref());
         fs::create_dir_all(DROP_INS)
             .and_then(|()| Ok(access(DROP_INS, Access::WRITE_OK)?))
             .map_err(io_failure(DROP_INS.as_ref()))?;
-        rollback.add(STATE.as_ref());
-        run("install", &["-d", "-m", "0700", "-o", USER, "-g", USER, STATE])?;
-        set_up(Child { command: self.command(), args })?;
+        set_up(self.child(&mut rollback)?)?;
         rollback.cancel();
         self.start().map_err(|Fatal { exit, message }| Fatal {
             exit,
@@ -101,6 +97,21 @@ impl Service {
                 "{message}; the node is set up, so repeat this command to start the service"
             ),
         })
+    }
+
+    /// Like [`Self::install`], for a command that changes nothing. The service stays stopped.
+    pub(super) fn preview(
+        &self,
+        run: impl FnOnce(Child) -> Result<(), Fatal>,
+    ) -> Result<(), Fatal> {
+        let mut rollback = Rollback::default();
+        run(self.child(&mut rollback)?)
+    }
+
+    fn child(&self, rollback: &mut Rollback) -> Result<Child, Fatal> {
+        rollback.add(STATE.as_ref());
+        run("install", &["-d", "-m", "0700", "-o", USER, "-g", USER, STATE])?;
+        Ok(Child { command: self.command() })
     }
 
     fn start(&self) -> Result<(), Fatal> {
@@ -120,26 +131,28 @@ impl Service {
 }
 
 /// The process that sets up the node.
-pub(super) struct Child<'a> {
+pub(super) struct Child {
     command: Command,
-    args: &'a SetupArgs,
 }
 
-impl Child<'_> {
+impl Child {
     /// Passes a secret, which `ps` would show among the arguments.
     pub(super) fn env(mut self, name: &str, value: &str) -> Self {
         self.command.env(name, value);
         self
     }
 
+    pub(super) fn stdin(mut self, input: Stdio) -> Self {
+        self.command.stdin(input);
+        self
+    }
+
     /// Runs `mmapd COMMAND`. Returns its output, if `stdout` is a pipe.
     pub(super) fn run(mut self, command: &[String], stdout: Stdio) -> Result<String, Fatal> {
-        let SetupArgs { advertise, listen, .. } = self.args;
         let output = self
             .command
             .args(command)
-            .args(["--no-start", "--dir", STATE, "--config", CONFIG, "--advertise", advertise])
-            .args(listen.map(|listen| format!("--listen={listen}")))
+            .args(["--no-start", "--dir", STATE, "--config", CONFIG])
             .current_dir(STATE)
             .stdout(stdout)
             .stderr(Stdio::inherit())

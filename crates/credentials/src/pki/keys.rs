@@ -9,8 +9,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey,
 };
+use rustls::SignatureScheme;
+use rustls::crypto::ring::default_provider;
 use rustls::pki_types::UnixTime;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -45,6 +47,15 @@ impl PublicKey {
     #[must_use]
     pub fn fingerprint(&self) -> String {
         self.pin().map(|byte| format!("{byte:02x}")).concat()
+    }
+
+    /// Whether `signature` is the result of [`PrivateKey::sign_message`] with this key.
+    pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
+        let schemes = default_provider().signature_verification_algorithms.mapping.iter();
+        schemes
+            .filter(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256)
+            .flat_map(|(_, algorithms)| *algorithms)
+            .any(|it| it.verify_signature(&self.0, message, signature).is_ok())
     }
 
     /// A CA's name is derived from its key, so signing needs only the key.
@@ -116,6 +127,10 @@ impl PrivateKey {
     #[must_use]
     pub fn public(&self) -> PublicKey {
         PublicKey(self.0.der_bytes().to_vec())
+    }
+
+    pub(super) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, PkiError> {
+        Ok(self.0.sign(message)?)
     }
 
     pub(super) fn sign_ca(&self, key: &PublicKey) -> Result<String, PkiError> {

@@ -9,6 +9,7 @@ mod hosts;
 mod keys;
 mod roster;
 mod rotation;
+mod succession;
 
 pub use clients::ClientKey;
 pub(crate) use clients::TOKEN_ISSUER;

@@ -34,6 +34,9 @@ pub struct Roster {
     /// database, its roster never returns to an older state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extra_hosts: Option<Hosts>,
+    /// For each cluster that this one has replaced, a proof that its CA has signed. Newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub succession: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -133,6 +136,7 @@ impl Roster {
             members,
             replaces_keys: false,
             extra_hosts: None,
+            succession: Vec::new(),
         }
     }
 
@@ -278,7 +282,7 @@ pub(super) mod tests {
     #[test]
     fn a_roster_without_key_rotation_has_only_the_fields_of_0_3_0() {
         let json = roster_of(&[PrivateKey::generate().unwrap().public()]).0.encode();
-        for field in ["next_key", "replaces_keys", "extra_hosts"] {
+        for field in ["next_key", "replaces_keys", "extra_hosts", "succession"] {
             assert!(!json.contains(field), "{json}");
         }
     }

@@ -31,7 +31,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const POOL_LIFE_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of connections between nodes.
-fn builder() -> reqwest::ClientBuilder {
+pub(super) fn builder() -> reqwest::ClientBuilder {
     with_user_timeout(reqwest::Client::builder(), TCP_TIMEOUT)
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())

@@ -21,6 +21,7 @@ mod dialer;
 mod forward;
 mod handover;
 mod identify;
+pub mod inquiry;
 mod join;
 mod lane;
 mod lost_keys;
@@ -174,6 +175,8 @@ pub const CLUSTER: &str = "mmapd-cluster";
 
 /// Header on relayed requests, which must not be relayed again.
 pub const RELAYED: &str = "mmapd-relayed";
+/// The header with the percent-encoded name of the caller whose request is relayed.
+pub const AUTHOR: &str = "mmapd-author";
 
 impl Peers {
     /// Starts without peers. Each is also looked for at the `unnumbered` addresses. Tasks run on
@@ -336,14 +339,17 @@ impl Peers {
         path: &str,
         body: Bytes,
         timeout: Duration,
-        trace: Option<&Trace>,
+        (trace, author): (Option<&Trace>, Option<&str>),
     ) -> Result<Relayed, RelayError> {
         let peer = self.peer(to).ok_or(RelayError::NotSent)?;
         let (client, url) = (&peer.link.requests, &peer.url);
         let method = Method::from_bytes(method.as_bytes()).map_err(|_| RelayError::NotSent)?;
         let request = client.request(method, format!("{url}{path}"));
         let request = request.headers(self.inner.introduction.clone());
-        let request = request.timeout(timeout).header(RELAYED, "1").body(body);
+        let mut request = request.timeout(timeout).header(RELAYED, "1").body(body);
+        if let Some(author) = author {
+            request = request.header(AUTHOR, author);
+        }
         let response = client.send(to, forward::with_trace(request, trace)).await?;
         let status = response.status().as_u16();
         let content_type = response.headers().get("content-type");

@@ -13,7 +13,7 @@ use api::enrollment::{
 };
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::parameters::{Waiting, query};
-use mmapd_http::request::policy::Audience;
+use mmapd_http::request::policy::{Audience, PeerPort};
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::{extract, json_body};
 use replica::node::RELAYED;
@@ -32,6 +32,9 @@ pub(crate) fn routes() -> Vec<Declared> {
         Declared::cluster(routes!(ca)).needing_leader(),
         Declared::cluster(routes!(rotate)).needing_leader(),
         Declared::other(routes!(peer_credentials)).needing_leader().serving(Audience::Peers),
+        Declared::other(routes!(succession))
+            .serving(Audience::Everyone)
+            .on_peer_port(PeerPort::All),
     ]
 }
 
@@ -216,4 +219,22 @@ async fn peer_credentials(
     let sender = super::raft::sender(&context, request.headers());
     context.allow_peer()?.admit_peer(&sender).await?;
     Ok(Json(enrollment::for_peer(&context).await?))
+}
+
+/// Prove that this cluster has replaced others
+///
+/// After `mmapd recover`, a member of the old cluster stops if it finds such a proof at the address of
+/// one of its peers. It has no credentials for this cluster, so the request needs none.
+#[utoipa::path(
+    get, path = "/v1/cluster/succession", operation_id = "getSuccession", tag = "raft (internal)",
+    responses(
+        (status = 200, body = Vec<String>, description = "one signature by the CA of each replaced cluster, in base64"),
+    ),
+)]
+async fn succession(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<Vec<String>>, HttpError> {
+    query::<()>(request.uri())?;
+    Ok(Json(enrollment::succession(&context)?))
 }

@@ -61,7 +61,8 @@ async fn update<T>(
         return Err(EnrollmentError::NoCa.into());
     }
     operation.confirm().await?;
-    update_records(&operation.context.handle, operation.time_left(), change).await
+    let handle = &operation.context.handle;
+    records::update_records_as(operation.author(), handle, operation.time_left(), change).await
 }
 
 pub async fn create_token(
@@ -112,6 +113,14 @@ pub fn describe(roster: &Roster) -> ClusterCa {
         rotating: roster.rotation.is_some(),
         waits_for: roster.waits_for(),
     }
+}
+
+/// The proofs that this cluster has replaced others. They are public, and never change.
+pub fn succession(context: &RequestContext) -> Result<Vec<String>, ApiError> {
+    context.allow(&[Permission::all(Verb::Probe)])?;
+    let roster = stored_roster(&context.handle.stale_view());
+    let own = roster.filter(|it| it.cluster == context.handle.cluster_id());
+    Ok(own.map(|it| it.succession).unwrap_or_default())
 }
 
 /// The applied membership. `None` if no configuration has been stored yet.

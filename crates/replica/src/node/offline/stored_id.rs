@@ -18,7 +18,8 @@ pub fn refuse_duplicate(db: &Path, log: &Path) -> Result<(), StoreError> {
     engine::refuse_duplicate(&ReadOnlyDisk, db, identity.node, identity.incarnation)
 }
 
-fn stored_identity(db: &Path, log: &Path) -> Result<Option<Identity>, StoreError> {
+/// `None` if there are no files yet.
+pub fn stored_identity(db: &Path, log: &Path) -> Result<Option<Identity>, StoreError> {
     store::refuse_foreign_files(db, log)?;
     let file = DbInspector::open(&ReadOnlyDisk, db, &mut Findings::default())?;
     if let Some(identity) = file.and_then(|file| file.identity()) {

@@ -1,0 +1,139 @@
+//! The options of `mmapd recover`, and how `--systemd` passes them to the service user.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use super::super::files::io_failure;
+use super::super::setup::{conflict, parse_advertise};
+use super::super::systemd::{Child, Service};
+use crate::cli::environment;
+use crate::cli::exit::Fatal;
+use archive::recovery::ArchiveUrl;
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct RecoverArgs {
+    /// Confirm that most machines are lost for good. Without it, the command only prints its plan
+    #[arg(long)]
+    pub(super) majority_is_lost: bool,
+    /// A stopped survivor's directory, or an empty one [default: data]
+    #[arg(long, value_name = "DIR")]
+    pub(super) dir: Option<PathBuf>,
+    /// The config file of a hand-configured node; with --dir, a file with further settings
+    #[arg(long, value_name = "FILE")]
+    pub(super) config: Vec<PathBuf>,
+    /// The archive of continuous backups, s3://BUCKET/PREFIX or a directory [default: the
+    /// survivor's backup.url]
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// The private age key file of an encrypted archive
+    #[arg(long, value_name = "FILE")]
+    pub(super) identity: Option<PathBuf>,
+    /// Use only the survivor, and give up any newer writes in the archive
+    #[arg(long, conflicts_with_all = ["from", "identity"])]
+    without_archive: bool,
+    /// A saved copy of a voter's tls directory, if the CA's key has not survived here
+    #[arg(long, value_name = "DIR")]
+    pub(super) ca_dir: Option<PathBuf>,
+    /// Create a new CA, if the lost machines may be stolen or still running. Every client then needs
+    /// the new CA certificate
+    #[arg(long, conflicts_with = "ca_dir")]
+    pub(super) new_ca: bool,
+    /// The name or address at which other nodes and clients reach this machine [default: the
+    /// survivor's]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_advertise)]
+    pub(super) advertise: Option<String>,
+    /// Address and port to bind [default: the survivor's, or as for `mmapd init`]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub(super) listen: Option<SocketAddr>,
+    /// Write the files without starting the node
+    #[arg(long)]
+    pub(super) no_start: bool,
+    /// Recover /var/lib/mmapd and start the systemd service instead of running in the foreground
+    #[arg(long, conflicts_with_all = ["dir", "config", "no_start"])]
+    pub(super) systemd: bool,
+    /// Read the key of --ca-dir from standard input, which the parent process of --systemd has opened
+    #[arg(long, hide = true, conflicts_with_all = ["systemd", "ca_dir", "new_ca"])]
+    ca_from_parent: bool,
+}
+
+impl RecoverArgs {
+    pub(super) fn archive_url(&self) -> ArchiveUrl<'_> {
+        match &self.from {
+            Some(url) => ArchiveUrl::Given(url),
+            None if self.without_archive => ArchiveUrl::Ignored,
+            None => ArchiveUrl::Stored,
+        }
+    }
+
+    /// The text of `ca.key` in `--ca-dir`.
+    pub(super) fn saved_ca_keys(&self) -> Result<Option<String>, Fatal> {
+        let text = match self.open_ca_keys()? {
+            Some(file) => std::io::read_to_string(file),
+            None if self.ca_from_parent => std::io::read_to_string(std::io::stdin()),
+            None => return Ok(None),
+        };
+        text.map(Some).map_err(io_failure("--ca-dir".as_ref()))
+    }
+
+    fn open_ca_keys(&self) -> Result<Option<File>, Fatal> {
+        let Some(path) = self.ca_dir.as_ref().map(|dir| dir.join("ca.key")) else {
+            return Ok(None);
+        };
+        File::open(&path).map(Some).map_err(|error| {
+            let path = path.display();
+            conflict(format!("--ca-dir: {path}: {error}; pass a copy of a voter's tls directory"))
+        })
+    }
+
+    /// Repeats the command as the service user, and starts the service unless it was only a plan.
+    pub(super) fn run_as_service(&self) -> Result<(), Fatal> {
+        let service = Service::check()?;
+        let command = self.child_command()?;
+        let ca_keys = self.open_ca_keys()?;
+        let run = |mut child: Child| {
+            for (name, value) in environment().iter().filter(|(name, _)| is_for_archive(name)) {
+                child = child.env(name, value);
+            }
+            let input = ca_keys.map_or_else(Stdio::null, Stdio::from);
+            child.stdin(input).run(&command, Stdio::inherit()).map(drop)
+        };
+        if self.majority_is_lost { service.install(run) } else { service.preview(run) }
+    }
+
+    fn child_command(&self) -> Result<Vec<String>, Fatal> {
+        // The child has another working directory.
+        let absolute = |path: &Path| {
+            std::path::absolute(path).map(|it| it.display().to_string()).map_err(io_failure(path))
+        };
+        let from = match &self.from {
+            Some(path) if Path::new(path).exists() => Some(absolute(path.as_ref())?),
+            url => url.clone(),
+        };
+        let values = [
+            ("--from", from),
+            ("--identity", self.identity.as_deref().map(absolute).transpose()?),
+            ("--advertise", self.advertise.clone()),
+            ("--listen", self.listen.map(|it| it.to_string())),
+        ];
+        let switches = [
+            ("--majority-is-lost", self.majority_is_lost),
+            ("--without-archive", self.without_archive),
+            ("--new-ca", self.new_ca),
+            ("--ca-from-parent", self.ca_dir.is_some()),
+        ];
+        let mut command = vec!["recover".to_owned()];
+        command.extend(values.into_iter().filter_map(|(name, it)| Some(format!("{name}={}", it?))));
+        command
+            .extend(switches.into_iter().filter_map(|(name, is_set)| is_set.then(|| name.into())));
+        Ok(command)
+    }
+}
+
+/// Whether an environment variable may be needed to reach the archive.
+fn is_for_archive(name: &str) -> bool {
+    name.starts_with("AWS_")
+        || name.starts_with("MMAPD_BACKUP__")
+        || name.to_ascii_uppercase().ends_with("_PROXY")
+}
