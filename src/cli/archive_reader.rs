@@ -90,7 +90,8 @@ async fn with_archive<T: Send + 'static>(
             }
             show_progress(&bar, progress);
         };
-        let archive = Archive::open(destination, identity.as_deref(), &report);
+        let archive = Archive::open(destination, identity.as_deref(), &report)
+            .map(|archive| archive.with_memory(super::memory::automatic_limit()));
         let found = archive.and_then(|archive| read(&archive, &file));
         bar.finish_and_clear();
         found.map(|found| (found, warnings.take()))

@@ -59,7 +59,12 @@ fn is_changed(loaded: &Loaded, setting: &str) -> bool {
     loaded.is_explicit(setting) && value(&loaded.config) != value(&Config::default())
 }
 
-fn automatic_limit() -> u64 {
+/// `limits.memory` for a command that runs no node.
+pub(super) fn offline_limit(config: &Config) -> u64 {
+    if config.limits.memory == 0 { automatic_limit() } else { config.limits.memory }
+}
+
+pub(super) fn automatic_limit() -> u64 {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let cgroup = cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup"));
     default_for(total_memory().min(cgroup.unwrap_or(u64::MAX)))

@@ -142,8 +142,21 @@ impl Bucket {
         matches!(&self.store, Store::S3(prefix) if prefix.has_responded())
     }
 
+    /// The last part of the URL. For an archive, that is its cluster's ID.
+    pub(crate) fn name(&self) -> &str {
+        self.url.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// The archives directly below this prefix, and the prefix itself if it is one.
+    pub(crate) fn archives(&self) -> Result<Vec<Self>, Fault> {
+        let is_id = |name: &&String| name.len() == 32 && u128::from_str_radix(name, 16).is_ok();
+        let children = self.children()?;
+        let own = children.iter().any(|name| name == "full" || name == "log").then(|| self.clone());
+        Ok(children.iter().filter(is_id).map(|id| self.below(id)).chain(own).collect())
+    }
+
     /// The names of the prefixes directly below this one.
-    pub(crate) fn children(&self) -> Result<Vec<String>, Fault> {
+    fn children(&self) -> Result<Vec<String>, Fault> {
         match &self.store {
             Store::Directory(directory) => runtime().block_on(directory.children()),
             Store::S3(prefix) => runtime().block_on(prefix.children()),

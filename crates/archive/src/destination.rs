@@ -63,6 +63,24 @@ impl Destination {
         Some(format!("backups to S3 use a proxy, because {}", access.proxy.as_ref()?.advice))
     }
 
+    /// Fails if backups to this destination could change what `backup.restore_from` names.
+    pub(crate) fn check_writable(&self, settings: &settings::Backup) -> Result<(), Fault> {
+        let location = |url: &str| local_path(url).and_then(resolve).unwrap_or_else(|| url.into());
+        let source = settings.restore_from.trim();
+        if source.is_empty() {
+            return Ok(());
+        }
+        let [own, source] = [&self.url, source].map(location);
+        if own.starts_with(&source) || source.starts_with(&own) {
+            return Err(Fault::Config(
+                "the destination overlaps backup.restore_from, which is never written to; back up \
+                 elsewhere, or remove one of the settings"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
     /// No error quotes the URL, because it may contain a password.
     fn parse(url: &str, settings: &settings::Backup, env: Lookup<'_>) -> Result<Self, Fault> {
         let service = if let Some(path) = local_path(url) {
@@ -77,7 +95,7 @@ impl Destination {
     }
 }
 
-fn local_path(url: &str) -> Option<&str> {
+pub(crate) fn local_path(url: &str) -> Option<&str> {
     match url.split_once("://") {
         None => Some(url),
         Some(("file", path)) if path.starts_with('/') => Some(path),

@@ -10,6 +10,29 @@ pub(crate) const STALL: Duration = Duration::from_secs(30);
 /// at least this fast.
 const BUFFERED_BYTES_PER_SECOND: f64 = 32_768.0;
 
+/// How a restore divides its memory. The rest is for the object that is being decrypted,
+/// decompressed and applied, and for what the allocator retains.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    /// For objects that are read ahead.
+    pub(crate) ahead_bytes: u64,
+    /// For modified pages.
+    pub(crate) dirty_bytes: u64,
+}
+
+impl Budget {
+    pub(crate) const MAX: Self = Self { ahead_bytes: 64 << 20, dirty_bytes: 128 << 20 };
+
+    /// The budget for `limits.memory`, where 0 is no limit.
+    pub(crate) fn within(limit: u64) -> Self {
+        let share = if limit == 0 { u64::MAX } else { limit / 10 };
+        Self {
+            ahead_bytes: Self::MAX.ahead_bytes.min(share),
+            dirty_bytes: Self::MAX.dirty_bytes.min(share),
+        }
+    }
+}
+
 /// How long `bytes` may take to leave the kernel's buffers.
 pub(crate) fn time_to_drain(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes as f64 / BUFFERED_BYTES_PER_SECOND)

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use crate::clocks::{Clocks, Reading, Side, Taken, Upload, Window};
 use crate::error::Error;
+use crate::limits::Budget;
 use api::moment;
 use state::{Limits, Request, is_stamped_after};
 use store::{Db, Entry, StoreError};
 
 const BATCH: usize = 256;
-/// Bounds the memory for modified pages.
-const DIRTY_BYTES: u64 = 128 << 20;
+/// A step of [`store::Txn::work`] modifies at most about this many bytes of pages.
+const DIRTY_BYTES_PER_STEP: u64 = 256;
 
 /// The point to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +58,7 @@ impl fmt::Display for Point {
 pub(crate) struct Replay {
     db: Db,
     target: Target,
+    budget: Budget,
     clocks: Clocks,
     pub(crate) reached: Point,
     /// The chain hash of the reached entry.
@@ -73,12 +75,13 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// `db` has the full backup with the times `taken`.
-    pub(crate) fn new(db: Db, taken: Taken, target: Target) -> Result<Self, Error> {
+    pub(crate) fn new(db: Db, taken: Taken, target: Target, budget: Budget) -> Result<Self, Error> {
         let state = db.state();
         check_rules(state.rules)?;
         let reached = Point { index: state.applied.index.0, time_ms: taken.time_ms() };
         Ok(Self {
             target,
+            budget,
             clocks: Clocks::after(taken, state.time_ms),
             reached,
             reached_chain: state.chain,
@@ -111,13 +114,15 @@ impl Replay {
         while !self.is_done && next < entries.len() {
             let most = if self.is_tentative { 1 } else { BATCH };
             let timely = sides[next..].iter().take(most).take_while(|it| **it == Side::Before);
-            let batch = next..next + timely.count().max(1);
+            let offered = next..next + timely.count().max(1);
             let side = sides[next];
             if side != Side::Before && !self.is_tentative {
                 self.checkpoint()?;
                 self.is_tentative = true;
             }
-            if self.execute(&entries[batch.clone()])? {
+            let revision = self.db.state().revision;
+            let batch = next..next + self.execute(&entries[offered])?;
+            if self.db.state().revision > revision {
                 self.is_tentative = side != Side::Before;
                 self.is_done = self.is_tentative;
                 for at in batch.clone() {
@@ -133,14 +138,15 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns whether a key changed.
-    fn execute(&mut self, entries: &[Entry]) -> Result<bool, Error> {
-        let revision = self.db.state().revision;
+    /// Applies the first entries, as many as the memory allows, and returns their number.
+    fn execute(&mut self, entries: &[Entry]) -> Result<usize, Error> {
+        let steps = self.budget.dirty_bytes / DIRTY_BYTES_PER_STEP;
+        let mut applied = 0;
         let mut txn = self.db.begin();
-        state::apply_all(&mut txn, entries, &Limits::PRODUCTION)?;
+        state::apply_some(&mut txn, entries, &Limits::PRODUCTION, steps, |_, _, _| applied += 1)?;
         txn.commit()?;
         check_rules(self.db.state().rules)?;
-        Ok(self.db.state().revision > revision)
+        Ok(applied)
     }
 
     fn keep(&mut self, applied: &[Window]) -> Result<(), StoreError> {
@@ -149,7 +155,7 @@ impl Replay {
         self.reached = Point { index, time_ms };
         self.reached_chain = chain;
         self.is_done = self.target == Target::Revision(index);
-        if self.db.dirty_bytes() >= DIRTY_BYTES { self.checkpoint() } else { Ok(()) }
+        if self.db.dirty_bytes() >= self.budget.dirty_bytes { self.checkpoint() } else { Ok(()) }
     }
 
     fn side(&self, (entry, window): (&Entry, &Window)) -> Side {

@@ -12,6 +12,7 @@ use crate::destination::Destination;
 use crate::encryption::Identities;
 use crate::error::Error;
 use crate::forks::Forks;
+use crate::limits::Budget;
 use crate::listing::Listing;
 use crate::parts;
 use crate::replay::{Point, Replay, Target};
@@ -59,12 +60,9 @@ impl<'a> Archive<'a> {
         Ok(archives)
     }
 
-    fn below(root: &Source<'a>) -> Result<Vec<Self>, Error> {
-        let is_id = |name: &&String| name.len() == 32 && u128::from_str_radix(name, 16).is_ok();
-        let children = root.children()?;
-        let own = children.iter().any(|name| name == "full" || name == "log").then(|| root.clone());
+    pub(crate) fn below(root: &Source<'a>) -> Result<Vec<Self>, Error> {
         let mut archives = Vec::new();
-        for source in children.iter().filter(is_id).map(|id| root.below(id)).chain(own) {
+        for source in root.archives()? {
             let listing = Listing::new(source.list()?);
             if listing.newest().is_some() {
                 archives.push(Self { source, listing, identities: Identities::default() });
@@ -73,32 +71,20 @@ impl<'a> Archive<'a> {
         Ok(archives)
     }
 
-    /// Opens the only archive at `destination` that has no successor. `None` if there is no archive.
-    pub(crate) fn newest(
-        destination: Destination,
-        report: Report<'a>,
-    ) -> Result<Option<Self>, Error> {
-        let mut all = Self::below(&Source::new(Bucket::open(destination)?, report))?;
-        if all.len() < 2 {
-            return Ok(all.pop());
-        }
-        let mut predecessors = Vec::new();
-        for archive in &all {
-            let fulls = archive.inventory()?.fulls;
-            predecessors.extend(fulls.into_iter().flat_map(|full| full.manifest.predecessors));
-        }
-        all.retain(|archive| {
-            let cluster = archive.url().rsplit('/').next().unwrap_or_default();
-            !predecessors.iter().any(|it| it.covers(cluster, archive.last_entry()))
-        });
-        let [only] = <[Self; 1]>::try_from(all).map_err(|all| {
-            let described = all.iter().map(|it| format!("{} has {}", it.url(), it.coverage()));
-            Error::config(format!(
-                "several archives have no successor, so move all but one elsewhere: {}",
-                described.collect::<Vec<_>>().join("; ")
-            ))
-        })?;
-        Ok(Some(only))
+    /// The cluster's ID in hexadecimal.
+    pub(crate) fn cluster(&self) -> &str {
+        self.source.bucket.name()
+    }
+
+    pub(crate) fn warn(&self, text: String) {
+        self.source.warn(text);
+    }
+
+    /// Keeps a restore within this much anonymous memory. 0 is no limit.
+    #[must_use]
+    pub fn with_memory(mut self, limit: u64) -> Self {
+        self.source.budget = Budget::within(limit);
+        self
     }
 
     pub(crate) fn last_entry(&self) -> u64 {
@@ -139,7 +125,7 @@ impl<'a> Archive<'a> {
     }
 
     /// Reads all manifests.
-    fn inventory(&self) -> Result<Inventory, Fault> {
+    pub(crate) fn inventory(&self) -> Result<Inventory, Fault> {
         let listed = self.listing.manifests();
         let mut reader = self.read_manifests(&listed, listed.len());
         let mut manifests = BTreeMap::new();
@@ -156,7 +142,7 @@ impl<'a> Archive<'a> {
         Ok(inventory)
     }
 
-    fn coverage(&self) -> String {
+    pub(crate) fn coverage(&self) -> String {
         let text = |span: &Span| {
             let from = Point { index: span.first, time_ms: span.from_ms };
             format!("{from} to {}", Point { index: span.last, time_ms: span.to_ms })
@@ -221,6 +207,7 @@ impl<'a> Archive<'a> {
                     if let Some(warning) = self.listing.inventory.copy_warning(point.index) {
                         self.source.warn(warning);
                     }
+                    draft.point_ms = Some(point.time_ms);
                     return Ok(Reached { point, full: index, is_latest: point.index == newest });
                 }
                 // A missing key or a full disk would fail an older backup too.
@@ -262,6 +249,13 @@ impl<'a> Archive<'a> {
         self.source.read_ahead(objects.collect(), expected)
     }
 
+    pub(crate) fn read_segment(
+        &self,
+        Segment { name, bytes, .. }: &Segment,
+    ) -> Result<Bytes, Fault> {
+        self.read(&mut self.source.read_ahead(vec![(name, *bytes)], 1), name)
+    }
+
     /// The plaintext of an object.
     fn read(&self, reader: &mut ReadAhead<'_>, name: &str) -> Result<Bytes, Fault> {
         let stored = reader.read(name)?;
@@ -294,7 +288,7 @@ impl<'a> Archive<'a> {
             taken.stamp_ms = taken.stamp_ms.max(late_stamp(&db, taken, at)?);
             is_before(manifest, taken, target)?;
         }
-        Replay::new(db, taken, target).map(Some)
+        Replay::new(db, taken, target, self.source.budget).map(Some)
     }
 
     fn replay(

@@ -14,12 +14,12 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::bucket::{Bucket, runtime};
+use crate::limits::Budget;
 use archiver::Fault;
 use archiver::inventory::Listed;
 use replica::tasks;
 
 const AHEAD_OBJECTS: usize = 64;
-const AHEAD_BYTES: u64 = 64 << 20;
 /// How long an outage may last.
 const PATIENCE: Duration = Duration::from_secs(300);
 /// The same for a destination that has never responded, whose address is probably wrong.
@@ -51,6 +51,7 @@ fn backoff(outage: Duration, has_responded: bool) -> Option<Duration> {
 pub(crate) struct Source<'a> {
     pub(crate) bucket: Bucket,
     pub(crate) report: Report<'a>,
+    pub(crate) budget: Budget,
     has_succeeded: Cell<bool>,
     /// Outlasts an operation that gave up, so that its fallbacks do not each wait again.
     failing_since: Cell<Option<Instant>>,
@@ -62,22 +63,21 @@ impl<'a> Source<'a> {
         Self {
             bucket,
             report,
+            budget: Budget::MAX,
             has_succeeded: Cell::new(false),
             failing_since: Cell::new(None),
             noticed_at: Cell::new(None),
         }
     }
 
-    pub(crate) fn below(&self, name: &str) -> Self {
-        Self { bucket: self.bucket.below(name), ..self.clone() }
-    }
-
     pub(crate) fn warn(&self, text: impl Into<String>) {
         (self.report)(Progress::Warning(text.into()));
     }
 
-    pub(crate) fn children(&self) -> Result<Vec<String>, Fault> {
-        self.retry(|| self.bucket.children())
+    /// See [`Bucket::archives`].
+    pub(crate) fn archives(&self) -> Result<Vec<Self>, Fault> {
+        let buckets = self.retry(|| self.bucket.archives())?;
+        Ok(buckets.into_iter().map(|bucket| Self { bucket, ..self.clone() }).collect())
     }
 
     /// All objects, sorted by name.
@@ -169,7 +169,7 @@ impl ReadAhead<'_> {
     fn fill(&mut self) {
         let ahead = self.expected.checked_sub(self.next + 1);
         let most = 1 + ahead.unwrap_or_else(|| self.next + 1 - self.expected);
-        let count = window(&self.objects[self.next..], most);
+        let count = window(&self.objects[self.next..], most, self.source.budget);
         for (name, _) in self.objects[self.next..][..count].iter().skip(self.requests.len()) {
             self.requests.push_back(Request::start(&self.source.bucket, name));
         }
@@ -186,11 +186,11 @@ impl ReadAhead<'_> {
 }
 
 /// How many of `objects` may be in memory at once: at least one, and at most `most`.
-fn window(objects: &[(&str, u64)], most: usize) -> usize {
+fn window(objects: &[(&str, u64)], most: usize, budget: Budget) -> usize {
     let mut total = 0_u64;
     let fits = |(_, bytes): &&(&str, u64)| {
         total = total.saturating_add(*bytes);
-        total <= AHEAD_BYTES
+        total <= budget.ahead_bytes
     };
     objects.iter().take(most.min(AHEAD_OBJECTS)).take_while(fits).count().max(1)
 }
@@ -258,9 +258,9 @@ mod tests {
     #[test]
     fn the_read_ahead_is_bounded_in_objects_and_bytes() {
         let objects = |bytes| vec![("", bytes); 1000];
-        assert_eq!(window(&objects(100), 1000), AHEAD_OBJECTS);
-        assert_eq!(window(&objects(100), 3), 3);
-        assert_eq!(window(&objects(8 << 20), 1000), 8);
-        assert_eq!(window(&objects(u64::MAX), 1000), 1);
+        assert_eq!(window(&objects(100), 1000, Budget::MAX), AHEAD_OBJECTS);
+        assert_eq!(window(&objects(100), 3, Budget::MAX), 3);
+        assert_eq!(window(&objects(8 << 20), 1000, Budget::MAX), 8);
+        assert_eq!(window(&objects(u64::MAX), 1000, Budget::MAX), 1);
     }
 }

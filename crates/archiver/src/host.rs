@@ -11,6 +11,7 @@ use crate::record::Record;
 use crate::schedule::Timing;
 use crate::target::{Configured, Target};
 use api::answers::{BackupsBody, NodeBackups};
+use state::ClusterEvent;
 
 /// One view of a node's state, with the settings that it implies.
 #[derive(Clone, Debug)]
@@ -56,8 +57,13 @@ pub trait Host {
     async fn local(&self) -> Result<Observed, Fault>;
     /// A linearizable read.
     async fn read(&self) -> Result<Observed, Fault>;
-    /// Stores the record if its table still has `version`, and returns whether it had.
-    async fn commit(&self, version: u64, record: &Record) -> Result<bool, Fault>;
+    /// Stores the record and the event if the table still has `version`, and returns whether it had.
+    async fn commit(
+        &self,
+        version: u64,
+        record: &Record,
+        event: Option<ClusterEvent>,
+    ) -> Result<bool, Fault>;
 
     /// The reports of the other voters that respond.
     async fn ask_voters(&self) -> Vec<NodeBackups>;
@@ -70,6 +76,8 @@ pub trait Host {
     /// Retains the log after entry `position`. `None` retains nothing.
     async fn retain_log(&self, position: Option<u64>);
 
+    /// `cluster.name`
+    fn cluster_name(&self) -> &str;
     /// The clusters from which this one was restored, newest first. They never change.
     fn predecessors(&self) -> Result<Vec<Predecessor>, Fault>;
     /// Begins a backup of everything that is applied.

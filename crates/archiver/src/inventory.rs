@@ -252,6 +252,7 @@ pub(crate) mod tests {
                 bytes: 1,
                 parts,
                 predecessors: Vec::new(),
+                cluster_name: None,
             };
             manifests.insert(full_name(index), manifest);
             objects.extend([(full_name(index), index), (part_name(index), index)]);

@@ -69,6 +69,9 @@ pub struct Manifest {
     /// The clusters from which this one was restored, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<Predecessor>,
+    /// The leader's `cluster.name`. Releases up to 0.4.0 do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_name: Option<String>,
 }
 
 /// A cluster from which another one was restored, directly or through others.

@@ -7,6 +7,7 @@
 //! | module | role |
 //! |---|---|
 //! | `layout`, `inventory` | the names of objects, and what a listing of them can restore |
+//! | `lineage` | which of several clusters' archives a restore takes |
 //! | `record` | what the cluster stores about its archive |
 //! | `target`, `writers`, `schedule`, `retention` | pure decisions: where to write, whether another cluster writes there, what is due, what has expired |
 //! | `leader`, `follower`, `log` | the order of the requests that carry out those decisions |
@@ -20,6 +21,7 @@ mod host;
 pub mod inventory;
 pub mod layout;
 mod leader;
+pub mod lineage;
 mod log;
 mod maintainer;
 mod record;

@@ -7,6 +7,7 @@ use crate::fault::Fault;
 use crate::host::{Bucket, Observed};
 use crate::inventory::{Inventory, Span};
 use crate::layout::Segment;
+use crate::lineage::Summary;
 use crate::target::{self, Target};
 use api::answers::{BackupVerification, BackupsBody};
 use api::moment;
@@ -152,6 +153,11 @@ impl<B: Bucket> Archiver<B> {
     /// The newest restorable range, on the leader.
     pub fn newest_span(&self, seen: &Observed) -> Option<Span> {
         self.state().inventory(seen)?.spans().pop()
+    }
+
+    /// The archive as a restore would see it, on the leader. `cluster` is this cluster's ID.
+    pub fn summary(&self, seen: &Observed, cluster: &str) -> Option<Summary> {
+        Summary::of(cluster, self.state().inventory(seen)?)
     }
 
     /// The wall-clock time of the last check, on the leader.

@@ -6,9 +6,10 @@ mod verify;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 
 use super::{ArchiveReader, Common, Failure, Output, show};
-use client::BackupsBody;
+use client::{ArchiveRelation, BackupsBody, Client, ClusterArchive};
 
 /// Show the status of continuous backups, and what they can restore.
 #[derive(Args, Debug)]
@@ -59,8 +60,16 @@ impl Backups {
             let archives = reader.describe(url).await?;
             return archives.iter().try_for_each(|it| print(common.output, it));
         }
-        let status = common.client()?.backups().await.map_err(Failure::of_read)?;
-        print(common.output, &status)?;
+        let client = common.client()?;
+        let status = client.backups().await.map_err(Failure::of_read)?;
+        let other_archives =
+            if status.url.is_some() { other_archives(&client).await } else { Vec::new() };
+        if common.output == Output::Json {
+            show::json(&StatusWithArchives { status: &status, other_archives })?;
+        } else {
+            print(common.output, &status)?;
+            other_archives.iter().try_for_each(print_other)?;
+        }
         match (status.url, status.error) {
             (None, None) => Err(Failure::other(
                 "continuous backups are disabled: run `mmapctl backups enable URL`",
@@ -73,13 +82,41 @@ impl Backups {
     }
 }
 
+#[derive(Serialize)]
+struct StatusWithArchives<'a> {
+    #[serde(flatten)]
+    status: &'a BackupsBody,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    other_archives: Vec<ClusterArchive>,
+}
+
+/// Releases up to 0.4.0 cannot list them, so a failure is ignored.
+async fn other_archives(client: &Client) -> Vec<ClusterArchive> {
+    let all = client.archives().await.unwrap_or_default().archives;
+    all.into_iter().filter(|it| it.relation != ArchiveRelation::Own).collect()
+}
+
+fn print_other(archive: &ClusterArchive) -> Result<(), Failure> {
+    let label = match archive.relation {
+        ArchiveRelation::Predecessor => "predecessor",
+        ArchiveRelation::Successor => "successor",
+        ArchiveRelation::Own | ArchiveRelation::Other | _ => "other",
+    };
+    let name = archive.name.as_ref().filter(|it| !it.is_empty());
+    let name = name.map(|it| format!(", named {it}")).unwrap_or_default();
+    let note = if archive.has_backup { "" } else { ", no full backup" };
+    row(label, &format!("{}{name}, up to revision {}{note}", archive.url, archive.last_revision))
+}
+
+fn row(name: &str, text: &str) -> Result<(), Failure> {
+    show::line(&format!("{name:<12}{}", show::text(text.as_bytes())))
+}
+
 fn print(output: Output, status: &BackupsBody) -> Result<(), Failure> {
     if output == Output::Json {
         return show::json(status);
     }
     let Some(url) = &status.url else { return Ok(()) };
-    let row =
-        |name: &str, text: &str| show::line(&format!("{name:<12}{}", show::text(text.as_bytes())));
     row("archive", url)?;
     status.endpoint.iter().try_for_each(|endpoint| row("endpoint", endpoint))?;
     status.encrypt_to.iter().try_for_each(|key| row("encrypt to", key))?;

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::context::RequestContext;
 use api::accounts::AuthStatus;
-use api::answers::{BackupsBody, ClusterBody, LoadBody, StatusBody};
+use api::answers::{Archives, BackupsBody, ClusterBody, LoadBody, StatusBody};
 use api::health::Observations;
 use api::quotas::Quotas;
 use api::settings::Settings;
@@ -171,6 +171,17 @@ impl PeerRequest for BackupsRequest {
 
     fn path(&self) -> String {
         "/v1/backups".into()
+    }
+}
+
+#[derive(Debug)]
+pub struct ArchivesRequest;
+
+impl PeerRequest for ArchivesRequest {
+    type Response = Archives;
+
+    fn path(&self) -> String {
+        "/v1/backups/archives".into()
     }
 }
 

@@ -32,7 +32,7 @@ const SIMILARITY_MIN: f64 = 0.6;
 pub(super) fn is_declared(name: &str) -> bool {
     let is_path = || Config::default().paths().iter().any(|(path, _)| *path == name);
     match name {
-        "backup.instance_credentials" | "backup.restore" => false,
+        "backup.instance_credentials" | "backup.restore" | "backup.restore_from" => false,
         EXTRA_HOSTS
         | "storage.quota"
         | "storage.lease_bytes"

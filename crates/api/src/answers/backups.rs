@@ -64,6 +64,62 @@ pub struct BackupsBody {
     pub attempted_after: Option<u64>,
 }
 
+/// The archives of all clusters at this cluster's backup URL.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({
+    "archives": [{
+        "url": "s3://backups/mmapd/5f0c1e7a9b3d4c2e8a6f0b1d2c3e4f50", "name": "production",
+        "relation": "own", "last_revision": 90, "has_backup": true, "latest": true
+    }],
+    "checked_at": "2026-12-26T14:05:10.000Z", "error": null
+})))]
+#[non_exhaustive]
+pub struct Archives {
+    /// The archives, in the order of their last revisions.
+    pub archives: Vec<ClusterArchive>,
+    /// When the leader last listed them, in RFC 3339. `null` if it has no recent listing.
+    pub checked_at: Option<String>,
+    /// Why the leader cannot list them, if it cannot.
+    pub error: Option<String>,
+}
+
+/// One cluster's archive.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ClusterArchive {
+    /// The URL for `restore --from`, which ends with the cluster's ID.
+    pub url: String,
+    /// That cluster's `cluster.name`. `null` if the archive does not record it.
+    pub name: Option<String>,
+    /// How that cluster is related to this one.
+    pub relation: ArchiveRelation,
+    /// The newest revision in the archive.
+    pub last_revision: u64,
+    /// Whether a full backup was completed.
+    pub has_backup: bool,
+    /// Whether an automatic restore would take this archive. If several have it set, the restore waits.
+    pub latest: bool,
+}
+
+/// How an archive's cluster is related to this one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ArchiveRelation {
+    /// It is this cluster.
+    Own,
+    /// This cluster was restored from it, directly or through others.
+    Predecessor,
+    /// It was restored from this cluster, under the same name.
+    Successor,
+    /// Any other cluster.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
 /// One member's own backup settings, and whether it can use the archive.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({

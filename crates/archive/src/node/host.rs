@@ -19,7 +19,7 @@ use replica::node::{Alarm, Consistency, Handle, NodeId, RoleName, random_u64, wa
 use settings::Config;
 use settings::cluster::{Stored, decode};
 use state::backup::ACCESS_SETTINGS;
-use state::{Applied, Command, Table, View, rules};
+use state::{Applied, ClusterEvent, Command, Request, Table, View, rules};
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -152,6 +152,7 @@ impl NodeHost {
             return Ok(bucket.clone());
         }
         let destination = Destination::new(&target.url, &settings)?;
+        destination.check_writable(&settings)?;
         let warning = destination.proxy_warning();
         let bucket = Bucket::open(destination)?;
         if let Some(warning) = warning {
@@ -196,11 +197,17 @@ impl Host for NodeHost {
         self.describe(&view.map_err(|_| Fault::Interrupted)?)
     }
 
-    async fn commit(&self, version: u64, record: &Record) -> Result<bool, Fault> {
+    async fn commit(
+        &self,
+        version: u64,
+        record: &Record,
+        event: Option<ClusterEvent>,
+    ) -> Result<bool, Fault> {
         let changes = vec![(Bytes::from_static(Record::ROW), Some(record.encode().into()))];
         let command = Command::Catalog { table: Table::Archive, version, changes };
+        let request = Request { event: event.map(Box::new), ..command.into() };
         runtime().block_on(async {
-            let proposed = self.node.propose_with_position(command, QUORUM_TIMEOUT).await;
+            let proposed = self.node.propose_with_position(request, QUORUM_TIMEOUT).await;
             let failed =
                 |why| Fault::unavailable(format!("cannot store the archive's record: {why}"));
             let (Applied::Cataloged { version }, _) = proposed.map_err(failed)? else {
@@ -238,6 +245,10 @@ impl Host for NodeHost {
         let decoded = self.decoded.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let most = decoded.as_ref().map_or(&self.config.backup, |it| &it.backup).log_retain;
         self.node.archive_log().retain(position, most);
+    }
+
+    fn cluster_name(&self) -> &str {
+        &self.config.cluster.name
     }
 
     fn predecessors(&self) -> Result<Vec<Predecessor>, Fault> {

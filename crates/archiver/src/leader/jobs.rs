@@ -100,7 +100,15 @@ impl<H: Host> Round<'_, H> {
         let (record, timing) = (&self.leader.record, &self.seen.timing);
         let reason =
             self.evidence(|it| schedule::full_reason(&it.inventory, record, timing, progress));
-        reason.or(self.session().has_lost.then_some("objects were lost"))
+        // Without the name, an automatic restore could prefer a rehearsal's archive.
+        let lacks_name = self.evidence(|it| {
+            schedule::recorded_full(&it.inventory, record).is_some_and(|full| {
+                full.manifest.cluster_name.as_deref() != Some(self.host.cluster_name())
+            })
+        });
+        reason
+            .or(self.session().has_lost.then_some("objects were lost"))
+            .or((lacks_name && self.leader.has_records).then_some("the archive lacks cluster.name"))
     }
 
     async fn upload_full(&mut self, reason: &str) -> Result<(), Fault> {
@@ -122,6 +130,7 @@ impl<H: Host> Round<'_, H> {
             bytes: 0,
             parts: Vec::new(),
             predecessors: self.host.predecessors()?,
+            cluster_name: Some(self.host.cluster_name().to_owned()),
         };
         while let Some(part) = self.host.next_part(&mut backup).await? {
             let stem = format!("parts/{index:020}-{:06}", manifest.parts.len());
@@ -151,6 +160,7 @@ impl<H: Host> Round<'_, H> {
         self.update(|record| {
             record.ranges = ranges.clone().collect();
             record.retention_ms = retention_ms;
+            record.is_loss_reported = false;
             let recipients = record.target.recipients.clone();
             record.full = Some(RecordedFull { name: name.clone(), index, recipients });
             record.requested_after.take_if(|after| *after < index);

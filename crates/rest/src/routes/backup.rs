@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::keys::RawValue;
 use crate::declared::{Declared, routes};
-use api::answers::{BackupRequested, BackupsBody, NodeBackups};
+use api::answers::{Archives, BackupRequested, BackupsBody, NodeBackups};
 use credentials::auth::{Permission, Verb};
 use mmapd_http::request::parameters::{Waiting, parameters, query};
 use mmapd_http::request::policy::PeerPort;
@@ -21,7 +21,7 @@ use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::schemas;
 use replica::node::backup::Description;
 use replica::node::{Consistency, RELAYED};
-use service::peer_requests::{BackupsRequest, ask};
+use service::peer_requests::{ArchivesRequest, BackupsRequest, Failure, PeerRequest, ask};
 use service::reads::ReadOptions;
 use service::{ApiError, Operation, RequestContext, backups};
 
@@ -29,6 +29,7 @@ pub(crate) fn routes() -> Vec<Declared> {
     vec![
         Declared::other(routes!(backup)),
         Declared::other(routes!(status, request_full)).on_peer_port(PeerPort::Reads),
+        Declared::other(routes!(archives)).on_peer_port(PeerPort::Reads),
         Declared::other(routes!(node_status)).on_peer_port(PeerPort::Reads),
     ]
 }
@@ -99,20 +100,51 @@ pub(crate) async fn status(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<BackupsBody>, HttpError> {
+    from_leader(&context, request, &BackupsRequest, None, || context.archiver.status()).await
+}
+
+/// Archives at the backup URL
+///
+/// Lists the archives of this cluster, its predecessors and any other cluster at `backup.url`, as of
+/// the leader's last check. No cluster deletes another's archive.
+#[utoipa::path(
+    get, path = "/v1/backups/archives", operation_id = "listArchives", tag = "operations",
+    responses(
+        (status = 200, body = Archives, description = "the archives; none if backups are disabled or the leader has no recent listing"),
+        (status = 503, description = "`no-leader`"),
+    ),
+)]
+pub(crate) async fn archives(
+    context: RequestContext,
+    request: Request,
+) -> Result<Json<Archives>, HttpError> {
+    let if_unknown = Some(Archives::default());
+    from_leader(&context, request, &ArchivesRequest, if_unknown, || context.archiver.archives()).await
+}
+
+/// Responds with `local` on the leader. A follower sends `relayed` to the leader, and responds with
+/// `if_unknown` if the leader's release lacks the route.
+async fn from_leader<R: PeerRequest>(
+    context: &RequestContext,
+    request: Request,
+    relayed: &R,
+    if_unknown: Option<R::Response>,
+    local: impl FnOnce() -> R::Response,
+) -> Result<Json<R::Response>, HttpError> {
     context.allow(&[Permission::all(Verb::Observe)])?;
     query::<()>(request.uri())?;
     let leader = context.node().status().leader;
     if leader == Some(context.node().id()) {
-        return Ok(Json(context.archiver.status()));
+        return Ok(Json(local()));
     }
     let leader = leader.filter(|_| !request.headers().contains_key(RELAYED));
     let not_reported = ApiError::NoLeader("the leader did not report its backups");
     let Some(leader) = leader else { return Err(not_reported.into()) };
-    ask(&context, leader, &BackupsRequest)
-        .await
-        .map(Json)
-        .map_err(|_| not_reported)
-        .map_err(HttpError)
+    let response = match ask(context, leader, relayed).await {
+        Err(Failure::Undecodable(400..500)) => if_unknown,
+        response => response.ok(),
+    };
+    response.map(Json).ok_or(HttpError(not_reported))
 }
 
 /// Take a full backup now

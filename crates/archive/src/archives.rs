@@ -1,0 +1,61 @@
+//! The archives of all clusters at one URL, for a restore that has to choose among them.
+
+use crate::bucket::Bucket;
+use crate::destination::{Destination, Service};
+use crate::error::Error;
+use crate::restore::Archive;
+use crate::source::{Report, Source};
+use archiver::lineage::{self, Choice, Summary};
+
+#[derive(Debug)]
+pub(crate) struct Archives<'a> {
+    all: Vec<Archive<'a>>,
+    pub(crate) summaries: Vec<Summary>,
+}
+
+impl<'a> Archives<'a> {
+    /// There may be no archive, but a missing directory is an error: it may not be mounted yet.
+    pub(crate) fn open(destination: Destination, report: Report<'a>) -> Result<Self, Error> {
+        if matches!(&destination.service, Service::Directory(path) if !path.is_dir()) {
+            let url = destination.url;
+            let why = format!("the directory {url} does not exist; mount or create it");
+            return Err(Error::config(why));
+        }
+        let all = Archive::below(&Source::new(Bucket::open(destination)?, report))?;
+        let mut summaries = Vec::new();
+        for archive in &all {
+            summaries.extend(Summary::of(archive.cluster(), &archive.inventory()?));
+        }
+        Ok(Self { all, summaries })
+    }
+
+    /// The archive of the cluster with this hexadecimal ID.
+    pub(crate) fn into_cluster(self, cluster: &str) -> Option<Archive<'a>> {
+        self.all.into_iter().find(|it| it.cluster() == cluster)
+    }
+
+    /// The archive that nodes with this `cluster.name` restore. `None` if there is no archive.
+    pub(crate) fn into_latest(self, name: &str) -> Result<Option<Archive<'a>>, Error> {
+        let cluster = match lineage::choose(&self.summaries, name) {
+            Choice::Empty => return Ok(None),
+            Choice::Restore(chosen) => chosen.cluster.clone(),
+            Choice::Ambiguous(latest) => {
+                let archives = latest.into_iter().filter_map(|it| self.find(it));
+                let described = archives.map(|it| format!("{} has {}", it.url(), it.coverage()));
+                return Err(Error::config(format!(
+                    "several archives have no successor, so move all but one elsewhere: {}",
+                    described.collect::<Vec<_>>().join("; ")
+                )));
+            }
+        };
+        let skipped = self.summaries.iter().filter(|it| !it.has_backup && it.cluster != cluster);
+        for archive in skipped.filter_map(|it| self.find(it)) {
+            archive.warn(format!("skipping {}, which has log but no full backup", archive.url()));
+        }
+        Ok(self.into_cluster(&cluster))
+    }
+
+    fn find(&self, summary: &Summary) -> Option<&Archive<'a>> {
+        self.all.iter().find(|it| it.cluster() == summary.cluster)
+    }
+}
