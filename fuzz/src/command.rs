@@ -60,6 +60,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             lease_owner: Some(key.clone()),
             caller: Some(key.clone()),
             allowance: Some(state::Allowance { payer: 1, limit: 2 }),
+            event: Some(state::ClusterEvent::new(state::EventKind::Restored, 7, "a", "b").into()),
             idempotency: Some(Idempotency { key: key.clone(), fingerprint: 7 }),
             fence: Some(Fence { name: key.clone(), token: 8 }),
             command: Command::Delete { key, conditions, prev },

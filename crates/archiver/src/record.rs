@@ -31,6 +31,10 @@ pub struct Record {
     pub(crate) damaged: BTreeSet<String>,
     /// Stands for the damage that did not fit in `damaged`: no earlier point counts as restorable.
     pub(crate) intact_from: u64,
+    /// An event has reported a loss since the newest full backup. Later checks and leaders find the
+    /// same loss again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_loss_reported: bool,
     /// The IDs of the newest claims. They outlast a change of the URL, which may be undone.
     claims: Vec<u64>,
     /// How many claims the cluster has committed.

@@ -1,8 +1,8 @@
-// Continuous backups and the time scale.
+// Continuous backups, their events, and the time scale.
 
-import { renameSync } from "node:fs";
+import { readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { inspect, press, scenario, shows, texts } from "./browser.mjs";
+import { confirm, inspect, press, scenario, shows, texts } from "./browser.mjs";
 import { cluster, until } from "./nodes.mjs";
 
 const [node] = await cluster(1, () => 'backup.url = "archive"\nbackup.interval = "100ms"');
@@ -31,4 +31,19 @@ scenario("the time machine shows times and jumps to one", async (open) => {
   await press(page, "Go to time");
   await shows(page, ".moment", `Revision ${then}`);
   await inspect(page, "time-scale");
+});
+
+scenario("lost restore points stay in the events until they are acknowledged", async (open) => {
+  const archive = join(node.folder, "archive");
+  rmSync(join(archive, readdirSync(archive)[0], "full"), { recursive: true });
+  await until(async () => (await node.json("GET", "/v1/cluster/events")).events.length, 1);
+  for (let minutes = 1; minutes <= 12; minutes++)
+    await node.json("PATCH", "/v1/settings", JSON.stringify({ "storage.history_age": `${minutes}m` }));
+  const page = await open(node, "cluster");
+  await shows(page, ".cluster-events li", /restore-points-lost, open.*can no longer be restored/);
+  await inspect(page, "events");
+  await press(page, "Acknowledge");
+  await confirm(page, "Acknowledge");
+  await press(page, "Show all");
+  await until(() => page.locator(".cluster-events .tag:not(.warn)").count(), 14);
 });

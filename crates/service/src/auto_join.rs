@@ -35,7 +35,7 @@ pub async fn answer(
     loop {
         // A deposed leader must not answer.
         handle.wait_for_members(operation.time_left()).await?;
-        let denial = match handle.change_members(change.clone(), operation.time_left()).await {
+        let denial = match handle.change_members(change.clone(), "", operation.time_left()).await {
             Ok(true) => {
                 telemetry::log!(target: LOG_TARGET, INFO, node = id, "admitted a node automatically");
                 None

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::error::ApiError;
 use super::writes::wait_for_rules;
 use replica::node::{Consistency, Handle};
-use state::{Applied, Catalog, Command, ROW_NAME_MAX, Table, rules};
+use state::{Applied, Catalog, ClusterEvent, Command, ROW_NAME_MAX, Request, Table, rules};
 
 /// The size limit of a table, which is read into memory whole.
 const TABLE_BYTES: u64 = 8 << 20;
@@ -22,7 +22,19 @@ pub(crate) async fn update<T>(
     handle: &Handle,
     table: Table,
     timeout: Duration,
+    change: impl FnMut(&mut Rows) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    update_with_event(handle, table, timeout, change, |_, _| None).await
+}
+
+/// Like [`update`]. If any row changes, the same entry records the event that `describe` derives from
+/// the old and the new rows.
+pub(crate) async fn update_with_event<T>(
+    handle: &Handle,
+    table: Table,
+    timeout: Duration,
     mut change: impl FnMut(&mut Rows) -> Result<T, ApiError>,
+    describe: impl Fn(&Rows, &Rows) -> Option<ClusterEvent>,
 ) -> Result<T, ApiError> {
     let deadline = Instant::now() + timeout;
     let left = || deadline.saturating_duration_since(Instant::now());
@@ -33,6 +45,7 @@ pub(crate) async fn update<T>(
         let mut new = rows.clone();
         let result = change(&mut new)?;
         check(&new)?;
+        let event = describe(&rows, &new).map(Box::new);
         let removed = rows.keys().filter(|name| !new.contains_key(*name));
         let mut changes: Vec<_> = removed.map(|name| (name.clone(), None)).collect();
         new.retain(|name, row| rows.get(name) != Some(row));
@@ -40,8 +53,8 @@ pub(crate) async fn update<T>(
         if changes.is_empty() {
             return Ok(result);
         }
-        let command = Command::Catalog { table, version, changes };
-        let (applied, _) = handle.propose_with_position(command, left()).await?;
+        let request = Request { event, ..Command::Catalog { table, version, changes }.into() };
+        let (applied, _) = handle.propose_with_position(request, left()).await?;
         if let Applied::Cataloged { version } = applied {
             handle.reached(version, left()).await;
             return Ok(result);

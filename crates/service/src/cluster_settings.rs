@@ -18,10 +18,10 @@ use super::{audit, backup_probe};
 use api::settings::{MemberSetting, Setting, SettingChanges, SettingSource, Settings};
 use credentials::auth::Permission;
 use credentials::pki::Hosts;
-use replica::node::{Consistency, Handle};
+use replica::node::{Consistency, Handle, wall_ms};
 use settings::Backup;
 use settings::cluster::{EXTRA_HOSTS, Stored, decode, extra_hosts_in, has_secret, is_usable};
-use state::{Table, View, rules};
+use state::{ClusterEvent, EventKind, Table, View, rules};
 
 /// Replaces a value that contains a secret.
 pub(crate) const HIDDEN: &str = "(a secret)";
@@ -117,11 +117,38 @@ pub async fn store(
     timeout: Duration,
 ) -> Result<(), ApiError> {
     wait_for_rules(handle, rules::CLUSTER_SETTINGS, timeout).await?;
-    catalog::update(handle, Table::Settings, timeout, |rows| {
+    update(handle, "", timeout, |rows| {
         rows.insert(name.to_owned().into(), text.to_owned().into());
         Ok(())
     })
     .await
+}
+
+async fn update<T>(
+    handle: &Handle,
+    author: &str,
+    timeout: Duration,
+    change: impl FnMut(&mut Rows) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    catalog::update_with_event(handle, Table::Settings, timeout, change, |old, new| {
+        let detail = describe_difference(&decode(old), &decode(new));
+        Some(ClusterEvent::new(EventKind::SettingsChanged, wall_ms(), author, &detail))
+    })
+    .await
+}
+
+fn describe_difference(old: &Stored, new: &Stored) -> String {
+    let show = |text: &String| if has_secret(text) { HIDDEN.into() } else { format!("{text:?}") };
+    let describe = |name: &String| {
+        let was = old.get(name).map(|text| format!(" (was {})", show(text))).unwrap_or_default();
+        match new.get(name) {
+            Some(text) => format!("set {name} to {}{was}", show(text)),
+            None => format!("unset {name}{was}"),
+        }
+    };
+    let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
+    let changed = names.into_iter().filter(|name| old.get(*name) != new.get(*name));
+    changed.map(describe).collect::<Vec<_>>().join(", ")
 }
 
 /// The values that this node was started with, regardless of what the cluster stores.
@@ -216,7 +243,7 @@ pub async fn change(
     if changes_backups {
         backup_probe::check_change(context, changes, &checked.stored).await?;
     }
-    let stored = catalog::update(handle, Table::Settings, timeout, |rows| {
+    let stored = update(handle, operation.author(), timeout, |rows| {
         let Plan { stored, next_backup } = plan(operation, rows, changes)?;
         if changes_backups && next_backup != checked.next_backup {
             let why =

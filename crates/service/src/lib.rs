@@ -19,6 +19,7 @@ pub mod cluster_settings;
 mod context;
 pub mod enrollment;
 mod error;
+pub mod events;
 pub mod health;
 pub mod keys;
 mod lease_access;

@@ -34,7 +34,8 @@ pub async fn change(
         context.handle.check_addresses(&change).await?;
     }
     loop {
-        match context.handle.change_members(change.clone(), operation.time_left()).await {
+        let author = operation.author();
+        match context.handle.change_members(change.clone(), author, operation.time_left()).await {
             Ok(_) => return Ok(cluster::local(context)),
             Err(MembershipError::NotLeader(leader)) => {
                 if let Some(cluster) = operation.relay(leader, &encode(&change, force)).await? {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -11,7 +12,7 @@ use super::context::RequestContext;
 use super::error::ApiError;
 use super::reads::Reader;
 use api::answers::{Outcome, Problem};
-use credentials::auth::{Permission, Verb};
+use credentials::auth::{Caller, Permission, Verb};
 use replica::node::{Consistency, NodeId, RelayError};
 
 /// Proof that the caller has the `operate` permission, and that the audit log will record the
@@ -25,6 +26,8 @@ pub struct Operation<'a> {
     timeout: Option<Duration>,
     /// Another node relayed the request. It is never relayed twice.
     is_relayed: bool,
+    /// The name in cluster events. Empty for an anonymous caller or a node.
+    author: String,
 }
 
 /// A request as it travels to the leader. Nodes of all releases understand these REST routes.
@@ -49,28 +52,41 @@ impl Relay {
     }
 }
 
+fn is_node(caller: &Caller) -> bool {
+    matches!(caller, Caller::Peer(_) | Caller::CertifiedPeer(_) | Caller::OnPeerPort)
+}
+
 impl<'a> Operation<'a> {
+    fn new(context: &'a RequestContext, reader: Reader, author: String) -> Self {
+        Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false, author }
+    }
+
     pub fn authorize(context: &'a RequestContext) -> Result<Self, ApiError> {
         let reader = Reader::authorize(context, [Permission::all(Verb::Operate)])?;
-        Ok(Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false })
+        let caller = &context.origin.caller;
+        let author = caller.known_name().filter(|_| !is_node(caller)).unwrap_or_default();
+        Ok(Self::new(context, reader, author.into()))
     }
 
     /// For another node that asks for its own membership. It polls, so this is not audited.
     pub fn of_peer(context: &'a RequestContext) -> Result<Self, ApiError> {
         context.allow_peer()?;
         let reader = Reader::without_permissions();
-        Ok(Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false })
+        Ok(Self::new(context, reader, String::new()))
     }
 
     /// For a caller whose join token has been verified.
-    pub(super) fn of_join_token(context: &'a RequestContext) -> Result<Self, ApiError> {
+    pub(super) fn of_join_token(
+        context: &'a RequestContext,
+        token_id: &str,
+    ) -> Result<Self, ApiError> {
         if let Some(audit_record) = &context.origin.audit_record {
             let permissions = [Permission::all(Verb::Operate)];
             audit_record.check(&permissions)?;
             audit_record.allowed(&permissions);
         }
         let reader = Reader::without_permissions();
-        Ok(Self { context, reader, start: Instant::now(), timeout: None, is_relayed: false })
+        Ok(Self::new(context, reader, format!("join token {token_id}")))
     }
 
     pub fn with_timeout(self, timeout: Option<Duration>) -> Result<Self, ApiError> {
@@ -80,6 +96,18 @@ impl<'a> Operation<'a> {
 
     pub fn relayed(self, is_relayed: bool) -> Self {
         Self { is_relayed, ..self }
+    }
+
+    /// Takes the author from a relayed request. Only nodes may speak for someone else.
+    pub fn on_behalf_of(mut self, encoded_author: Option<&[u8]>) -> Self {
+        if let Some(encoded) = encoded_author.filter(|_| is_node(&self.context.origin.caller)) {
+            self.author = percent_decode(encoded).decode_utf8_lossy().into();
+        }
+        self
+    }
+
+    pub(super) fn author(&self) -> &str {
+        &self.author
     }
 
     pub fn reader(&self) -> &Reader {
@@ -113,8 +141,10 @@ impl<'a> Operation<'a> {
         if let Some(leader) = leader.filter(|_| !self.is_relayed) {
             let query = self.timeout.map(|timeout| format!("?timeout={}ms", timeout.as_millis()));
             let target = format!("{}{}", request.path, query.unwrap_or_default());
+            let author = utf8_percent_encode(&self.author, NON_ALPHANUMERIC).to_string();
+            let body = request.body.clone();
             match handle
-                .relay(leader, request.method, &target, request.body.clone(), self.time_left())
+                .relay_as(Some(&author), leader, request.method, &target, body, self.time_left())
                 .await
             {
                 Ok(response) if !response.is_from_follower() => {

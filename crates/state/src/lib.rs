@@ -23,6 +23,7 @@ mod catalog;
 mod command;
 mod deletions;
 mod digest;
+pub mod events;
 mod history;
 mod idempotency;
 mod index_check;
@@ -44,6 +45,7 @@ mod view;
 mod tests;
 
 pub use catalog::Catalog;
+pub use command::event::{ClusterEvent, EventKind};
 pub use command::query::{Found, Order, Query};
 pub use command::table::{ROW_NAME_MAX, Table};
 pub use command::usage::{OverQuota, QUOTA_PREFIX_MAX, Usage};
@@ -157,7 +159,9 @@ fn apply_decoded(
     let applied = match entry.kind {
         EntryKind::Command => Some(apply_command(txn, entry, request, limits)?),
         EntryKind::Config => {
-            let old = std::mem::replace(&mut txn.state_mut().membership, entry.payload.to_vec());
+            let (event, membership) = wire::split_event(&entry.payload);
+            let old = std::mem::replace(&mut txn.state_mut().membership, membership.to_vec());
+            events::record_attached(txn, entry, event, limits)?;
             auto_join::record_removals(txn, &old, entry, limits)?;
             let highest = marks::highest_member(&old);
             if txn.state().rules >= rules::HIGH_WATER_MARKS
@@ -173,6 +177,12 @@ fn apply_decoded(
         EntryKind::Rules => {
             let state = txn.state_mut();
             state.rules = state.rules.max(Rules::decode(&entry.payload).unwrap_or_default());
+            events::record_attached(
+                txn,
+                entry,
+                entry.payload.get(1..).unwrap_or_default(),
+                limits,
+            )?;
             None
         }
         EntryKind::Noop | EntryKind::Expire => None,
@@ -197,6 +207,7 @@ fn apply_command(
             && (it.lease_owner.is_none() || rules >= rules::LEASE_OWNER)
             && (it.caller.is_none() || rules >= rules::CALLER_NAMES)
             && (it.allowance.is_none() || rules >= rules::ALLOWANCES)
+            && (it.event.is_none() || rules >= rules::EVENTS)
     });
     let Some(request) = request else { return Ok(Applied::Unknown) };
     if let Some(authorized) = request.accounts_version {
@@ -293,7 +304,11 @@ impl State<'_, '_> {
             Command::Alarm { member, raised } => self.alarm(*member, *raised),
             Command::Quota { prefix, limit } => self.set_quota(prefix, *limit),
             Command::Catalog { table, version, changes } => {
-                self.change_catalog(*table, *version, changes)
+                let outcome = self.change_catalog(*table, *version, changes)?;
+                if let (Applied::Cataloged { .. }, Some(event)) = (&outcome, &request.event) {
+                    self.record_event(event)?;
+                }
+                Ok(outcome)
             }
         }
     }

@@ -5,6 +5,7 @@ mod backup;
 mod bounded_work;
 mod catalog;
 mod deletions;
+mod events;
 mod limits;
 mod model;
 mod owners;

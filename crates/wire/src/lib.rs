@@ -452,9 +452,30 @@ pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     out
 }
 
-/// Decodes the result of [`encode_membership`].
+/// Begins a log entry that has a cluster event before its membership (feature version 8).
+const WITH_EVENT: u8 = 2;
+
+/// Encodes a membership for a log entry, with the event that the state machine records.
+#[must_use]
+pub fn encode_membership_with_event(membership: &Membership, event: &[u8]) -> Vec<u8> {
+    let len = (event.len() as u64).to_le_bytes();
+    [&[WITH_EVENT][..], &len, event, &encode_membership(membership)].concat()
+}
+
+/// Splits a configuration entry into its event, which may be empty, and its membership.
+#[must_use]
+pub fn split_event(payload: &[u8]) -> (&[u8], &[u8]) {
+    let split = || {
+        let (len, rest) = payload.strip_prefix(&[WITH_EVENT])?.split_first_chunk()?;
+        rest.split_at_checked(usize::try_from(u64::from_le_bytes(*len)).ok()?)
+    };
+    split().unwrap_or((&[], payload))
+}
+
+/// Decodes the result of [`encode_membership`] or [`encode_membership_with_event`].
 pub fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
-    let mut input = Fields { left: bytes };
+    let (_, membership) = split_event(bytes);
+    let mut input = Fields { left: membership };
     if input.u8()? != 1 {
         return Err(WireError::Malformed("another version of a configuration"));
     }

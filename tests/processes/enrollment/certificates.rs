@@ -175,6 +175,13 @@ fn the_ca_is_rotated_under_load() {
     site.ok("mmapctl ca cert >old.pem; cp -r 1/data/tls old");
     let old_node_keys = node_keys(&site);
     under_load(&site, || drop(site.ok("mmapctl ca rotate; mmapctl ca rotate")));
+    for (event, count) in [
+        ("admin  *started a CA rotation", "2"),
+        ("completed the rotation", "2"),
+        ("join token .*added node 2", "1"),
+    ] {
+        assert_eq!(site.ok(&format!("mmapctl events | grep -c '{event}'")), count);
+    }
     site.ok("mmapctl ca cert >new.pem");
     for machine in 0..3 {
         wait("only the new CA is trusted", || {

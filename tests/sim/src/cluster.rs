@@ -22,6 +22,7 @@ mod checks;
 mod clients;
 mod commands;
 mod copies;
+mod events;
 mod faults;
 mod keepers;
 mod managed;

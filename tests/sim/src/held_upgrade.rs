@@ -63,7 +63,7 @@ fn a_held_node_announces_the_previous_rules() {
 fn any_node_finalizes_and_the_setting_then_has_no_effect() {
     for id in [1, 2] {
         let mut lab = upgraded(&ALL);
-        lab.event(id, Event::FinalizeUpgrade);
+        lab.event(id, Event::FinalizeUpgrade("ann".into()));
         lab.go_on(&ALL, 100);
         assert_eq!(rules(&lab), [RULES; 3]);
         restart(&mut lab, 3, RULES);
@@ -80,7 +80,7 @@ fn a_failed_attempt_to_finalize_leaves_the_hold_in_place() {
     restart(&mut lab, 3, PREVIOUS_RULES);
     lab.go_on(&ALL, 10);
     lab.cut(3, &[1, 2]);
-    lab.event(1, Event::FinalizeUpgrade);
+    lab.event(1, Event::FinalizeUpgrade("ann".into()));
     lab.go_on(&ALL, 60);
     lab.cut.clear();
     restart(&mut lab, 3, RULES);
@@ -93,7 +93,7 @@ fn a_failed_attempt_to_finalize_leaves_the_hold_in_place() {
 fn a_held_node_that_missed_the_finalization_follows() {
     let mut lab = upgraded(&ALL);
     lab.no_entries.insert((1, 3));
-    lab.event(1, Event::FinalizeUpgrade);
+    lab.event(1, Event::FinalizeUpgrade("ann".into()));
     lab.go_on(&ALL, 10);
     assert_eq!(rules(&lab), [RULES, RULES, PREVIOUS_RULES]);
     restart(&mut lab, 3, RULES);
@@ -108,7 +108,7 @@ fn a_hold_keeps_rules_that_are_older_than_the_previous_release() {
     for held in [&[1][..], &[3], &ALL] {
         let mut lab = upgraded_from(older, held);
         assert_eq!(rules(&lab), [older; 3], "{held:?}");
-        lab.event(1, Event::FinalizeUpgrade);
+        lab.event(1, Event::FinalizeUpgrade("ann".into()));
         lab.go_on(&ALL, 100);
         assert_eq!(rules(&lab), [RULES; 3], "{held:?}");
     }
@@ -121,7 +121,7 @@ fn a_held_node_that_missed_the_previous_finalization_follows_and_still_holds() {
     restart(&mut lab, 2, PREVIOUS_RULES);
     lab.go_on(&ALL, 10);
     lab.no_entries.insert((1, 3));
-    lab.event(2, Event::FinalizeUpgrade);
+    lab.event(2, Event::FinalizeUpgrade("ann".into()));
     lab.go_on(&ALL, 10);
     assert_eq!(rules(&lab), [PREVIOUS_RULES, PREVIOUS_RULES, older]);
     restart(&mut lab, 3, RULES);

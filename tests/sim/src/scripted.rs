@@ -63,7 +63,7 @@ pub(crate) struct Count {
 
 pub(crate) enum Flight {
     Packet { from: u64, to: u64, way: Channel, bytes: Vec<u8> },
-    Snapshot { from: u64, transfer: Box<SnapshotTransfer> },
+    Snapshot { from: u64, cluster: u128, transfer: Box<SnapshotTransfer> },
     Sent { from: u64, to: u64, installed: Option<LogId> },
 }
 
@@ -71,7 +71,7 @@ impl Flight {
     pub(crate) fn ends(&self) -> (u64, u64) {
         match self {
             Self::Packet { from, to, .. } | Self::Sent { from, to, .. } => (*from, *to),
-            Self::Snapshot { from, transfer } => (*from, transfer.to.0),
+            Self::Snapshot { from, transfer, .. } => (*from, transfer.to.0),
         }
     }
 }
@@ -91,6 +91,8 @@ pub(crate) struct Lab {
     /// The life of each data folder, and what it was told when it joined.
     pub(crate) lives: BTreeMap<u64, u64>,
     pub(crate) joined: BTreeMap<u64, Membership>,
+    /// The cluster of each node. Nothing arrives from another one.
+    pub(crate) clusters: BTreeMap<u64, u128>,
     pub(crate) net: VecDeque<Flight>,
     /// Snapshots take longer than anything else: they wait here while `holds_snapshots`.
     pub(crate) late: Vec<Flight>,
@@ -152,7 +154,8 @@ fn is_acknowledged(to: u64, packet: &[u8]) -> bool {
 }
 
 pub(crate) fn decode(to: u64, packet: &[u8]) -> Packet {
-    let us = Address { cluster: 7, node: NodeId(to), incarnation: 0, rules: RULES };
+    let (cluster, _) = wire::addressee(packet).unwrap();
+    let us = Address { cluster, node: NodeId(to), incarnation: 0, rules: RULES };
     wire::decode(us, &mut BytesMut::from(packet)).unwrap().unwrap()
 }
 
@@ -203,6 +206,7 @@ impl Lab {
             down: (1..=founders).map(|id| (id, SimDisk::new(id))).collect(),
             lives: (1..=9).map(|id| (id, 10 * id)).collect(),
             joined: BTreeMap::new(),
+            clusters: (1..=9).map(|id| (id, 7)).collect(),
             net: VecDeque::new(),
             late: Vec::new(),
             holds_snapshots: false,
@@ -230,7 +234,11 @@ impl Lab {
         let joined = self.joined.get(&id).cloned();
         let founding = (1..=self.founders).map(|id| (NodeId(id), url(id))).collect();
         OpenOptions {
-            fresh: Identity { cluster: 7, node: NodeId(id), incarnation: self.lives[&id] },
+            fresh: Identity {
+                cluster: self.clusters[&id],
+                node: NodeId(id),
+                incarnation: self.lives[&id],
+            },
             members: if joined.is_some() { BTreeMap::new() } else { founding },
             joined,
             log: LogOptions { dir: "/log".into(), segment_bytes: 12 << 10, repairable: true },
@@ -388,7 +396,11 @@ impl Lab {
             }
         }
         for transfer in work.snapshots {
-            let flight = Flight::Snapshot { from, transfer: Box::new(transfer) };
+            let flight = Flight::Snapshot {
+                from,
+                cluster: self.clusters[&from],
+                transfer: Box::new(transfer),
+            };
             if self.holds_snapshots { self.late.push(flight) } else { self.net.push_back(flight) }
         }
         for (waiter, answer) in work.answers {
@@ -427,6 +439,9 @@ impl Lab {
     }
 
     pub(crate) fn try_packet(&mut self, to: u64, bytes: &[u8]) -> Result<(), StoreError> {
+        if wire::addressee(bytes).unwrap().0 != self.clusters[&to] {
+            return Ok(());
+        }
         self.try_event(to, Event::Packet(decode(to, bytes)))
     }
 
@@ -436,9 +451,9 @@ impl Lab {
                 let arrived = self.try_packet(to, &bytes);
                 arrived.unwrap_or_else(|error| panic!("node {to} stopped: {error}"));
             }
-            Flight::Snapshot { from, transfer } => {
+            Flight::Snapshot { from, cluster, transfer } => {
                 let to = transfer.to.0;
-                if self.nodes.contains_key(&to) {
+                if self.nodes.contains_key(&to) && self.clusters[&to] == cluster {
                     let SnapshotTransfer { term, meta, pinned, .. } = *transfer;
                     let arrived = self.receive(from, to, term, meta, &pinned);
                     self.event(to, Event::SnapshotArrived(arrived));
@@ -464,7 +479,7 @@ impl Lab {
         let disk: Arc<dyn Disk> = Arc::new(self.nodes[&to].disk.clone());
         let path = store::db::unfinished(&db_path());
         drop(disk.remove(&path));
-        let identity = Identity { cluster: 7, node: NodeId(to), incarnation: 1 };
+        let identity = Identity { cluster: self.clusters[&to], node: NodeId(to), incarnation: 1 };
         let mut receiver = Receiver::create(disk, &path, identity, 32 << 20).unwrap();
         let mut place = 0;
         while let Some(chunk) = pinned.chunk(place).unwrap() {
@@ -619,7 +634,7 @@ impl Lab {
 
     pub(crate) fn change(&mut self, id: u64, change: MemberChange) -> u64 {
         self.waiters += 1;
-        self.event(id, Event::ChangeMembers(self.waiters, change));
+        self.event(id, Event::ChangeMembers(self.waiters, change, "ann".into()));
         self.waiters
     }
 

@@ -54,6 +54,9 @@ impl<H: Host> Round<'_, H> {
         if let Some(halt) = halt {
             return self.halt(halt, note).await;
         }
+        if self.session().unreported_loss.is_some() {
+            self.update(|_| {}).await?;
+        }
         if let Err(fault) = self.may_write(is_empty) {
             self.archiver.state().permit = None;
             return Err(fault);
@@ -96,6 +99,7 @@ impl<H: Host> Round<'_, H> {
             claim: None,
             listed_whole_at: None,
             has_lost: false,
+            unreported_loss: None,
             jobs: super::jobs::Progress::default(),
             abandoned: BTreeSet::new(),
         });
@@ -222,7 +226,7 @@ impl<H: Host> Round<'_, H> {
         let timing = self.seen.timing;
         let now = self.host.now_ms();
         let is_directory = self.bucket().is_directory();
-        let has_lost = self.evidence(|evidence| {
+        let loss = self.evidence(|evidence| {
             let is_first = evidence.inventory.newest().is_none();
             let retained =
                 self.retention_base(&evidence.inventory).map_or(0, |it| it.manifest.index);
@@ -234,24 +238,29 @@ impl<H: Host> Round<'_, H> {
             }
             // A missing directory has an alarm of its own, and may return intact.
             if is_directory && evidence.inventory.is_empty() {
-                return false;
+                return None;
             }
             let before = if is_first {
                 Coverage::recorded(&record, &evidence.inventory, &timing)
             } else {
                 before
             };
-            let Some(loss) = before.loss(&evidence.inventory, &record) else { return false };
+            let loss = before.loss(&evidence.inventory, &record)?;
             // Later findings are usually consequences of the first one.
             let first =
                 evidence.loss.take().filter(|(_, until)| now < *until).map(|(loss, _)| loss);
             if first.is_none() {
                 telemetry::log!(ERROR, loss, "objects in the archive are missing or damaged");
             }
-            evidence.loss = Some((first.unwrap_or(loss), now + timing.loss_alarm()));
-            true
+            evidence.loss =
+                Some((first.unwrap_or_else(|| loss.clone()), now + timing.loss_alarm()));
+            Some(loss)
         });
-        self.session_mut().has_lost |= has_lost;
+        if let Some(loss) = loss {
+            let session = self.session_mut();
+            session.has_lost = true;
+            session.unreported_loss.get_or_insert(loss);
+        }
     }
 
     pub(super) fn retention_base<'i>(

@@ -12,6 +12,7 @@ use crate::layout::Claim;
 use crate::record::Record;
 use crate::status::{Archiver, Evidence, Job, is_current};
 use crate::target::{self, Target};
+use state::{ClusterEvent, EventKind};
 
 /// How often a change of the record is retried after a concurrent one.
 const COMMIT_ATTEMPTS: usize = 5;
@@ -62,6 +63,8 @@ struct Session<B> {
     listed_whole_at: Option<u64>,
     /// Retained objects were lost since the last full backup.
     has_lost: bool,
+    /// Describes a loss until the next change of the record, which carries its event.
+    unreported_loss: Option<String>,
     jobs: jobs::Progress,
     /// Parts of this session's failed full backups.
     abandoned: BTreeSet<String>,
@@ -92,7 +95,7 @@ pub(crate) async fn record_end(host: &impl Host, seen: &Observed) {
     // The recipients stay, so that the next archive is not in clear text by accident.
     let target = Target { recipients: record.target.recipients.clone(), ..Target::default() };
     if host.read().await.is_ok_and(|current| target::choose_locally(&current).is_none()) {
-        drop(host.commit(seen.record_version, &record.moved_to(&target)).await);
+        drop(host.commit(seen.record_version, &record.moved_to(&target), None).await);
     }
 }
 
@@ -174,9 +177,15 @@ impl<H: Host> Round<'_, H> {
         for _ in 0..COMMIT_ATTEMPTS {
             self.confirm().await?;
             let mut record = self.record();
+            let loss = self.session().unreported_loss.as_ref().filter(|_| !record.is_loss_reported);
+            let event = loss.map(|loss| {
+                ClusterEvent::new(EventKind::RestorePointsLost, self.host.wall_ms(), "", loss)
+            });
+            record.is_loss_reported |= event.is_some();
             let result = change(&mut record);
             let is_stored = !self.leader.has_records || record == self.leader.record;
-            if is_stored || self.host.commit(self.seen.record_version, &record).await? {
+            if is_stored || self.host.commit(self.seen.record_version, &record, event).await? {
+                self.session_mut().unreported_loss = None;
                 self.leader.record = record;
                 return Ok(result);
             }

@@ -4,6 +4,7 @@ import { useQuery } from "../api/query";
 import { count } from "../format";
 import { CopyCurl, Facts } from "../parts/controls";
 import { Backups } from "./Backups";
+import { Events } from "./Events";
 import { HealthCard } from "./Health";
 import { MemberCard } from "./MemberCard";
 import { cluster } from "./pulse";
@@ -54,6 +55,7 @@ export function ClusterView(): VNode {
         ))}
       </div>
       <Backups />
+      <Events />
       <Settings />
       <Storage statuses={statuses} />
     </div>

@@ -71,7 +71,9 @@ impl<W> Core<W> {
     }
 
     /// Lifts the holds of all members. The caller has checked that all know the message.
-    pub(super) fn finalize_upgrade(&mut self, actions: &mut Actions<W>) {
+    pub(super) fn finalize_upgrade(&mut self, author: String, actions: &mut Actions<W>) {
+        self.authors.upgrade = author;
+        self.authors.upgrade_until = self.ticks + FINALIZE_TICKS;
         self.lift_hold();
         for to in self.others() {
             actions.packets.push(self.maintenance_packet(to, Maintenance::Finalize, Vec::new()));
@@ -178,7 +180,7 @@ impl<W> Core<W> {
         self.announce_rules();
         if let Some(rules) = self.next_rules() {
             // If the protocol rejects it now, the next tick tries again.
-            self.propose_own(EntryKind::Rules, rules.encode().to_vec().into(), actions)?;
+            self.propose_own(EntryKind::Rules, self.rules_payload(rules).into(), actions)?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod cluster;
 mod diff;
 mod enrollment;
+mod events;
 pub(crate) mod handover;
 mod health;
 pub(crate) mod history;
@@ -51,6 +52,7 @@ pub fn all() -> impl Iterator<Item = Declared> {
         locks::routes(),
         cluster::routes(),
         health::routes(),
+        events::routes(),
         load::routes(),
         top::routes(),
         usage::routes(),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use mmapd_http::request::extract;
 use mmapd_http::request::parameters::{Waiting, query};
-use replica::node::RELAYED;
+use replica::node::{AUTHOR, RELAYED};
 use service::{ApiError, Operation, RequestContext};
 
 /// The largest body, enough for a hundred members.
@@ -26,7 +26,8 @@ pub(super) async fn read<'a>(
     request: Request,
 ) -> Result<(Operation<'a>, Bytes), ApiError> {
     let (head, body) = request.into_parts();
-    let operation = operation.relayed(head.headers.contains_key(RELAYED));
+    let author = head.headers.get(AUTHOR).map(AsRef::as_ref);
+    let operation = operation.relayed(head.headers.contains_key(RELAYED)).on_behalf_of(author);
     let Waiting { timeout } = query(&head.uri)?;
     Ok((
         operation.with_timeout(timeout)?,

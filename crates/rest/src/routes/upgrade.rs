@@ -3,10 +3,11 @@
 use axum::Json;
 use axum::extract::Request;
 
+use super::operator::read_operation;
 use api::answers::ClusterBody;
-use mmapd_http::request::parameters::{Waiting, query};
+use mmapd_http::request::parameters::Waiting;
 use mmapd_http::request::problem::HttpError;
-use service::{Operation, RequestContext, cluster, maintenance};
+use service::{RequestContext, cluster, maintenance};
 
 /// Finalize a held upgrade
 ///
@@ -26,9 +27,8 @@ pub(crate) async fn finalize(
     context: RequestContext,
     request: Request,
 ) -> Result<Json<ClusterBody>, HttpError> {
-    let operation = Operation::authorize(&context)?;
-    let Waiting { timeout } = query(request.uri())?;
-    maintenance::finalize_upgrade(&operation.with_timeout(timeout)?).await?;
+    let (operation, _) = read_operation(&context, request).await?;
+    maintenance::finalize_upgrade(&operation).await?;
 
     Ok(Json(cluster::local(&context)))
 }

@@ -60,7 +60,7 @@ pub async fn enroll(context: &RequestContext, request: Enrollment) -> Result<Enr
         request.is_registered(&records).inspect_err(|_| audit::unknown_credentials(context))?;
     context.certificates.key_of(&records.roster.ca).ok_or(EnrollmentError::NoCaKey)?;
     refuse_duplicate(context, &records.roster, &request).await?;
-    let operation = Operation::of_join_token(context)?;
+    let operation = Operation::of_join_token(context, &token_id(&request.token_hash))?;
     if !is_registered {
         check(context, &view, &records.roster, &request).await?;
         admit(&operation, view.highest_member_id()?, &request).await?;

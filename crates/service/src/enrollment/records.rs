@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::{ApiError, catalog};
+use crate::ApiError;
+use crate::catalog::{self, Rows};
 use credentials::enrollment::{EnrollmentError, Records};
 use credentials::pki::{PkiError, Roster};
 use replica::node::{Handle, wall_ms};
-use state::{Table, View};
+use state::{ClusterEvent, EventKind, Table, View};
 
 /// The roster in the database of a stopped node.
 pub fn stored_roster(view: &View) -> Option<Roster> {
@@ -22,10 +23,30 @@ pub fn read_records(handle: &Handle, view: &View) -> Result<Records, ApiError> {
 pub async fn update_records<T>(
     handle: &Handle,
     timeout: Duration,
+    change: impl FnMut(&mut Records) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    update_records_as("", handle, timeout, change).await
+}
+
+/// Like [`update_records`]. If a CA rotation begins, its event names `author`.
+pub(super) async fn update_records_as<T>(
+    author: &str,
+    handle: &Handle,
+    timeout: Duration,
     mut change: impl FnMut(&mut Records) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    catalog::update(handle, Table::Enrollment, timeout, |rows| {
-        Records::modify(rows, &handle.cluster_id(), wall_ms(), &mut change)
+    let change =
+        |rows: &mut Rows| Records::modify(rows, &handle.cluster_id(), wall_ms(), &mut change);
+    catalog::update_with_event(handle, Table::Enrollment, timeout, change, |old, new| {
+        let roster = Records::roster_in(new)?;
+        let detail = match (Records::roster_in(old)?.rotation, roster.rotation) {
+            (None, Some(_)) => "started a CA rotation".into(),
+            (Some(_), None) => {
+                format!("completed the rotation to CA {}", roster.ca.key.fingerprint())
+            }
+            (None, None) | (Some(_), Some(_)) => return None,
+        };
+        Some(ClusterEvent::new(EventKind::CaRotation, wall_ms(), author, &detail))
     })
     .await
 }

@@ -1,6 +1,7 @@
 //! The commands of the state machine and their results. `codec/` encodes them.
 
 pub(crate) mod codec;
+pub(crate) mod event;
 pub(crate) mod query;
 pub(crate) mod table;
 pub(crate) mod usage;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 
 use crate::record::OwnedRecord;
 use crate::rules;
+use event::ClusterEvent;
 pub use keyrange::{KEY_MAX, KeyRange};
 use query::{Found, Query};
 use raft::types::Rules;
@@ -54,6 +56,8 @@ pub struct Request {
     pub caller: Option<Bytes>,
     /// Who pays for the lease and the lock claim that the command creates. `None`: they are free.
     pub allowance: Option<Allowance>,
+    /// Recorded if the command is a [`Command::Catalog`] that succeeds.
+    pub event: Option<Box<ClusterEvent>>,
     pub command: Command,
 }
 
@@ -77,6 +81,7 @@ impl From<Command> for Request {
             accounts_version: None,
             caller: None,
             allowance: None,
+            event: None,
             command,
         }
     }
@@ -97,7 +102,9 @@ impl Request {
     /// The oldest rules that support all fields beside the command.
     #[must_use]
     pub fn metadata_rules(&self) -> Rules {
-        if self.caller.is_some() {
+        if self.event.is_some() {
+            rules::EVENTS
+        } else if self.caller.is_some() {
             rules::CALLER_NAMES
         } else if self.allowance.is_some() {
             rules::ALLOWANCES
@@ -114,6 +121,9 @@ impl Request {
 
     /// Removes the fields that a cluster with these rules cannot decode.
     pub fn restrict_to(&mut self, active: Rules) {
+        if active < rules::EVENTS {
+            self.event = None;
+        }
         if active < rules::CALLER_NAMES {
             self.caller = None;
         }
@@ -531,8 +541,8 @@ impl Command {
         if let Self::Quota { .. } = self {
             return rules::QUOTAS;
         }
-        if let Self::Catalog { .. } = self {
-            return rules::CATALOG;
+        if let Self::Catalog { table, .. } = self {
+            return if *table == Table::Events { rules::EVENTS } else { rules::CATALOG };
         }
         if let Self::CompactBefore { .. } = self {
             return rules::HIGH_WATER_MARKS;

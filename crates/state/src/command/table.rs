@@ -22,10 +22,12 @@ pub enum Table {
     Archive = 6,
     /// The node IDs that were removed or admitted. It needs `rules::ADMISSIONS`.
     Admissions = 7,
+    /// The cluster's recent events. It needs `rules::EVENTS`.
+    Events = 8,
 }
 
 impl Table {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Accounts,
         Self::Enrollment,
         Self::RateQuotas,
@@ -34,5 +36,6 @@ impl Table {
         Self::Settings,
         Self::Archive,
         Self::Admissions,
+        Self::Events,
     ];
 }

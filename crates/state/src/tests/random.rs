@@ -346,6 +346,7 @@ impl Draw<'_> {
             owner: self.owner(),
             lease_owner: self.lease_owner(),
             caller: self.caller(),
+            event: None,
             // The model predicts no rejection, and the index check verifies the charges.
             allowance: (self.model.rules >= crate::rules::ALLOWANCES)
                 .then_some(Allowance { payer: self.model.now_ms % 3, limit: u64::MAX }),

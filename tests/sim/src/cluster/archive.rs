@@ -20,7 +20,7 @@ use archiver::Timing;
 use testing::Rng;
 
 use super::members::SLOTS;
-use super::{Plan, Sim};
+use super::{Plan, Sim, Violation};
 use history::History;
 use host::{Files, SimHost};
 use oracle::Volume;
@@ -108,6 +108,7 @@ const SITUATIONS: &[(&str, u64)] = &[
     ("full backups", 300),
     ("late requests", 50),
     ("logs dropped before their upload", 1),
+    ("loss events", 10),
     ("lost objects", 50),
     ("lost responses", 50),
     ("orderly stops", 300),
@@ -209,6 +210,19 @@ impl Sim {
             self.archive.history.append(entry, self.now);
             self.check_record();
         }
+    }
+
+    /// An intact archive must cause no incident.
+    pub(super) fn check_loss_event(&mut self) -> Result<(), Violation> {
+        self.count("loss events");
+        let plan = self.archive_plan();
+        // Objects on another volume are missing from the mounted one.
+        if !plan.losses && !plan.wrong_mounts && self.archive.copy.is_none() {
+            return Err(Violation(
+                "an event reports lost restore points, but no object was lost".into(),
+            ));
+        }
+        Ok(())
     }
 
     fn archive_plan(&self) -> ArchivePlan {

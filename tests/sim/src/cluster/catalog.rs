@@ -2,7 +2,7 @@
 //! `None` if it failed or if its outcome is unknown.
 
 use engine::{Answer, Event};
-use state::{Applied, Catalog, Command, Request, Table, View};
+use state::{Applied, Catalog, ClusterEvent, Command, Request, Table, View};
 
 use super::tasks::Task;
 use super::{Sim, Wait, node_of};
@@ -43,9 +43,23 @@ pub(super) async fn commit(
     table: Table,
     catalog: Catalog,
 ) -> Option<bool> {
+    commit_with_event(task, node, table, catalog, None).await
+}
+
+pub(super) async fn commit_with_event(
+    task: &Task,
+    node: usize,
+    table: Table,
+    catalog: Catalog,
+    event: Option<ClusterEvent>,
+) -> Option<bool> {
     let changes = catalog.rows.into_iter().map(|(name, row)| (name, Some(row))).collect();
     let command = Command::Catalog { table, version: catalog.version, changes };
-    let payload = Request::from(command).encode();
+    let mut request = Request { event: event.map(Box::new), ..command.into() };
+    if request.event.is_some() {
+        request.restrict_to(task.read(node, move |sim| Some(sim.local_view(node)?.rules())).await?);
+    }
+    let payload = request.encode();
     match ask_leader(task, node, |wait| Event::Propose(vec![(wait, payload)])).await? {
         Answer::Write(Ok(Applied::Cataloged { .. }), _) => Some(true),
         Answer::Write(Ok(Applied::ConditionFailed { .. }), _) => Some(false),

@@ -93,7 +93,7 @@ impl Sim {
         let current = core.raft().membership().clone();
         let Some((change, joins)) = self.draw_change(&current)? else { return Ok(()) };
         self.report.changes_asked += 1;
-        self.event(asked, Event::ChangeMembers(Wait::Change { joins }, change))
+        self.event(asked, Event::ChangeMembers(Wait::Change { joins }, change, "ann".into()))
     }
 
     /// A change that makes sense to somebody who sees this configuration, mostly.

@@ -15,6 +15,7 @@ use state::{
     OwnedRecord, Query, Stopped, Subject, Usage, View,
 };
 
+use super::events::EventModel;
 use super::*;
 
 /// No other client writes keys with this prefix.
@@ -42,6 +43,7 @@ pub(super) struct Model {
     /// The last entry that the model has seen.
     pub(super) applied: u64,
     pub(super) rules: Rules,
+    pub(super) events: EventModel,
     /// The state after each modelled entry, by index.
     versions: BTreeMap<u64, Version>,
     /// The index and result of each entry, by its payload without the caller. Only these payloads
@@ -52,7 +54,13 @@ pub(super) struct Model {
 impl Default for Model {
     fn default() -> Self {
         let versions = [(0, Version::default())].into();
-        Self { applied: 0, rules: Rules::FIRST, versions, results: BTreeMap::new() }
+        Self {
+            applied: 0,
+            rules: Rules::FIRST,
+            events: EventModel::default(),
+            versions,
+            results: BTreeMap::new(),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
 use crate::node::backup::Backup;
+use crate::node::restore_note::RestoreNote;
 use crate::node::runtime::scrub::{ScrubError, ScrubRequest, Scrubbed};
 use crate::node::runtime::task::{Task, Waiter};
 use engine::{ArchiveLog, DefragError, Defragmented, Event};
@@ -38,6 +39,20 @@ pub enum BackupUnavailable {
 }
 
 impl Handle {
+    /// The restore of this node's data, until [`Handle::delete_restore_note`].
+    #[must_use]
+    pub fn restore_note(&self) -> Option<RestoreNote> {
+        let shared = &self.shared;
+        RestoreNote::load(&*shared.disk, &shared.db, shared.us.incarnation)
+            .inspect_err(|error| telemetry::log!(WARN, %error, "cannot report the restore"))
+            .ok()?
+    }
+
+    /// A failure is harmless: the next start finds that the event exists, and tries again.
+    pub fn delete_restore_note(&self) {
+        drop(RestoreNote::delete(&*self.shared.disk, &self.shared.db));
+    }
+
     /// Defragments this node's database and waits for the result.
     pub async fn defragment(&self) -> Result<Defragmented, DefragRequestError> {
         let (waiter, answer) = Waiter::new(Waiter::Defrag);
@@ -101,11 +116,11 @@ impl Handle {
 
     /// Finalizes an upgrade that members hold. Returns `false` if the newest rules have not begun
     /// within `timeout`. The caller has checked that all members know them.
-    pub async fn finalize_upgrade(&self, timeout: Duration) -> bool {
+    pub async fn finalize_upgrade(&self, author: &str, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let mut status = self.shared.status.clone();
         while Instant::now() < deadline {
-            drop(self.shared.inbox.send(Task::Event(Event::FinalizeUpgrade)).await);
+            drop(self.shared.inbox.send(Task::Event(Event::FinalizeUpgrade(author.into()))).await);
             let begun = status.wait_for(|status| status.rules == state::RULES.0);
             if timeout_at(deadline.min(Instant::now() + FINALIZE_POLL), begun).await.is_ok() {
                 return self.status().rules == state::RULES.0;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Code, Input, put_bytes};
+use crate::command::event::ClusterEvent;
 use crate::command::query::{Order, Query};
 use crate::command::table::{ROW_NAME_MAX, Table};
 use crate::command::usage::{QUOTA_PREFIX_MAX, Usage};
@@ -484,8 +485,8 @@ impl Command {
 }
 
 /// Tags of the optional fields that precede the command, in this order: wall-clock time, owner,
-/// lease owner, [`Idempotency`], [`Fence`], accounts version, caller, [`Allowance`]. Version 0.1.0
-/// supports only the idempotency key and the fence.
+/// lease owner, [`Idempotency`], [`Fence`], accounts version, caller, [`Allowance`], event.
+/// Version 0.1.0 supports only the idempotency key and the fence.
 const IDEMPOTENCY: u8 = 64;
 const FENCE: u8 = 65;
 const WALL: u8 = 66;
@@ -494,6 +495,7 @@ const ACCOUNTS: u8 = 72;
 const LEASE_OWNER: u8 = 73;
 const CALLER: u8 = 74;
 const ALLOWANCE: u8 = 75;
+const EVENT: u8 = 76;
 
 /// Is this a sweep or a compaction? Other requests are not decoded.
 pub(crate) fn trims_history(payload: &Bytes) -> bool {
@@ -516,7 +518,8 @@ pub(crate) fn trims_history(payload: &Bytes) -> bool {
                 | LEASE_OWNER
                 | IDEMPOTENCY
                 | FENCE
-                | ALLOWANCE)
+                | ALLOWANCE
+                | EVENT)
         )
     ) && Request::decode(payload).is_some_and(|request| {
         use Command::{Compact, CompactBefore, Sweep};
@@ -571,6 +574,10 @@ impl Request {
             out.push(ALLOWANCE);
             (payer, limit).put(&mut out);
         }
+        if let Some(event) = &self.event {
+            out.push(EVENT);
+            event.put(&mut out);
+        }
         self.command.put(&mut out);
         out.into()
     }
@@ -619,6 +626,11 @@ impl Request {
             let (payer, limit) = <(u64, u64)>::parse(&mut input)?;
             allowance = Some(Allowance { payer, limit });
         }
+        let mut event = None;
+        if payload.get(input.at) == Some(&EVENT) {
+            input.at += 1;
+            event = Some(Box::new(ClusterEvent::parse(&mut input)?));
+        }
         let command = Command::parse(&mut input)?;
         (input.at == payload.len()).then_some(Self {
             wall_ms,
@@ -629,6 +641,7 @@ impl Request {
             accounts_version,
             caller,
             allowance,
+            event,
             command,
         })
     }
@@ -746,6 +759,9 @@ mod tests {
                     accounts_version,
                     caller: Some(Bytes::from_static(b"ann")),
                     allowance: accounts_version.map(|payer| Allowance { payer, limit: 9 }),
+                    event: accounts_version.map(|ms| {
+                        ClusterEvent::new(crate::EventKind::Restored, ms, "ann", "x").into()
+                    }),
                     command,
                 };
                 let trims = matches!(

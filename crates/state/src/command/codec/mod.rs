@@ -5,6 +5,7 @@
 //! input: it returns a value or `None`, and it accepts no bytes after the value.
 
 mod command;
+mod event;
 mod result;
 
 use bytes::Bytes;

@@ -14,7 +14,7 @@ use archiver::{
 use bytes::Bytes;
 use engine::ArchiveLog;
 use raft::types::Membership;
-use state::{Catalog, Table, rules};
+use state::{Catalog, ClusterEvent, Table, rules};
 
 use super::bucket::SimBucket;
 use super::history::Tables;
@@ -255,14 +255,20 @@ impl Host for SimHost {
         seen.inspect(|_| self.process.read_us.set(began)).ok_or(Fault::Interrupted)
     }
 
-    async fn commit(&self, version: u64, record: &Record) -> Result<bool, Fault> {
+    async fn commit(
+        &self,
+        version: u64,
+        record: &Record,
+        event: Option<ClusterEvent>,
+    ) -> Result<bool, Fault> {
         let row = Bytes::from(record.encode());
         let Some(node) = self.node() else {
             self.task.delay().await;
             return Ok(self.task.with(move |sim| sim.commit_in_copy(version, row)).await);
         };
         let rows = [(Bytes::from_static(Record::ROW), row)].into();
-        let stored = catalog::commit(&self.task, node, Table::Archive, Catalog { version, rows });
+        let table = Catalog { version, rows };
+        let stored = catalog::commit_with_event(&self.task, node, Table::Archive, table, event);
         let is_stored = stored.await.ok_or_else(|| unavailable("cannot store the record"))?;
         // The server waits until its node has applied the change.
         self.task.read(node, |_| Some(())).await;
@@ -313,6 +319,10 @@ impl Host for SimHost {
         if let Some(log) = self.log().await {
             log.retain(position, self.process.plan.log_retain_bytes);
         }
+    }
+
+    fn cluster_name(&self) -> &str {
+        ""
     }
 
     fn predecessors(&self) -> Result<Vec<archiver::layout::Predecessor>, Fault> {

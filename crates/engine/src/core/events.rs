@@ -1,0 +1,84 @@
+//! Attaches cluster events to the leader's entries for membership changes and upgrades.
+
+use std::collections::BTreeSet;
+
+use super::Core;
+use raft::types::{Index, Membership, NodeId, Rules};
+use state::{ClusterEvent, EventKind, rules};
+
+/// Who requested the entries that the leader is about to write.
+#[derive(Debug, Default)]
+pub(super) struct Authors {
+    /// Set only while a requested membership change is being staged.
+    pub(super) members: String,
+    pub(super) upgrade: String,
+    /// The tick at which the request to finalize the upgrade lapses.
+    pub(super) upgrade_until: u64,
+}
+
+impl<W> Core<W> {
+    /// The payload of the configuration that the protocol has appended at `index`.
+    pub(super) fn config_payload(&self, index: Index) -> Vec<u8> {
+        let new = self.raft.membership_at(index);
+        let detail = describe(self.raft.membership_at(index.prev()), new);
+        if detail.is_empty() || self.rules_after(index.prev()) < rules::EVENTS {
+            return wire::encode_membership(new);
+        }
+        let author = &self.authors.members;
+        let event = ClusterEvent::new(EventKind::MembersChanged, self.now.wall_ms, author, &detail);
+        wire::encode_membership_with_event(new, &event.encode())
+    }
+
+    /// The payload of the entry that activates `next`.
+    pub(super) fn rules_payload(&self, next: Rules) -> Vec<u8> {
+        let mut payload = next.encode().to_vec();
+        let active = self.rules_after(self.raft.last().index);
+        let is_new_cluster = active == Rules::FIRST && self.db.state().revision == 0;
+        if next >= rules::EVENTS && !is_new_cluster {
+            let is_requested = self.ticks < self.authors.upgrade_until;
+            let author = if is_requested { &self.authors.upgrade } else { "" };
+            let detail = format!("activated feature version {next} (was {active})");
+            let event = ClusterEvent::new(EventKind::Upgraded, self.now.wall_ms, author, &detail);
+            payload.extend(event.encode());
+        }
+        payload
+    }
+}
+
+/// Empty for an entry that only completes a joint change, or first records incarnations.
+fn describe(old: &Membership, new: &Membership) -> String {
+    let ids: BTreeSet<NodeId> = old.members().into_iter().chain(new.members()).collect();
+    let mut changes = Vec::new();
+    for id in ids {
+        let node = format!("node {}", id.0);
+        let url = new.addresses.get(&id).map_or("", String::as_str);
+        let is_replaced =
+            old.incarnations.get(&id).is_some_and(|it| new.incarnations.get(&id) != Some(it));
+        match (role(old, id), role(new, id)) {
+            (None, None) => {}
+            (Some(_), None) => changes.push(format!("removed {node}")),
+            (None, Some(role)) => changes.push(format!("added {node} at {url} as {role}")),
+            (Some(_), Some(role)) if is_replaced => {
+                changes.push(format!("replaced {node} with a new {role} at {url}"));
+            }
+            (Some(before), Some(role)) => {
+                if before != role {
+                    changes.push(format!("made {node} a {role}"));
+                }
+                if old.addresses.get(&id).is_some_and(|it| !it.is_empty() && it != url) {
+                    changes.push(format!("moved {node} to {url}"));
+                }
+            }
+        }
+    }
+    changes.join(", ")
+}
+
+/// A node's role after any joint change is complete.
+fn role(membership: &Membership, id: NodeId) -> Option<&'static str> {
+    if membership.voters.contains(&id) {
+        return Some("voter");
+    }
+    let is_learner = membership.learners.contains(&id) || membership.learners_next.contains(&id);
+    is_learner.then_some("learner")
+}

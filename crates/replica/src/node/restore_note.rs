@@ -1,0 +1,50 @@
+//! The file `<db>.restored`, which describes a restore until the cluster has recorded its event.
+//!
+//! The event cannot be in the restored database: nodes restore a backup independently, perhaps with
+//! different releases, and must get identical states. The note names the incarnation of the restored
+//! data, so one that a failed restore left behind is ignored.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use store::disk::beside;
+use store::disk::marker::{read_marker, write_marker};
+use store::{Disk, StoreError};
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct RestoreNote {
+    pub(crate) incarnation: u64,
+    /// The command or setting that caused the restore.
+    pub author: String,
+    /// The cluster that was backed up.
+    pub source: u128,
+    /// The source's last restored entry.
+    pub revision: u64,
+    /// The time of the restored state, in Unix milliseconds. A backup file has none.
+    pub point_ms: Option<u64>,
+}
+
+impl RestoreNote {
+    fn path(db: &Path) -> PathBuf {
+        beside(db, "restored")
+    }
+
+    pub(crate) fn save(&self, disk: &dyn Disk, db: &Path) -> Result<(), StoreError> {
+        write_marker(disk, &Self::path(db), &serde_json::to_vec(self).expect("plain data"))
+    }
+
+    pub(crate) fn load(
+        disk: &dyn Disk,
+        db: &Path,
+        incarnation: u64,
+    ) -> Result<Option<Self>, StoreError> {
+        let bytes = read_marker(disk, &Self::path(db))?;
+        let note = bytes.and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
+        Ok(note.filter(|note| note.incarnation == incarnation))
+    }
+
+    pub(crate) fn delete(disk: &dyn Disk, db: &Path) -> Result<(), StoreError> {
+        disk.remove(&Self::path(db))
+    }
+}

@@ -1,0 +1,75 @@
+//! A cluster event, as log entries carry it. `events.rs` stores it.
+
+use super::CALLER_MAX;
+
+/// The longest description of an event, in bytes.
+pub(crate) const DETAIL_MAX: usize = 1024;
+
+/// The numbers are part of the stored format, and the names are part of the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum EventKind {
+    Restored = 0,
+    RestorePointsLost = 1,
+    MembersChanged = 2,
+    SettingsChanged = 3,
+    CaRotation = 4,
+    Upgraded = 5,
+    Acknowledged = 6,
+}
+
+impl EventKind {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Restored,
+        Self::RestorePointsLost,
+        Self::MembersChanged,
+        Self::SettingsChanged,
+        Self::CaRotation,
+        Self::Upgraded,
+        Self::Acknowledged,
+    ];
+    /// The kinds that an operator should acknowledge.
+    pub const INCIDENTS: [Self; 2] = [Self::Restored, Self::RestorePointsLost];
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Restored => "restored",
+            Self::RestorePointsLost => "restore-points-lost",
+            Self::MembersChanged => "members-changed",
+            Self::SettingsChanged => "settings-changed",
+            Self::CaRotation => "ca-rotation",
+            Self::Upgraded => "upgraded",
+            Self::Acknowledged => "acknowledged",
+        }
+    }
+}
+
+/// Everyone with `observe` can read an event, so it must contain no secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterEvent {
+    pub kind: EventKind,
+    /// Unix milliseconds on the node that proposed the event.
+    pub wall_ms: u64,
+    /// Empty for the cluster's own actions and for anonymous callers.
+    pub author: String,
+    pub detail: String,
+}
+
+impl ClusterEvent {
+    /// Shortens texts that exceed their limits.
+    #[must_use]
+    pub fn new(kind: EventKind, wall_ms: u64, author: &str, detail: &str) -> Self {
+        let author = shorten(author, CALLER_MAX);
+        Self { kind, wall_ms, author, detail: shorten(detail, DETAIL_MAX) }
+    }
+}
+
+fn shorten(text: &str, limit: usize) -> String {
+    const ELLIPSIS: &str = "...";
+    if text.len() <= limit {
+        return text.to_owned();
+    }
+    [&text[..text.floor_char_boundary(limit - ELLIPSIS.len())], ELLIPSIS].concat()
+}

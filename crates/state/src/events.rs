@@ -1,0 +1,121 @@
+//! [`Table::Events`]: the last [`EVENTS_MAX`] cluster events.
+//!
+//! The entry that causes an event also carries it, complete with its time and text. So no change
+//! lacks its event after a failover, a replay stores the same bytes, and wording can change without
+//! a new feature version.
+//!
+//! | row | content |
+//! |---|---|
+//! | 0, ID (big-endian) | the ID and the event |
+//! | 1, kind | the same for the newest incident of this kind, so that later events cannot evict it |
+//! | `last` | the newest ID |
+//! | [`ACKNOWLEDGED`], [`RESTORED`] | written by commands; only these change the table's version |
+
+use super::command::event::{ClusterEvent, EventKind};
+use super::marks::number;
+use super::state::State;
+use super::trees::{corrupt, tree_key};
+use super::{Command, Limits, Table, View, rules};
+use store::{Entry, StoreError, Txn};
+
+pub const EVENTS_MAX: u64 = 1000;
+/// How long an incident stays open without an acknowledgement.
+const OPEN_MS: u64 = 24 * 60 * 60 * 1000;
+
+const LAST: &[u8] = b"last";
+/// The row with the ID up to which incidents are acknowledged (u64, little-endian).
+pub const ACKNOWLEDGED: &[u8] = b"acknowledged";
+/// The row with the ID of the cluster whose restore was recorded last.
+pub const RESTORED: &[u8] = b"restored";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredEvent {
+    /// Counts from 1, without gaps.
+    pub id: u64,
+    pub event: ClusterEvent,
+    /// An incident of the last day that nobody has acknowledged.
+    pub is_open: bool,
+}
+
+fn event_row(id: u64) -> Vec<u8> {
+    tree_key(&[&[0], &id.to_be_bytes()])
+}
+
+fn incident_row(kind: EventKind) -> [u8; 2] {
+    [1, kind as u8]
+}
+
+/// Decodes the row [`ACKNOWLEDGED`].
+#[must_use]
+pub fn acknowledged_id(row: Option<&[u8]>) -> u64 {
+    number(row)
+}
+
+/// Stores the event of an entry that is no command, if `encoded` is one.
+pub(super) fn record_attached(
+    txn: &mut Txn<'_>,
+    entry: &Entry,
+    encoded: &[u8],
+    limits: &Limits,
+) -> Result<(), StoreError> {
+    let event = ClusterEvent::decode(encoded).filter(|_| txn.state().rules >= rules::EVENTS);
+    let Some(event) = event else { return Ok(()) };
+    let request = Command::Batch(Vec::new()).into();
+    let mut state = State::new(txn, entry.id.index.0, &request, limits)?;
+    state.record_event(&event)?;
+    state.close()
+}
+
+impl State<'_, '_> {
+    pub(super) fn record_event(&mut self, event: &ClusterEvent) -> Result<(), StoreError> {
+        let id = number(self.drop_row(Table::Events, LAST)?.as_deref()).saturating_add(1);
+        self.add_row(Table::Events, LAST, &id.to_le_bytes())?;
+        let row = [&id.to_le_bytes()[..], &event.encode()].concat();
+        self.add_row(Table::Events, &event_row(id), &row)?;
+        if EventKind::INCIDENTS.contains(&event.kind) {
+            self.drop_row(Table::Events, &incident_row(event.kind))?;
+            self.add_row(Table::Events, &incident_row(event.kind), &row)?;
+        }
+        self.drop_row(Table::Events, &event_row(id.saturating_sub(EVENTS_MAX))).map(drop)
+    }
+}
+
+impl View {
+    /// The newest event's ID, or 0.
+    pub fn last_event_id(&self) -> Result<u64, StoreError> {
+        Ok(number(self.catalog_row(Table::Events, LAST)?))
+    }
+
+    /// The newest `limit` events, and any older [`Self::open_incidents`]. The oldest is first.
+    pub fn events(&self, limit: u64, now_ms: u64) -> Result<Vec<StoredEvent>, StoreError> {
+        let last = self.last_event_id()?;
+        let first = last.saturating_sub(limit.min(EVENTS_MAX)) + 1;
+        let mut events = self.open_incidents(now_ms)?;
+        events.retain(|incident| incident.id < first);
+        for id in first..=last {
+            events.extend(self.stored_event(&event_row(id), now_ms)?);
+        }
+        Ok(events)
+    }
+
+    /// The newest incident of each kind, if it is open. The oldest is first.
+    pub fn open_incidents(&self, now_ms: u64) -> Result<Vec<StoredEvent>, StoreError> {
+        let mut open = Vec::new();
+        for kind in EventKind::INCIDENTS {
+            open.extend(self.stored_event(&incident_row(kind), now_ms)?.filter(|it| it.is_open));
+        }
+        open.sort_by_key(|incident| incident.id);
+        Ok(open)
+    }
+
+    fn stored_event(&self, name: &[u8], now_ms: u64) -> Result<Option<StoredEvent>, StoreError> {
+        let Some(row) = self.catalog_row(Table::Events, name)? else { return Ok(None) };
+        let id = number(Some(row));
+        let event = row.get(size_of::<u64>()..).and_then(ClusterEvent::decode);
+        let event = event.ok_or_else(|| corrupt("cluster event"))?;
+        let is_open = EventKind::INCIDENTS.contains(&event.kind)
+            && now_ms.saturating_sub(event.wall_ms) < OPEN_MS
+            && id > acknowledged_id(self.catalog_row(Table::Events, ACKNOWLEDGED)?);
+        Ok(Some(StoredEvent { id, event, is_open }))
+    }
+}
