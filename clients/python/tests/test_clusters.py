@@ -70,7 +70,7 @@ def test_a_client_does_not_return_to_a_superseded_cluster(proxy: Proxy, mmapd_no
         (tmp_path / "backup").write_bytes(httpx.get(f"{mmapd_node.url}/v1/backup", trust_env=False).content)
         cache = db.cache("")
         assert cache.wait_for(db.put("b", "lost"), 30)
-        env = {"MMAPD_DB": str(tmp_path / "db"), "MMAPD_LOG": str(tmp_path / "log")}
+        env = {"MMAPD_STORAGE__DB": str(tmp_path / "db"), "MMAPD_STORAGE__LOG": str(tmp_path / "log")}
         subprocess.run(
             ["mmapd", "restore", "backup"], cwd=tmp_path, env={"PATH": os.environ["PATH"], **env}, check=True
         )

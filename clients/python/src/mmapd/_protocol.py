@@ -125,7 +125,7 @@ def transport_error(url: str, cause: httpx.RequestError) -> Error:
 
 
 def _reason(problem: _schema.Problem) -> str | None:
-    if isinstance(reason := problem.get("reason"), str):
+    if reason := problem.get("reason"):
         return reason
     # Servers before 0.5.0 tell these errors apart only in words.
     if problem["detail"].startswith("there is no route "):

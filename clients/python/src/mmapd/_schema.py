@@ -119,6 +119,7 @@ class Problem(TypedDict):
     limit: NotRequired[int | None]
     oldest_revision: NotRequired[int | None]
     outcome: Outcome
+    reason: NotRequired[str | None]
     request_id: str
     retryable: bool
     status: int
