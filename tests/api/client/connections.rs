@@ -1,5 +1,6 @@
 //! The request queue, timeouts, hung nodes, failing proxies, and several runtimes.
 
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use client::{Client, Error, LockOptions, Outcome};
@@ -42,9 +43,9 @@ fn locks_streams_and_long_polls_bypass_a_full_queue() -> Result<(), Error> {
     run(async {
         let old = writer.put("key", "old").await?.revision;
         writer.put("key", "new").await?;
-        // This read holds the only permit for as long as it is not polled again.
-        let mut stalled = client.get("key").min_revision(1 << 40).into_future();
-        assert!(tokio::time::timeout(Duration::ZERO, &mut stalled).await.is_err());
+        // The read takes the only permit and begins to connect. It is never polled again.
+        let mut stalled = client.get("key").into_future();
+        assert!(stalled.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         let queued = client.with_timeout(Duration::from_millis(50)).put("key", "late").await;
         assert_eq!(queued.expect_err("a full queue").outcome(), Outcome::NotApplied);
 
