@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::files;
+use super::setup::failure;
 use super::successor::until_succeeded;
-use super::{failure, files};
 use crate::cli::exit::Fatal;
 use crate::config::{Config, TlsFiles};
 use crate::node::{Consistency, Handle, NodeId, wall_ms};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::setup::conflict;
-use super::{failure, files};
+use super::files;
+use super::setup::{conflict, failure};
 use crate::cli::exit::Fatal;
 use crate::config::cluster::{EXTRA_HOSTS, EXTRA_HOSTS_MAX, parse_extra_host};
 use crate::config::{Config, TlsFiles};

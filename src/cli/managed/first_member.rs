@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::setup::conflict;
-use super::{failure, files};
+use super::files;
+use super::setup::{conflict, failure};
 use crate::cli::exit::Fatal;
 use crate::config::{Config, TlsFiles};
 use crate::node::bootstrap::{StartupAction, startup_action};

@@ -18,7 +18,6 @@ mod successor;
 mod systemd;
 
 use super::exit::Fatal;
-use crate::service::ApiError;
 use credentials::pki::PkiError;
 
 pub(super) use agent::maintain;
@@ -33,8 +32,4 @@ impl From<PkiError> for Fatal {
     fn from(error: PkiError) -> Self {
         Self::failure(error.to_string())
     }
-}
-
-fn failure(error: ApiError) -> Fatal {
-    Fatal::failure(error.detail())
 }

@@ -22,6 +22,7 @@ use crate::cli::rollback::Rollback;
 use crate::cli::{environment, preflight, print, print_warnings};
 use crate::config::{Config, Flag, Loaded, Sources, TlsFiles, includes, load, url_problem};
 use crate::node::offline::Files;
+use crate::service::ApiError;
 use ::files::{Draft, shell_word};
 use credentials::pki::{host_of, is_certifiable};
 use credentials::stored::Credential;
@@ -90,6 +91,10 @@ pub(super) fn default_listen(url: &str) -> SocketAddr {
 
 pub(super) fn conflict(message: impl Into<String>) -> Fatal {
     Fatal { exit: Exit::Config, message: message.into() }
+}
+
+pub(super) fn failure(error: ApiError) -> Fatal {
+    Fatal::failure(error.detail())
 }
 
 pub(super) fn parse_config<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Fatal> {

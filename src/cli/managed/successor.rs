@@ -63,6 +63,11 @@ pub(super) async fn until_succeeded(handle: &Handle, config: &Config) -> Fatal {
         if has_leader && errors.is_empty() {
             continue;
         }
+        // An exit could lose the only copy, and the marker would go to another volume. Such a node
+        // acknowledges no writes.
+        if handle.has_displaced_files() {
+            continue;
+        }
         let is_missed = |id| !has_leader || errors.iter().any(|(peer, _)| *peer == id);
         if let Ok(Some(roster)) = files::read_roster(&config.tls)
             && let Err(fatal) = search(config, &roster, is_missed, TIMEOUT).await
