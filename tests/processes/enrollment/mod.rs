@@ -8,6 +8,7 @@ mod extra_hosts;
 mod files;
 mod mistakes;
 mod moves;
+mod recover;
 mod saved_files;
 mod site;
 mod wrong_clocks;

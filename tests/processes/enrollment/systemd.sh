@@ -39,6 +39,14 @@ umount /var/tmp/mmapd /var/tmp
 
 mmapd "$@" --systemd --advertise "$address"
 mmapd "$@" --systemd --advertise "$address" | grep 'already set up'
+if [ "$*" = init ]; then
+    # The only copy of the CA's key is one that the service user cannot read.
+    mv /var/lib/mmapd/tls/ca.key /var/lib/private/
+    mmapd recover --systemd --ca-dir /var/lib/private | grep 'Nothing was changed'
+    [ "$(tail -n 1 /var/lib/calls)" = 'cat mmapd.service' ]
+    mmapd recover --systemd --ca-dir /var/lib/private --majority-is-lost | grep '^Recovered'
+    cmp /var/lib/private/ca.key /var/lib/mmapd/tls/ca.key
+fi
 cat /var/lib/calls
 
 start=$(sed -n 's/^ExecStart="/"/p' /etc/systemd/system/mmapd.service.d/10-member.conf)

@@ -23,7 +23,7 @@ const FIRST_LEASE: usize = 1_000_000;
 const NO_MEMBER: usize = 99;
 
 /// Static content and the status of the node itself, which need no state.
-const STATELESS: [&str; 13] = [
+const STATELESS: [&str; 14] = [
     "/ui",
     "/ui/{file}",
     "/openapi.json",
@@ -31,6 +31,7 @@ const STATELESS: [&str; 13] = [
     "/",
     "/status",
     "/v1/status",
+    "/v1/cluster/succession",
     "/metrics",
     "/readyz",
     "/livez",
@@ -41,11 +42,12 @@ const STATELESS: [&str; 13] = [
 
 /// Status and maintenance of a single node. If it has accounts, they decide: see "Revoke access" in
 /// docs/security.md.
-const LOCAL: [&str; 20] = [
+const LOCAL: [&str; 21] = [
     "/v1/admin/",
     "/v1/auth",
     "/v1/whoami",
     "/v1/backups",
+    "/v1/backups/archives",
     "/v1/backups/node",
     "/v1/cluster",
     "/v1/cluster/status",
