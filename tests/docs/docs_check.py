@@ -34,8 +34,8 @@ Examples before the first section need a mark. Marks are written `<!-- docs_chec
     type            type the next block into the playground
 
 Some commands outlive their example, until the page starts over: `mmapd --config FILE`,
-`mmapd playground` and `export NAME=VALUE`. A node that exits at once prints its log. `mmapd init`
-and `mmapd join` keep running too, and $JOIN1, $JOIN2, $PIN and $ADMIN are the values that `init` printed.
+`mmapd playground` and `export NAME=VALUE`. A node that exits at once prints its log. `mmapd init`,
+`join` and `recover` keep running too, and $JOIN1, $JOIN2, $PIN and $ADMIN are the values that `init` printed.
 If a running node has the ID of a new one, marks call the new one by its port: 5 for 3005.
 
 A rehearsal, in tests/docs/rehearsals/, runs after the page with its name. It causes each incident and
@@ -426,7 +426,7 @@ class Nodes:
             return self.shown(log.read().decode("utf-8", "backslashreplace"))
 
     def set_up(self, command: str) -> list[str]:
-        """Runs `mmapd init` or `mmapd join`, with the node in the background."""
+        """Runs `mmapd init`, `join` or `recover`, with the node in the background."""
         # Later commands use the context of `mmapctl login`.
         self.exports["MMAPD_ENDPOINTS"] = ""
         self.is_managed = True
@@ -441,7 +441,7 @@ class Nodes:
         return lines
 
     def run(self, command):
-        if command.startswith(("mmapd init ", "mmapd join ")) and "--no-start" not in command:
+        if re.match(r"mmapd (init |join |recover .*--majority-is-lost)", command) and "--no-start" not in command:
             return self.set_up(command)
         arguments = server(command)
         if arguments:
