@@ -12,6 +12,9 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use crate::folder::is_reserved;
+use files::Tree;
+
+const PRIVATE: u32 = 0o700;
 
 /// Writes `files`, and links to everything else in `live` except for the `stale` files.
 pub(super) fn create(
@@ -20,15 +23,12 @@ pub(super) fn create(
     stale: &[String],
     mode_of: impl Fn(&str) -> u32,
 ) -> io::Result<TempDir> {
-    let private = Permissions::from_mode(0o700);
+    let private = Permissions::from_mode(PRIVATE);
     let preview = tempfile::Builder::new().prefix("mmapd-sync-").permissions(private).tempdir()?;
+    let tree = Tree::lock(preview.path(), PRIVATE)?;
     for (path, content) in files {
-        let file = preview.path().join(path);
-        fs::create_dir_all(file.parent().unwrap_or(preview.path()))?;
-        fs::write(&file, content)?;
-        fs::set_permissions(&file, Permissions::from_mode(mode_of(path)))?;
+        tree.write(path, content, mode_of(path))?;
     }
-    // The links come last, so that no file is written through one.
     let stale: Vec<_> = stale.iter().map(Path::new).collect();
     link_others(&live.canonicalize()?, preview.path(), &stale)?;
     Ok(preview)
