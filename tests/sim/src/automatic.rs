@@ -1,32 +1,43 @@
-//! Automatic membership from a seed. Whole nodes and empty ones run the decisions of
-//! `engine::bootstrap`, while they crash, pause, lose their volumes, get old ones back and are cut
-//! off, and while an operator scales between three and five members.
+//! Automatic membership from a seed. Nodes start through `engine::data_dir` and `engine::bootstrap`,
+//! while they crash, pause, lose their volumes, get old ones back and are cut off, and while an operator
+//! scales the cluster or recovers it.
 //!
 //! | promise | holds |
 //! |---|---|
-//! | there is one cluster | while any volume survives |
+//! | there is one cluster, and after a disaster at most one successor | always |
+//! | a directory that has voted never starts empty as the same member | always |
 //! | a removed ID stays out until it is admitted | always |
 //! | a current voter is never told to give up its data | always |
 //! | the desired members end up as voters, with every acknowledged write | while a majority of the volumes survives |
+//! | a successor has every acknowledged write of the mounted volumes and the archive | unless it begins at an earlier point |
+//! | no node destroys the last copy of an acknowledged write | always |
 #![allow(clippy::unwrap_used, reason = "clippy does not see that helpers of tests are tests")]
+
+mod admission;
+mod disaster;
+pub(crate) mod machine;
+mod recovery;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 
-use engine::bootstrap::{
-    Applicant, BootstrapReply, Denial, InitialMember, Observations, Step, StoredData,
-};
-use engine::{Alarm, Answer, Event, MemberChange, MembershipError};
+use engine::bootstrap::RecoveryOrder;
+use engine::{Event, MemberChange};
 use raft::types::{Index, Membership, NodeId};
 use state::auto_join::{ADMITTED, row_name};
 use state::{Command, Table, View, rules};
-use testing::{Rng, SimDisk};
+use store::Disk;
+use testing::{Rng, Survival};
 
-use super::scripted::{Files, Flight, Lab, url};
+use super::scripted::{Files, Flight, Lab, db_path};
 use super::seeds::number;
+use admission::Request;
+use disaster::Disaster;
+use machine::{Machine, Process};
+use sources::Archived;
 
-/// The bugs in `crates/engine/bugs` that this simulation notices.
-const BUGS: [&str; 2] = ["removed_id_joins", "unreachable_node_ignored"];
 const SEEDS: u64 = 30;
 /// Ticks with faults, and the most ticks that the cluster may need afterwards.
 const CHAOS_TICKS: u64 = 900;
@@ -35,8 +46,8 @@ const CALM_TICKS: u64 = 3000;
 const REQUEST_TICKS: u64 = 60;
 /// Ticks for which an empty node listens for claims.
 const CLAIM_TICKS: u64 = 80;
-/// The cluster id in every packet of the lab.
-const LAB_CLUSTER: u128 = 7;
+/// The node with `cluster.join` in [`Plan::Joining`].
+const JOINER: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Plan {
@@ -48,57 +59,16 @@ enum Plan {
     /// The first nodes keep this short list while the cluster grows to the second size. Then they lose
     /// their volumes. There is no other fault, because only a claim can stop them.
     Outgrown(u64, u64),
+    /// Three listed nodes, and one with `cluster.join`.
+    Joining,
+    Disaster(Disaster, u64),
 }
 
-/// A volume with data. The lab has its files while it is mounted.
 #[derive(Clone)]
-struct Volume {
+struct Write {
     cluster: u128,
-    incarnation: u64,
-    /// The members when it got its place.
-    joined: Membership,
-    /// The newest configuration in its log.
-    latest: Membership,
-    bootstrap: Option<InitialMember>,
-}
-
-/// The process of a node without data.
-struct Empty {
-    member: InitialMember,
-    seen: Observations,
-    started_at: u64,
-    replies: BTreeMap<u64, BootstrapReply>,
-    /// The incarnation with which it asks for admission.
-    incarnation: u64,
-}
-
-#[derive(Default)]
-struct Machine {
-    volume: Option<Volume>,
-    unmounted: Option<(Volume, SimDisk)>,
-    /// The incarnation in the marker file of an empty directory.
-    noted: Option<u64>,
-    empty: Option<Empty>,
-    /// The length of its `cluster.peers`.
-    listed: u64,
-    paused_until: u64,
-    /// The request that it waits for, and since when.
-    request: Option<(u64, u64)>,
-}
-
-enum Stage {
-    Sent { to: u64 },
-    Reading { leader: u64, waiter: u64 },
-    Changing { leader: u64, waiter: u64 },
-    Answered(Result<Membership, Denial>),
-}
-
-/// A request for admission. It goes on after its sender has given up.
-struct Request {
-    number: u64,
-    applicant: Applicant,
-    sent_at: u64,
-    stage: Stage,
+    waiter: u64,
+    key: String,
 }
 
 /// How often each situation occurred.
@@ -117,23 +87,32 @@ struct World {
     ruling: (Index, Membership),
     /// The IDs that were removed, and that the operator has not tried to admit since.
     removed: BTreeSet<NodeId>,
-    writes: Vec<(u64, String)>,
+    /// The incarnations that have started with an empty directory.
+    incarnations: BTreeSet<u64>,
+    writes: Vec<Write>,
+    /// Whether machines crash while they change their directories, and volumes return.
+    has_faults: bool,
+    archives: BTreeMap<u128, Archived>,
+    /// The cluster that has had a disaster.
+    stricken: Option<u128>,
+    /// `cluster.recover` for the next start of each node, and the point in it.
+    order: Option<RecoveryOrder>,
+    earlier_point: Option<Archived>,
+    /// The keys that each drafted successor must have.
+    expected: BTreeMap<u128, Vec<String>>,
     counts: Counts,
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
-        let plans =
-            [Plan::Fixed(3), Plan::Scaling, Plan::Fixed(5), Plan::Scaling, Plan::Reckless(3)];
+    fn new(seed: u64, plan: Plan) -> Self {
         let mut rng = Rng::new(seed);
-        let mut plan = plans[rng.index(plans.len())];
-        if seed.is_multiple_of(10) {
-            plan = [Plan::Outgrown(1, 3), Plan::Outgrown(2, 5), Plan::Outgrown(3, 7)]
-                [(seed / 10 % 3) as usize];
-        }
         let files = if rng.below(3) == 0 { Files::Tiny } else { Files::Lazy };
         let desired = match plan {
-            Plan::Fixed(size) | Plan::Reckless(size) | Plan::Outgrown(_, size) => size,
+            Plan::Fixed(size)
+            | Plan::Reckless(size)
+            | Plan::Outgrown(_, size)
+            | Plan::Disaster(_, size) => size,
+            Plan::Joining => JOINER,
             Plan::Scaling => 3,
         };
         Self {
@@ -147,7 +126,14 @@ impl World {
             cluster: None,
             ruling: Default::default(),
             removed: BTreeSet::new(),
+            incarnations: BTreeSet::new(),
             writes: Vec::new(),
+            has_faults: true,
+            archives: BTreeMap::new(),
+            stricken: None,
+            order: None,
+            earlier_point: None,
+            expected: BTreeMap::new(),
             counts: Counts::new(),
         }
     }
@@ -166,7 +152,7 @@ impl World {
 
     fn runs(&self, id: u64) -> bool {
         self.lab.nodes.contains_key(&id)
-            || self.machines.get(&id).is_some_and(|it| it.empty.is_some())
+            || self.machines.get(&id).is_some_and(|it| it.process.is_some())
     }
 
     fn is_awake(&self, id: u64) -> bool {
@@ -177,233 +163,11 @@ impl World {
         self.is_awake(to) && !self.lab.cut.contains(&(from, to))
     }
 
-    fn start(&mut self, id: u64) {
-        let listed = match self.plan {
-            Plan::Outgrown(short, _) if id <= short => short,
-            Plan::Scaling if id > self.desired => 5,
-            Plan::Fixed(_) | Plan::Scaling | Plan::Reckless(_) | Plan::Outgrown(..) => self.desired,
-        };
-        let started_at = self.now;
-        let drawn = self.rng.draw();
-        let incarnation = self.rng.draw();
-        let machine = self.machine(id);
-        machine.listed = listed;
-        if let Some(volume) = machine.volume.clone() {
-            self.lab.lives.insert(id, volume.incarnation);
-            self.lab.joined.insert(id, volume.joined);
-            return self.lab.start(id);
-        }
-        let members = (1..=listed).map(|id| (id, url(id))).collect();
-        let member =
-            InitialMember::new(id, *machine.noted.get_or_insert(drawn), String::new(), members);
-        let seen = Observations::default();
-        machine.empty =
-            Some(Empty { member, seen, started_at, replies: BTreeMap::new(), incarnation });
-    }
-
-    fn stop(&mut self, id: u64) {
-        if self.lab.nodes.contains_key(&id) {
-            let latest = self.lab.raft(id).membership().clone();
-            self.machine(id).volume.as_mut().unwrap().latest = latest;
-            self.lab.crash(id);
-        }
-        let machine = self.machine(id);
-        machine.empty = None;
-        machine.request = None;
-        machine.paused_until = 0;
-    }
-
-    /// Stops a node and gives it an empty directory.
-    fn unmount(&mut self, id: u64) -> Option<(Volume, SimDisk)> {
-        self.stop(id);
-        self.machine(id).noted = None;
-        self.machine(id).volume.take().zip(self.lab.down.remove(&id))
-    }
-
-    /// An empty node has got its place, and starts with it.
-    fn settle(&mut self, id: u64, volume: Volume) {
-        let cluster = *self.cluster.get_or_insert(volume.cluster);
-        assert_eq!(volume.cluster, cluster, "node {id} has bootstrapped a second cluster");
-        self.stop(id);
-        self.lab.down.insert(id, SimDisk::new(volume.incarnation));
-        self.machine(id).volume = Some(volume);
-        self.start(id);
-    }
-
-    fn reply(&self, from: u64, to: u64) -> BootstrapReply {
-        if !self.reaches(from, to) {
-            return BootstrapReply::Nothing("does not respond".into());
-        }
-        let machine = &self.machines[&to];
-        let state = match &machine.volume {
-            Some(volume) => volume.bootstrap.as_ref(),
-            None => machine.empty.as_ref().map(|it| &it.member),
-        };
-        state.map_or(BootstrapReply::Data, |it| BootstrapReply::InitialMember(Box::new(it.clone())))
-    }
-
-    /// Polls one more node, or decides once all were polled. Anything may happen in between.
-    fn step_empty(&mut self, id: u64) {
-        let empty = self.machines[&id].empty.as_ref().unwrap();
-        let mut others = empty.member.others().map(|(other, _)| other);
-        let next = others.find(|other| !empty.replies.contains_key(other));
-        drop(others);
-        let has_listened = self.now - empty.started_at >= CLAIM_TICKS;
-        let reply = next.map(|other| (other, self.reply(id, other)));
-        let empty = self.machine(id).empty.as_mut().unwrap();
-        if let Some((other, reply)) = reply {
-            empty.replies.insert(other, reply);
-            return;
-        }
-        let replies = std::mem::take(&mut empty.replies);
-        empty.seen.has_listened = has_listened;
-        match empty.member.next_step(&replies, &empty.seen) {
-            Step::Wait(_) => self.count("waited"),
-            Step::Prepare(others) => empty.seen.prepared_for = Some(others),
-            Step::Start => {
-                let member = empty.member.clone();
-                let (cluster, joined) = member.cluster();
-                let volume = Volume {
-                    cluster,
-                    incarnation: member.incarnation,
-                    latest: joined.clone(),
-                    joined,
-                    bootstrap: Some(member),
-                };
-                self.settle(id, volume);
-            }
-            Step::Join(members) => {
-                let incarnation = empty.incarnation;
-                let to = members[self.rng.index(members.len())];
-                self.apply(id, to, incarnation, None);
-            }
-        }
-    }
-
-    fn step_running(&mut self, id: u64) {
-        let core = &self.lab.nodes[&id].core;
-        if core.raft().leader().is_some() && !self.lab.has_alarm(id, Alarm::NotAMember) {
-            return;
-        }
-        let commit = core.raft().commit();
-        let chain = core.log().chain_at(commit);
-        let data = StoredData { cluster: format!("{LAB_CLUSTER:032x}"), commit: commit.0, chain };
-        let to = 1 + self.rng.below(self.machines[&id].listed);
-        if to != id {
-            self.apply(id, to, self.lab.lives[&id], Some(data));
-        }
-    }
-
-    fn apply(&mut self, id: u64, to: u64, incarnation: u64, data: Option<StoredData>) {
-        if !self.reaches(id, to) {
-            return;
-        }
-        let number = self.rng.draw();
-        let sent_at = self.now;
-        let applicant = Applicant { id, url: url(id), incarnation, promote: true, data };
-        self.machine(id).request = Some((number, sent_at));
-        self.requests.push(Request { number, applicant, sent_at, stage: Stage::Sent { to } });
-    }
-
-    /// Takes a request one stage further. Returns `None` when it has ended.
-    fn advance(&mut self, request: &Request) -> Option<Option<Stage>> {
-        let next = match &request.stage {
-            Stage::Sent { to } => {
-                let leader = self.lab.nodes.get(to)?.core.raft().leader()?.0;
-                if !self.lab.nodes.contains_key(&leader) || !self.reaches(*to, leader) {
-                    return None;
-                }
-                self.lab.waiters += 1;
-                let waiter = self.lab.waiters;
-                self.lab.event(leader, Event::Read(vec![waiter]));
-                Stage::Reading { leader, waiter }
-            }
-            Stage::Reading { leader, waiter } => match self.lab.answers.get(waiter) {
-                None => return Some(None),
-                Some(Answer::Readable) if self.lab.nodes.contains_key(leader) => {
-                    let change = MemberChange::Admit(Box::new(request.applicant.clone()));
-                    Stage::Changing { leader: *leader, waiter: self.lab.change(*leader, change) }
-                }
-                Some(_) => return None,
-            },
-            Stage::Changing { leader, waiter } => match self.lab.answers.get(waiter) {
-                None => return Some(None),
-                Some(Answer::Changed(Ok(_) | Err(MembershipError::Unchanged))) => {
-                    Stage::Answered(Ok(self
-                        .lab
-                        .nodes
-                        .get(leader)?
-                        .core
-                        .raft()
-                        .membership()
-                        .clone()))
-                }
-                Some(Answer::Changed(Err(MembershipError::Denied(denial)))) => {
-                    Stage::Answered(Err(*denial))
-                }
-                Some(_) => return None,
-            },
-            Stage::Answered(answer) => {
-                let waits = self.machines[&request.applicant.id].request;
-                if waits.is_some_and(|(number, _)| number == request.number) {
-                    self.receive(&request.applicant, answer.clone());
-                }
-                return None;
-            }
-        };
-        Some(Some(next))
-    }
-
-    fn receive(&mut self, applicant: &Applicant, answer: Result<Membership, Denial>) {
-        let Applicant { id, incarnation, .. } = *applicant;
-        match answer {
-            Ok(members) if applicant.data.is_none() => {
-                self.count("joined");
-                let joined = Membership {
-                    learners: vec![NodeId(id)],
-                    voters: members.voters.into_iter().filter(|it| it.0 != id).collect(),
-                    addresses: members.addresses,
-                    ..Membership::default()
-                };
-                let cluster = self.cluster.unwrap();
-                let latest = joined.clone();
-                self.settle(id, Volume { cluster, incarnation, joined, latest, bootstrap: None });
-            }
-            Ok(_) | Err(Denial::NeedsUpgrade) => {}
-            Err(Denial::Removed) => self.count("kept out"),
-            Err(Denial::Responds) => self.count("predecessor responded"),
-            Err(Denial::Replaced) => {
-                assert!(!is_voter(&self.ruling.1, id, incarnation), "voter {id} gave up its data");
-                self.count("quarantined");
-                self.unmount(id);
-                self.start(id);
-            }
-            Err(denial @ (Denial::HasLostEntries | Denial::OtherCluster)) => {
-                panic!("node {id}: {denial}")
-            }
-        }
-    }
-
-    fn advance_requests(&mut self) {
-        for mut request in std::mem::take(&mut self.requests) {
-            let mut goes_on = self.now - request.sent_at < 2 * REQUEST_TICKS;
-            if goes_on && self.rng.below(2) == 0 {
-                let next = self.advance(&request);
-                goes_on = next.is_some();
-                request.stage = next.flatten().unwrap_or(request.stage);
-                self.observe();
-            }
-            if goes_on {
-                self.requests.push(request);
-            } else {
-                self.machine(request.applicant.id).request.take_if(|it| it.0 == request.number);
-            }
-        }
-    }
-
     /// Follows the applied configurations, and checks who enters.
     fn observe(&mut self) {
-        let cores = self.lab.nodes.values().map(|node| &node.core);
+        let nodes =
+            self.lab.nodes.iter().filter(|(id, _)| Some(self.lab.clusters[id]) == self.cluster);
+        let cores = nodes.map(|(_, node)| &node.core);
         let Some(core) = cores.max_by_key(|core| core.applied()) else { return };
         if core.applied() <= self.ruling.0 {
             return;
@@ -414,7 +178,9 @@ impl World {
         for id in &after {
             assert!(!self.removed.contains(id), "{id} was removed, and has joined again");
         }
-        self.removed.extend(before.into_iter().filter(|id| !after.contains(id)));
+        let is_automatic = |id: &NodeId| self.machines[&id.0].settings.is_automatic;
+        self.removed
+            .extend(before.into_iter().filter(|id| !after.contains(id) && is_automatic(id)));
     }
 
     /// A node that believes it leads.
@@ -457,7 +223,8 @@ impl World {
         });
         let has_rival =
             |it: &Request| it.applicant.id == id && it.applicant.incarnation != volume.incarnation;
-        is_voter(&self.ruling.1, id, volume.incarnation)
+        Some(volume.cluster) == self.cluster
+            && is_voter(&self.ruling.1, id, volume.incarnation)
             && latest.all(|it| is_voter(it, id, volume.incarnation))
             && !self.requests.iter().any(has_rival)
     }
@@ -471,8 +238,8 @@ impl World {
         let spare = match self.plan {
             Plan::Reckless(_) => return others.iter().any(|it| self.machines[it].volume.is_some()),
             Plan::Fixed(size) => (size - 1) / 2,
-            Plan::Scaling => 1,
-            Plan::Outgrown(..) => 0,
+            Plan::Scaling | Plan::Joining => 1,
+            Plan::Outgrown(..) | Plan::Disaster(..) => 0,
         };
         let members = self.ruling.1.members();
         others
@@ -494,15 +261,25 @@ impl World {
                     self.machine(id).unmounted = Some(old);
                 }
             }
-            9 | 10 if self.may_lose(id) => {
-                let Some((volume, disk)) = self.machine(id).unmounted.take() else { return };
-                self.count("volumes returned");
-                self.unmount(id);
-                self.machine(id).volume = Some(volume);
-                self.lab.down.insert(id, disk);
-            }
+            9 | 10 if self.may_lose(id) && !self.machines[&id].settings.joins => self.mount(id),
+            11 if self.may_lose(id) && self.machines[&id].volume.is_some() => self.delete_files(id),
             _ => {}
         }
+    }
+
+    /// Deletes a node's log, and perhaps its database. The markers stay.
+    fn delete_files(&mut self, id: u64) {
+        self.stop(id);
+        self.machine(id).volume = None;
+        let disk = self.disk(id);
+        let log = Path::new("/log");
+        for name in disk.list(log).unwrap() {
+            disk.remove(&log.join(name)).unwrap();
+        }
+        if self.rng.below(2) == 0 || self.machines[&id].settings.joins {
+            store::db::discard(&disk, &db_path()).unwrap();
+        }
+        self.lab.down.insert(id, disk.image(Survival::All));
     }
 
     fn scale(&mut self) {
@@ -525,13 +302,11 @@ impl World {
             let machine = self.machine(id);
             machine.request.take_if(|(_, since)| now - *since > REQUEST_TICKS);
             let is_free = machine.request.is_none();
-            if machine.empty.is_none() {
+            if machine.process.is_none() {
                 self.lab.tick(id, 1);
-                if is_free && self.rng.below(10) == 0 {
-                    self.step_running(id);
-                }
-            } else if is_free && self.rng.below(4) > 0 {
-                self.step_empty(id);
+            }
+            if is_free {
+                self.step(id);
             }
             self.observe();
         }
@@ -544,7 +319,7 @@ impl World {
                     self.lab.net.push_back(flight);
                 } else {
                     if let Flight::Packet { bytes, .. } = &flight
-                        && let Some(empty) = &mut self.machine(to).empty
+                        && let Some(Process::Empty(empty)) = &mut self.machine(to).process
                     {
                         empty.seen.claimants.extend(wire::claimant(bytes).map(|id| id.0));
                     }
@@ -585,14 +360,52 @@ impl World {
                 raft.membership(),
             )
         });
-        format!("{:?}{}", self.ruling, nodes.collect::<String>())
+        let reports: Vec<_> = self.ids().into_iter().map(|id| self.reported_data(id)).collect();
+        format!("{:?}{}\n{:?}: {reports:?}", self.ruling, nodes.collect::<String>(), self.order)
+    }
+
+    fn end_faults(&mut self) {
+        self.has_faults = false;
+        self.lab.cut.clear();
+    }
+
+    fn calm_down(&mut self) {
+        self.end_faults();
+        let deadline = self.now + CALM_TICKS;
+        while !self.has_recovered() {
+            assert!(self.now < deadline, "no recovery: {}", self.describe());
+            self.tick();
+        }
+    }
+
+    /// A tick with writes, and with a fault in one of `rarity` ticks.
+    fn chaos_tick(&mut self, rarity: u64) {
+        self.tick();
+        if self.rng.below(rarity) == 0 {
+            self.fault();
+        }
+        if let Some(leader) = self.leader().filter(|_| self.now.is_multiple_of(5)) {
+            let key = format!("k{}", self.now);
+            let waiter = self.lab.put(leader, &key, "x");
+            self.writes.push(Write { cluster: self.lab.clusters[&leader], waiter, key });
+            self.observe();
+        }
+    }
+
+    /// Checks that every member has what the current cluster has acknowledged.
+    fn check_writes(&mut self) {
+        for Write { cluster, waiter, key } in self.writes.clone() {
+            if Some(cluster) == self.cluster && self.lab.is_written(waiter) {
+                self.count("acknowledged");
+                for id in 1..=self.desired {
+                    assert!(self.lab.get(id, &key).is_some(), "node {id} has lost {key}");
+                }
+            }
+        }
     }
 
     fn outgrow(&mut self, short: u64) {
-        while !self.has_recovered() {
-            assert!(self.now < CALM_TICKS, "the cluster did not grow: {}", self.describe());
-            self.tick();
-        }
+        self.calm_down();
         for id in 1..=short {
             self.unmount(id);
         }
@@ -606,35 +419,18 @@ impl World {
         if let Plan::Outgrown(short, _) = self.plan {
             return self.outgrow(short);
         }
+        if let Plan::Disaster(disaster, _) = self.plan {
+            return self.run_disaster(disaster);
+        }
         for _ in 0..CHAOS_TICKS {
-            self.tick();
-            if self.rng.below(12) == 0 {
-                self.fault();
-            }
+            self.chaos_tick(12);
             if self.plan == Plan::Scaling && self.cluster.is_some() && self.rng.below(150) == 0 {
                 self.scale();
             }
-            if let Some(leader) = self.leader().filter(|_| self.now.is_multiple_of(5)) {
-                let key = format!("k{}", self.now);
-                self.writes.push((self.lab.put(leader, &key, "x"), key));
-                self.observe();
-            }
         }
-        if matches!(self.plan, Plan::Reckless(_)) {
-            return;
-        }
-        self.lab.cut.clear();
-        while !self.has_recovered() {
-            assert!(self.now < CHAOS_TICKS + CALM_TICKS, "no recovery: {}", self.describe());
-            self.tick();
-        }
-        for (waiter, key) in std::mem::take(&mut self.writes) {
-            if self.lab.is_written(waiter) {
-                self.count("acknowledged");
-                for id in 1..=self.desired {
-                    assert!(self.lab.get(id, &key).is_some(), "node {id} has lost {key}");
-                }
-            }
+        if !matches!(self.plan, Plan::Reckless(_)) {
+            self.calm_down();
+            self.check_writes();
         }
     }
 }
@@ -643,17 +439,54 @@ fn is_voter(membership: &Membership, id: u64, incarnation: u64) -> bool {
     membership.voters.contains(&NodeId(id)) && membership.knows(NodeId(id), incarnation)
 }
 
-/// `SIM_SEEDS=1000` runs more seeds, from seed 1 or from `SIM_FIRST`. `tests/mutants/bugs` runs this
-/// with each of [`BUGS`].
 #[test]
 fn no_plan_for_a_bug_breaks_automatic_membership() {
-    if std::env::var("BUG").is_ok_and(|bug| !BUGS.contains(&&*bug)) {
+    let plan = |seed: u64| {
+        let outgrown = [Plan::Outgrown(1, 3), Plan::Outgrown(2, 5), Plan::Outgrown(3, 7)];
+        match seed % 10 {
+            0 => outgrown[(seed / 10 % 3) as usize],
+            1 | 6 => Plan::Fixed(3),
+            2 | 7 => Plan::Reckless(3),
+            3 => Plan::Fixed(5),
+            4 => Plan::Joining,
+            _ => Plan::Scaling,
+        }
+    };
+    let bugs = ["lost_data_starts_empty", "removed_id_joins", "unreachable_node_ignored"];
+    run_seeds(plan, &bugs, &["admitted", "kept out", "outgrown", "quarantined", "rejoined"]);
+}
+
+#[test]
+fn no_plan_for_a_bug_breaks_a_recovery() {
+    let plan = |seed: u64| match seed % 8 {
+        0 => Plan::Disaster(Disaster::Mistake, 3),
+        1 => Plan::Disaster(Disaster::Total, 3),
+        2 | 3 => Plan::Disaster(Disaster::Command, 3),
+        4 | 5 => Plan::Disaster(Disaster::Majority, 3),
+        _ => Plan::Disaster(Disaster::Majority, 5),
+    };
+    let bugs = ["newer_archive_ignored", "older_survivor_recovers", "quarantine_deletes"];
+    let situations = [
+        "followed the successor",
+        "recovered from a survivor",
+        "recovered from the archive",
+        "recovered to a point",
+        "restored",
+        "resumed",
+    ];
+    run_seeds(plan, &bugs, &situations);
+}
+
+/// `SIM_SEEDS=1000` runs more seeds, from seed 1 or from `SIM_FIRST`. `tests/mutants/bugs` runs this
+/// with each of `bugs`, from `crates/engine/bugs`. Each of `situations` must occur.
+fn run_seeds(plan: fn(u64) -> Plan, bugs: &[&str], situations: &[&str]) {
+    if std::env::var("BUG").is_ok_and(|bug| !bugs.contains(&&*bug)) {
         return;
     }
     let (first, seeds) = (number("SIM_FIRST").unwrap_or(1), number("SIM_SEEDS").unwrap_or(SEEDS));
     let mut total = Counts::new();
     for seed in first..first + seeds {
-        let mut world = World::new(seed);
+        let mut world = World::new(seed, plan(seed));
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
             let why = panic.downcast_ref::<String>().map_or("", String::as_str);
             // A range, because `tests/mutants/bugs` reads only `SIM_SEEDS` and starts at seed 1.
@@ -666,7 +499,8 @@ fn no_plan_for_a_bug_breaks_automatic_membership() {
     }
     println!("{total:?}");
     if seeds >= SEEDS {
-        for what in ["acknowledged", "admitted", "joined", "kept out", "outgrown", "quarantined"] {
+        let common = ["acknowledged", "crashed in a change", "joined", "volumes returned"];
+        for what in common.iter().chain(situations) {
             assert!(total.contains_key(what), "never {what}: {total:?}");
         }
     }

@@ -94,7 +94,7 @@ fn a_late_snapshot_sets_nobody_back() {
     let mut lab = behind();
     lab.go_on(&[1, 2, 3], 5);
     let snapshot = lab.late.pop().expect("it needs one");
-    let Flight::Snapshot { from, transfer } = snapshot else { panic!("a snapshot") };
+    let Flight::Snapshot { from, transfer, .. } = snapshot else { panic!("a snapshot") };
     let SnapshotTransfer { term, meta, pinned, .. } = *transfer;
     let (last, generation) = (meta.last.index, lab.nodes[&3].core.db().generation());
     for _ in 0..2 {

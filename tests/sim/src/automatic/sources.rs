@@ -1,0 +1,204 @@
+//! What a restore or a recovery reads: the files of a stopped node, and the archive.
+//!
+//! An archive here is a copy of a leader's disk with its commit index. `cluster/archive` simulates
+//! the uploads themselves.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use archiver::layout::Predecessor;
+use archiver::lineage::{self, Choice, Summary};
+use engine::OpenOptions;
+use engine::bootstrap::{InitialMember, Source};
+use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
+use engine::recovery_source::{self, ArchiveEnd, RecoverySource, SurvivorEnd};
+use raft::types::{Index, LogId, Membership, NodeId, Term};
+use state::backup::{Ancestor, record_ancestors, restart_archive};
+use state::{Limits, View};
+use store::inspect::{DbInspector, Findings, LogReport, inspect_log};
+use store::{Db, DbOptions, Identity, LogOptions, Receiver, StoreError};
+use testing::{SimDisk, Survival};
+
+use super::World;
+use super::machine::data_dir;
+use crate::scripted::url;
+
+/// How far the log of a restored cluster begins after that of its source.
+const BUMP: u64 = 1_000_000;
+
+/// A copy of a database, with its log applied.
+pub(super) struct Replayed {
+    pub(super) db: Db,
+    pub(super) log: LogReport,
+    pub(super) end: SurvivorEnd,
+}
+
+#[derive(Clone)]
+pub(super) struct Archived {
+    disk: SimDisk,
+    pub(super) summary: Summary,
+}
+
+impl Replayed {
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.view().get(key.as_bytes()).unwrap().is_some()
+    }
+
+    fn view(&self) -> View {
+        View::new(self.db.published().snapshot())
+    }
+
+    /// Writes this state as the draft of a new cluster, and returns its first index.
+    fn write_draft(
+        mut self,
+        dir: &DataDir,
+        options: OpenOptions,
+        archived: u64,
+    ) -> Result<u64, StoreError> {
+        let OpenOptions { fresh: identity, db, log, .. } = options;
+        let last = self.end.last;
+        let mut ancestors = self.view().ancestors()?;
+        ancestors.insert(
+            0,
+            Ancestor { cluster: self.db.identity().cluster, index: archived.max(last.index.0) },
+        );
+        restart_archive(&mut self.db, &[])?;
+        record_ancestors(&mut self.db, &ancestors)?;
+        checkpoint(&mut self.db)?;
+        let files = dir.begin_draft(DraftKind::Restore)?;
+        let pinned = self.db.pin().unwrap();
+        let receiver = Receiver::create(dir.disk().clone(), &files.db, identity, db.map_max)?;
+        let mut receiver = receiver.from_cluster(self.db.identity().cluster);
+        for number in 0..pinned.chunks() {
+            receiver.push(&pinned.chunk(number)?.unwrap())?;
+        }
+        receiver.finish()?;
+        let members = Membership::of([(identity.node, url(identity.node.0))].into());
+        let base = LogId { term: Term(last.term.0 + 1), index: Index(last.index.0 + BUMP) };
+        let beginning =
+            Beginning { identity, base, chain: 1, membership: wire::encode_membership(&members) };
+        beginning.rebase(dir.disk(), DbOptions { path: files.db, ..db })?;
+        beginning.make_log(dir.disk(), LogOptions { dir: files.log, ..log })?;
+        Ok(base.index.0)
+    }
+}
+
+impl World {
+    /// Reads the data in the subdirectory `below`, up to the entry `last`.
+    fn replay(&self, disk: &SimDisk, below: &str, last: u64) -> Option<Replayed> {
+        let path: PathBuf = ["/", below, "db.mmapd"].iter().collect();
+        let identity =
+            DbInspector::open(disk, &path, &mut Findings::default()).unwrap()?.identity()?;
+        let disk = disk.image(Survival::All);
+        let log = inspect_log(&disk, &Path::new("/log").join(below), &mut |_| {}).unwrap();
+        let options = DbOptions { path, ..self.lab.open_options(1).db };
+        let mut db = Db::open(Arc::new(disk), options, identity).unwrap();
+        let applied = db.state().applied;
+        let mut txn = db.begin();
+        for entry in (applied.index.0 + 1..=last).map_while(|index| log.entry(Index(index))) {
+            state::apply(&mut txn, &entry, &Limits::PRODUCTION).unwrap();
+        }
+        txn.commit().unwrap();
+        let committed = log.identity(log.commit).map_or(applied, |(id, _)| id.max(applied));
+        let end = SurvivorEnd { last: db.state().applied, committed };
+        Some(Replayed { db, log, end })
+    }
+
+    pub(super) fn survey(&self, disk: &SimDisk) -> Option<Replayed> {
+        self.replay(disk, "", u64::MAX)
+    }
+
+    /// The data on a disk, including that in quarantine.
+    pub(super) fn all_data(&self, disk: &SimDisk) -> Vec<Replayed> {
+        let names = ["recovered-0", "replaced-0", "replaced-0-2", "replaced-0-3"];
+        let kept = names.map(|name| self.replay(disk, &format!("quarantine/{name}"), u64::MAX));
+        kept.into_iter().flatten().chain(self.survey(disk)).collect()
+    }
+
+    pub(super) fn download(&self, archived: &Archived) -> Replayed {
+        self.replay(&archived.disk, "", archived.summary.last).unwrap()
+    }
+
+    /// Archives what the leader has applied.
+    pub(super) fn upload(&mut self) {
+        let Some(id) = self.leader() else { return };
+        let node = &self.lab.nodes[&id];
+        let cluster = self.lab.clusters[&id];
+        let last = node.core.applied().0;
+        if self.archives.get(&cluster).is_some_and(|it| it.summary.last >= last) {
+            return;
+        }
+        let ancestors = View::new(node.core.published().snapshot()).ancestors().unwrap();
+        let predecessor = |it: &Ancestor| Predecessor {
+            cluster: format!("{:032x}", it.cluster),
+            index: it.index,
+        };
+        let summary = Summary {
+            cluster: format!("{cluster:032x}"),
+            name: Some(String::new()),
+            last,
+            has_backup: true,
+            predecessors: ancestors.iter().map(predecessor).collect(),
+        };
+        self.archives.insert(cluster, Archived { disk: node.disk.image(Survival::All), summary });
+    }
+
+    fn new_cluster_options(&mut self, id: u64) -> OpenOptions {
+        let fresh = Identity {
+            cluster: self.rng.draw().into(),
+            node: NodeId(id),
+            incarnation: self.rng.draw(),
+        };
+        OpenOptions { fresh, ..self.lab.open_options(id) }
+    }
+
+    /// The automatic restore of an empty node. `None` if its machine crashes.
+    pub(super) fn prepare(&mut self, id: u64) -> Option<()> {
+        let summaries: Vec<_> = self.archives.values().map(|it| it.summary.clone()).collect();
+        let chosen = match lineage::choose(&summaries, "") {
+            Choice::Empty => return Some(()),
+            Choice::Restore(chosen) => chosen,
+            Choice::Ambiguous(all) => panic!("no archive is the latest: {all:?}"),
+        };
+        let point = format!("{}@{}", chosen.cluster, chosen.last);
+        if data_dir(&self.disk(id)).inspect().unwrap().restored_archive() == Some(&point) {
+            return Some(());
+        }
+        self.count("restored");
+        let source = self.download(self.archives.values().find(|it| it.summary == *chosen)?);
+        let options = self.new_cluster_options(id);
+        let member = self.machines[&id].settings.new_member(options.fresh.incarnation);
+        self.change_dir(id, |dir| {
+            dir.delete_restored()?;
+            let first = source.write_draft(dir, options, 0)?;
+            let source = Source {
+                backup: point.clone(),
+                revision: chosen.last,
+                first,
+                settled: false,
+                archive: Some(point),
+            };
+            dir.publish_restored(&InitialMember { restored: Some(source), ..member })
+        })
+    }
+
+    /// Writes the draft of a survivor's successor. `None` if its machine crashes.
+    pub(super) fn draft_recovery(&mut self, id: u64) -> Option<()> {
+        let disk = self.disk(id);
+        let survivor = self.survey(&disk).unwrap();
+        let archive = self.download(&self.archives[&survivor.db.identity().cluster]);
+        let last = archive.end.last.index;
+        let end = ArchiveEnd { last, chains: [(last, archive.db.state().chain)].into() };
+        let chain = |index| survivor.log.identity(index).map(|(_, chain)| chain);
+        let newer = recovery_source::choose(survivor.end, chain, &end).unwrap();
+        let (name, source) = match (&self.earlier_point, newer) {
+            (Some(point), _) => ("recovered to a point", self.download(point)),
+            (None, RecoverySource::Survivor) => ("recovered from a survivor", survivor),
+            (None, RecoverySource::Archive) => ("recovered from the archive", archive),
+        };
+        self.count(name);
+        let options = self.new_cluster_options(id);
+        self.note_recovery(options.fresh.cluster);
+        self.change_dir(id, |dir| source.write_draft(dir, options, last.0).map(drop))
+    }
+}
