@@ -96,8 +96,10 @@ fn restart() -> Fatal {
     crate::logs::finish();
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
+    // Entering the working directory again reaches a volume that was mounted over it.
+    let directory = std::env::current_dir().unwrap_or_else(|_| ".".into());
     let error = match std::env::current_exe() {
-        Ok(binary) => Command::new(binary).arg0(name).args(args).exec(),
+        Ok(binary) => Command::new(binary).current_dir(directory).arg0(name).args(args).exec(),
         Err(error) => error,
     };
     Fatal::failure(format!("cannot restart the node: {error}; start it again"))

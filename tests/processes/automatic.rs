@@ -445,7 +445,7 @@ fn mistaken_settings_are_rejected_with_their_cause() {
         ("[cluster]\nautomatic = true\njoin = 'a:1'", "cannot be combined with cluster.automatic"),
         ("[backup]\nrestore = true", "needs cluster.automatic"),
         ("[cluster]\nrecover = 'x'", "use `mmapd recover`"),
-        ("[cluster]\nautomatic = true\nrecover = true", "use CLUSTER_ID:TERM"),
+        ("[cluster]\nautomatic = true\nrecover = 'yes'", "use CLUSTER_ID:TERM"),
         ("[auth]\nadmin_token = 'short'", "at least 32"),
         ("[auth]\nroot_password = 'empty'", "1 to 72 bytes"),
         ("[auth]\nroot_password = 'hunter2'", "there is no such file"),

@@ -269,7 +269,7 @@ struct Seen {
 
 fn read_document<E>(input: impl BufRead, taker: &mut Taker<'_, E>) -> Result<(), ReadError<E>> {
     // The parser reads single bytes, for which only `BufReader` has a fast path.
-    let mut json = serde_json::Deserializer::from_reader(std::io::BufReader::new(input));
+    let mut json = serde_json::Deserializer::from_reader(io::BufReader::new(input));
     let mut seen = Seen::default();
     let read = Document { taker, seen: &mut seen }.deserialize(&mut json);
     let read = read.and_then(|()| json.end());

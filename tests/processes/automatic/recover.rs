@@ -50,7 +50,7 @@ fn the_survivor_recovers_once_all_nodes_have_the_value_and_a_late_volume_follows
     pods.wipe(&[2]);
     pods.spawn(&[1, 2]);
     let value = pods.printed_value(3);
-    has(&pods.json(3, "/v1/health").to_string(), &value);
+    has(&pods.json(3, "/v1/cluster/health").to_string(), &value);
 
     pods.restart_with(&value, &[2, 3]);
     pods.logs(3, "node 1 does not have the same cluster.recover");

@@ -58,6 +58,7 @@ impl DataDir {
         for name in self.disk.list(&files.log)? {
             self.disk.remove(&files.log.join(name))?;
         }
+        self.disk.remove_empty_dir(&files.log);
         discard(&*self.disk, &files.db)
     }
 

@@ -146,6 +146,11 @@ impl Anchors {
         Ok(rustix::fs::unlinkat(dir, rest, AtFlags::empty())?)
     }
 
+    pub(super) fn remove_empty_dir(&self, path: &Path) {
+        let (dir, rest) = self.resolve(path);
+        let _ = rustix::fs::unlinkat(dir, rest, AtFlags::REMOVEDIR);
+    }
+
     /// A directory or an open file whose path now leads elsewhere or nowhere.
     pub(super) fn displaced(&self) -> Option<PathBuf> {
         let is_moved = |dir: &&Anchor| differs(&dir.handle, rustix::fs::stat(&dir.absolute));

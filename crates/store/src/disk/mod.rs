@@ -114,6 +114,9 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Removes a file; maps of it stay valid. Durable after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> Result<(), StoreError>;
 
+    /// Removes `dir` if it is empty. A failure is ignored.
+    fn remove_empty_dir(&self, _dir: &Path) {}
+
     /// Makes created, renamed and removed names in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> Result<(), StoreError>;
 
@@ -423,6 +426,10 @@ impl Disk for LinuxDisk {
 
     fn remove(&self, path: &Path) -> Result<(), StoreError> {
         self.anchors.remove(path).map_err(StoreError::io("unlink", path.display().to_string()))
+    }
+
+    fn remove_empty_dir(&self, dir: &Path) {
+        self.anchors.remove_empty_dir(dir);
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), StoreError> {

@@ -211,9 +211,7 @@ pub fn draft_recovery<T, E: From<RestoreError>>(
 
 /// Errors are ignored: a draft is not part of a store, and the next restore removes it too.
 pub(crate) fn remove_draft(dir: &DataDir) {
-    if dir.discard_draft(DraftKind::Restore).and_then(|()| dir.check_in_place()).is_ok() {
-        let _ = std::fs::remove_dir(dir.draft(DraftKind::Restore).log);
-    }
+    let _ = dir.discard_draft(DraftKind::Restore);
 }
 
 fn check_restorable(dir: &DataDir, config: &Config) -> Result<(), RestoreError> {

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::findings::ALL;
 use super::*;
-use api::health::{BackupEvidence, DiskSpace, HealthFinding, Validity};
+use api::health::{BackupEvidence, DiskSpace, HealthFinding, RestoreEvidence, Validity};
 use state::Usage;
 use telemetry::metrics::ALARMS;
 
@@ -389,4 +389,23 @@ fn no_command_is_offered_that_would_keep_less_than_a_member_does() {
             }
         });
     }
+}
+
+#[test]
+fn automatic_restore_needs_the_setting_on_all_nodes_and_a_listing_from_the_leader() {
+    let report = |facts: &mut Facts, id, automatic, archives| {
+        facts.of(id).backups.as_mut().unwrap().restore =
+            Some(RestoreEvidence { automatic, archives, ..RestoreEvidence::default() });
+    };
+    let listing = |error: Option<&str>| {
+        serde_json::from_value(json!({"archives": [], "error": error})).unwrap()
+    };
+    // The leader runs a release that reports nothing.
+    expect(&["failure restore-blocked@3"], |it| {
+        report(it, 2, true, None);
+        report(it, 3, false, None);
+    });
+    expect(&["unknown not-checked"], |it| report(it, 1, true, listing(None)));
+    expect(&["failure restore-blocked"], |it| report(it, 1, true, listing(Some("denied"))));
+    expect(&[], |it| report(it, 1, false, listing(Some("denied"))));
 }
