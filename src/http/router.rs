@@ -121,6 +121,7 @@ mod tests {
             [
                 "/v1/auth",
                 "/v1/backups",
+                "/v1/backups/archives",
                 "/v1/backups/node",
                 "/v1/quotas",
                 "/v1/settings",

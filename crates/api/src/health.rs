@@ -211,4 +211,22 @@ pub struct BackupEvidence {
     pub verified_ms: Option<u64>,
     /// `backup.verify_interval`. 0 if verification is disabled.
     pub verify_interval_ms: u64,
+    /// What a restore would do. Releases up to 0.4.0 do not report it.
+    #[serde(default)]
+    pub restore: Option<RestoreEvidence>,
+}
+
+/// What would happen if all nodes lost their data.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct RestoreEvidence {
+    /// `backup.restore`
+    pub automatic: bool,
+    /// Why this node's `backup.identity` would not decrypt the backups.
+    pub identity_problem: Option<String>,
+    /// This node's data directory, if the archive is inside it and on the same file system.
+    pub enclosing_directory: Option<String>,
+    /// The archives at the backup URL. Only the leader reports them.
+    pub archives: Option<crate::answers::Archives>,
 }

@@ -18,7 +18,8 @@ mod txn;
 mod watch;
 
 pub use backups::{
-    BackupRange, BackupRequested, BackupVerification, BackupsBody, FullBackup, NodeBackups,
+    ArchiveRelation, Archives, BackupRange, BackupRequested, BackupVerification, BackupsBody,
+    ClusterArchive, FullBackup, NodeBackups,
 };
 pub use batch::{BatchAnswer, BatchRefused};
 pub use caller::{CallerBody, CallerRight};
