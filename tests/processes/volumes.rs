@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -143,7 +144,7 @@ fn node_resumes_when_a_missing_or_replaced_file_is_back() {
         assert_eq!(metric(node.addr, r#"mmapd_alarm{alarm="files-displaced"}"#), Some(1.0));
         assert_eq!(node.client().put("k", "lost").unwrap().status, 503);
         assert_eq!(node.client().read("k").unwrap().text(), "kept");
-        has(&it.ctl(&["compact"], 1), "hidden by a mount");
+        has(&it.ctl(&["compact"], 4), "hidden by a mount");
         fs::rename(&aside, &file).unwrap();
         wait_for_alarm(node, false);
         it.put("k", "kept");
@@ -171,7 +172,15 @@ fn cluster_without_files_uploads_its_last_writes_and_serves_a_backup_without_a_q
     });
 
     it.cluster.nodes[1..].iter_mut().for_each(Node::kill);
-    has(&it.ctl(&["backup", "--stale", "rescue.backup"], 0), &format!("revision {revision}"));
+    let saved = Command::new(env!("CARGO_BIN_EXE_mmapctl"))
+        .env_clear()
+        .current_dir(&it.dir)
+        .arg(format!("--endpoint=http://{}", it.node().addr))
+        .args(["backup", "--stale", "rescue.backup"])
+        .output()
+        .unwrap();
+    assert!(saved.status.success(), "{saved:?}");
+    has(&String::from_utf8_lossy(&saved.stdout), &format!("revision {revision}"));
     assert!(!it.node().dir.join("log").exists());
 }
 

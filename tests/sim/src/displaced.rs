@@ -88,6 +88,8 @@ fn deletion_under_load_stops_no_node_and_a_backup_has_every_acknowledged_write()
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let mut lab = Lab::settled(3, |_| Files::Tiny, 1);
+        // A deleted directory cannot receive a snapshot.
+        lab.holds_snapshots = true;
         let path = ["/", "/log", "/db.mmapd"][usize::try_from(seed % 3).expect("it is small")];
         let victims: Vec<u64> = ALL.into_iter().filter(|_| rng.below(3) > 0).collect();
         let deleted_at = rng.below(20);
