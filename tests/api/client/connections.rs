@@ -1,6 +1,6 @@
 //! The request queue, timeouts, hung nodes, failing proxies, and several runtimes.
 
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use client::{Client, Error, LockOptions, Outcome};
@@ -43,9 +43,13 @@ fn locks_streams_and_long_polls_bypass_a_full_queue() -> Result<(), Error> {
     run(async {
         let old = writer.put("key", "old").await?.revision;
         writer.put("key", "new").await?;
-        // The read takes the only permit and begins to connect. It is never polled again.
+        // A pending read holds the only permit. Other threads may complete a read within one poll.
         let mut stalled = client.get("key").into_future();
-        assert!(stalled.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        let mut context = Context::from_waker(Waker::noop());
+        while let Poll::Ready(entry) = stalled.as_mut().poll(&mut context) {
+            assert!(entry?.is_some());
+            stalled = client.get("key").into_future();
+        }
         let queued = client.with_timeout(Duration::from_millis(50)).put("key", "late").await;
         assert_eq!(queued.expect_err("a full queue").outcome(), Outcome::NotApplied);
 
