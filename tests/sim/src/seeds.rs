@@ -136,7 +136,15 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.restarts_in_deletions > seeds / 16, "and nodes restarted before they ended");
     assert!(total.moved > seeds, "nodes came back elsewhere");
     assert!(total.set_backs > seeds / 8 && total.noticed > 0, "or set back, which was noticed");
-    total.managed.assert_exercised();
+    // A hundred seeds have only about one replacement during a rotation, so any change can lose it.
+    let mut managed = total.managed;
+    for plan in (SEEDS + 1..20 * SEEDS).map(Plan::of).filter(|plan| plan.managed) {
+        if managed.replacements_in_rotations > 0 {
+            break;
+        }
+        managed.add(&run(plan).managed);
+    }
+    managed.assert_exercised();
     total.copies.assert_exercised();
     // A fourth of them in the long run; a few dozen seeds can have less.
     assert!(repaired + rebuilt + amnesias > seeds / 16, "and what was damaged was had again");
