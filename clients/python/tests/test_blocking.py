@@ -176,6 +176,25 @@ def test_iterating_a_cache_sees_one_revision(db: mmapd.Client, monkeypatch: pyte
     assert cache["a"].text == "3"
 
 
+def test_a_loop_over_a_cache_can_wait_for_changes(db: mmapd.Client) -> None:
+    db.txn(then=[Op.put(key, 1) for key in "abc"])
+    cache = db.cache("")
+    keys = iter(cache)
+    db.put(key := next(keys), 2)
+    until(lambda: cache[key].text == "2")
+    db.delete(key := next(keys))
+    until(lambda: key not in cache)
+    cache.wait_for(db.put("c", 2))
+    assert cache[next(keys)].text == "2"
+
+
+def test_an_iterator_may_be_closed_before_its_block(db: mmapd.Client) -> None:
+    for events in (db.watch(), db.observe("leader")):
+        events.close()
+        with events:
+            assert not list(events)
+
+
 def test_a_cache_callback_may_fail_or_close_the_cache(db: mmapd.Client, caplog: pytest.LogCaptureFixture) -> None:
     def on_change(event: mmapd.Event) -> None:
         if "a" not in cache:

@@ -29,6 +29,21 @@ def test_locks_and_watches_bypass_a_full_queue(proxy: Proxy) -> None:
         assert db.get("a") is slow.result() is None
 
 
+def test_a_load_balancer_gets_its_cookie_back(db: mmapd.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def balance(transport: httpx.HTTPTransport, request: httpx.Request) -> httpx.Response:
+        cookies.append(request.headers.get("cookie"))
+        response = send(transport, request)
+        response.headers["set-cookie"] = "node=1; Path=/"
+        return response
+
+    cookies: list[str | None] = []
+    send = httpx.HTTPTransport.handle_request
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", balance)
+    db.put("a", 1)
+    db.get("a")
+    assert cookies == [None, "node=1"]
+
+
 def test_watches_neither_end_keepalive_nor_leak(proxy: Proxy) -> None:
     with mmapd.Client(proxy.url, max_connections=1) as db:
         watches = [db.watch() for _ in range(25)]

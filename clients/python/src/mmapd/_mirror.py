@@ -2,11 +2,13 @@
 
 `for key in cache: cache[key]` and `dict(cache)` look up each key after the iteration has produced it. Those lookups
 are answered from the iteration's snapshot. They could otherwise mix revisions, or fail on a key that was just deleted.
+Only the first lookup of each key is, because a loop may be waiting for the key to change.
 """
 
 import sys
 import threading
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from typing import cast
 
 from ._process import mutex
 from ._values import Change, Entry, Event, Key, Snapshot, key_text
@@ -68,11 +70,16 @@ class Mirror(Mapping[str, Entry]):
             if self._copy.site == _call_site():
                 return self._copy.snapshot[key]
             self._copy.snapshot = None
-        if self._visits and (entry := self._visits.get(self._caller(), {}).get(id(key))):
+        if self._visits and (entry := self._visits.get(self._caller(), {}).pop(id(key), None)):
             return entry
         self._resume()
         with mutex():
             return self._entries[key_text(key)]
+
+    def __contains__(self, key: object) -> bool:
+        self._resume()
+        with mutex():
+            return key_text(cast(Key, key)) in self._entries
 
     def __len__(self) -> int:
         self._resume()
@@ -95,17 +102,18 @@ class Mirror(Mapping[str, Entry]):
 
     def _visit(self, snapshot: Snapshot) -> Iterator[str]:
         caller = self._caller()
-        for key, entry in snapshot._entries.items():
-            visits = self._visits.setdefault(caller, {})
-            is_outermost = id(key) not in visits
-            visits.setdefault(id(key), entry)
-            try:
-                yield key
-            finally:
-                if is_outermost:
+        is_outermost = caller not in self._visits
+        visits = self._visits.setdefault(caller, {})
+        try:
+            for key, entry in snapshot._entries.items():
+                visits[id(key)] = entry
+                try:
+                    yield key
+                finally:
                     visits.pop(id(key), None)
-                if not self._visits.get(caller):
-                    self._visits.pop(caller, None)
+        finally:
+            if is_outermost and self._visits.get(caller) is visits:
+                self._visits.pop(caller, None)
 
     def _replace(self, listed: Snapshot) -> Event:
         """Returns the difference. Its causes are unknown, and are reported as requests."""

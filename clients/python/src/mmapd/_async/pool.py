@@ -57,9 +57,22 @@ class Pool:
         self.outage_at = -math.inf
         self.responded_at = -math.inf
         self.connections: set[Connection] = set()
+        # A load balancer's cookies. The jar has a lock, so a forked child needs its own.
+        self._cookies: httpx.Cookies | None = None
         self.cleanup = Cleanup(self._close)
         self._idle: list[Connection] = []
         self._max_idle = size + _SPARE
+
+    async def send(self, connection: Connection, request: httpx.Request) -> httpx.Response:
+        if self._cookies is not None:
+            self._cookies.set_cookie_header(request)
+        response = await connection.send(request)
+        if "set-cookie" in response.headers:
+            if self._cookies is None:
+                self._cookies = httpx.Cookies()
+            response.request = request
+            self._cookies.extract_cookies(response)
+        return response
 
     async def take(self, tls: ssl.SSLContext) -> Connection:
         with suppress(IndexError):

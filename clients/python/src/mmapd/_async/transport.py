@@ -198,7 +198,7 @@ class Transport:
         prepared = self._prepare(request, url, token)
         connection = await pool.take(tls)
         try:
-            response = await connection.send(prepared)
+            response = await pool.send(connection, prepared)
             # A success without this header comes from another server.
             is_good = response.is_success and "mmapd-node" in response.headers
             if not (is_good and request.stream):

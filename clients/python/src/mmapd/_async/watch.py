@@ -181,6 +181,7 @@ class Watch(Resource):
     """All changes up to this revision were returned. Pass it as `after` to resume."""
 
     _closes_when_dropped = True
+    _may_enter_closed = True
 
     def __init__(self, scope: Scope, query: Query, after: int | None, origin: str | None) -> None:
         super().__init__(scope)

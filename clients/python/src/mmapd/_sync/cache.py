@@ -65,6 +65,7 @@ class Cache(Resource, Mirror):
 
         cluster = self._transport.clusters.current
         self._resume()
+        # The rest of the caller's loops must see the revision too.
         self._visits.pop(caller(), None)
         self._changed.wait(lambda: self._closed or has_revision(), timeout)
         return has_revision()

@@ -160,6 +160,7 @@ class Observer(Resource):
     """An iterator over the leaders of an election, starting with the current one. None means that there is none."""
 
     _closes_when_dropped = True
+    _may_enter_closed = True
 
     def __init__(self, scope: Scope, name: Key) -> None:
         super().__init__(scope)

@@ -70,6 +70,8 @@ class Resource:
     """Something that runs until it is closed, or until its client is."""
 
     _closes_when_dropped = False
+    # Closing an iterator stops its reader, which may not have reached its `with` yet.
+    _may_enter_closed = False
 
     def __init__(self, scope: Scope) -> None:
         self._scope = scope
@@ -106,7 +108,7 @@ class Resource:
                 self._scope.remove(id(self))
 
     def __enter__(self) -> Self:
-        if self._closed:
+        if self._closed and not self._may_enter_closed:
             raise Closed(f"the {type(self).__name__.lower()} is closed; open a new one for each `with`")
         return self
 

@@ -199,7 +199,7 @@ class Transport:
         prepared = self._prepare(request, url, token)
         connection = pool.take(tls)
         try:
-            response = connection.send(prepared)
+            response = pool.send(connection, prepared)
             # A success without this header comes from another server.
             is_good = response.is_success and "mmapd-node" in response.headers
             if not (is_good and request.stream):
