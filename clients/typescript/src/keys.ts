@@ -140,7 +140,9 @@ export class Keys {
     const leases = [...run, ...otherwise].map((step) => "put" in step && step.put.lease);
     const lease = leases.find((id) => typeof id === "number");
     const hasOrigin = lease || when.some((it) => it?.mod_revision || it?.create_revision || it?.lease);
-    return this.#transact({ when, run, otherwise }, options, call, hasOrigin ? clusters.originOf(lease) : undefined);
+    // The caller may reuse its arrays before the response arrives.
+    const copy = { when, run: [...run], otherwise: [...otherwise] };
+    return this.#transact(copy, options, call, hasOrigin ? clusters.originOf(lease) : undefined);
   }
 
   /** Iterates over a prefix in byte order and at one revision, with one page in memory. `timeout` limits each page. */

@@ -107,6 +107,13 @@ withNode("a cache reports changes, and survives its callback", async (db) => {
   await assert.rejects(cache.waitFor(999, { timeout: 1 }), { name: "UnavailableError" });
 });
 
+withNode("a transaction's array can be reused at once", async (db) => {
+  const run = [Op.put("a", 1)];
+  const pending = db.txn({ run });
+  run.length = 0;
+  assert.equal((await pending).results.length, 1);
+});
+
 withNode("update keeps large integers, and rejects a missing result", async (db) => {
   const fields = '"id":1541815603606036481,"a":[-9007199254740993,0.1234567890123456],"s":"\\"1541815603606036481"';
   await db.put("a", `{${fields}}`);
