@@ -9,7 +9,7 @@ use super::sources::Replayed;
 use super::{CALM_TICKS, Plan, World};
 
 /// Ticks with writes before a disaster, and with faults after it.
-const BEFORE_TICKS: u64 = 150;
+const BEFORE_TICKS: u64 = 120;
 const AFTER_TICKS: u64 = 450;
 /// How often an operator looks at a cluster that does not work.
 const OPERATOR_TICKS: u64 = 100;
@@ -197,11 +197,20 @@ impl World {
         }
     }
 
+    fn first_upload(&mut self) {
+        while !self.archives.contains_key(&self.cluster.unwrap()) {
+            self.tick();
+            self.upload();
+        }
+    }
+
     pub(super) fn run_disaster(&mut self, disaster: Disaster) {
         self.calm_down();
+        (0..30).for_each(|_| self.chaos_tick(u64::MAX));
+        self.first_upload();
         for tick in 0..BEFORE_TICKS {
-            self.chaos_tick(if tick < 30 { u64::MAX } else { 12 });
-            if tick == 29 || (tick > 29 && self.rng.below(15) == 0) {
+            self.chaos_tick(12);
+            if self.rng.below(15) == 0 {
                 self.upload();
             }
             if disaster == Disaster::Mistake && tick == BEFORE_TICKS / 2 {
@@ -212,7 +221,7 @@ impl World {
         // The setting is forgotten, and the archive of the predecessor is still there.
         if self.has_recovered() && self.rng.below(3) == 0 {
             self.earlier_point = None;
-            self.upload();
+            self.first_upload();
             self.strike(Disaster::Total);
             self.calm_down();
         }
