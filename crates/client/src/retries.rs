@@ -140,9 +140,12 @@ impl<'a> Retries<'a> {
     async fn attempt(&mut self, node: usize) -> Result<Answer, FailedAttempt> {
         // Boxed, so that queued requests need little memory.
         let attempt = Box::pin(self.client.attempt(&self.call, node, self.whole));
-        let result = until(self.limit, attempt)
-            .await
-            .unwrap_or_else(|| Err(Error::Broken("the request timed out".into()).into()));
+        let result = until(self.limit, attempt).await.unwrap_or_else(|| {
+            if self.call.wait.is_zero() {
+                self.client.endpoints().record_hang(node);
+            }
+            Err(Error::Broken("the request timed out".into()).into())
+        });
         self.unknown |= result.as_ref().is_err_and(|it| it.error.outcome() == Outcome::Unknown);
         result
     }

@@ -132,7 +132,7 @@ impl Mirror {
         })
     }
 
-    /// Whether the files came from a cluster that is unrelated to that of `keys`.
+    /// Whether the files may have come from a cluster that is unrelated to that of `keys`.
     pub(super) fn is_from_other_cluster(&self, keys: &Snapshot) -> bool {
         let Manifest { files, cluster, revision, .. } = &self.manifest;
         if files.is_empty() {
@@ -140,8 +140,8 @@ impl Mirror {
         }
         match keys.cluster().zip(cluster.as_ref().and_then(|id| id.parse().ok())) {
             Some((new, old)) => !new.continues(&old),
-            // 0.4.0 names no cluster. But revisions only grow, and no key has revision 0.
-            None => keys.revision() < (*revision).max(1),
+            // 0.4.0 names no cluster, but its revisions only grow. Its own manifests have neither.
+            None => *revision == 0 || keys.revision() < *revision,
         }
     }
 
