@@ -116,6 +116,7 @@ fn volume_mounted_during_an_automatic_restore_stays_unchanged() {
 }
 
 /// Polls more often than [`wait`], to catch a short step.
+#[expect(clippy::disallowed_methods, reason = "the pause between two polls")]
 fn wait_for_any(files: &[PathBuf]) {
     let deadline = Instant::now() + Duration::from_mins(1);
     while !files.iter().any(|file| file.exists()) {

@@ -3,14 +3,14 @@
 use crate::archives::Archives;
 use crate::destination::Destination;
 use crate::error::Error;
-use crate::recovery::{ArchiveUrl, Inputs, PlanError, plan};
-use crate::replay::Target;
+use crate::recovery::{ArchiveUrl, Inputs, Plan, PlanError, plan};
+use crate::replay::{Point, Target};
 use crate::restore::Archive;
 use crate::source::{Progress, Report};
 use archiver::lineage;
-use replica::node::DataDir;
 use replica::node::offline::Survey;
-use replica::node::offline::restore::{DEFAULT_BUMP, draft_recovery, restore};
+use replica::node::offline::restore::{DEFAULT_BUMP, Draft, draft_recovery, restore};
+use replica::node::{DataDir, wall_ms};
 use settings::{Config, Recover, RecoverPoint};
 
 /// Gives an empty node the data that the cluster begins with: the latest point at `backup.url` or
@@ -49,10 +49,23 @@ pub fn draft_successor(
         let is_optional = matches!(error, PlanError::Archive(_))
             && survivor.is_some()
             && target == Target::Latest;
-        let remedy = if is_optional { "; to recover without it, remove backup.url" } else { "" };
+        let remedy = if is_optional {
+            "; to recover without it, remove backup.url and backup.restore"
+        } else {
+            ""
+        };
         explain(error) + remedy
     })?;
-    let (done, point) = draft_recovery(dir, config, |draft| plan.fill(draft)).map_err(explain)?;
+    let drafted = draft_recovery(dir, config, |draft| {
+        let point = plan.fill(draft)?;
+        check_time(&plan, target, point)?;
+        // Without its log, a node may not know that the value has expired.
+        if let Some(recover) = recover.filter(|_| survivor.is_none_or(|it| !it.has_log)) {
+            check_term(recover, draft)?;
+        }
+        Ok::<_, Error>(point)
+    });
+    let (done, point) = drafted.map_err(explain)?;
     telemetry::log!(WARN, source = ?plan.source, %point, keys = done.keys, "prepared the recovery; later writes are lost");
     Ok(())
 }
@@ -106,7 +119,7 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
         draft.supersedes = Some(last_entry);
         let reached = archive.with_memory(config.limits.memory).restore(draft, target(recover))?;
         if let Some(recover) = recover.filter(|_| !backup.restore) {
-            check_term(recover, draft.open()?.state().applied.term.0)?;
+            check_term(recover, draft)?;
         }
         Ok(reached)
     });
@@ -116,11 +129,26 @@ fn prepare(dir: &DataDir, config: &Config, say: &dyn Fn(String)) -> Result<(), E
     Ok(())
 }
 
+/// Fails if the archive may lack writes from before the requested time that a survivor has.
+fn check_time(plan: &Plan<'_>, target: Target, reached: Point) -> Result<(), Error> {
+    let (Target::Time(at), Some(survivor)) = (target, plan.survivor) else { return Ok(()) };
+    let is_behind =
+        reached.index >= plan.latest().index && survivor.view.revision() > reached.index;
+    if is_behind || at > wall_ms() {
+        return Err(Error::NotCovered(format!(
+            "the archive ends at {reached}, before that time; let the old cluster upload its later \
+             writes, or name a revision"
+        )));
+    }
+    Ok(())
+}
+
 /// Fails for a value that is left over from an earlier outage.
-fn check_term(Recover { cluster, point }: Recover, archived_term: u64) -> Result<(), Error> {
+fn check_term(Recover { cluster, point }: Recover, draft: &Draft) -> Result<(), Error> {
+    let archived_term = draft.open()?.state().applied.term.0;
     if matches!(point, RecoverPoint::Latest { term } if term < archived_term) {
         return Err(Error::config(format!(
-            "it has commits from a later term; set cluster.recover = {cluster:032x}:{archived_term}"
+            "the archive has a later term; set cluster.recover = {cluster:032x}:{archived_term}"
         )));
     }
     Ok(())

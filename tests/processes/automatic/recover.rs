@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::Pods;
+use super::{Pods, TOKEN};
 use crate::archive::has;
 use crate::support::process::wait;
 
@@ -32,6 +32,11 @@ impl Pods {
         })
     }
 
+    fn one_waits(&self, why: &str) {
+        let explains = |id: &usize| self.json(*id, "/readyz").to_string().contains(why);
+        wait(why, || ALL.iter().any(explains).then_some(()));
+    }
+
     fn restart_with(&mut self, value: &str, ids: &[usize]) {
         self.set("CLUSTER__RECOVER", value);
         ids.iter().for_each(|id| self.node(*id).kill());
@@ -59,6 +64,9 @@ fn the_survivor_recovers_once_all_nodes_have_the_value_and_a_late_volume_follows
     assert_eq!(pods.get(1), "last");
     assert!(pods.has_quarantined(3) && !value.contains(&pods.current_id()));
 
+    wait("the event", || {
+        pods.json(1, "/v1/cluster/events").to_string().contains("cluster.recover").then_some(())
+    });
     pods.put(1, "new");
     pods.wipe(&[1]);
     fs::rename(late, pods.volume(1)).expect("the old volume");
@@ -96,9 +104,11 @@ fn an_earlier_point_replaces_a_working_or_a_lost_cluster_once() {
     let good = pods.put(1, "good");
     pods.archived(pods.put(1, "mistake"));
     let old = pods.current_id();
-    pods.restart_with(&format!("{old}@999999"), &ALL);
-    let explains = |id: &usize| pods.json(*id, "/readyz").to_string().contains("does not cover");
-    wait("the reason", || ALL.iter().any(explains).then_some(()));
+    for (point, why) in [("999999", "does not cover"), ("2099-01-01T00:00:00Z", "archive ends at")]
+    {
+        pods.restart_with(&format!("{old}@{point}"), &ALL);
+        pods.one_waits(why);
+    }
     pods.restart_with("", &[1]);
     assert_eq!(pods.get(2), "mistake");
 
@@ -120,4 +130,42 @@ fn an_earlier_point_replaces_a_working_or_a_lost_cluster_once() {
     pods.set("BACKUP__RESTORE", "true");
     pods.spawn(&ALL);
     assert_eq!(pods.get(2), "latest");
+}
+
+#[test]
+fn databases_without_logs_ignore_an_expired_value_and_are_recovered_by_the_current_one() {
+    let mut pods = Pods::new(3);
+    pods.start(&ALL);
+    pods.has_voters(&ALL);
+    pods.put(1, "checkpointed");
+    let expired = format!("{}:0", pods.current_id());
+    for id in ALL {
+        // A backup needs a checkpoint.
+        pods.ask_as(TOKEN, id, "GET", "/v1/backup", "").expect("a backup");
+    }
+    ALL.iter().for_each(|id| pods.node(*id).kill());
+    ALL.iter().for_each(|id| fs::remove_dir_all(pods.volume(*id).join("log")).expect("a log"));
+    pods.restart_with(&expired, &ALL);
+    ALL.iter().for_each(|id| pods.waits(*id, "cluster.recover has another value"));
+    let value = ALL.map(|id| pods.printed_value(id)).into_iter().max().expect("three values");
+    assert!(!ALL.iter().any(|id| pods.has_quarantined(*id)));
+    pods.restart_with(&value, &ALL);
+    assert_eq!(pods.get(2), "checkpointed");
+}
+
+#[test]
+fn an_old_majority_that_returns_beside_the_successor_is_not_ready() {
+    let mut pods = Pods::new(3);
+    pods.start(&ALL);
+    pods.has_voters(&ALL);
+    let late = [2, 3].map(|id| (id, pods.unmount(id)));
+    pods.restart_with(&pods.printed_value(1), &ALL);
+    pods.has_voters(&ALL);
+    pods.wipe(&[2, 3]);
+    for (id, volume) in late {
+        fs::rename(volume, pods.volume(id)).expect("the old volume");
+    }
+    pods.restart_with("", &[2, 3]);
+    pods.waits(2, "node 1 belongs to a cluster that has replaced this node's");
+    pods.waits(1, "back up both");
 }

@@ -158,8 +158,10 @@ impl<W> Core<W> {
         }
         // If the recorded incarnation is running as well, the notice would reach that one.
         let is_other_there = self.was_known_within(from, NOTIFY_TICKS);
-        if !(is_known || is_other_there || membership.voters.is_empty())
-            && !self.replays_older_members()
+        if !(is_known
+            || is_other_there
+            || membership.voters.is_empty()
+            || self.replays_older_members())
             && self.incarnations.notified.insert(from)
         {
             actions.packets.push(self.maintenance_packet(

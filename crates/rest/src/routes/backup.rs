@@ -119,7 +119,8 @@ pub(crate) async fn archives(
     request: Request,
 ) -> Result<Json<Archives>, HttpError> {
     let if_unknown = Some(Archives::default());
-    from_leader(&context, request, &ArchivesRequest, if_unknown, || context.archiver.archives()).await
+    from_leader(&context, request, &ArchivesRequest, if_unknown, || context.archiver.archives())
+        .await
 }
 
 /// Responds with `local` on the leader. A follower sends `relayed` to the leader, and responds with

@@ -125,8 +125,9 @@ impl RecoverArgs {
         ];
         let mut command = vec!["recover".to_owned()];
         command.extend(values.into_iter().filter_map(|(name, it)| Some(format!("{name}={}", it?))));
-        command
-            .extend(switches.into_iter().filter_map(|(name, is_set)| is_set.then(|| name.into())));
+        command.extend(
+            switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.into()),
+        );
         Ok(command)
     }
 }

@@ -59,7 +59,10 @@ pub(in crate::cli) fn recover(args: &RecoverArgs) -> Result<Option<Sources>, Fat
     let is_only_voter = survivor.as_ref().is_some_and(|it| it.voters == [it.identity.node]);
     let inherited = match journal.filter(|_| is_only_voter) {
         Some(Journal::Finished { cluster }) => {
-            print(&format!("This node is already recovered, as cluster {cluster}.\n"))?;
+            print(&format!(
+                "This node is already recovered, as cluster {cluster}. To recover that cluster from \
+                 its archive, use an empty directory with --from.\n"
+            ))?;
             return Ok(machine.sources(args, &cluster));
         }
         Some(Journal::Begun { inherited, .. }) => {

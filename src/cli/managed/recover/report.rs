@@ -41,6 +41,9 @@ fn survivor(survey: &Survey) -> String {
     if committed < last {
         text += &format!("; entries after {} may not have been acknowledged", committed.index);
     }
+    if !survey.has_log {
+        text += "; its log is missing: if that has its own volume, mount it first";
+    }
     if survey.unusable_entries > 0 {
         let end = last.index.0 + survey.unusable_entries;
         text += &format!("; the log continues to entry {end}, but is corrupt");
@@ -60,8 +63,9 @@ fn archive(found: &FoundArchive<'_>) -> String {
 pub(super) fn authority(has_key: bool, wants_new: bool) -> Result<(), Fatal> {
     let text = match (has_key, wants_new) {
         (true, _) => {
-            "kept, so clients need no change. Lost machines that still run are a second cluster \
-             until they reach this one; if you cannot rule that out, pass --new-ca"
+            "kept, so clients need no change; another cluster's key is rejected. Lost machines that \
+             still run are a second cluster until they reach this one; if you cannot rule that \
+             out, pass --new-ca"
         }
         (false, true) => "new, so every client needs the new CA certificate",
         (false, false) => {

@@ -142,10 +142,13 @@ pub async fn rejoin(startup: Startup<'_>, error: &StoreError) -> Result<(), Star
     let client = client(credentials)?;
     let applicant = applicant(config, random_u64());
     let had_all_data = dir.has_all_data()?;
+    let own = recovery::unusable_data(dir)?;
+    let hint = own.as_ref().map(|it| recovery::hint(it.cluster, it.committed_term, config));
+    let hint = hint.unwrap_or_default();
     waiting.retract();
     telemetry::log!(ERROR, %error, "cannot start with these files; requesting to rejoin without them");
     while dir.has_all_data()? == had_all_data
-        && !recovery::freeze_unusable(startup, &client).await?
+        && !recovery::freeze_unusable(startup, &client, own.as_ref()).await?
     {
         let why = match apply(&client, other_urls(config), &applicant).await {
             Ok(JoinOutcome::Member(cluster, membership)) => {
@@ -157,8 +160,9 @@ pub async fn rejoin(startup: Startup<'_>, error: &StoreError) -> Result<(), Star
             Ok(JoinOutcome::Denied(denial)) => denial.to_string(),
             Err(why) => why,
         };
-        waiting
-            .say(format!("{error}; keeping the files until the cluster admits this node: {why}"));
+        waiting.say(format!(
+            "{error}; keeping the files until the cluster admits this node: {why}. {hint}"
+        ));
         sleep(ADMISSION_PAUSE).await;
     }
     Ok(())
@@ -197,7 +201,7 @@ async fn apply(
 
 /// Returns once the leader says that this node's data is that of a replaced member. Until then it
 /// makes a removed node a member again when its ID is admitted. Without `cluster.automatic`, it never
-/// returns. `report` receives the reason while the cluster denies this node.
+/// returns. `report` receives the reason while the cluster denies this node or has a successor.
 pub async fn until_replaced(
     handle: &Handle,
     config: &Config,
@@ -207,28 +211,31 @@ pub async fn until_replaced(
     let Some(Ok(client)) = config.cluster.automatic.then(|| client(credentials)) else {
         return std::future::pending().await;
     };
-    let mut logged = None;
+    let mut denial = None;
+    let mut reported = None;
     loop {
         sleep(LONG_PAUSE).await;
         let status = handle.status();
         if status.leader.is_some() && !status.alarms.contains(&Alarm::NotAMember) {
-            logged = None;
-            report(None);
-            continue;
-        }
-        let (incarnation, data) = handle.stored_data();
-        let applicant = Applicant { data: Some(data), ..applicant(config, incarnation) };
-        match apply(&client, other_urls(config), &applicant).await {
-            Ok(JoinOutcome::Denied(Denial::Replaced)) => return,
-            Ok(JoinOutcome::Denied(why)) if logged.replace(why) != Some(why) => {
-                telemetry::log!(WARN, %why, "this node cannot rejoin the cluster");
-                report(Some(why.to_string()));
+            denial = None;
+        } else {
+            let (incarnation, data) = handle.stored_data();
+            let applicant = Applicant { data: Some(data), ..applicant(config, incarnation) };
+            match apply(&client, other_urls(config), &applicant).await {
+                Ok(JoinOutcome::Denied(Denial::Replaced)) => return,
+                Ok(JoinOutcome::Denied(why)) => denial = Some(why),
+                Ok(JoinOutcome::Member(..)) => denial = None,
+                Err(_) => {}
             }
-            Ok(JoinOutcome::Member(..)) => {
-                logged = None;
-                report(None);
-            }
-            Ok(JoinOutcome::Denied(_)) | Err(_) => {}
         }
+        let mut obstacle = denial.map(|it| it.to_string());
+        if status.alarms.contains(&Alarm::OtherCluster) && denial != Some(Denial::HasLostEntries) {
+            obstacle = recovery::find_split(&client, handle, config).await.or(obstacle);
+        }
+        if let Some(why) = obstacle.as_ref().filter(|_| obstacle != reported) {
+            telemetry::log!(WARN, %why, "this node cannot rejoin the cluster");
+        }
+        reported.clone_from(&obstacle);
+        report(obstacle);
     }
 }

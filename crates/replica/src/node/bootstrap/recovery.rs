@@ -46,12 +46,43 @@ fn order(config: &Config) -> Option<RecoveryOrder> {
 pub fn recovery_hint(handle: &Handle, config: &Config) -> Option<String> {
     // A restart would discard files that only this process still has.
     let may_restart = !handle.status().alarms.contains(&engine::Alarm::FilesDisplaced);
-    (config.cluster.automatic && may_restart).then(|| {
-        format!(
-            "If most volumes are lost for good, restart all nodes with cluster.recover = {}:{}",
-            handle.cluster_id(),
-            handle.term()
-        )
+    (config.cluster.automatic && may_restart)
+        .then(|| hint(handle.shared.us.cluster, handle.term(), config))
+}
+
+pub(super) fn hint(cluster: u128, term: u64, config: &Config) -> String {
+    let value = format!("{cluster:032x}:{term}");
+    let state = match &config.cluster.recover {
+        set if set.is_empty() => "",
+        set if *set == value => "The log says what the recovery waits for. ",
+        _ => "cluster.recover has another value. ",
+    };
+    format!(
+        "{state}If most volumes are lost for good, restart all nodes with cluster.recover = {value}"
+    )
+}
+
+/// Why this node should get no clients, if a listed node runs its cluster's successor or predecessor.
+pub(super) async fn find_split(
+    client: &BootstrapClient,
+    handle: &Handle,
+    config: &Config,
+) -> Option<String> {
+    let own = running_data(handle).ok()?;
+    let has_leader = handle.status().leader.is_some();
+    poll(client, config).await.into_iter().find_map(|(id, report)| {
+        let other = report?.data?;
+        let relation = if other.ancestors.contains(&own.cluster) {
+            "has replaced this node's"
+        } else if own.ancestors.contains(&other.cluster) && !has_leader {
+            "this node's has replaced"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "node {id} belongs to a cluster that {relation}. Each may have writes that the other \
+             lacks: back up both, then stop the nodes of one and move their data aside"
+        ))
     })
 }
 
@@ -72,12 +103,15 @@ fn running_data(handle: &Handle) -> Result<ReportedData, StoreError> {
     })
 }
 
-async fn next_step(
-    client: &BootstrapClient,
-    config: &Config,
-    order: &RecoveryOrder,
-    own: &ReportedData,
-) -> RecoveryStep {
+/// What a node reports that cannot be the source of a recovery. `None` if its files name no cluster.
+pub(super) fn unusable_data(dir: &DataDir) -> Result<Option<ReportedData>, StoreError> {
+    let (cluster, committed) = Files::within(dir).last_commit()?;
+    let committed_term = committed.term.0;
+    let cluster = cluster.or(dir.place()?.map(|place| place.cluster));
+    Ok(cluster.map(|cluster| ReportedData { cluster, committed_term, ..ReportedData::default() }))
+}
+
+async fn poll(client: &BootstrapClient, config: &Config) -> BTreeMap<u64, Option<RecoveryReport>> {
     let mut polls = JoinSet::new();
     for (id, url) in config.members().into_iter().filter(|(id, _)| *id != config.node.id) {
         let client = client.clone();
@@ -85,8 +119,16 @@ async fn next_step(
             async move { (id, client.recovery_report(&url).await.filter(|it| it.id == id)) },
         );
     }
-    let others: BTreeMap<_, _> = polls.join_all().await.into_iter().collect();
-    order.next_step(config.node.id, own, &others)
+    polls.join_all().await.into_iter().collect()
+}
+
+async fn next_step(
+    client: &BootstrapClient,
+    config: &Config,
+    order: &RecoveryOrder,
+    own: &ReportedData,
+) -> RecoveryStep {
+    order.next_step(config.node.id, own, &poll(client, config).await)
 }
 
 /// Returns once a running node has to restart for a recovery.
@@ -126,14 +168,13 @@ pub async fn until_recovery(
 pub(super) async fn freeze_unusable(
     startup: Startup<'_>,
     client: &BootstrapClient,
+    own: Option<&ReportedData>,
 ) -> Result<bool, StoreError> {
     let Startup { dir, config, waiting, .. } = startup;
-    let Some(order) = order(config) else { return Ok(false) };
-    let cluster = store::peek_identity(dir.db()).map_or(order.cluster, |it| it.cluster);
-    let own = ReportedData { cluster, ..ReportedData::default() };
-    waiting.report(config, Some(own.clone()));
-    if !order.applies_to(&own)
-        || matches!(next_step(client, config, &order, &own).await, RecoveryStep::Wait(_))
+    waiting.report(config, own.cloned());
+    let Some((order, own)) = order(config).zip(own) else { return Ok(false) };
+    if !order.applies_to(own)
+        || matches!(next_step(client, config, &order, own).await, RecoveryStep::Wait(_))
     {
         return Ok(false);
     }
@@ -159,12 +200,13 @@ pub async fn recover(startup: Startup<'_>, draft: DraftRecovery) -> Result<(), S
     let survey = survey(dir, config).await?;
     let mut own = match &survey {
         Some(it) => ReportedData {
-            incarnation: (frozen.as_deref() != Some(UNUSABLE)).then_some(it.identity.incarnation),
+            incarnation: (it.has_log && frozen.as_deref() != Some(UNUSABLE))
+                .then_some(it.identity.incarnation),
             ..ReportedData::new(it.identity.cluster, it.last, it.committed, &it.membership)
         },
         // The start may repair the files.
         None if frozen.is_none() => return Ok(()),
-        None => ReportedData { cluster: order.cluster, ..ReportedData::default() },
+        None => unusable_data(dir)?.unwrap_or_default(),
     };
     if frozen.is_some() {
         own.phase = RecoveryPhase::Frozen;
@@ -227,6 +269,12 @@ async fn survey(dir: &DataDir, config: &Config) -> Result<Option<Arc<Survey>>, S
             telemetry::log!(ERROR, %error, "a recovery cannot use this node's data");
             Ok(None)
         }
-        surveyed => surveyed.map(|it| Some(Arc::new(it))),
+        Err(error) => Err(error),
+        Ok(survey) => {
+            if survey.unusable_entries > 0 || !survey.has_log {
+                telemetry::log!(ERROR, last = %survey.last, "the log is corrupt or missing; a recovery cannot use this node's later entries");
+            }
+            Ok(Some(Arc::new(survey)))
+        }
     }
 }

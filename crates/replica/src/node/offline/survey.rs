@@ -15,7 +15,7 @@ use raft::types::{EntryKind, Index, LogId, Membership, NodeId};
 use state::View;
 use store::db::discard;
 use store::inspect::readonly::ReadOnlyDisk;
-use store::inspect::{DbInspector, Findings, LogReport, Severity};
+use store::inspect::{DbInspector, Findings, LogReport, Severity, inspect_log};
 use store::{Db, DbOptions, DbState, Disk, Identity, Receiver, Shrink, StoreError};
 
 /// The result of [`Files::survey`].
@@ -28,6 +28,8 @@ pub struct Survey {
     pub committed: LogId,
     /// How many entries follow `last`. The first of them is corrupt.
     pub unusable_entries: u64,
+    /// Without a log, `last` is the database's last checkpoint.
+    pub has_log: bool,
     /// The newest configuration.
     pub membership: Membership,
     /// The voters of the newest configuration and of the newest committed one.
@@ -54,6 +56,7 @@ impl Files {
         map_max: u64,
     ) -> Result<Survey, StoreError> {
         let mut log = self.verified_log(configured)?;
+        let has_log = log.found;
         let (identity, options) = self.database(map_max)?;
         let mut db = Db::open(self.disk.clone(), options.clone(), identity)?;
         let checkpoint = db.state().clone();
@@ -75,6 +78,7 @@ impl Files {
             last,
             committed: if voters == [identity.node] { last } else { committed },
             unusable_entries: log.last().index.0.saturating_sub(last.index.0),
+            has_log,
             membership,
             voters,
             changed_ms: view.newest_stamp_ms(db.state().revision).unwrap_or(0),
@@ -88,7 +92,8 @@ impl Files {
     /// Corrupt entries are no error, because the database may have applied them already.
     fn verified_log(&self, configured: &BTreeMap<NodeId, String>) -> Result<LogReport, StoreError> {
         let checked = self.check(configured, &mut |_| {})?;
-        let is_fatal = |harm| matches!(harm, Severity::Keys | Severity::Contradiction);
+        let is_fatal =
+            |harm| harm == Severity::Keys || (harm == Severity::Contradiction && checked.log.found);
         match checked.findings.list.into_iter().find(|finding| is_fatal(finding.harm)) {
             None => Ok(checked.log),
             Some(found) => Err(StoreError::Corrupt {
@@ -98,6 +103,17 @@ impl Files {
                 why: found.why,
             }),
         }
+    }
+
+    /// The cluster and the last committed entry, as far as corrupt or incomplete files show them.
+    pub(crate) fn last_commit(&self) -> Result<(Option<u128>, LogId), StoreError> {
+        let log = inspect_log(&*self.disk, &self.log, &mut |_| {})?;
+        let file = DbInspector::open(&*self.disk, &self.db, &mut Findings::default())?;
+        let identity = file.as_ref().and_then(DbInspector::identity);
+        let identity = identity.or(log.saved().map(|slot| slot.identity));
+        let applied = file.as_ref().and_then(DbInspector::state).map(|state| state.applied);
+        let logged = log.identity(log.commit).map_or(log.base, |(id, _)| id);
+        Ok((identity.map(|it| it.cluster), logged.max(applied.unwrap_or_default())))
     }
 
     fn database(&self, map_max: u64) -> Result<(Identity, DbOptions), StoreError> {
