@@ -180,16 +180,28 @@ def delete_all_volumes(release: Release, writer: Writer) -> None:
     writer.excused |= set(writer.acknowledged[backed_up:])
 
 
+def readiness(release: Release) -> str:
+    try:
+        return get(f"http://{release.node_host(1)}:3002/readyz").decode()
+    except HTTPError as error:
+        return error.read().decode()
+
+
+def recover_from_a_survivor(release: Release, writer: Writer) -> None:
+    replicated = len(writer.acknowledged)
+    release.wait(lambda: release.request("GET", "/v1/keys?limit=1", host=release.node_host(1)), "node 1 is current")
+    release.delete_pods(2, 3, volumes=True)
+    writer.excused |= set(writer.acknowledged[replicated:])
+    release.wait(lambda: "cluster.recover = " in readiness(release), "the survivor prints the value")
+    value = readiness(release).partition("cluster.recover = ")[2].partition('"')[0]
+    release.upgrade("--no-hooks", "--set-string", f"settings.cluster.recover={value}")
+    release.kubectl("delete", "pods", f"--selector=app.kubernetes.io/instance={NAME}")
+    release.settle(3)
+
+
 def restore_on_request(release: Release, writer: Writer) -> None:
     delete_all_volumes(release, writer)
-
-    def reason() -> str:
-        try:
-            return get(f"http://{release.node_host(1)}:3002/readyz").decode()
-        except HTTPError as error:
-            return error.read().decode()
-
-    release.wait(lambda: "backup.restore" in reason(), "the nodes wait beside the archive")
+    release.wait(lambda: "backup.restore" in readiness(release), "the nodes wait beside the archive")
     release.upgrade(backup={"restore": True})
     release.kubectl("delete", "pods", f"--selector=app.kubernetes.io/instance={NAME}")
     release.settle(3)
@@ -210,8 +222,8 @@ def reinstall(release: Release, _: Writer) -> None:
 
 
 STEPS = [kill_the_leader, delete_a_volume, scale_up, scale_down, scale_up_and_roll_back, upgrade,
-         upgrade_without_changes, renew_the_certificate, restore_on_request, restore_automatically,
-         scale_up_and_roll_back, reinstall]
+         upgrade_without_changes, renew_the_certificate, recover_from_a_survivor, restore_on_request,
+         restore_automatically, scale_up_and_roll_back, reinstall]
 
 
 def whole_life(release: Release) -> None:
