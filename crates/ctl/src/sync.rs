@@ -159,8 +159,8 @@ impl SyncDirectory {
         let layout = mirror.layout(keys);
         if layout.files.is_empty() && !self.allow_empty && mirror.is_from_other_cluster(keys) {
             let why = format!(
-                "keeping the files: they came from another cluster, and this one has nothing under \
-                 \"{}\"; check the endpoints, store the keys again with `apply`, or pass \
+                "keeping the files: they may be from another cluster, and this one has nothing \
+                 under \"{}\"; check the endpoints, store the keys again with `apply`, or pass \
                  --allow-empty to delete the files",
                 show::text(&self.prefix)
             );

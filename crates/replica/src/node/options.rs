@@ -41,8 +41,11 @@ pub(super) fn lock_observed(
     let Storage { db, log, .. } = &config.storage;
     store::refuse_foreign_files(db, log)?;
     let directories = [&*parent(db), log];
+    let disk = LinuxDisk::new(None);
     for directory in directories {
-        LinuxDisk::new(None).make_dir(directory)?;
+        disk.make_dir(directory)?;
+        // If it belongs to another user, the error should name it, and not the log inside it.
+        disk.list(directory)?;
     }
     DataDir::lock(Arc::new(LinuxDisk::anchored(observer, &directories)?), db, log)
 }

@@ -214,7 +214,7 @@ fn lost(config: &Config) -> String {
         "{} and {} hold no data, but this node belongs to a cluster: mount their volume. If \
          the data is lost and a majority of the nodes still runs, run `mmapctl member remove \
          {}` there, {join} in this node's config file, and start it again. If the majority \
-         is lost too, see `mmapd recover` in docs/recovery.md{alone}",
+         is lost too, see \"Quorum lost for good\" in docs/recovery.md{alone}",
         storage.db.display(),
         storage.log.display(),
         node.id
