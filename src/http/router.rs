@@ -112,6 +112,7 @@ mod tests {
             "/v1/auth/login",
             "/v1/cluster/enroll",
             "/v1/cluster/enroll/check",
+            "/v1/cluster/succession",
             "/v1/openapi.json",
         ];
         assert_eq!(paths(&Policy::is_public), public);
