@@ -29,10 +29,10 @@ export function mistakesOf(txn: Txn): string[] {
 /** A condition of a transaction. A missing key has revision and version 0, and fails every value comparison. */
 export type Compare = Schema["TxnCompare"];
 export const Compare = {
-  exists(key: Key, ...given: [exists?: boolean]): Compare {
-    const [exists = true] = given;
-    const compare = { key_b64: base64(key), exists };
-    if (given.length && given[0] === undefined) mistakes.set(compare, ["Compare.exists takes undefined as true"]);
+  exists(key: Key, exists?: boolean): Compare {
+    const compare = { key_b64: base64(key), exists: exists === undefined || exists };
+    // biome-ignore lint/complexity/noArguments: a rest parameter would show in the public signature
+    if (arguments.length > 1 && exists === undefined) mistakes.set(compare, ["Compare.exists takes undefined as true"]);
     return compare;
   },
   /** Compares bytewise, also for numbers. */

@@ -31,7 +31,7 @@ from .runtime import Home, check_cancelled, here, resolved, sleep
 
 # The client waits this much longer than the server, so that the server can report the outcome.
 _GRACE = 1.0
-_HEADERS = {"accept": JSON, "accept-encoding": "gzip, deflate", "user-agent": f"python-httpx/{httpx.__version__}"}
+_HEADERS = {"accept": JSON, "accept-encoding": "gzip, deflate"}
 
 
 @dataclass
@@ -231,6 +231,7 @@ class Transport:
         timeout = max(min(self.timeout, request.timeout or self.timeout, left), 0.05)
         patience = min(timeout + request.wait + (0 if request.timeout else _GRACE), left)
         headers = _HEADERS | self.clusters.headers(request.origin)
+        headers["user-agent"] = f"python-httpx/{httpx.__version__}"
         if token:
             headers["authorization"] = f"Bearer {token}"
         if request.body is not None:
