@@ -92,6 +92,8 @@ ROWS = {
              (f"max by (verdict) ({metric('mmapd_health')}) == 1", "{{verdict}}"), textMode="name"),
         stat("Findings", "none", "mmapctl health shows their remedies.",
              (f"max by (name) ({metric('mmapd_health_finding')})", "{{name}}"), textMode="name"),
+        stat("Incidents", "none", "Unacknowledged restores and losses of restore points. See mmapctl events.",
+             (f"sum(max by (name) ({metric('mmapd_incident')}))", "")),
         stat("Keys", "short", "Maximum across nodes.", (f"max({metric('mmapd_kv_keys')})", "")),
         stat("Watches", "short", "Open now, on all nodes.", (f"sum({metric('mmapd_watch_streams')})", "")),
         stat("Version", "none", "Running versions.",

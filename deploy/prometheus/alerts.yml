@@ -292,9 +292,9 @@ groups:
           description: Recent writes may not be restorable. `mmapctl backups` shows the cause.
           runbook: docs/runbook.md#mmapdbackupfailing
 
-      # The finding lasts for a day, or until it is acknowledged.
+      # An incident lasts for a day, or until it is acknowledged.
       - alert: MmapdIncident
-        expr: max by (cluster, name) (mmapd_health_finding{job="mmapd", name=~"restored|restore-points-lost"}) == 1
+        expr: max by (cluster, name) (mmapd_incident{job="mmapd"}) == 1
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.cluster }} has an unacknowledged incident: {{ $labels.name }}"

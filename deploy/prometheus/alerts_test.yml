@@ -808,10 +808,10 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="mmapd"}', values: '1x100'}
-      - {series: 'mmapd_health_finding{job="mmapd", cluster="a", instance="1", name="restored"}', values: '_x5 1x10 stale'}
-      - {series: 'mmapd_health_finding{job="mmapd", cluster="a", instance="2", name="restored"}', values: '_x5 1x10 stale'}
-      - {series: 'mmapd_health_finding{job="mmapd", cluster="b", instance="1", name="restore-points-lost"}', values: '_x5 1x10 stale'}
-      - {series: 'mmapd_health_finding{job="mmapd", cluster="c", instance="1", name="single-voter"}', values: '1x100'}
+      - {series: 'mmapd_incident{job="mmapd", cluster="a", instance="1", name="restored"}', values: '0x4 1x10 0x50'}
+      - {series: 'mmapd_incident{job="mmapd", cluster="a", instance="2", name="restored"}', values: '0x4 1x10 0x50'}
+      - {series: 'mmapd_incident{job="mmapd", cluster="b", instance="1", name="restore-points-lost"}', values: '0x4 1x10 0x50'}
+      - {series: 'mmapd_incident{job="mmapd", cluster="c", instance="1", name="restored"}', values: '0x100'}
     promql_expr_test:
       - expr: *firing
         eval_time: 4m

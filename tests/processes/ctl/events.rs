@@ -87,7 +87,7 @@ fn restore_on_three_nodes_is_one_incident_until_it_is_acknowledged() {
     let advice = wait("the advice", || finding(node, "restored"));
     has(advice["observed"].as_str().unwrap(), &format!("restored to revision {revision} (20"));
     assert_eq!(advice["command"], "mmapctl events ack 2");
-    let sample = r#"mmapd_health_finding{name="restored",severity="advice",member=""} 1"#;
+    let sample = r#"mmapd_incident{name="restored"} 1"#;
     wait("the metric", || ask(node, "", "GET /metrics").text().contains(sample).then_some(()));
 
     let ctl = Ctl::of(&cluster);

@@ -8,6 +8,9 @@ use api::health::{Health, Verdict};
 const FINDING: (&str, &str) =
     ("mmapd_health_finding", "1 for each current finding of mmapctl health");
 
+/// The findings that have an alert, and so need a series that always exists.
+const INCIDENTS: [&str; 2] = ["restored", "restore-points-lost"];
+
 /// Renders the result of the checks, or `unknown` if there is no recent one. These metrics bypass
 /// the process's registry, which would keep the series of past findings.
 #[must_use]
@@ -31,6 +34,10 @@ pub fn render_health(health: Option<&Health>) -> String {
             &[("name", &finding.name), ("severity", severity), ("member", &member)],
         )
         .set(1);
+    }
+    for incident in INCIDENTS {
+        r.gauge("mmapd_incident", "1 for an unacknowledged incident", &[("name", incident)])
+            .set(u32::from(findings.iter().any(|it| it.name == incident)));
     }
     let mut text = recorder.handle().render();
     if findings.is_empty() {
