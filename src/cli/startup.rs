@@ -33,7 +33,7 @@ const POLL: Duration = Duration::from_millis(100);
 
 pub(super) struct Started {
     pub(super) node: Node,
-    /// It has got its cluster only now.
+    /// Whether the node had to bootstrap, join or wait for its data.
     pub(super) is_new: bool,
 }
 

@@ -126,7 +126,6 @@ impl Plan<'_> {
         let point = match (self.source, self.survivor, &self.archive) {
             (RecoverySource::Survivor, Some(survivor), _) => {
                 survivor.fill(draft)?;
-                draft.point_ms = Some(survivor.changed_ms).filter(|ms| *ms != 0);
                 self.latest()
             }
             (_, _, found) => {

@@ -26,8 +26,8 @@ pub struct Observations {
     pub claimants: BTreeSet<u64>,
     /// Such nodes have had enough time to connect.
     pub has_listened: bool,
-    /// A survivor has polled this node since the last step. It may create a successor on the
-    /// strength of that response, so the older responses of this round must not start a cluster.
+    /// A survivor has polled this node since the last step. It may create a successor because
+    /// of that response, so the older responses of this round must not start a cluster.
     pub survivor_polled: bool,
     /// The content of the last [`Step::Prepare`] that succeeded.
     pub prepared_for: Option<BTreeMap<u64, u64>>,

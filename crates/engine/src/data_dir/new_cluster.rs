@@ -69,7 +69,7 @@ impl Beginning {
     }
 }
 
-/// Makes a database durable that no node is using.
+/// Writes a checkpoint synchronously, for a database without a running node.
 pub fn checkpoint(db: &mut Db) -> Result<(), StoreError> {
     if let Some(job) = db.begin_checkpoint()? {
         drop(db.finish_checkpoint(job.run()?)?);

@@ -78,7 +78,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// A name that begins with `prefix` and has no files yet. Clocks repeat themselves.
+    /// A name that begins with `prefix` and has no files yet. Timestamps are not unique.
     pub(super) fn unused_quarantine(&self, prefix: &str) -> Result<String, StoreError> {
         let files = |directory: &Path, name: &str| self.disk.list(&quarantine_of(directory, name));
         let mut name = prefix.to_owned();

@@ -73,9 +73,9 @@ pub(super) async fn find_split(
     poll(client, config).await.into_iter().find_map(|(id, report)| {
         let other = report?.data?;
         let relation = if other.ancestors.contains(&own.cluster) {
-            "has replaced this node's"
+            "has replaced this node's cluster"
         } else if own.ancestors.contains(&other.cluster) && !has_leader {
-            "this node's has replaced"
+            "this node's cluster has replaced"
         } else {
             return None;
         };
@@ -103,7 +103,7 @@ fn running_data(handle: &Handle) -> Result<ReportedData, StoreError> {
     })
 }
 
-/// What a node reports that cannot be the source of a recovery. `None` if its files name no cluster.
+/// The report for corrupt or incomplete files. `None` if they name no cluster.
 pub(super) fn unusable_data(dir: &DataDir) -> Result<Option<ReportedData>, StoreError> {
     let (cluster, committed) = Files::within(dir).last_commit()?;
     let committed_term = committed.term.0;
