@@ -4,9 +4,9 @@ use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 
-use crate::support::process::{Cluster, Node, stays, wait};
+use crate::support::process::{Cluster, Node, send_signal, stays, wait};
 
 /// Runs `mmapd check` on the files of a node and stops it while it holds their lock.
 fn paused_check(node: &Node) -> Child {
@@ -37,7 +37,7 @@ fn holds_a_lock(child: &Child) -> bool {
 }
 
 fn signal(child: &Child, signal: Signal) {
-    kill_process(Pid::from_child(child), signal).expect("a child of ours");
+    send_signal(Pid::from_child(child), signal);
 }
 
 #[test]

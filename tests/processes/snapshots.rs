@@ -30,11 +30,9 @@ fn write_mebibytes(client: &mut Client, count: usize) {
     }
 }
 
-/// The process that sends is stopped, so its connections stay open and carry nothing. Two of three
-/// nodes run. They can write only when the new leader's snapshot has replaced the old one's.
-#[test]
-fn a_leader_that_hangs_while_it_sends_a_snapshot_is_replaced() {
-    let mut cluster = Cluster::start(3, TINY_LOG);
+/// Stops the leader while it sends a snapshot to the next node, and returns it with its term. `None`:
+/// the transfer finished first.
+fn stop_leader_during_transfer(cluster: &mut Cluster) -> Option<(usize, u64)> {
     let (leader, term) = cluster.leader_after(0);
     let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let last = cluster.nodes[behind].number("last_log_index").expect("a status");
@@ -47,11 +45,26 @@ fn a_leader_that_hangs_while_it_sends_a_snapshot_is_replaced() {
     cluster.nodes[behind].spawn();
     let unfinished = cluster.nodes[behind].dir.join("db.mmapd.new");
     wait("a part of the snapshot has arrived", || {
-        (fs::metadata(&unfinished).ok()?.len() > 0).then_some(())
+        let is_installed = || cluster.nodes[behind].number("first_log_index") > Some(last + 1);
+        (fs::metadata(&unfinished).is_ok_and(|it| it.len() > 0) || is_installed()).then_some(())
     });
     cluster.nodes[leader].signal(Signal::STOP);
-    assert!(unfinished.exists(), "the rest is still missing");
+    if !unfinished.exists() {
+        cluster.nodes[leader].signal(Signal::CONT);
+        cluster.settle();
+        return None;
+    }
+    Some((leader, term))
+}
 
+/// The process that sends is stopped, so its connections stay open and carry nothing. Two of three
+/// nodes run. They can write only when the new leader's snapshot has replaced the old one's.
+#[test]
+fn a_leader_that_hangs_while_it_sends_a_snapshot_is_replaced() {
+    let mut cluster = Cluster::start(3, TINY_LOG);
+    let stopped = (0..5).find_map(|_| stop_leader_during_transfer(&mut cluster));
+    let (leader, term) = stopped.expect("a transfer was interrupted");
+    let other = (leader + 2) % 3;
     let mut client = cluster.nodes[other].client();
     wait_at_most(Duration::from_secs(40), "a write without the old leader", || {
         let reply = client.ask("PUT", "/v1/keys/after?timeout=1s", &[], b"x").ok()?;

@@ -216,10 +216,10 @@ impl Node {
         }
     }
 
-    /// Sends a signal.
+    /// Sends a signal, as [`send_signal`] does.
     pub(crate) fn signal(&self, signal: Signal) {
         let child = self.child.as_ref().expect("started");
-        kill_process(Pid::from_child(child), signal).expect("a child of ours");
+        send_signal(Pid::from_child(child), signal);
     }
 
     /// From now on the process has no more than so much of a resource: `Resource::Fsize` is the
@@ -659,4 +659,15 @@ fn line(stream: &mut impl BufRead) -> io::Result<String> {
 pub(crate) fn metric(addr: SocketAddr, name: &str) -> Option<f64> {
     let text = Client::to(addr).get("/metrics").ok()?.text();
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
+
+/// Sends a signal to a child. After `SIGSTOP`, waits until the child has stopped or exited: its
+/// threads keep running until one of them has been scheduled to handle the signal.
+pub(crate) fn send_signal(child: Pid, signal: Signal) {
+    use rustix::process::{WaitId, WaitIdOptions as Options, waitid};
+    kill_process(child, signal).expect("a child of ours");
+    if signal == Signal::STOP {
+        let options = Options::STOPPED | Options::EXITED | Options::NOWAIT | Options::NOHANG;
+        wait("the process stops", || waitid(WaitId::Pid(child), options).expect("a child of ours"));
+    }
 }

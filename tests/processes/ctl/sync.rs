@@ -276,7 +276,7 @@ fn it_follows_changes_through_a_failover_an_outage_and_a_compaction() {
 
     // The watch reconnects only after its revision has left the history.
     let pid = Pid::from_child(&daemon.0);
-    kill_process(pid, Signal::STOP).expect("a child of ours");
+    crate::support::process::send_signal(pid, Signal::STOP);
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.start_all();
     site.ctl.says(&["del", "app/b"]);
@@ -305,7 +305,7 @@ fn it_follows_a_cluster_that_was_set_up_anew() {
     site.wait_for("out/a", "old");
     // The watch resumes without noticing an outage.
     let pid = Pid::from_child(&daemon.0);
-    kill_process(pid, Signal::STOP).expect("a child of ours");
+    crate::support::process::send_signal(pid, Signal::STOP);
     reinstall(&mut cluster);
     site.put("a", "new");
     kill_process(pid, Signal::CONT).expect("a child of ours");
