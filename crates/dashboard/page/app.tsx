@@ -3,6 +3,7 @@
 import { render, type VNode } from "preact";
 import { useEffect } from "preact/hooks";
 import { AccountsView } from "./accounts/AccountsView";
+import { IssuedToken, issued } from "./accounts/IssuedToken";
 import { caller, may, signingIn, signOut, token } from "./api/session";
 import { ClusterView } from "./cluster/ClusterView";
 import { HealthBadge } from "./cluster/Health";
@@ -89,6 +90,7 @@ function Content({ view }: { view: (typeof VIEWS)[number] }): VNode {
 function App(): VNode {
   const view = VIEWS.find(({ name }) => name === route.value.view) ?? VIEWS[0];
   const isInside = !signingIn.value && caller.value;
+  const content = signingIn.value ? <SignIn /> : <Content view={view} />;
   useEffect(() => {
     document.title = `${view.title} · mmapd`;
   }, [view]);
@@ -116,7 +118,7 @@ function App(): VNode {
       <Banner />
       <main tabIndex={-1} class={silentSince.value ? "old" : undefined}>
         <h1 class="unseen">{view.title}</h1>
-        {signingIn.value ? <SignIn /> : <Content view={view} />}
+        {issued.value ? <IssuedToken /> : content}
       </main>
       <footer>
         <a href="/docs/">API</a>

@@ -1,4 +1,4 @@
-// The replicated tokens, users and roles.
+// The replicated tokens, users, roles, JWT issuers and bindings.
 
 import type { VNode } from "preact";
 import type { Api } from "../api/http";
@@ -6,14 +6,18 @@ import { useQuery } from "../api/query";
 import { may } from "../api/session";
 import { CopyCurl, Pending, Tabs } from "../parts/controls";
 import { href, param } from "../route";
+import { Bindings } from "./Bindings";
 import { Credentials } from "./Credentials";
 import { REFRESH_MS } from "./forms";
+import { Issuers } from "./Issuers";
 import { Roles } from "./Roles";
 
 const TABS = [
   ["token", "Tokens"],
   ["user", "Users"],
   ["role", "Roles"],
+  ["issuer", "Issuers"],
+  ["binding", "Bindings"],
 ] as const;
 
 export function AccountsView(): VNode {
@@ -36,7 +40,10 @@ export function AccountsView(): VNode {
         <span class="grow" />
         <CopyCurl of={`/v1/auth/${kind}s`} />
       </div>
-      {kind === "role" ? <Roles roles={roles} /> : <Credentials key={kind} kind={kind} roles={names} />}
+      {(kind === "token" || kind === "user") && <Credentials key={kind} kind={kind} roles={names} />}
+      {kind === "role" && <Roles roles={roles} />}
+      {kind === "issuer" && <Issuers />}
+      {kind === "binding" && <Bindings roles={names} />}
       {status?.tokens_file && <p class="muted">This node also has a tokens file. Its entries are not listed here.</p>}
     </div>
   );

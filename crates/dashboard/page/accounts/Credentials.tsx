@@ -1,4 +1,4 @@
-// The tokens or the users. Secrets stay in the state of these components: never in the URL, in storage or in a command.
+// The tokens or the users. Passwords stay in the state of these components: never in the URL, in storage or in a command.
 
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
@@ -8,17 +8,19 @@ import { write } from "../api/session";
 import { visible } from "../bytes";
 import { clock } from "../format";
 import { Button, Empty, Field, Pending } from "../parts/controls";
-import { Choices, change, Form, isAdministrator, REFRESH_MS, Remove } from "./forms";
+import { Add, Choices, change, EditOrRemove, Form, isAdministrator, lastUse, REFRESH_MS } from "./forms";
+import { issued } from "./IssuedToken";
+import { Renewal, type Renewed } from "./Renewal";
 
 type Account = Api["AccountInfo"];
 type Props = { kind: "token" | "user"; roles: string[] };
-type EditorProps = Props & { old: Account; close: () => void; onIssued: (token?: string) => void };
+type EditorProps = Props & { old: Account; close: () => void };
 
 const NEW: Account = { name: "", roles: [], owner: "" };
 
 const without = (all: string[], some: string[]): string[] => all.filter((it) => !some.includes(it));
 
-function Editor({ kind, roles, old, close, onIssued }: EditorProps): VNode {
+function Editor({ kind, roles, old, close }: EditorProps): VNode {
   const [draft, setDraft] = useState({ ...old, password: "", ttl: "" });
   const set = (field: keyof typeof draft) => (value: string | string[]) =>
     setDraft((it) => ({ ...it, [field]: value }));
@@ -30,7 +32,7 @@ function Editor({ kind, roles, old, close, onIssued }: EditorProps): VNode {
     };
     if (isNew) {
       const body = { ...shared, name: draft.name.trim(), roles: draft.roles, ttl: draft.ttl.trim() || undefined };
-      onIssued((await write<{ token?: string }>(post(`/v1/auth/${kind}s`, body))).token);
+      issued.value = (await write<{ token?: string }>(post(`/v1/auth/${kind}s`, body))).token;
     } else {
       const [grant, revoke] = [without(draft.roles, old.roles), without(old.roles, draft.roles)];
       await write(change("PATCH", kind, old.name, { ...shared, grant, revoke }));
@@ -65,46 +67,52 @@ function Editor({ kind, roles, old, close, onIssued }: EditorProps): VNode {
   );
 }
 
+function describe({ certificate, expires_at, last_used_at, overlap_ends_at }: Api["TokenInfo"]): string {
+  const facts = [
+    certificate && "client certificate",
+    lastUse(last_used_at),
+    expires_at && `${Date.parse(expires_at) > Date.now() ? "expires" : "expired"} ${clock(expires_at)}`,
+    overlap_ends_at && `previous secret valid until ${clock(overlap_ends_at)}`,
+  ];
+  return facts.filter(Boolean).join(" · ");
+}
+
+function renewals(token: Account): Renewed["action"][] {
+  if (!isAdministrator() || token.certificate) return [];
+  return token.expires_at ? ["Extend", "Rotate"] : ["Rotate"];
+}
+
 export function Credentials({ kind, roles }: Props): VNode {
   const answer = useQuery<Partial<Api["TokenList"] & Api["UserList"]>>(`/v1/auth/${kind}s`, REFRESH_MS);
   const [edited, setEdited] = useState<Account | null>(null);
-  const [issued, setIssued] = useState<string>();
+  const [renewed, setRenewed] = useState<Renewed | null>(null);
   const accounts = answer.data?.[`${kind}s`];
-  if (edited)
-    return <Editor kind={kind} roles={roles} old={edited} close={() => setEdited(null)} onIssued={setIssued} />;
-  if (issued) {
-    return (
-      <div class="card stack" role="alert">
-        <p>Copy the token now. It is not shown again.</p>
-        <pre class="command">{issued}</pre>
-        <Button onClick={() => setIssued(undefined)}>Done</Button>
-      </div>
-    );
-  }
+  if (edited) return <Editor kind={kind} roles={roles} old={edited} close={() => setEdited(null)} />;
+  if (renewed) return <Renewal {...renewed} close={() => setRenewed(null)} />;
   if (!accounts) return <Pending of={answer} />;
   return (
     <>
-      {isAdministrator() && (
-        <div>
-          <Button icon="plus" onClick={() => setEdited(NEW)}>
-            New {kind}
-          </Button>
-        </div>
-      )}
+      <Add kind={kind} onClick={() => setEdited(NEW)} />
       <div class="card lines">
         {!accounts.length && <Empty icon="user">There are no {kind}s.</Empty>}
         {accounts.map((account) => (
           <div key={account.name} class="line">
-            <strong>{visible(account.name)}</strong>
-            <span class="grow muted">{visible(account.roles.join(", ")) || "no roles"}</span>
-            {account.certificate && <span class="muted">client certificate</span>}
-            {account.expires_at && <span class="muted">expires {clock(account.expires_at)}</span>}
-            {isAdministrator() && (
-              <Button label={`Edit ${kind} ${visible(account.name)}`} onClick={() => setEdited(account)}>
-                Edit
-              </Button>
-            )}
-            {isAdministrator() && <Remove kind={kind} name={account.name} />}
+            <div class="grow account">
+              <strong>{visible(account.name)}</strong>{" "}
+              <span class="muted">{visible(account.roles.join(", ")) || "no roles"}</span>
+              {kind === "token" && <p class="muted">{describe(account)}</p>}
+            </div>
+            {kind === "token" &&
+              renewals(account).map((action) => (
+                <Button
+                  key={action}
+                  label={`${action} token ${visible(account.name)}`}
+                  onClick={() => setRenewed({ action, name: account.name })}
+                >
+                  {action}
+                </Button>
+              ))}
+            <EditOrRemove kind={kind} name={account.name} edit={() => setEdited(account)} />
           </div>
         ))}
       </div>

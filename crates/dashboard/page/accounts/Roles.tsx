@@ -7,7 +7,7 @@ import { write } from "../api/session";
 import { keyOf, nameOf, showKey, visible } from "../bytes";
 import { confirm } from "../parts/Confirm";
 import { Button, Empty, Field, Select } from "../parts/controls";
-import { Choices, change, Form, isAdministrator, Remove, VERBS } from "./forms";
+import { Add, Choices, change, Form, isAdministrator, Remove, unusedName, VERBS } from "./forms";
 
 function describe(right: Api["CallerRight"]): string {
   const bounds = {
@@ -21,7 +21,7 @@ function describe(right: Api["CallerRight"]): string {
 }
 
 /** Adds a permission to `role`, or creates a role if that is empty. */
-function Grant({ role, taken, close }: { role: string; taken: string[]; close: () => void }): VNode {
+function Grant({ role, taken, close }: { role: string; taken: Api["RoleInfo"][]; close: () => void }): VNode {
   const [name, setName] = useState("");
   const [verbs, setVerbs] = useState(["read"]);
   const [scope, setScope] = useState("prefix");
@@ -31,8 +31,7 @@ function Grant({ role, taken, close }: { role: string; taken: string[]; close: (
     if (hasKey && !key) throw new Error(`Enter a ${scope}, or choose the scope "everywhere".`);
     const rights = [{ verbs, ...(hasKey && { [scope]: key }) }];
     if (role) return write(change("PATCH", "role", role, { grant: rights }));
-    if (["", ".", "..", ...taken].includes(name.trim())) throw new Error("Enter a name that no role has yet.");
-    return write(change("PUT", "role", name.trim(), { rights }));
+    return write(change("PUT", "role", unusedName("role", name, taken), { rights }));
   };
   return (
     <Form title={role ? `Grant to ${visible(role)}` : "New role"} save={save} close={close}>
@@ -83,17 +82,10 @@ function Role({ role: { name, rights }, grant }: { role: Api["RoleInfo"]; grant:
 
 export function Roles({ roles }: { roles: Api["RoleInfo"][] }): VNode {
   const [edited, setEdited] = useState<string | null>(null);
-  if (edited !== null)
-    return <Grant role={edited} taken={roles.map(({ name }) => name)} close={() => setEdited(null)} />;
+  if (edited !== null) return <Grant role={edited} taken={roles} close={() => setEdited(null)} />;
   return (
     <>
-      {isAdministrator() && (
-        <div>
-          <Button icon="plus" onClick={() => setEdited("")}>
-            New role
-          </Button>
-        </div>
-      )}
+      <Add kind="role" onClick={() => setEdited("")} />
       {!roles.length && <Empty icon="user">There is only the built-in role root, which has all permissions.</Empty>}
       {roles.map((role) => (
         <Role key={role.name} role={role} grant={() => setEdited(role.name)} />

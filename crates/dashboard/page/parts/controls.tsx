@@ -140,7 +140,7 @@ export function Select<T extends string>({ label, value, options, onChange }: Se
   );
 }
 
-type FieldProps = { label: string; value: string; onInput: (value: string) => void; placeholder?: string };
+export type FieldProps = { label: string; value: string; onInput: (value: string) => void; placeholder?: string };
 
 export function Field({ label, onInput, ...rest }: FieldProps): VNode {
   return (
