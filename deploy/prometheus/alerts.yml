@@ -456,6 +456,15 @@ groups:
             Clients and peers cannot connect after that. Renew it; the node reloads it within a minute.
           runbook: docs/runbook.md#mmapdcertificateends
 
+      # Each node reports the count for the whole cluster.
+      - alert: MmapdTokenExpires
+        expr: max by (cluster) (mmapd_expiring_tokens{job="mmapd"}) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.cluster }}: tokens in use expire within 7 days or have expired ({{ $value }} in all)"
+          description: Clients get 401 once their token expires. `mmapctl health` names the tokens to rotate.
+          runbook: docs/runbook.md#mmapdtokenexpires
+
       # Does not apply if storage.scrub_interval is 0 or more than a day.
       - alert: MmapdNotScrubbed
         expr: >-

@@ -657,6 +657,23 @@ tests:
       - expr: *firing
         eval_time: 15m
 
+  # Two nodes report the same tokens, and node 3 cannot reach the members that saw them in use.
+  - name: MmapdTokenExpires
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mmapd"}', values: '1x20'}
+      - {series: 'mmapd_expiring_tokens{job="mmapd", cluster="a", instance="1"}', values: '2x9 0x10'}
+      - {series: 'mmapd_expiring_tokens{job="mmapd", cluster="a", instance="2"}', values: '2x9 0x10'}
+      - {series: 'mmapd_expiring_tokens{job="mmapd", cluster="a", instance="3"}', values: '0x20'}
+      - {series: 'mmapd_expiring_tokens{job="mmapd", cluster="b", instance="1"}', values: '0x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="MmapdTokenExpires", cluster="a"}', value: 1}
+      - expr: *firing
+        eval_time: 15m
+
   # Never on 1, daily on 2; 3 is new, 4 reads weekly, and 5 never.
   - name: MmapdNotScrubbed
     interval: 5m
