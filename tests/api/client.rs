@@ -4,6 +4,7 @@
 mod connections;
 mod credentials;
 mod evictions;
+mod late_tokens;
 mod origins;
 mod proxy;
 mod scopes;

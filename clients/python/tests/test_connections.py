@@ -107,6 +107,43 @@ def test_a_replaced_token_is_used_at_once(mmapd_node: Node, tmp_path: Path, capl
             assert text(db.get("a")) == text(calling.get("a")) == "1"
 
 
+def test_watches_and_waiters_outlast_a_late_token_but_not_a_revoked_one(mmapd_node: Node) -> None:
+    def late_client() -> mmapd.Client:
+        """After a rejection, a client looks for a new token at once. This one finds it only at its next attempt."""
+        stale = [first, first]
+        return mmapd.Client(
+            mmapd_node.url, deadline=2, token=lambda: stale.pop() if stale and token != first else token
+        )
+
+    with httpx.Client(base_url=mmapd_node.url, trust_env=False) as http:
+        first, other = (
+            http.post("/v1/auth/tokens", json={"name": name, "roles": ["root"]}).json()["token"] for name in "ab"
+        )
+        token = first
+        http.headers["authorization"] = f"Bearer {other}"
+        http.put("/v1/auth", json={"enabled": True}).raise_for_status()
+        with (
+            ThreadPoolExecutor() as pool,
+            mmapd.Client(mmapd_node.url, token=other) as admin,
+            late_client() as watching,
+            late_client() as waiting,
+            watching.watch("a") as watch,
+        ):
+            with admin.lock("job"):
+                waiter = pool.submit(waiting.lock, "job", ttl=600)
+                until(lambda: http.get("/v1/locks/job").json()["queue"])
+                token = http.post("/v1/auth/tokens/a/rotate", json={"overlap": "0s"}).json()["token"]
+                assert admin.put("a", 1) == next(watch).revision
+            assert not waiter.result().lost
+
+            last = pool.submit(waiting.lock, "job")
+            until(lambda: http.get("/v1/locks/job").json()["queue"])
+            http.delete("/v1/auth/tokens/a").raise_for_status()
+            with pytest.raises(mmapd.Unauthenticated):
+                next(watch)
+            assert isinstance(last.exception(), mmapd.Unauthenticated)
+
+
 def test_replaced_certificates_are_used(proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def replace() -> None:
         """One self-signed certificate serves as the CA, and identifies both sides."""

@@ -1,6 +1,7 @@
 // Locks with fenced writes.
 
 import { ConflictError, LockLostError, NotFoundError, PreconditionFailedError, UnavailableError } from "./errors.js";
+import { GRACE_PAUSE, Grace } from "./grace.js";
 import { type ConditionalOptions, Keys } from "./keys.js";
 import { Lease, type LeaseOptions, type LossOptions } from "./leases.js";
 import { quote } from "./log.js";
@@ -116,6 +117,7 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
   const { transport } = session;
   const route = named("POST", "locks", session.prefix.full(name));
   const end = now() + timeout;
+  const grace = new Grace(transport);
   let lease = await new Lease(session, ttl, Math.min(timeout + transport.timeout, transport.deadline)).open(signal);
   try {
     for (;;) {
@@ -134,6 +136,10 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
         if (proclaim !== undefined) await lock.proclaim(proclaim, signal);
         if (!lease.lost) return lock.monitor(options);
       } catch (error) {
+        if (now() < end && grace.covers(error)) {
+          await sleep(GRACE_PAUSE, signal);
+          continue;
+        }
         const isExpected = [ConflictError, UnavailableError, NotFoundError, LockLostError, OtherClusterError].some(
           (Kind) => error instanceof Kind,
         );
@@ -146,7 +152,8 @@ export async function acquire(session: Session, name: Key, options: LockOptions,
         }
         if (error instanceof UnavailableError)
           await sleep(Math.min(Math.max(error.retryAfter, 100), end - now()), signal);
-        else if (!isQueued) await lease.close();
+        else if (isQueued) grace.reset();
+        else await lease.close();
       }
     }
   } catch (error) {

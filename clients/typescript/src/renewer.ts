@@ -1,6 +1,6 @@
 // The requests that grant, renew and revoke a lease. They bypass the queue.
 
-import { NotFoundError, UnavailableError } from "./errors.js";
+import { NotFoundError, UnauthenticatedError, UnavailableError } from "./errors.js";
 import { asWrite, OtherClusterError, type ResponseHeaders } from "./protocol.js";
 import type { Schema } from "./schema.js";
 import { now, sleep, sleepUntil } from "./time.js";
@@ -72,8 +72,9 @@ export class Renewer {
         this.validUntil = asked + this.ttl * TRUSTED;
         return headers;
       } catch (error) {
-        if (!(error instanceof UnavailableError)) throw error;
-        const pause = Math.max(error.retryAfter, Math.min(this.ttl / 50, 250));
+        const awaitsToken = error instanceof UnauthenticatedError && this.#transport.reloadsToken;
+        if (!(error instanceof UnavailableError || awaitsToken)) throw error;
+        const pause = Math.max(error instanceof UnavailableError ? error.retryAfter : 0, Math.min(this.ttl / 50, 250));
         if (now() + pause >= end) throw error;
         await sleep(pause, signal);
       }

@@ -5,6 +5,7 @@
 
 import { CompactedError, MmapdError, UnavailableError } from "./errors.js";
 import { Failover } from "./failover.js";
+import { GRACE_PAUSE, Grace } from "./grace.js";
 import { quote } from "./log.js";
 import type { Prefix } from "./prefix.js";
 import { clusterOf, OtherClusterError, type Request, transportError } from "./protocol.js";
@@ -56,6 +57,8 @@ export class ChangeStream {
   async *events(signal: AbortSignal, deadline = Number.POSITIVE_INFINITY): AsyncGenerator<WatchEvent, never> {
     const transport = this.#transport;
     let failover: Failover | undefined;
+    const grace = new Grace(transport);
+    let hasStarted = false;
     let end = now() + deadline;
     for (;;) {
       const node = failover?.choose(transport.node) ?? transport.node;
@@ -64,6 +67,8 @@ export class ChangeStream {
           end = Number.POSITIVE_INFINITY;
           this.error = undefined;
           failover = undefined;
+          hasStarted = true;
+          grace.reset();
           yield event;
           signal.throwIfAborted();
         }
@@ -72,6 +77,11 @@ export class ChangeStream {
         signal.throwIfAborted();
         if (!(failure instanceof MmapdError)) throw failure;
         failure.mayHaveApplied = false;
+        if (hasStarted && grace.covers(failure)) {
+          this.error = failure;
+          await sleep(GRACE_PAUSE, signal);
+          continue;
+        }
         failover ??= new Failover(transport.urls);
         const error = transport.failOver(failover, failure, node, this.origin);
         this.error = error;

@@ -97,6 +97,11 @@ export class Transport {
       throw new ConfigError("`timeout`, `idleTimeout` and `maxConnections` must be positive");
   }
 
+  /** Whether a rejected token may be replaced, because it comes from a file or a callback. */
+  get reloadsToken(): boolean {
+    return typeof this.#token !== "string";
+  }
+
   url(node: number): string {
     return this.urls[node % this.urls.length] as string;
   }

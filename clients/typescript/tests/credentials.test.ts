@@ -93,3 +93,45 @@ test("a client reads a restored cluster's CA, and does not return to the predece
     ),
   );
 });
+
+test("watches, leases and waiters outlast a late token, but not a revoked one", PATIENCE, async (t) => {
+  const { url, cacert, ctl, createToken } = await startSecured(t, "late");
+  await using admin = client(url, { cacert, token: createToken("other") });
+  let token = createToken("app");
+  // After a rejection, a client looks for a new token at once. Each of these finds it only at its next attempt.
+  const lateClient = () => {
+    let known = token;
+    let misses = 0;
+    return client(url, {
+      cacert,
+      deadline: 3000,
+      token: () => {
+        if (known !== token && ++misses > 2) known = token;
+        return known;
+      },
+    });
+  };
+  await using watching = lateClient();
+  await using waiting = lateClient();
+  await using leasing = lateClient();
+  const watch = await watching.watch("a");
+  const held = await admin.lock("job");
+  const waiter = waiting.lock("job", { ttl: 600_000 });
+  await until(() => JSON.parse(ctl("lock show job -ojson")).queue);
+  const lease = await leasing.lease({ ttl: 4000 });
+
+  token = JSON.parse(ctl("token rotate app --overlap 0 -ojson")).token;
+  const revision = await admin.put("a", 1);
+  assert.equal((await watch.next()).value?.revision, revision);
+  await held.close();
+  await waiter;
+  await admin.put("outlasts-the-ttl", 1, { ttl: 4000 });
+  await until(async () => !(await admin.get("outlasts-the-ttl")));
+  assert.ok(!lease.lost);
+
+  const last = waiting.lock("job");
+  await until(() => JSON.parse(ctl("lock show job -ojson")).queue);
+  ctl("token revoke app");
+  await Promise.all([watch.next(), last].map((ended) => assert.rejects(ended, { name: "UnauthenticatedError" })));
+  await until(() => lease.lost);
+});

@@ -14,6 +14,7 @@ use super::error::{Error, OTHER_CLUSTER, SUPERSEDED_CLUSTER};
 use super::names::Names;
 use super::origin::ClusterId;
 use super::rejection::{NODE, head_refusal, is_proxy_outage, refusal};
+use super::token::Token;
 use super::transport::{Client, url_without_user};
 use api::headers::{IF_CLUSTER, UNLESS_CLUSTER};
 
@@ -69,6 +70,12 @@ impl Client {
             }
             result => result,
         }
+    }
+
+    pub(super) fn reloads_credentials(&self) -> bool {
+        let settings = &self.inner.settings;
+        settings.tls.identity_files.is_some()
+            || matches!(settings.token, Some(Token::File(_) | Token::Callback(_)))
     }
 
     fn has_newer_credentials(&self, error: &Error, since: std::time::Instant) -> bool {

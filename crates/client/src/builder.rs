@@ -149,7 +149,9 @@ impl Builder {
     }
 
     /// Reads the token from a file, and again within a second of each change. While the file is
-    /// missing or invalid, the client keeps the previous token and logs a warning.
+    /// missing or invalid, the client keeps the previous token and logs a warning. If the token is
+    /// rejected, running watches, long polls and lock requests with a lease wait for a new one until
+    /// [`Builder::deadline`].
     ///
     /// # Errors
     /// [`Error::Invalid`] if the file is unreadable or invalid now.

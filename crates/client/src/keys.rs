@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 use std::pin::Pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use reqwest::{Method, StatusCode};
 
 use super::call::{Answer as Reply, Call, Kind};
 use super::error::Error;
+use super::grace::Grace;
 use super::origin::Use;
 use super::path;
 use super::transport::Client;
@@ -100,9 +101,18 @@ impl Client {
         let call = Call::new(Method::GET, path::of_key(&self.scope.full(key)), Kind::Read)
             .header("accept", "application/json")
             .header("if-none-match", tag(known))
-            .origin(Use::Position, self.cluster_id())
-            .header("prefer", format!("wait={}", wait.as_secs().max(1)));
-        let answer = self.answer(Call { wait, timed: false, ..call }).await?;
+            .origin(Use::Position, self.cluster_id());
+        let start = Instant::now();
+        let mut grace = Grace::default();
+        let mut left = wait;
+        let answer = loop {
+            let call = call.clone().header("prefer", format!("wait={}", left.as_secs().max(1)));
+            match self.answer(Call { wait: left, timed: false, ..call }).await {
+                Err(error) if !left.is_zero() => grace.pause(self, error).await?,
+                answer => break answer?,
+            }
+            left = wait.saturating_sub(start.elapsed());
+        };
         if answer.status == StatusCode::NOT_MODIFIED {
             return Ok(None);
         }

@@ -48,6 +48,7 @@ mod enrollment;
 mod error;
 mod events;
 mod eviction;
+mod grace;
 mod guard;
 mod health;
 mod history;

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, Kind};
 use super::error::Error;
+use super::grace::Grace;
 use super::keys::none_if_missing;
 use super::origin::{ClusterId, Grant, Use};
 use super::path;
@@ -21,6 +22,8 @@ use api::requests::LockRequest;
 pub(super) const TTL: Duration = Duration::from_secs(30);
 /// The length of one request within a long wait. A hung node is noticed only after this time.
 const POLL: Duration = Duration::from_secs(10);
+/// The same after a rejection, to learn soon whether the credentials are accepted again.
+const SHORT_POLL: Duration = Duration::from_millis(100);
 /// Longer waits are shortened to a century, so that deadlines do not overflow.
 const WAIT_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
@@ -210,19 +213,30 @@ impl Client {
         let is_known = again.has_header("idempotency-key");
         let again = (is_known || how.lease.is_some()).then_some(again);
         let mut cancelled = Cancelled { client: self, again, place };
-        let mut answer = self.send_lock(call).await;
-        // The wait may exceed what the server allows for one request.
-        if let (Err(error), Some(_), Some(wait)) = (&answer, how.lease, how.wait)
-            && error.is("bad-request")
+        let pollable_wait = how.wait.filter(|wait| how.lease.is_some() && !wait.is_zero());
+        let mut answer = None;
+        // A single request would lose its place in the queue when its credentials expire.
+        if pollable_wait.is_none() || !self.reloads_credentials() {
+            answer = Some(self.send_lock(call.clone()).await);
+        }
+        // The wait may also exceed what the server allows for one request.
+        if let Some(wait) = pollable_wait
+            && answer.as_ref().is_none_or(|it| it.as_ref().is_err_and(|it| it.is("bad-request")))
         {
             match self.poll_lock(name, how, origin, wait).await {
                 // The request is invalid anyway, or the server does not know `stay_queued`.
                 Err(error) if error.is("bad-request") => {}
                 // Dropping `cancelled` leaves the queue.
-                Err(error) if error.is_retryable() => return Err(error),
-                polled => answer = polled,
+                Err(error) if error.is_retryable() || error.is("unauthenticated") => {
+                    return Err(error);
+                }
+                polled => answer = Some(polled),
             }
         }
+        let answer = match answer {
+            Some(answer) => answer,
+            None => self.send_lock(call).await,
+        };
         cancelled.again = None;
         answer
     }
@@ -246,12 +260,15 @@ impl Client {
         wait: Duration,
     ) -> Result<(Lock, Option<ClusterId>), Error> {
         let start = Instant::now();
+        let mut grace = Grace::default();
         loop {
             let left = wait.saturating_sub(start.elapsed());
-            let how = LockOptions { wait: Some(left.min(POLL)), ..how.clone() };
+            let poll = if grace.has_begun() { SHORT_POLL } else { POLL };
+            let how = LockOptions { wait: Some(left.min(poll)), ..how.clone() };
             let call = request(name, &how, origin, !left.is_zero());
             match self.send_lock(Call { kind: Kind::Repeatable, ..call }).await {
-                Err(error) if error.is("still-queued") => {}
+                Err(error) if error.is("still-queued") => grace = Grace::default(),
+                Err(error) if !left.is_zero() => grace.pause(self, error).await?,
                 answer => return answer,
             }
         }

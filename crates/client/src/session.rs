@@ -17,7 +17,6 @@ use super::leases::{grant, keep_alive, revoke};
 use super::origin::{ClusterId, Grant};
 use super::releases::Release;
 use super::task::locked;
-use super::token::Token;
 use super::transport::Client;
 use super::types::Deleted;
 
@@ -202,9 +201,7 @@ async fn renew(
     valid_until: &watch::Sender<Duration>,
 ) -> String {
     const LATE: &str = "it could not be renewed in time";
-    let settings = &client.inner.settings;
-    let reloads_credentials = settings.tls.identity_files.is_some()
-        || matches!(settings.token, Some(Token::File(_) | Token::Callback(_)));
+    let reloads_credentials = client.reloads_credentials();
     loop {
         let until = *valid_until.borrow();
         clock::sleep_until(until.saturating_sub(ttl * 2 / 3)).await;

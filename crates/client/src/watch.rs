@@ -17,6 +17,7 @@ use super::body::Body;
 use super::call::{Answer, Call, Kind};
 use super::clock;
 use super::error::{Error, OTHER_CLUSTER};
+use super::grace::Grace;
 use super::history::Change;
 use super::origin::{ClusterId, Use};
 use super::task::Task;
@@ -140,6 +141,7 @@ impl WatchRequest {
             stream: None,
             fallback: None,
             failures: 0,
+            has_started: false,
             probe: None,
         };
         while watch.stream.is_none() || watch.after.is_none() {
@@ -148,6 +150,7 @@ impl WatchRequest {
             watch.step().await?;
         }
         watch.client = watch.client.without_timeout();
+        watch.has_started = true;
         Ok(watch)
     }
 }
@@ -171,6 +174,8 @@ pub struct Watch {
     fallback: Option<Stream>,
     /// How many connections in a row delivered nothing.
     failures: u32,
+    /// Until then, a rejection of the credentials is final.
+    has_started: bool,
     /// The latest successful probe, until a cache takes it.
     pub(super) probe: Option<Probe>,
 }
@@ -315,11 +320,18 @@ impl Watch {
                     .origin(Use::Position, self.origin.clone());
             }
             let client = self.client.clone();
+            let has_started = self.has_started;
             self.connecting = Some(Task::spawn(async move {
                 if !pause.is_zero() {
                     tokio::time::sleep(pause).await;
                 }
-                client.stream(call).await
+                let mut grace = Grace::default();
+                loop {
+                    match client.stream(call.clone()).await {
+                        Err(error) if has_started => grace.pause(&client, error).await?,
+                        answer => return answer,
+                    }
+                }
             }));
         }
         let answer = Task::finish(&mut self.connecting).await;
@@ -373,8 +385,8 @@ impl Watch {
                 }
                 Ok(event.map(|revision| Event { revision, changes: Vec::new() }))
             }
-            // `draining` and `lagged` end the stream. After `lagged` the next request fails with
-            // 410, which has more details.
+            // `denied`, `draining` and `lagged` end the stream. The next request then fails with the
+            // details, or succeeds.
             _ => Ok(None),
         }
     }

@@ -1,5 +1,6 @@
 """Tokens and certificates, which are read again when their files change."""
 
+import math
 import os
 import re
 import ssl
@@ -45,6 +46,25 @@ class Reloaded(Generic[T]):
             return [path.read_bytes() for path in self._paths]
         except OSError:
             return []
+
+
+class Grace:
+    """How long a watch or a lock's waiter retries, in case its rejected token is about to be replaced."""
+
+    PAUSE = 0.25
+
+    def __init__(self, token: Token | Reloaded[str], seconds: float) -> None:
+        self._seconds = 0 if isinstance(token, str) else seconds
+        self._end = math.inf
+
+    def covers_rejection(self) -> bool:
+        """Whether to retry. The time counts from the first rejection."""
+        self._end = min(self._end, now() + self._seconds)
+        return now() < self._end
+
+    def reset(self) -> None:
+        """A node has accepted the token."""
+        self._end = math.inf
 
 
 def checked_token(token: object) -> str:

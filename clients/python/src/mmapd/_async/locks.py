@@ -9,7 +9,18 @@ from typing import Self
 
 from .. import _schema
 from .._clock import end_of, now
-from .._errors import Compacted, Conflict, Error, LockLost, NotFound, PreconditionFailed, Unavailable, recast
+from .._credentials import Grace
+from .._errors import (
+    Compacted,
+    Conflict,
+    Error,
+    LockLost,
+    NotFound,
+    PreconditionFailed,
+    Unauthenticated,
+    Unavailable,
+    recast,
+)
 from .._process import mutex
 from .._protocol import Request, escape, named
 from .._txn import Op, Transaction
@@ -116,6 +127,7 @@ async def acquire(
     lease = await Lease(
         scope, ttl, None if timeout is None else min(timeout + transport.timeout, transport.deadline)
     )._open()
+    grace = Grace(transport.token, transport.deadline)
     try:
         while True:
             try:
@@ -130,6 +142,10 @@ async def acquire(
                     if not lease.lost:
                         lock._guard(on_lost)
                         return lock
+            except Unauthenticated:
+                if now() >= end or not grace.covers_rejection():
+                    raise
+                await sleep(Grace.PAUSE)
             except (Conflict, Unavailable, NotFound, LockLost) as error:
                 if now() >= end:
                     if error.code == "still-queued":
@@ -137,7 +153,9 @@ async def acquire(
                     raise
                 if isinstance(error, Unavailable):
                     await sleep(min(max(error.retry_after, 0.1), max(end - now(), 0)))
-                elif error.code != "still-queued":
+                elif error.code == "still-queued":
+                    grace.reset()
+                else:
                     await lease.close()
     except BaseException:
         await lease.close()

@@ -18,7 +18,8 @@ import httpx
 from .. import _schema
 from .._clock import end_of, now
 from .._clusters import OTHER_CLUSTER
-from .._errors import Closed, Compacted, ConfigError, Error, Unavailable, log
+from .._credentials import Grace
+from .._errors import Closed, Compacted, ConfigError, Error, Unauthenticated, Unavailable, log
 from .._protocol import EventParser, Query, Request, backoff
 from .._values import Change, Event
 from .runtime import Home, Resumable, here, sleep
@@ -68,13 +69,22 @@ class Feed:
         if stream:
             stream.reply.pool.discard(stream.reply.connection)
 
-    def read(self, end: float = math.inf) -> Event:
-        """Returns the next message. A progress message is an event without changes."""
+    def read(self, end: float | None = None) -> Event:
+        """Returns the next message. A progress message is an event without changes.
+
+        Only the start of a watch has an `end`. It does not wait for a rejected token to be replaced.
+        """
         misconfigured = set()
+        grace = Grace(self._transport.token, self._transport.deadline if end is None else 0)
         while not self._stopped:
             try:
                 if event := self._step():
                     return event
+            except Unauthenticated as error:
+                self.error = error
+                if not grace.covers_rejection():
+                    raise
+                sleep(Grace.PAUSE)
             except (Unavailable, ConfigError) as error:
                 if self._stopped:
                     break
@@ -84,7 +94,7 @@ class Feed:
                 self.disconnect()
                 if isinstance(error, ConfigError):
                     misconfigured.add(self._transport.url(self._node))
-                if now() >= end or misconfigured >= set(self._transport.urls):
+                if (end is not None and now() >= end) or misconfigured >= set(self._transport.urls):
                     error.may_have_applied = False
                     raise
                 self._failures += 1
