@@ -283,6 +283,11 @@ def etcd_without_password(release: Release) -> None:
     release.load_credentials()
     release.settle(3)
     assert "user name is empty" in etcdctl(release, "get", "color").stderr
+    # The cluster has stored its requirement to authenticate, which one upgrade must clear.
+    release.upgrade("--wait", etcd={"service": "open"})
+    release.load_credentials(auth=None)
+    release.settle(3)
+    assert etcdctl(release, "get", "color", "--print-value-only").stdout == "blue\n"
     release.helm("uninstall", NAME, "--wait")
 
 

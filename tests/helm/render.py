@@ -98,6 +98,7 @@ def check_defaults(mmapd: Path) -> None:
     config = settings(mmapd, objects, 3)
     assert config["node"]["advertise"] == "https://shop-mmapd-3.shop-mmapd.apps.svc:3003"
     assert config["auth"]["required"] and config["tls"]["require_client_cert"] and config["tls"]["names"]
+    assert not config["auth"]["optional"]
 
     # The chart keeps the safeguards of the plain manifest.
     plain = {one["kind"]: one["spec"] for one in yaml.safe_load_all((ROOT / "deploy/kubernetes/mmapd.yaml").read_text())}
@@ -133,7 +134,9 @@ def check_other_values(mmapd: Path) -> None:
     assert all('cluster="apps/shop-mmapd"' in rule["expr"] for group in rules["groups"] for rule in group["rules"])
     run("promtool", "check", "rules", "/dev/stdin", typed=json.dumps(rules))
 
-    assert settings(mmapd, render({"replicas": 1, "etcd": {"service": "open"}}), 1)["auth"]["open"]
+    assert not config["auth"]["optional"]
+    auth = settings(mmapd, render({"replicas": 1, "etcd": {"service": "open"}}), 1)["auth"]
+    assert auth["open"] and auth["optional"] and not auth["required"]
 
     # `helm template` cannot keep generated secrets, so with the user's own it must generate nothing.
     own = {"auth": {"existingSecret": "own"}, "tls": {"certManager": {"enabled": True}},
