@@ -71,7 +71,6 @@ function Account(): VNode | null {
 }
 
 function Content({ view }: { view: (typeof VIEWS)[number] }): VNode {
-  useEffect(follow, []);
   if (!caller.value) return <p class="loading">Loading…</p>;
   return (
     <>
@@ -90,7 +89,9 @@ function Content({ view }: { view: (typeof VIEWS)[number] }): VNode {
 function App(): VNode {
   const view = VIEWS.find(({ name }) => name === route.value.view) ?? VIEWS[0];
   const isInside = !signingIn.value && caller.value;
-  const content = signingIn.value ? <SignIn /> : <Content view={view} />;
+  const isSigningIn = signingIn.value !== null;
+  const content = isSigningIn ? <SignIn /> : <Content view={view} />;
+  useEffect(() => (isSigningIn ? undefined : follow()), [isSigningIn]);
   useEffect(() => {
     document.title = `${view.title} · mmapd`;
   }, [view]);
