@@ -18,7 +18,7 @@ const OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
 /// The path settings that name no secret. Any other path setting, also a new one, counts as secret.
-const NOT_SECRET: [&str; 8] = [
+const NOT_SECRET: [&str; 9] = [
     "storage.db",
     "storage.log",
     "log.audit",
@@ -27,6 +27,8 @@ const NOT_SECRET: [&str; 8] = [
     "tls.ca",
     "clients.cert",
     "clients.ca",
+    // A directory whose permissions Kubernetes chooses.
+    "auth.kubernetes_credentials",
 ];
 
 /// Warns about token, secret and key files that other users can read. The suggested fix keeps them

@@ -39,6 +39,8 @@ impl CredentialFiles {
         let named = config.paths().into_iter().filter(|(key, path)| {
             ["auth.", "tls.", "clients."].iter().any(|section| key.starts_with(section))
                 && !path.as_os_str().is_empty()
+                // These files are read for each use.
+                && *key != "auth.kubernetes_credentials"
         });
         Self(named.map(|(_, path)| (path.to_owned(), stamp(path))).collect())
     }
@@ -155,6 +157,7 @@ impl Reloader {
             .credentials
             .client_certificates
             .replace_with(&next.credentials.client_certificates);
+        self.resources.admin_secrets.send_replace(next.admin_secrets.clone());
         private::warn_of_readable(&next.config);
         export_expiry(&next.credentials);
         (self.files, self.unfit) = (CredentialFiles::of(&next.config), None);

@@ -142,6 +142,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<Exit, Fatal> {
     for line in hint.as_deref().into_iter().chain(dropped).chain([warning]) {
         let _ = writeln!(io::stderr(), "mmapd: {line}");
     }
+    super::print_warnings(done.access_warning.map(String::from).as_slice());
     Ok(Exit::Normal)
 }
 

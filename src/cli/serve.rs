@@ -31,7 +31,7 @@ use super::notify::notify;
 use super::reload::Reloader;
 use super::startup::{Started, Starter};
 use super::{open_files, preflight, private, trim};
-use crate::auth::{AdminSecrets, Port};
+use crate::auth::Port;
 use crate::config::{Config, Format, Loaded, Sources};
 use crate::http::{Listeners, Probes, serve_apart};
 use crate::metrics;
@@ -61,6 +61,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     let (mut config, memory_warnings) = super::memory::limit(&loaded);
     let Loaded { config: as_loaded, credentials, admin_secrets, warnings, .. } = loaded;
     let resources = Resources { origins, ..Resources::new(&config, credentials) };
+    resources.admin_secrets.send_replace(admin_secrets);
     super::audit::start(&config, &resources.audit)?;
     crate::logs::subscribe(&resources.log_filter, config.log.format == Format::Json);
     warn_of_settings(&warnings);
@@ -73,14 +74,7 @@ pub(super) fn serve(loaded: Loaded, sources: &Sources) -> Result<(), Fatal> {
     };
     let runtime = start_threads("clients", workers)?;
     let nodes = start_threads("nodes", NODE_WORKERS)?;
-    let outcome = runtime.block_on(run(
-        config,
-        as_loaded,
-        admin_secrets,
-        &resources,
-        sources,
-        nodes.handle(),
-    ));
+    let outcome = runtime.block_on(run(config, as_loaded, &resources, sources, nodes.handle()));
     // All other tasks had time to finish.
     runtime.shutdown_timeout(Duration::from_millis(100));
     nodes.shutdown_timeout(Duration::from_millis(100));
@@ -124,7 +118,6 @@ pub(super) fn start_threads(name: &str, workers: usize) -> Result<Runtime, Fatal
 async fn run(
     mut config: Config,
     as_loaded: Config,
-    admin_secrets: AdminSecrets,
     resources: &Resources,
     sources: &Sources,
     nodes: &Handle,
@@ -164,9 +157,7 @@ async fn run(
     if let Some(probes) = &probes {
         probes.show_node(handle.clone(), config.clone(), resources.clone());
     }
-    if config.auth.names_administrator() {
-        tasks::spawn(service::accounts::seed(handle.clone(), admin_secrets, resources.clone()));
-    }
+    tasks::spawn(service::accounts::seed(handle.clone(), resources.clone()));
     if is_new && !config.cluster.automatic && config.cluster.id.is_empty() {
         let id = handle.cluster_id();
         tracing::info!("cluster ready; add this to the config file: cluster.id = \"{id}\"");

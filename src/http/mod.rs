@@ -62,7 +62,7 @@ pub async fn serve_apart(
     );
     acceptor.availability = handle.availability();
     let refresh_task = tasks::spawn(acceptor.members.clone().refresh_forever(handle.clone()));
-    let compare_task = tasks::spawn(service::accounts::compare_tokens_files(context.clone()));
+    let accounts_task = tasks::spawn(service::accounts::maintain(context.clone()));
     let settings_task = tasks::spawn(service::cluster_settings::compare_members(context.clone()));
     let publish_task = tasks::spawn(service::member_names::publish(context.clone()));
     let restore_task = tasks::spawn(service::events::record_restore(context.clone()));
@@ -71,7 +71,7 @@ pub async fn serve_apart(
         accept(listeners, &context.config, &resources.credentials, &acceptor, stopping, clients)
             .await;
     refresh_task.abort();
-    compare_task.abort();
+    accounts_task.abort();
     settings_task.abort();
     publish_task.abort();
     restore_task.abort();

@@ -112,7 +112,78 @@ pub struct UserList {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct TokenList {
     /// Sorted by name.
-    pub tokens: Vec<AccountInfo>,
+    pub tokens: Vec<TokenInfo>,
+}
+
+/// A token with its last use, without its secret.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TokenInfo {
+    /// Its name.
+    pub name: String,
+    /// Its roles.
+    pub roles: Vec<String>,
+    /// The owner of its leases. Empty: all callers may use them.
+    pub owner: String,
+    /// When it expires. `null`: never.
+    pub expires_at: Option<String>,
+    /// Whether its credential is a client certificate instead of a secret.
+    #[serde(default)]
+    pub certificate: bool,
+    /// The last use that a reachable member has seen since its start, even after the expiry.
+    pub last_used_at: Option<String>,
+    /// Until when secrets from before a rotation are valid. `null`: none is.
+    pub overlap_ends_at: Option<String>,
+}
+
+impl From<AccountInfo> for TokenInfo {
+    fn from(AccountInfo { name, roles, owner, expires_at, certificate }: AccountInfo) -> Self {
+        Self { name, roles, owner, expires_at, certificate, ..Self::default() }
+    }
+}
+
+impl From<TokenInfo> for AccountInfo {
+    fn from(TokenInfo { name, roles, owner, expires_at, certificate, .. }: TokenInfo) -> Self {
+        Self { name, roles, owner, expires_at, certificate }
+    }
+}
+
+/// How to rotate a token.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"overlap": "1h"})))]
+#[serde(deny_unknown_fields)]
+pub struct TokenRotation {
+    /// The time until the new secret expires. The default is the token's last `ttl`.
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
+    pub ttl: Option<DurationText>,
+    /// How long earlier secrets stay valid at most. The default is `24h`, and `0` revokes them.
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
+    pub overlap: Option<DurationText>,
+}
+
+/// A token's new secret. It is shown only once.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RotatedToken {
+    /// Send it as `Authorization: Bearer TOKEN`.
+    #[cfg_attr(feature = "schema", schema(value_type = String))]
+    pub token: Secret,
+    /// When it expires. `null`: never.
+    pub expires_at: Option<String>,
+    /// Until when the previous secret is valid. `null`: it no longer is.
+    pub overlap_ends_at: Option<String>,
+}
+
+/// A token's new lifetime.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(example = json!({"ttl": "720h"})))]
+#[serde(deny_unknown_fields)]
+pub struct TokenExtension {
+    /// The time from now until it expires. The default is the token's last `ttl`.
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
+    pub ttl: Option<DurationText>,
 }
 
 /// A user to create.

@@ -10,6 +10,7 @@ pub mod events;
 pub mod exported;
 pub mod headers;
 pub mod health;
+pub mod jwt;
 #[cfg(feature = "moment")]
 pub mod moment;
 pub mod quotas;

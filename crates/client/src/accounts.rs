@@ -1,4 +1,6 @@
-//! Users, roles and tokens. Listing them needs `operate`, and changing them needs all permissions.
+//! Users, roles, tokens and JWT login. Listings need `operate`, and changes need all permissions.
+
+use std::time::Duration;
 
 use reqwest::Method;
 
@@ -8,10 +10,15 @@ use super::path::escape;
 use super::transport::Client;
 pub use api::accounts::{
     AccountChange, AccountInfo, AuthStatus, IssuedCertificate, NewCertificate, NewToken, NewUser,
-    RoleChange, RoleInfo, Secret,
+    RoleChange, RoleInfo, RotatedToken, Secret, TokenInfo,
 };
-use api::accounts::{AuthSwitch, IssuedToken, Login, RoleList, RoleRights, TokenList, UserList};
+use api::accounts::{
+    AuthSwitch, IssuedToken, Login, RoleList, RoleRights, TokenExtension, TokenList, TokenRotation,
+    UserList,
+};
 use api::answers::CallerRight;
+pub use api::jwt::{BindingInfo, BindingSpec, IssuerInfo, IssuerSpec};
+use api::jwt::{BindingList, IssuerList};
 
 fn path(collection: &str, name: &str) -> String {
     format!("/v1/auth/{collection}/{}", escape(name.as_bytes(), false))
@@ -86,6 +93,11 @@ impl Client {
 
     /// Lists the replicated tokens.
     pub async fn tokens(&self) -> Result<Vec<AccountInfo>, Error> {
+        Ok(self.token_details().await?.into_iter().map(Into::into).collect())
+    }
+
+    /// Like [`Self::tokens`], with the last use of each.
+    pub async fn token_details(&self) -> Result<Vec<TokenInfo>, Error> {
         let call = Call::of_node(Method::GET, "/v1/auth/tokens", Kind::Read);
         self.json(call).await.map(|it: TokenList| it.tokens)
     }
@@ -98,6 +110,29 @@ impl Client {
     ) -> Result<AccountInfo, Error> {
         let call = Call::of_node(Method::PATCH, path("tokens", name), Kind::SendOnce);
         self.json(call.json(change)).await
+    }
+
+    /// Gives a token a new secret that expires after `ttl`, by default the token's last one. Earlier
+    /// secrets stay valid for at most `overlap`, by default a day.
+    pub async fn rotate_token(
+        &self,
+        name: &str,
+        ttl: Option<Duration>,
+        overlap: Option<Duration>,
+    ) -> Result<RotatedToken, Error> {
+        let call = Call::of_node(Method::POST, path("tokens", name) + "/rotate", Kind::SendOnce);
+        let rotation = TokenRotation { ttl: ttl.map(Into::into), overlap: overlap.map(Into::into) };
+        self.json(call.json(&rotation)).await
+    }
+
+    /// Lets a token expire `ttl` from now. The default is the token's last `ttl`.
+    pub async fn extend_token(
+        &self,
+        name: &str,
+        ttl: Option<Duration>,
+    ) -> Result<AccountInfo, Error> {
+        let call = Call::of_node(Method::POST, path("tokens", name) + "/extend", Kind::Repeatable);
+        self.json(call.json(&TokenExtension { ttl: ttl.map(Into::into) })).await
     }
 
     /// Revokes the token with this name.
@@ -125,6 +160,46 @@ impl Client {
     /// Deletes the user with this name.
     pub async fn delete_user(&self, name: &str) -> Result<(), Error> {
         let call = Call::of_node(Method::DELETE, path("users", name), Kind::SendOnce);
+        self.answer(call).await.map(drop)
+    }
+
+    /// Creates or replaces an issuer of JWTs, and makes the leader fetch its keys.
+    pub async fn set_issuer(&self, name: &str, issuer: &IssuerSpec) -> Result<IssuerInfo, Error> {
+        let call = Call::of_node(Method::PUT, path("issuers", name), Kind::Repeatable);
+        self.json(call.json(issuer)).await
+    }
+
+    /// Lists the JWT issuers.
+    pub async fn issuers(&self) -> Result<Vec<IssuerInfo>, Error> {
+        let call = Call::of_node(Method::GET, "/v1/auth/issuers", Kind::Read);
+        self.json(call).await.map(|it: IssuerList| it.issuers)
+    }
+
+    /// Deletes the issuer with this name.
+    pub async fn delete_issuer(&self, name: &str) -> Result<(), Error> {
+        let call = Call::of_node(Method::DELETE, path("issuers", name), Kind::SendOnce);
+        self.answer(call).await.map(drop)
+    }
+
+    /// Creates or replaces a binding, which gives roles to JWTs.
+    pub async fn set_binding(
+        &self,
+        name: &str,
+        binding: &BindingSpec,
+    ) -> Result<BindingInfo, Error> {
+        let call = Call::of_node(Method::PUT, path("bindings", name), Kind::Repeatable);
+        self.json(call.json(binding)).await
+    }
+
+    /// Lists the JWT bindings.
+    pub async fn bindings(&self) -> Result<Vec<BindingInfo>, Error> {
+        let call = Call::of_node(Method::GET, "/v1/auth/bindings", Kind::Read);
+        self.json(call).await.map(|it: BindingList| it.bindings)
+    }
+
+    /// Deletes the binding with this name.
+    pub async fn delete_binding(&self, name: &str) -> Result<(), Error> {
+        let call = Call::of_node(Method::DELETE, path("bindings", name), Kind::SendOnce);
         self.answer(call).await.map(drop)
     }
 }

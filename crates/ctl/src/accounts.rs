@@ -1,5 +1,7 @@
 //! The commands `role`, `token`, `user` and `auth` of `mmapctl`.
 
+mod jwt;
+
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read, stdin};
 use std::os::unix::ffi::OsStrExt;
@@ -7,19 +9,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use serde::Serialize;
 use serde_json::json;
 
 use super::endpoints::parse_time;
 use super::{Common, Failure, Output, certificates, show, whoami};
 use api::encoding::encode_key;
 use api::text::{password_warning, read_text};
+use api::units::{DURATION_FORMS, parse_duration};
 use client::CallerRight;
-use client::accounts::{
-    AccountChange, AccountInfo, NewToken, NewUser, RoleChange, RoleInfo, Secret,
-};
+use client::accounts::{AccountChange, NewToken, NewUser, RoleChange, RoleInfo, Secret, TokenInfo};
 
 /// The verbs that are limited to keys.
 const KEY_VERBS: [&str; 3] = ["read", "write", "lock"];
+const TOKEN_COLUMNS: [&str; 6] = ["TOKEN", "ROLES", "OWNER", "EXPIRES", "CREDENTIAL", "USED"];
 
 #[derive(Args, Debug)]
 pub struct Name {
@@ -32,11 +35,16 @@ pub struct Name {
 fn parse_name(name: &str) -> Result<String, &'static str> {
     match name.trim() {
         "" | "." | ".." => Err("expected a name"),
-        name if name.starts_with("mmapd_") && name.len() >= 70 => {
+        name if (name.starts_with("mmapd_") || name.starts_with("eyJ")) && name.len() >= 70 => {
             Err("give the token's name, not its secret")
         }
         name => Ok(name.to_owned()),
     }
+}
+
+/// Unlike [`parse_time`], this accepts 0.
+fn parse_overlap(text: &str) -> Result<Duration, String> {
+    parse_duration(text).ok_or_else(|| format!("expected {DURATION_FORMS}"))
 }
 
 /// Manage roles and their permissions.
@@ -179,6 +187,16 @@ pub struct Update {
     owner: Option<String>,
 }
 
+#[derive(Args, Debug)]
+pub struct Renewal {
+    /// The name.
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// The time from now until it expires, such as 720h [default: the token's last --ttl].
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    ttl: Option<Duration>,
+}
+
 /// Create, change and revoke tokens.
 #[derive(Subcommand, Debug)]
 pub enum Token {
@@ -197,9 +215,19 @@ pub enum Token {
     },
     /// Change a token's roles or owner.
     Update(Update),
+    /// Give a token a new secret and print it. The old one stays valid for an overlap.
+    Rotate {
+        #[command(flatten)]
+        renewal: Renewal,
+        /// How long the old secret stays valid at most; 0 revokes it now [default: 24h].
+        #[arg(long, value_name = "TIME", value_parser = parse_overlap)]
+        overlap: Option<Duration>,
+    },
+    /// Move a token's expiry, and keep its secret.
+    Extend(Renewal),
     /// Revoke a token, given by its name.
     Revoke(Name),
-    /// List the tokens, without those of the tokens file.
+    /// List the tokens and their last use, without those of the tokens file.
     #[command(visible_alias = "list")]
     Ls,
 }
@@ -228,9 +256,23 @@ impl Token {
                 client.revoke_token(&name).await?;
                 return show_removed(common, "revoked token", &name);
             }
-            Self::Ls => client.tokens().await.map_err(Failure::of_read)?,
+            Self::Rotate { renewal: Renewal { name, ttl }, overlap } => {
+                let rotated = client.rotate_token(&name, ttl, overlap).await?;
+                show::either(common.output, &rotated, || cell(&rotated.token.0))?;
+                let until = |end: String| format!("is valid until {}", cell(&end));
+                let new = rotated.expires_at.map_or("never expires".into(), until);
+                let old = rotated.overlap_ends_at.map_or("is no longer valid".into(), until);
+                show::aside(&format!("the new secret {new}; the old one {old}"));
+                return Ok(());
+            }
+            Self::Extend(Renewal { name, ttl }) => vec![client.extend_token(&name, ttl).await?],
+            Self::Ls => {
+                let tokens = client.token_details().await.map_err(Failure::of_read)?;
+                return show_accounts(common, &TOKEN_COLUMNS, tokens);
+            }
         };
-        show_accounts(common, &["TOKEN", "ROLES", "OWNER", "EXPIRES", "CREDENTIAL"], tokens)
+        // Only listings have the last use.
+        show_accounts(common, &TOKEN_COLUMNS[..5], tokens)
     }
 }
 
@@ -295,7 +337,7 @@ impl User {
     }
 }
 
-/// Show, enable or disable authentication.
+/// Manage authentication and JWT login.
 #[derive(Subcommand, Debug)]
 pub enum Auth {
     /// Show whether a node requires authentication, and the digest of its tokens file.
@@ -304,6 +346,12 @@ pub enum Auth {
     Enable,
     /// Give every client full access, unless a node's settings require authentication.
     Disable,
+    /// Manage the issuers whose JWTs are trusted.
+    #[command(subcommand)]
+    Issuer(jwt::Issuer),
+    /// Manage the bindings that give roles to JWTs.
+    #[command(subcommand)]
+    Binding(jwt::Binding),
 }
 
 impl Auth {
@@ -313,6 +361,8 @@ impl Auth {
             Self::Status => client.auth_status().await.map_err(Failure::of_read)?,
             Self::Enable => client.set_auth_enabled(true).await?,
             Self::Disable => client.set_auth_enabled(false).await?,
+            Self::Issuer(it) => return it.run(common, &client).await,
+            Self::Binding(it) => return it.run(common, &client).await,
         };
         show::either(common.output, &status, || {
             let state = match (status.required, status.enabled) {
@@ -367,21 +417,26 @@ fn show_removed(common: &Common, what: &str, name: &str) -> Result<(), Failure> 
     show::either(common.output, &json!({"name": name}), || format!("{what} {name:?}"))
 }
 
+/// A table cell with a user's text.
+fn cell(text: &str) -> String {
+    if text.is_empty() { "-".into() } else { show::text(text.as_bytes()) }
+}
+
+/// Prints the first columns of [`TOKEN_COLUMNS`], under the headings in `head`.
 fn show_accounts(
     common: &Common,
     head: &[&str],
-    accounts: Vec<AccountInfo>,
+    accounts: Vec<impl Into<TokenInfo> + Serialize>,
 ) -> Result<(), Failure> {
     if common.output == Output::Json {
         return accounts.iter().try_for_each(show::json);
     }
-    let cell =
-        |text: &String| if text.is_empty() { "-".into() } else { show::text(text.as_bytes()) };
-    let row = |it: AccountInfo| {
+    let row = |it: TokenInfo| {
         let expiry = it.expires_at.unwrap_or_default();
         let credential = if it.certificate { "certificate" } else { "secret" };
-        let cells = [it.name, it.roles.join(","), it.owner, expiry, credential.into()];
-        cells[..head.len()].iter().map(cell).collect()
+        let used = it.last_used_at.unwrap_or_default();
+        let cells = [it.name, it.roles.join(","), it.owner, expiry, credential.into(), used];
+        cells[..head.len()].iter().map(|text| cell(text)).collect()
     };
-    show::table(head, &accounts.into_iter().map(row).collect::<Vec<_>>())
+    show::table(head, &accounts.into_iter().map(Into::into).map(row).collect::<Vec<_>>())
 }

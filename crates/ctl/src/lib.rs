@@ -289,7 +289,7 @@ pub enum Command {
     /// Manage users, who log in with a password.
     #[command(subcommand)]
     User(accounts::User),
-    /// Show, enable or disable authentication.
+    /// Manage authentication and JWT login.
     #[command(subcommand)]
     Auth(accounts::Auth),
     /// List the cluster's members.

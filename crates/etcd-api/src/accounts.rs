@@ -316,6 +316,7 @@ impl From<AccountError> for Rejection {
             }
             AccountError::NoAdministrator
             | AccountError::KeyInUse(_)
+            | AccountError::Conflict(_)
             | AccountError::Invalid(_) => return Self(error.into()),
         };
         Self(Error::from(error).with_status(status))

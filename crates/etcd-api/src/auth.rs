@@ -5,7 +5,7 @@ use axum::http::{HeaderName, HeaderValue, header};
 
 use super::accounts::{Rejection, precondition};
 use super::call::{Call, Reply};
-use super::error::{AUTH_FAILED, AUTH_OFF, Error, Result};
+use super::error::{AUTH_FAILED, AUTH_OFF, Code, Error, Result};
 use credentials::auth::{Permission, ROOT, Verb};
 use etcd::messages as pb;
 use mmapd_http::request::policy::{Audience, Policy};
@@ -22,6 +22,10 @@ pub(super) async fn authenticate(
         match accounts::log_in(&call, &request.name, &request.password, call.local_timeout).await {
             Err(error @ ApiError::Unauthenticated) => {
                 return Err(Error::from(error).with_status(AUTH_FAILED));
+            }
+            // The client would retry after etcd's error for a token, and hide the failed check.
+            Err(error @ ApiError::InvalidJwt(_)) => {
+                return Err(Error::from(error).with_code(Code::InvalidArgument));
             }
             token => token?.ok_or(AUTH_OFF)?,
         };

@@ -199,13 +199,18 @@ impl Call {
 
     /// Runs open-ended work until the caller's credentials expire or this node becomes unavailable.
     pub(super) async fn while_served<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        tokio::select! {
+        let served = tokio::select! {
             biased;
             error = self.until_revoked(Vec::new()) => Err(error.into()),
             why = self.node().leaving() => Err(why.into()),
             () = self.leaderless(), if self.requires_leader => Err(ReadError::NoLeader.into()),
             done = work => done,
-        }
+        };
+        served.map_err(|error: Error| {
+            // etcd's clients resume a watch only after `Unavailable`.
+            let can_resume = *error.cause == ApiError::Unauthenticated && self.is_superseded();
+            if can_resume { error.with_code(Code::Unavailable) } else { error }
+        })
     }
 
     /// Polls instead of subscribing, because the status changes with each write.

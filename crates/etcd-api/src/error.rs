@@ -120,7 +120,7 @@ impl Status {
         use ApiError as E;
         let own = |code| Self::own(code, &error.detail());
         match error {
-            E::Unauthenticated => BAD_TOKEN,
+            E::Unauthenticated | E::InvalidJwt(_) => BAD_TOKEN,
             E::Forbidden(_) | E::FromPage(_) => DENIED,
             E::NoKey => KEY_NOT_FOUND,
             E::NoLease(_) => LEASE_NOT_FOUND,

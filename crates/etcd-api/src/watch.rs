@@ -224,6 +224,7 @@ impl Stream {
                 let compact_revision = compacted(gone).unwrap_or(0).cast_signed();
                 WatchResponse { compact_revision, ..self.cancel(id) }
             }
+            Next::Denied(error) if self.call.is_superseded() => return Err(error.into()),
             Next::Denied(error) => {
                 WatchResponse { cancel_reason: reason(error), ..self.cancel(id) }
             }

@@ -93,6 +93,8 @@ pub(crate) struct Budgets {
     catch_ups: Arc<Queue>,
     long_reads: Arc<LongReads>,
     passwords: Passwords,
+    /// The same queues for the signatures of JWTs, which should not wait for slow password hashes.
+    signatures: Passwords,
 }
 
 impl Budgets {
@@ -116,6 +118,7 @@ impl Budgets {
             catch_ups: Queue::new(HISTORY_READERS as u64, HISTORY_READERS as u64),
             long_reads: LongReads::new(),
             passwords: Passwords::new(),
+            signatures: Passwords::new(),
             memory,
         }
     }
@@ -316,6 +319,17 @@ pub(super) async fn verify_password<T: Send + 'static>(
     let address = Tenant::at(context.origin.address).id();
     within(context, timeout, context.budgets.passwords.verify(address, name, password, verify))
         .await
+}
+
+/// Runs `verify` on the one thread for signatures, at which client addresses take turns.
+pub(super) async fn verify_signature<T: Send + 'static>(
+    server: &RequestContext,
+    address: &Tenant,
+    verify: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let verified = server.budgets.signatures.hash(address.id(), verify);
+    let verified = tokio::time::timeout(server.config.limits.request_timeout, verified).await;
+    verified.map_err(|_| ApiError::Overloaded)?
 }
 
 /// Abandons queued work after `timeout`, when the client disconnects, or when this node stops serving clients.

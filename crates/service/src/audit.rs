@@ -9,7 +9,7 @@ use super::auth::required_by_txn;
 use super::context::RequestContext;
 use super::error::ApiError;
 use api::answers::Outcome;
-use credentials::auth::{Kind, NAME_MAX, Permission, Verb};
+use credentials::auth::{Caller, Kind, NAME_MAX, Permission, Verb};
 use state::{Applied, Command, KeyRange, Op, OpResult, Txn};
 use telemetry::logs::{Audit, Line};
 
@@ -296,6 +296,25 @@ pub(super) fn logged_in(
         why: error.map(|error| error.code().into()),
         ..audit_record.request.line.clone()
     });
+}
+
+/// Records a login with a JWT as the password, unless it could not be checked.
+pub(super) fn jwt_login(context: &RequestContext, verified: Result<&Caller, &ApiError>) {
+    let Some(audit_record) = &context.origin.audit_record else { return };
+    let line = Line { action: Some(LOGIN), ..audit_record.request.line.clone() };
+    match verified {
+        Ok(caller) => audit_record.audit.write(&Line {
+            object: Some(Kind::Binding.describe(caller.name())),
+            sub: caller.subject().map(Into::into),
+            allowed: true,
+            outcome: Some("done"),
+            ..line
+        }),
+        Err(ApiError::InvalidJwt(error)) => {
+            audit_record.audit.refuse(Line { why: Some(error.message().into()), ..line });
+        }
+        Err(_) => {}
+    }
 }
 
 /// The name that a failed login gave.

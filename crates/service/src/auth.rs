@@ -161,6 +161,7 @@ impl RequestContext {
                 if let Err(error) = check(&auth_store, &caller, &permissions) {
                     return error;
                 }
+                auth_store.record_use(&caller, wall_ms());
                 // The system clock may be changed meanwhile, so the sleep is short.
                 let end = auth_store.expiry_of(&caller);
                 let left = end.map(|end| end.saturating_sub(wall_ms()).max(1));
@@ -178,6 +179,11 @@ impl RequestContext {
                 }
             }
         }
+    }
+
+    /// See [`AuthStore::is_superseded`].
+    pub fn is_superseded(&self) -> bool {
+        self.access.current().is_superseded(&self.origin.caller, wall_ms())
     }
 
     /// The owner of what the caller creates: see [`Request::owner`].
@@ -225,6 +231,8 @@ pub fn check(
 pub(super) fn forbidden(caller: &Caller, verb: Verb, target: &str) -> ApiError {
     let kind = if matches!(caller, Caller::Account { is_user: true, .. }) {
         "user"
+    } else if matches!(caller, Caller::Jwt(_)) {
+        "binding"
     } else if caller.has_token() {
         "token"
     } else {

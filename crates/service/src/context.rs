@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
+use super::accounts::KeyFetches;
 use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
@@ -44,6 +45,7 @@ pub struct Shared {
     pub config: Config,
     pub access: SharedAuthStore,
     pub(super) logins: PendingLogins,
+    pub(super) key_fetches: KeyFetches,
     /// Another member's tokens file differs from this node's.
     pub(crate) tokens_differ: AtomicBool,
     pub(crate) origins: Origins,
@@ -85,10 +87,12 @@ impl RequestContext {
             origins,
             administrator_obstacle,
             admission_obstacle,
+            admin_secrets: _,
         } = resources;
         let shared = Shared {
             access,
             logins: PendingLogins::default(),
+            key_fetches: KeyFetches::new(),
             tokens_differ: AtomicBool::new(false),
             origins,
             administrator_obstacle,

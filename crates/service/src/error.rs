@@ -4,6 +4,7 @@
 
 use super::quota_error::Exceeded;
 use api::answers::Outcome;
+use credentials::auth::jwt::JwtError;
 use replica::node::{PeerError, ReadError, Unavailable, WriteError};
 use state::{Applied, DELETE_MAX, Gone, Stopped, WHOLE_MAX};
 use store::StoreError;
@@ -15,6 +16,8 @@ pub enum ApiError {
     BadRequest(String),
     /// The credentials are missing, unknown or expired.
     Unauthenticated,
+    /// A JWT has failed this check.
+    InvalidJwt(JwtError),
     /// The caller lacks a permission, which the text names.
     Forbidden(String),
     /// A browser sent the request for a page that may not do this, for the given reason.
@@ -152,7 +155,7 @@ impl ApiError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::BadRequest(_) => "bad-request",
-            Self::Unauthenticated => "unauthenticated",
+            Self::Unauthenticated | Self::InvalidJwt(_) => "unauthenticated",
             Self::Forbidden(_) | Self::FromPage(_) => "forbidden",
             Self::NotFound(_) | Self::NoRoute(_) | Self::NoKey | Self::NoLease(_) => "not-found",
             Self::MethodNotAllowed => "method-not-allowed",
@@ -213,6 +216,7 @@ impl ApiError {
             Self::NotAudited(why) => {
                 format!("this node rejects changes while it cannot write its audit log: {why}")
             }
+            Self::InvalidJwt(error) => error.message().into(),
             Self::Unauthenticated => {
                 "send a valid token that has not expired: Authorization: Bearer TOKEN".into()
             }
@@ -305,6 +309,7 @@ impl ApiError {
             Self::OverQuota(over) => over.retry_after.is_some(),
             Self::BadRequest(_)
             | Self::Unauthenticated
+            | Self::InvalidJwt(_)
             | Self::Forbidden(_)
             | Self::FromPage(_)
             | Self::NotFound(_)

@@ -2,9 +2,12 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tokio::sync::watch;
+
 use crate::admission::Memory;
 use crate::monitor::Monitor;
 use credentials::Credentials;
+use credentials::auth::AdminSecrets;
 use settings::Config;
 use settings::cluster::Origins;
 use telemetry::logs::{Audit, Switch};
@@ -22,6 +25,8 @@ pub struct Resources {
     pub memory: Arc<Memory>,
     /// Empty unless the settings were loaded from files.
     pub origins: Origins,
+    /// The secret files, as they were last read.
+    pub admin_secrets: watch::Sender<AdminSecrets>,
     /// Why the administrator from the secret files is not stored yet.
     pub administrator_obstacle: Obstacle,
     /// Why the cluster does not admit this node, with automatic membership.
@@ -39,6 +44,7 @@ impl Resources {
             health: Monitor::default(),
             memory: Memory::new(config),
             origins: Origins::new(),
+            admin_secrets: watch::Sender::default(),
             administrator_obstacle: Obstacle(Arc::new(Mutex::new(
                 config
                     .auth

@@ -7,10 +7,13 @@ use serde_json::Value;
 use super::Config;
 
 /// The settings that take effect on a reload.
-const RELOADED: [&str; 18] = [
+const RELOADED: [&str; 21] = [
     "log.level",
     "http.hosts",
     "auth.required",
+    "auth.optional",
+    "auth.admin_token",
+    "auth.root_password",
     "auth.open",
     "auth.tokens",
     "auth.peer_secret",

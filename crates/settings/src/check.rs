@@ -148,6 +148,12 @@ fn check_address(loaded: &Loaded) -> Result<(), ConfigError> {
     rule(loaded, auth.login_ttl.as_secs() >= 1, &["auth.login_ttl"], || {
         "must be at least 1s".into()
     })?;
+    let server = auth.kubernetes_url.trim_end_matches('/');
+    let is_server = server.starts_with("https://")
+        && [server, &format!("{server}:443")].iter().any(|url| url_problem(url).is_none());
+    rule(loaded, server.is_empty() || is_server, &["auth.kubernetes_url"], || {
+        "expected an https URL without a path, such as https://kubernetes.default.svc".into()
+    })?;
     check_guard(loaded, node.listen)?;
     let probes = loaded.config.http.probe_listen;
     rule(loaded, probes != Some(node.listen), &["http.probe_listen", "node.listen"], || {

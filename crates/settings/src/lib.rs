@@ -665,6 +665,12 @@ pub struct Auth {
     /// Require client authentication, even after the database is lost.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub required: bool,
+    /// Clear the cluster's [stored requirement](security.md#turn-authentication-off) once all
+    /// members have this.
+    ///
+    /// A node ignores it while its other settings require authentication.
+    #[serde(deserialize_with = "spelling::yes_or_no")]
+    pub optional: bool,
     /// How long an unused password login stays valid.
     #[serde(with = "units::duration")]
     pub login_ttl: Duration,
@@ -684,6 +690,12 @@ pub struct Auth {
     /// full access.
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub open: bool,
+    /// The Kubernetes API server, for [fetching its JWT keys](security.md#jwt-login).
+    ///
+    /// In a pod, this is `https://kubernetes.default.svc`.
+    pub kubernetes_url: String,
+    /// Directory with the `token` and `ca.crt` for that server.
+    pub kubernetes_credentials: PathBuf,
 }
 
 impl Auth {
@@ -704,12 +716,15 @@ impl Default for Auth {
     fn default() -> Self {
         Self {
             required: false,
+            optional: false,
             login_ttl: Duration::from_mins(5),
             tokens: PathBuf::new(),
             admin_token: PathBuf::new(),
             root_password: PathBuf::new(),
             peer_secret: PathBuf::new(),
             open: false,
+            kubernetes_url: String::new(),
+            kubernetes_credentials: "/var/run/secrets/kubernetes.io/serviceaccount".into(),
         }
     }
 }
@@ -910,7 +925,7 @@ impl Config {
 
     /// The settings that name a file or a folder, and what they say.
     #[must_use]
-    pub fn paths(&self) -> [(&'static str, &Path); 16] {
+    pub fn paths(&self) -> [(&'static str, &Path); 17] {
         let Self { storage, log, backup, auth, tls, clients, .. } = self;
         [
             ("storage.db", &storage.db),
@@ -923,6 +938,7 @@ impl Config {
             ("auth.admin_token", &auth.admin_token),
             ("auth.root_password", &auth.root_password),
             ("auth.peer_secret", &auth.peer_secret),
+            ("auth.kubernetes_credentials", &auth.kubernetes_credentials),
             ("tls.cert", &tls.cert),
             ("tls.key", &tls.key),
             ("tls.ca", &tls.ca),
@@ -932,7 +948,7 @@ impl Config {
         ]
     }
 
-    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 16] {
+    fn paths_mut(&mut self) -> [(&'static str, &mut PathBuf); 17] {
         let Self { storage, log, backup, auth, tls, clients, .. } = self;
         [
             ("storage.db", &mut storage.db),
@@ -945,6 +961,7 @@ impl Config {
             ("auth.admin_token", &mut auth.admin_token),
             ("auth.root_password", &mut auth.root_password),
             ("auth.peer_secret", &mut auth.peer_secret),
+            ("auth.kubernetes_credentials", &mut auth.kubernetes_credentials),
             ("tls.cert", &mut tls.cert),
             ("tls.key", &mut tls.key),
             ("tls.ca", &mut tls.ca),

@@ -287,8 +287,13 @@ fn read_admin_secrets(loaded: &Loaded) -> Result<AdminSecrets, ConfigError> {
 fn read_access(loaded: &Loaded) -> Result<AuthStore, ConfigError> {
     let auth @ Auth { tokens, peer_secret, .. } = &loaded.config.auth;
     let text = |key, path| read_string(loaded, key, path);
-    let mut directory =
-        if auth.is_required() { AuthStore::required() } else { AuthStore::default() };
+    let mut directory = if auth.is_required() {
+        AuthStore::required()
+    } else if auth.optional {
+        AuthStore::optional()
+    } else {
+        AuthStore::default()
+    };
     if !tokens.as_os_str().is_empty() {
         let key = "auth.tokens";
         directory = AuthStore::parse(&text(key, tokens)?)

@@ -119,6 +119,16 @@ pub fn restart_archive(db: &mut Db, settings: &[(String, String)]) -> Result<(),
     txn.commit().map(drop)
 }
 
+/// Removes one row of a table. Returns whether it existed.
+pub fn drop_row(db: &mut Db, table: Table, name: &str) -> Result<bool, StoreError> {
+    let request = Command::Batch(Vec::new()).into();
+    let revision = db.state().revision;
+    let mut txn = db.begin();
+    let mut state = State::new(&mut txn, revision, &request, &Limits::PRODUCTION)?;
+    let existed = state.drop_row(table, name.as_bytes())?.is_some();
+    txn.commit().map(|_| existed)
+}
+
 /// Stores [`View::ancestors`]. Call it after [`drop_archive`] or [`restart_archive`].
 pub fn record_ancestors(db: &mut Db, ancestors: &[Ancestor]) -> Result<(), StoreError> {
     if db.state().rules < rules::ARCHIVE_RECORD {

@@ -19,7 +19,7 @@
 //! | 5 | 0.2.0 | nested transactions, queries, comparisons of ranges and leases, writes that keep a part, compaction, young history, alarms |
 //! | 6 | 0.3.0 | an entry has a budget of steps; an ended lease releases its id and its locks at once; the numbers of `marks.rs`; renewals have a credit; the catalog; quotas; events of rarely written keys have no jumps |
 //! | 7 | 0.4.0 | a request names the owner of its leases separately from its access to other leases; a CA rotation replaces the members' keys; tokens with client certificates; cluster settings; the archive's record; backups without the history; lookups in the history cost no steps; requests, events and deferred deletions name their caller; removed node IDs are recorded; allowances for leases and locks; replies to forwarded commands report their steps; the store's compact layout; renewals have no credit |
-//! | 8 | 0.5.0 | cluster events, which entries carry and the catalog stores (`events.rs`) |
+//! | 8 | 0.5.0 | cluster events, which entries carry and the catalog stores (`events.rs`); the accounts store the requirement to authenticate, rotated secrets, JWT issuers and bindings |
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -85,6 +85,12 @@ pub const EXACT_RENEWALS: Rules = Rules(7);
 pub const MEMBER_FILE: Rules = Rules(7);
 /// The table [`crate::Table::Events`], and the events in log entries.
 pub const EVENTS: Rules = Rules(8);
+/// The accounts record that clients must authenticate, whatever a node's settings say.
+pub const STORED_REQUIREMENT: Rules = Rules(8);
+/// A token's previous secrets can stay valid. Older nodes would reject them.
+pub const TOKEN_ROTATION: Rules = Rules(8);
+/// The accounts have JWT issuers and bindings.
+pub const JWT_LOGIN: Rules = Rules(8);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::jwt::{Binding, Issuer};
 use super::password::PasswordHash;
 use super::secret::{is_secret, redacted};
 use super::token::{Hash, new_account_token};
-use super::{AppliedSecrets, Permission, Right, Verb, read_owner};
+use super::{AppliedSecrets, Permission, PreviousSecret, Right, Verb, read_owner};
 use crate::pki::ClientKey;
 use keyrange::KeyRange;
 
@@ -19,7 +20,7 @@ pub(super) const ADMIN: &str = "admin";
 pub const NAME_MAX: usize = 128;
 /// The most permissions of a role, and the most roles of a user or token.
 const LIST_MAX: usize = 256;
-/// The most users, roles and tokens together. Every node indexes all of them after each change.
+/// The most users, roles, tokens and bindings. Every node indexes all of them after each change.
 const RECORDS_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub enum Kind {
     User,
     Role,
     Token,
+    Issuer,
+    Binding,
 }
 
 impl Kind {
@@ -36,6 +39,8 @@ impl Kind {
             Self::User => "user",
             Self::Role => "role",
             Self::Token => "token",
+            Self::Issuer => "issuer",
+            Self::Binding => "binding",
         }
     }
 
@@ -67,6 +72,8 @@ pub enum AccountError {
     NoAdministrator,
     #[error("{0}")]
     Invalid(String),
+    #[error("{0}")]
+    Conflict(String),
 }
 
 /// A user or a token.
@@ -86,6 +93,12 @@ pub struct Account {
     pub is_certificate: bool,
     /// Milliseconds since 1970.
     pub expires_ms: Option<u64>,
+    /// The lifetime that a rotation renews. Releases before 0.5.0 neither record nor keep it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    /// Needs feature version 8, unless it is empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub previous: Vec<PreviousSecret>,
     /// Created through etcd's API, which cannot grant `lease` and `observe`: all its users have them.
     pub from_etcd: bool,
 }
@@ -157,6 +170,11 @@ fn scope(verb: Verb, range: &KeyRange) -> KeyRange {
 pub struct Accounts {
     /// Clients must authenticate, even on nodes whose settings do not require it.
     pub enabled: bool,
+    /// The same, but derived from the members' settings: see [`super::Requirement`]. A restore clears
+    /// it. Like issuers and bindings, it needs feature version 8.
+    pub required: bool,
+    pub issuers: BTreeMap<String, Issuer>,
+    pub bindings: BTreeMap<String, Binding>,
     pub roles: BTreeMap<String, Role>,
     pub users: BTreeMap<String, Account>,
     pub tokens: BTreeMap<String, Account>,
@@ -165,22 +183,35 @@ pub struct Accounts {
 }
 
 impl Accounts {
+    pub(super) fn contains(&self, kind: Kind, name: &str) -> bool {
+        match kind {
+            Kind::User => self.users.contains_key(name),
+            Kind::Role => self.roles.contains_key(name),
+            Kind::Token => self.tokens.contains_key(name),
+            Kind::Issuer => self.issuers.contains_key(name),
+            Kind::Binding => self.bindings.contains_key(name),
+        }
+    }
+
     /// Adds a record without permissions or credentials. A user or token owns its leases.
     pub fn add(&mut self, kind: Kind, name: &str) -> Result<(), AccountError> {
         check_name(kind, name)?;
-        let exists = if kind == Kind::Role {
-            self.roles.contains_key(name)
-        } else {
-            self.account(kind, name).is_ok()
+        // The history and the audit log name a binding's callers like those of an account.
+        let namespaces: &[Kind] = match kind {
+            Kind::Role | Kind::Issuer => &[kind],
+            Kind::User | Kind::Token => &[kind, Kind::Binding],
+            Kind::Binding => &[kind, Kind::User, Kind::Token],
         };
-        if exists {
-            return Err(AccountError::Exists(kind, name.into()));
+        if let Some(taken) = namespaces.iter().find(|kind| self.contains(**kind, name)) {
+            return Err(AccountError::Exists(*taken, name.into()));
         }
         let account = Account { owner: name.into(), ..Account::default() };
         match kind {
             Kind::Role => drop(self.roles.insert(name.into(), Role::default())),
             Kind::User => drop(self.users.insert(name.into(), account)),
             Kind::Token => drop(self.tokens.insert(name.into(), account)),
+            Kind::Issuer => drop(self.issuers.insert(name.into(), Issuer::default())),
+            Kind::Binding => drop(self.bindings.insert(name.into(), Binding::default())),
         }
         Ok(())
     }
@@ -232,7 +263,15 @@ impl Accounts {
                 for account in self.users.values_mut().chain(self.tokens.values_mut()) {
                     account.roles.remove(name);
                 }
+                for binding in self.bindings.values_mut() {
+                    binding.roles.remove(name);
+                }
             }),
+            Kind::Issuer => {
+                self.check_unbound(name)?;
+                self.issuers.remove(name).map(drop)
+            }
+            Kind::Binding => self.bindings.remove(name).map(drop),
         };
         removed.ok_or_else(|| AccountError::NotFound(kind, name.into()))
     }
@@ -241,7 +280,7 @@ impl Accounts {
         let found = match kind {
             Kind::User => self.users.get_mut(name),
             Kind::Token => self.tokens.get_mut(name),
-            Kind::Role => None,
+            Kind::Role | Kind::Issuer | Kind::Binding => None,
         };
         found.ok_or_else(|| AccountError::NotFound(kind, name.into()))
     }
@@ -284,8 +323,11 @@ impl Accounts {
 
     /// Checks the limits, and that all granted roles exist.
     pub fn validate(&self) -> Result<(), AccountError> {
-        if self.roles.len() + self.users.len() + self.tokens.len() > RECORDS_MAX {
-            let why = format!("too many users, roles and tokens: the limit is {RECORDS_MAX}");
+        if self.roles.len() + self.users.len() + self.tokens.len() + self.bindings.len()
+            > RECORDS_MAX
+        {
+            let why =
+                format!("too many users, roles, tokens and bindings: the limit is {RECORDS_MAX}");
             return Err(AccountError::Invalid(why));
         }
         let check_list = |kind: Kind, name: &str, count: usize, what: &str| {
@@ -300,9 +342,10 @@ impl Accounts {
         for (name, role) in &self.roles {
             check_list(Kind::Role, name, role.rights.len(), "permissions")?;
         }
-        let users = self.users.iter().map(|it| (Kind::User, it));
-        let tokens = self.tokens.iter().map(|it| (Kind::Token, it));
-        for (kind, (name, Account { roles, .. })) in users.chain(tokens) {
+        let users = self.users.iter().map(|(name, it)| (Kind::User, name, &it.roles));
+        let tokens = self.tokens.iter().map(|(name, it)| (Kind::Token, name, &it.roles));
+        let bindings = self.bindings.iter().map(|(name, it)| (Kind::Binding, name, &it.roles));
+        for (kind, name, roles) in users.chain(tokens).chain(bindings) {
             check_list(kind, name, roles.len(), "roles")?;
             if let Some(role) = roles.iter().find(|it| *it != ROOT && !self.roles.contains_key(*it))
             {

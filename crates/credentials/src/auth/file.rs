@@ -13,6 +13,7 @@ use toml::value::{Datetime, Offset};
 use api::text::Credential;
 
 use super::index::Principal;
+use super::last_use::LastUse;
 use super::secret::{is_secret, redacted, without_quotes};
 use super::token::Hash;
 use super::{Right, Role, Verb};
@@ -147,7 +148,16 @@ impl FileCredentials {
             }
             let expires_ms = expires_ms.transpose()?;
             let owner = read_owner(&token.owner).map_err(wrong)?;
-            tokens.push((hash, Principal { name: name.into(), rights, owner, expires_ms }));
+            tokens.push((
+                hash,
+                Principal {
+                    name: name.into(),
+                    rights,
+                    owner,
+                    expires_ms,
+                    last_use: LastUse::default(),
+                },
+            ));
         }
         let mut certificates: Vec<Principal> = Vec::new();
         for RawClient { name, roles, owner } in raw.certificates {
@@ -159,7 +169,13 @@ impl FileCredentials {
             }
             let rights = of(&who, &roles)?.into();
             let owner = read_owner(&owner).map_err(|why| AuthError(format!("{who}: {why}")))?;
-            certificates.push(Principal { name: name.into(), rights, owner, expires_ms: None });
+            certificates.push(Principal {
+                name: name.into(),
+                rights,
+                owner,
+                expires_ms: None,
+                last_use: LastUse::default(),
+            });
         }
         let anonymous = of("anonymous", &raw.anonymous)?;
         Ok(Self { tokens, certificates, anonymous, is_blank, warnings })

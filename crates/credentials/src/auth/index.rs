@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::file::FileCredentials;
+use super::jwt::Verifier;
+use super::last_use::LastUse;
 use super::{Account, Accounts, AuthStore, Caller, Hash, Right, Verb};
 
-/// A token, user or client certificate, with the permissions of its roles.
+/// A token, user, binding or client certificate, with the permissions of its roles.
 #[derive(Clone, Debug)]
 pub(super) struct Principal {
     pub(super) name: Arc<str>,
@@ -16,6 +18,7 @@ pub(super) struct Principal {
     pub(super) owner: Arc<str>,
     /// When it expires, in milliseconds since 1970.
     pub(super) expires_ms: Option<u64>,
+    pub(super) last_use: LastUse,
 }
 
 impl Principal {
@@ -43,6 +46,19 @@ pub(super) enum PrincipalId {
     AccountToken(Hash),
     /// A [`user_id`], which is not a credential.
     User(Hash),
+    /// A hash of what a JWT must match.
+    Binding(Hash),
+}
+
+impl PrincipalId {
+    pub(super) fn hash(&self) -> &Hash {
+        match self {
+            Self::FileToken(hash)
+            | Self::AccountToken(hash)
+            | Self::User(hash)
+            | Self::Binding(hash) => hash,
+        }
+    }
 }
 
 /// The time of a lookup can reveal only bits of a hash, never of a token.
@@ -50,10 +66,25 @@ pub(super) enum PrincipalId {
 pub(super) struct Index(BTreeMap<PrincipalId, Principal>);
 
 impl Index {
-    pub(super) fn new(file: Option<&FileCredentials>, accounts: &VersionedAccounts) -> Self {
+    /// Principals keep their last use from the `old` index.
+    pub(super) fn new(
+        file: Option<&FileCredentials>,
+        accounts: &VersionedAccounts,
+        old: &Self,
+    ) -> Self {
         let tokens = file.into_iter().flat_map(|file| &file.tokens);
         let tokens = tokens.map(|(hash, it)| (PrincipalId::FileToken(hash.clone()), it.clone()));
-        Self(tokens.chain(accounts.principals.iter().cloned()).collect())
+        let mut all: BTreeMap<_, _> = tokens.chain(accounts.principals.iter().cloned()).collect();
+        for (id, principal) in &mut all {
+            if let Some(known) = old.0.get(id) {
+                principal.last_use = known.last_use.clone();
+            }
+        }
+        Self(all)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&PrincipalId, &Principal)> {
+        self.0.iter()
     }
 }
 
@@ -63,6 +94,7 @@ pub(super) struct VersionedAccounts {
     version: u64,
     records: Accounts,
     principals: Vec<(PrincipalId, Principal)>,
+    pub(super) verifier: Verifier,
 }
 
 /// Changes with the password, which ends the user's logins.
@@ -84,6 +116,7 @@ impl VersionedAccounts {
                 rights: Arc::clone(rights),
                 owner: account.owner.as_str().into(),
                 expires_ms: account.expires_ms,
+                last_use: LastUse::default(),
             }
         };
         let mut principals = Vec::new();
@@ -91,11 +124,22 @@ impl VersionedAccounts {
             if let Some(hash) = &token.sha256 {
                 principals.push((PrincipalId::AccountToken(hash.clone()), resolve(name, token)));
             }
+            for previous in &token.previous {
+                let principal =
+                    Principal { expires_ms: Some(previous.expires_ms), ..resolve(name, token) };
+                principals.push((PrincipalId::AccountToken(previous.sha256.clone()), principal));
+            }
+        }
+        for (name, binding) in &records.bindings {
+            if let Some(issuer) = records.issuers.get(&binding.issuer) {
+                let id = PrincipalId::Binding(binding.id(name, issuer));
+                principals.push((id, resolve(name, &binding.account())));
+            }
         }
         for (name, user) in &records.users {
             principals.push((PrincipalId::User(user_id(name, user)), resolve(name, user)));
         }
-        Self { version, records, principals }
+        Self { version, verifier: Verifier::new(&records), records, principals }
     }
 }
 
@@ -142,14 +186,6 @@ impl AuthStore {
         &self.accounts.records
     }
 
-    /// The name and expiry of each token that has one, and whether it is in the tokens file.
-    pub fn expiring_tokens(&self) -> impl Iterator<Item = (&str, u64, bool)> {
-        let in_file = self.file().into_iter().flat_map(|file| &file.tokens);
-        let in_file = in_file.filter_map(|(_, it)| Some((&*it.name, it.expires_ms?, true)));
-        let stored = self.accounts().tokens.iter();
-        in_file.chain(stored.filter_map(|(name, it)| Some((&**name, it.expires_ms?, false))))
-    }
-
     /// The name of the rate quota that applies to the caller. Operators have none.
     #[must_use]
     pub fn rate_quota_name(&self, caller: &Caller) -> Option<&Arc<str>> {
@@ -176,7 +212,7 @@ impl AuthStore {
     /// Whether a change to the accounts can take a permission from the caller.
     #[must_use]
     pub fn depends_on_accounts(&self, caller: &Caller) -> bool {
-        matches!(caller, Caller::Account { .. })
+        matches!(caller, Caller::Account { .. } | Caller::Jwt(_))
             || matches!(caller, Caller::Anonymous) && !self.is_required()
     }
 
@@ -205,12 +241,14 @@ impl AuthStore {
 
     /// The caller with this id, unless it is unknown or expired.
     pub(super) fn caller(&self, id: PrincipalId, now_ms: u64) -> Option<Caller> {
-        let principal = self.index.0.get(&id).filter(|it| it.is_valid(now_ms))?;
-        let name = Arc::clone(&principal.name);
+        let principal = self.index.0.get(&id)?;
+        principal.last_use.record(now_ms);
+        let name = principal.is_valid(now_ms).then(|| Arc::clone(&principal.name))?;
         Some(match id {
             PrincipalId::FileToken(hash) => Caller::Token { name, hash },
             PrincipalId::AccountToken(id) => Caller::Account { name, id, is_user: false },
             PrincipalId::User(id) => Caller::Account { name, id, is_user: true },
+            PrincipalId::Binding(_) => return None,
         })
     }
 
@@ -221,7 +259,14 @@ impl AuthStore {
             Caller::Account { id, is_user: false, .. } => PrincipalId::AccountToken(id.clone()),
             Caller::Account { id, is_user: true, .. } => PrincipalId::User(id.clone()),
             Caller::Certificate { certificate, .. } => return self.client(certificate),
-            Caller::Anonymous | Caller::Peer(_) | Caller::CertifiedPeer(_) | Caller::OnPeerPort => {
+            Caller::Jwt(login) if self.accounts.verifier.has_key_of(login) => {
+                PrincipalId::Binding(login.binding.clone())
+            }
+            Caller::Jwt(_)
+            | Caller::Anonymous
+            | Caller::Peer(_)
+            | Caller::CertifiedPeer(_)
+            | Caller::OnPeerPort => {
                 return None;
             }
         };

@@ -5,8 +5,8 @@
 //! cannot be guessed. A token has roles, and a role grants verbs on ranges of keys. Everything else
 //! is denied.
 //!
-//! Beside the file, the cluster replicates [`Accounts`]: more tokens and roles, and users with
-//! passwords.
+//! Beside the file, the cluster replicates [`Accounts`]: more tokens and roles, users with
+//! passwords, and the issuers and bindings of [`jwt`].
 //!
 //! Nodes authenticate to each other with a *peer secret* that all of them know. The secret file has
 //! one secret on each line. The node sends the first one and accepts all of them, so a secret can
@@ -20,8 +20,12 @@ mod certificate;
 mod file;
 mod hosts;
 mod index;
+pub mod jwt;
+mod last_use;
 mod password;
 mod port;
+mod requirement;
+mod rotation;
 mod rows;
 mod secret;
 mod seeds;
@@ -35,8 +39,12 @@ pub use certificate::Certificate;
 pub use file::{AuthError, SECRET_MIN, read_name, read_owner, read_secrets};
 pub use hosts::is_same_host;
 use index::{Principal, PrincipalId};
-pub use password::PasswordHash;
+use jwt::JwtLogin;
+pub use last_use::{Expiring, ExpiringKind, LastUses};
+pub use password::{PASSWORD_MAX, PasswordHash};
 pub use port::Port;
+pub use requirement::Requirement;
+pub use rotation::PreviousSecret;
 pub use secret::{is_secret, without_quotes};
 pub use seeds::{AdminSecrets, AppliedSecrets, PendingSecrets};
 use store::PeerAuth;
@@ -204,6 +212,8 @@ pub enum Caller {
         id: Hash,
         is_user: bool,
     },
+    /// A client with a JWT that matches a binding.
+    Jwt(Arc<JwtLogin>),
     /// A client with a certificate.
     Certificate {
         /// The name in the certificate that has the roles.
@@ -227,8 +237,15 @@ impl Caller {
             Self::Token { name, .. }
             | Self::Account { name, .. }
             | Self::Certificate { name, .. } => name,
+            Self::Jwt(login) => &login.name,
             Self::Peer(_) | Self::CertifiedPeer(_) | Self::OnPeerPort => "peer",
         }
+    }
+
+    /// The claim `sub` of the caller's JWT.
+    #[must_use]
+    pub fn subject(&self) -> Option<&str> {
+        if let Self::Jwt(login) = self { login.subject.as_deref() } else { None }
     }
 
     /// The name for the history of keys. An anonymous caller has none.
@@ -241,7 +258,7 @@ impl Caller {
     /// Whether the request may have its credentials in a header.
     #[must_use]
     pub fn has_token(&self) -> bool {
-        matches!(self, Self::Token { .. } | Self::Account { .. } | Self::Peer(_))
+        matches!(self, Self::Token { .. } | Self::Account { .. } | Self::Jwt(_) | Self::Peer(_))
     }
 }
 
@@ -293,7 +310,7 @@ impl AuthStore {
         if self.secrets.iter().any(|secret| secret.equals(&hash)) {
             return Some(Caller::Peer(hash));
         }
-        self.account_of(&hash, now_ms)
+        self.account_of(&hash, now_ms).or_else(|| self.verified_jwt(&hash, now_ms))
     }
 
     fn certified(&self, certificate: &Arc<Certificate>, now_ms: u64) -> Caller {
@@ -329,10 +346,13 @@ impl AuthStore {
             Some(Rights::These(&principal.rights, ranges))
         };
         let rights = match caller {
-            Caller::Anonymous | Caller::Account { .. } if !self.is_enabled() => Some(Rights::All),
+            Caller::Anonymous | Caller::Account { .. } | Caller::Jwt(_) if !self.is_enabled() => {
+                Some(Rights::All)
+            }
             Caller::Anonymous => Some(Rights::These(self.anonymous(), Ranges::Separate)),
             Caller::Token { .. } | Caller::Certificate { .. } => listed(Ranges::Separate),
             Caller::Account { .. } => listed(Ranges::Combined),
+            Caller::Jwt(login) => listed(Ranges::Combined).filter(|_| now_ms < login.expires_ms),
             // A node can put any command into the log anyway.
             Caller::Peer(hash) => self.secrets.contains(hash).then_some(Rights::OfNode),
             Caller::OnPeerPort => self.trusts_peer_port().then_some(Rights::OfNode),
@@ -374,7 +394,20 @@ impl AuthStore {
     /// When the credentials of `caller` expire, in milliseconds since 1970. `None`: never.
     #[must_use]
     pub fn expiry_of(&self, caller: &Caller) -> Option<u64> {
-        self.principal(caller).filter(|_| self.is_enabled())?.expires_ms
+        let principal = self.principal(caller).filter(|_| self.is_enabled())?;
+        if let Caller::Jwt(login) = caller { Some(login.expires_ms) } else { principal.expires_ms }
+    }
+
+    /// Whether the caller's JWT or rotated secret has expired. Such a client is expected to resume
+    /// its watches and its places in queues with a newer credential.
+    #[must_use]
+    pub fn is_superseded(&self, caller: &Caller, now_ms: u64) -> bool {
+        let has_successor = if let Caller::Account { name, id, is_user: false } = caller {
+            self.accounts().tokens.get(&**name).is_some_and(|it| it.sha256.as_ref() != Some(id))
+        } else {
+            matches!(caller, Caller::Jwt(_))
+        };
+        has_successor && self.expiry_of(caller).is_some_and(|end| end <= now_ms)
     }
 
     /// Whether `caller` has one of `verbs` on at least one key. If not, its request can be rejected

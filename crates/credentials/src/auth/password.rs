@@ -10,7 +10,7 @@ use super::{AccountError, Hash};
 /// etcd's default.
 const COST: u32 = 10;
 /// bcrypt ignores further bytes.
-const PASSWORD_MAX: usize = 72;
+pub const PASSWORD_MAX: usize = 72;
 
 /// A salted bcrypt hash.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]

@@ -1,5 +1,5 @@
-//! The stored form of the accounts: rows named `user/NAME`, `role/NAME`, `token/NAME`, `enabled` and
-//! `seeds`, each with a JSON value.
+//! The stored form of the accounts: rows named `user/NAME`, `role/NAME`, `token/NAME`, `issuer/NAME`,
+//! `binding/NAME`, `enabled`, `required` and `seeds`, each with a JSON value.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,9 @@ use super::{Accounts, AppliedSecrets, Hash, Right, Verb};
 use keyrange::KeyRange;
 
 impl Accounts {
+    /// The row that exists while [`Self::required`] is set.
+    pub const REQUIRED_ROW: &str = "required";
+
     /// `None` if a row is invalid.
     #[must_use]
     pub fn decode<B: AsRef<[u8]>>(rows: &BTreeMap<B, B>) -> Option<Self> {
@@ -26,6 +29,13 @@ impl Accounts {
                     drop(all.tokens.insert(name.into(), from_slice(row).ok()?))
                 }
                 None if name == "enabled" => all.enabled = from_slice(row).ok()?,
+                Some(("issuer", name)) => {
+                    drop(all.issuers.insert(name.into(), from_slice(row).ok()?))
+                }
+                Some(("binding", name)) => {
+                    drop(all.bindings.insert(name.into(), from_slice(row).ok()?))
+                }
+                None if name == Self::REQUIRED_ROW => all.required = from_slice(row).ok()?,
                 None if name == "seeds" => all.seeds = from_slice(row).ok()?,
                 _ => return None,
             }
@@ -38,10 +48,14 @@ impl Accounts {
         let users = self.users.iter().map(|(name, it)| row(format!("user/{name}"), it));
         let roles = self.roles.iter().map(|(name, it)| row(format!("role/{name}"), it));
         let tokens = self.tokens.iter().map(|(name, it)| row(format!("token/{name}"), it));
+        let issuers = self.issuers.iter().map(|(name, it)| row(format!("issuer/{name}"), it));
+        let bindings = self.bindings.iter().map(|(name, it)| row(format!("binding/{name}"), it));
+        let required = self.required.then(|| row(Self::REQUIRED_ROW.into(), &true));
         let enabled = self.enabled.then(|| row("enabled".into(), &true));
         let seeds =
             (self.seeds != AppliedSecrets::default()).then(|| row("seeds".into(), &self.seeds));
-        users.chain(roles).chain(tokens).chain(enabled).chain(seeds).collect()
+        let records = users.chain(roles).chain(tokens).chain(issuers).chain(bindings);
+        records.chain(required).chain(enabled).chain(seeds).collect()
     }
 }
 

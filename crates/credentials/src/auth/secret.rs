@@ -1,5 +1,6 @@
 //! Keeps keys, secrets and tokens out of messages and logs, also where people put them by mistake.
 
+use super::jwt::is_jwt;
 use super::token::MARK;
 
 /// The digits of a token after [`MARK`].
@@ -14,6 +15,7 @@ pub fn is_secret(text: &str) -> bool {
     let digits = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count();
     let has_token = text.split(MARK).skip(1).any(|rest| digits(rest) >= DIGITS);
     has_token
+        || is_jwt(text.trim())
         || api::enrollment::JoinToken::occurs_in(text)
         || text.contains("-----BEGIN")
         || text.lines().nth(1).is_some()

@@ -23,6 +23,14 @@ pub struct AppliedSecrets {
     passwords: Vec<PasswordHash>,
 }
 
+impl AppliedSecrets {
+    /// Whether a file has supplied a token, which may have any form.
+    #[must_use]
+    pub fn has_token(&self) -> bool {
+        !self.tokens.is_empty()
+    }
+}
+
 /// How a node's secret files compare with the [`AppliedSecrets`].
 #[derive(Clone, Debug, Default)]
 pub struct PendingSecrets {
@@ -60,6 +68,11 @@ impl fmt::Debug for AdminSecrets {
 }
 
 impl AdminSecrets {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.token.is_none() && self.password.is_none()
+    }
+
     pub fn read_token(&mut self, text: &str) -> Result<(), String> {
         let values = api::text::credentials(text).map(|line| line.value);
         let secrets = check_secrets(values).map_err(|error| error.to_string())?;

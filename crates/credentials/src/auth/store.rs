@@ -10,7 +10,7 @@ use super::certificate::Nodes;
 use super::file::{AuthError, FileCredentials};
 use super::hosts::Hosts;
 use super::index::{Index, Logins, VersionedAccounts};
-use super::{Accounts, Hash, Right};
+use super::{Accounts, Hash, Requirement, Right};
 
 /// All known tokens, roles and secrets.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +35,8 @@ pub struct AuthStore {
 pub(super) enum ClientAuth {
     /// Clients have full access until authentication is enabled in the accounts.
     #[default]
+    Unspecified,
+    /// `auth.optional`: the same, and the cluster should clear its stored requirement.
     Optional,
     /// `auth.required`: every client needs an account.
     Required,
@@ -93,6 +95,12 @@ impl AuthStore {
         Self { clients: ClientAuth::Required, ..Self::default() }
     }
 
+    /// Creates the store of a node with `auth.optional`.
+    #[must_use]
+    pub fn optional() -> Self {
+        Self { clients: ClientAuth::Optional, ..Self::default() }
+    }
+
     /// Sets the secrets that nodes share.
     #[must_use]
     pub fn with_secrets(mut self, secrets: Vec<String>) -> Self {
@@ -115,13 +123,13 @@ impl AuthStore {
     }
 
     fn reindex(&mut self) {
-        self.index = Arc::new(Index::new(self.file(), &self.accounts));
+        self.index = Arc::new(Index::new(self.file(), &self.accounts, &self.index));
     }
 
     pub(super) fn file(&self) -> Option<&FileCredentials> {
         match &self.clients {
             ClientAuth::File(file) => Some(file),
-            ClientAuth::Optional | ClientAuth::Required => None,
+            ClientAuth::Unspecified | ClientAuth::Optional | ClientAuth::Required => None,
         }
     }
 
@@ -133,13 +141,13 @@ impl AuthStore {
     /// Whether authentication is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.is_required() || self.accounts().enabled
+        self.is_required() || self.accounts().enabled || self.accounts().required
     }
 
     /// Whether this node's settings enable authentication, whatever the accounts say.
     #[must_use]
     pub fn is_required(&self) -> bool {
-        !matches!(self.clients, ClientAuth::Optional)
+        self.requirement() == Requirement::Required
     }
 
     /// Whether all members can authenticate, as they must once clients do.
@@ -236,6 +244,7 @@ impl SharedAuthStore {
         self.modify(|store| {
             next.accounts = Arc::clone(&store.accounts);
             next.logins = Arc::clone(&store.logins);
+            next.index = Arc::clone(&store.index);
             next.reindex();
             *store = next;
         });

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::auth::jwt::JwtLogin;
 use crate::auth::{AuthStore, Caller, Hash, Permission};
 use crate::pki::{PublicKey, Roster};
 
@@ -15,6 +16,11 @@ pub enum Creator {
     Token(Hash),
     /// A user, by an ID that changes with the password.
     User(Hash),
+    /// A JWT, by its binding and signing key. The join token may outlast the JWT, which is short-lived.
+    Jwt {
+        binding: Hash,
+        key: Hash,
+    },
     /// An entry of the tokens file. The file of the node that redeems the join token decides.
     FileToken(Hash),
     PeerSecret(Hash),
@@ -31,6 +37,9 @@ impl Creator {
             Caller::Account { id, is_user: false, .. } => Self::Token(id.clone()),
             Caller::Account { id, is_user: true, .. } => Self::User(id.clone()),
             Caller::Token { hash, .. } => Self::FileToken(hash.clone()),
+            Caller::Jwt(login) => {
+                Self::Jwt { binding: login.binding.clone(), key: login.key.clone() }
+            }
             Caller::Peer(hash) => Self::PeerSecret(hash.clone()),
             Caller::CertifiedPeer(certificate) => {
                 certificate.key().cloned().map_or(Self::Anonymous, Self::Member)
@@ -46,6 +55,13 @@ impl Creator {
             Self::Token(id) => Caller::Account { name, id, is_user: false },
             Self::User(id) => Caller::Account { name, id, is_user: true },
             Self::FileToken(hash) => Caller::Token { name, hash },
+            Self::Jwt { binding, key } => Caller::Jwt(Arc::new(JwtLogin {
+                name,
+                subject: None,
+                binding,
+                key,
+                expires_ms: u64::MAX,
+            })),
             Self::PeerSecret(hash) => Caller::Peer(hash),
             Self::Member(key) => return roster.id_of(&key).is_some(),
             Self::Anonymous => Caller::Anonymous,

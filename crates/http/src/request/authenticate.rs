@@ -7,8 +7,9 @@ use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 
-use super::policy::Policy;
+use super::policy::{Audience, Policy};
 use crate::connection::Arrival;
+use credentials::auth::jwt::{JwtError, is_jwt};
 use credentials::auth::{
     AuthStore, Bearer, Caller, Hash, Port, bearer_token, is_account_token, is_same_host,
 };
@@ -146,8 +147,17 @@ pub(crate) fn caller(
     };
     let caller = identify(access, request);
     let has_unknown_token = !caller.as_ref().is_ok_and(Caller::has_token)
-        && account_token(request).is_some()
-        && !policy.is_probe();
+        && token(request).is_some_and(|token| needs_lookup(server, access, policy, token));
+    if has_unknown_token && let Some(LookedUp::Jwt(verified)) = request.extensions().get() {
+        match verified {
+            Ok(caller) => return Ok(caller.clone()),
+            Err(error) if access.is_enabled() => {
+                audit(error.message());
+                return Err((*error).into());
+            }
+            Err(_) => {}
+        }
+    }
     let has_unknown_certificate = matches!(caller, Ok(Caller::Anonymous))
         && has_token_certificate(request)
         && !policy.is_public();
@@ -188,13 +198,28 @@ fn warn_of_ignored_certificate(access: &AuthStore, request: &Request) {
     }
 }
 
-/// Marks a request for which this node has caught up.
-#[derive(Clone, Copy)]
-struct LookedUp;
+/// Marks a request that has passed [`look_up`].
+#[derive(Clone)]
+enum LookedUp {
+    Accounts,
+    /// The cache may lose the result at any time.
+    Jwt(Result<Caller, JwtError>),
+}
 
-fn account_token(request: &Request) -> Option<&str> {
-    bearer_token(text(request.headers().get(header::AUTHORIZATION)?))
-        .filter(|it| is_account_token(it))
+/// The bearer token, unless the request has several credentials.
+fn token(request: &Request) -> Option<&str> {
+    let mut given = request.headers().get_all(header::AUTHORIZATION).iter();
+    bearer_token(text(given.next()?)).filter(|_| given.next().is_none())
+}
+
+/// Whether a token that the node does not recognize may turn out to be valid.
+fn needs_lookup(server: &RequestContext, access: &AuthStore, policy: &Policy, token: &str) -> bool {
+    // A lookup needs a quorum, which depends on the requests of peers.
+    if policy.is_probe() || (policy.audience == Audience::Peers && !is_account_token(token)) {
+        return false;
+    }
+    (is_jwt(token) && (access.is_enabled() || !access.accounts().issuers.is_empty()))
+        || accounts::may_lack_token(server, access, token, policy.audience == Audience::Clients)
 }
 
 /// Whether the client has presented the certificate of a token, which may be unknown.
@@ -204,17 +229,29 @@ pub(crate) fn has_token_certificate(request: &Request) -> bool {
     certificate.is_some_and(|it| it.is_for_token())
 }
 
-/// Catches up with the cluster, for a token that this node does not know or for its first accounts.
+/// Verifies a JWT. Otherwise catches up with the cluster, for a token that this node does not know or
+/// for its first accounts.
 pub(crate) async fn look_up(
     server: &RequestContext,
     request: &mut Request,
 ) -> Result<(), ApiError> {
     let address = Arrival::address(request.extensions()).map(|it| it.ip());
-    let tenant = admission::Tenant::of(&server.access.current(), &Caller::Anonymous, address);
-    let _permit = admission::admit(server, &tenant, admission::Class::Control)?;
-    let token = Hash::of(account_token(request).unwrap_or_default().as_bytes());
-    request.extensions_mut().insert(LookedUp);
-    accounts::look_up(server, &token).await
+    let token = token(request).unwrap_or_default();
+    let mut looked_up = LookedUp::Accounts;
+    if is_jwt(token) {
+        looked_up = LookedUp::Jwt(match accounts::authenticate_jwt(server, address, token).await {
+            Err(ApiError::InvalidJwt(error)) => Err(error),
+            verified => Ok(verified?),
+        });
+    }
+    // With a malformed JWT, the caller is anonymous if authentication turns out to be disabled.
+    if !is_jwt(token) || server.lacks_accounts_for(&server.access.current(), &Caller::Anonymous) {
+        let tenant = admission::Tenant::at(address);
+        let _permit = admission::admit(server, &tenant, admission::Class::Control)?;
+        accounts::look_up(server, &Hash::of(token.as_bytes())).await?;
+    }
+    request.extensions_mut().insert(looked_up);
+    Ok(())
 }
 
 /// Identifies the caller by its credentials, or else by the certificate of its connection.
@@ -249,7 +286,6 @@ pub(crate) fn is_own_host(context: &RequestContext, host: &str) -> bool {
 mod tests {
     use axum::body::Body;
 
-    use super::super::policy::Audience;
     use super::super::problem::ToProblem;
     use super::*;
 

@@ -31,6 +31,7 @@ use replica::node::{RELAYED, wall_ms};
 use service::admission::{Class, TenantId, limit_reached};
 use service::audit::{AuditRecord, AuditedRequest, Ending};
 use service::{ApiError, Origin, Replay, RequestContext, admission, auth};
+use telemetry::logs::Line;
 use telemetry::metrics;
 use telemetry::metrics::HttpSeries;
 
@@ -270,7 +271,10 @@ impl Exchange {
         }
         let is_peer = || auth::check(access, caller, &[Permission::all(Verb::Peer)]).is_ok();
         let request = AuditedRequest {
-            line: self.log.line(caller.name(), remote),
+            line: Line {
+                sub: caller.subject().map(Into::into),
+                ..self.log.line(caller.name(), remote)
+            },
             path: request.uri().path().to_owned(),
             is_read_only: matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS),
             is_relayed: request.headers().contains_key(RELAYED) && is_peer(),

@@ -32,7 +32,9 @@ impl ToProblem for ApiError {
     fn status(&self) -> (StatusCode, &'static str) {
         match self {
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "Bad request"),
-            Self::Unauthenticated => (StatusCode::UNAUTHORIZED, "Not authenticated"),
+            Self::Unauthenticated | Self::InvalidJwt(_) => {
+                (StatusCode::UNAUTHORIZED, "Not authenticated")
+            }
             Self::Forbidden(_) | Self::FromPage(_) => (StatusCode::FORBIDDEN, "Forbidden"),
             Self::NotFound(_) | Self::NoRoute(_) | Self::NoKey | Self::NoLease(_) => {
                 (StatusCode::NOT_FOUND, "Not found")
@@ -135,6 +137,7 @@ fn numbers(error: &ApiError) -> (Option<u64>, Option<u64>) {
         ApiError::TooManyHeaders { limit } => (Some(*limit), None),
         ApiError::BadRequest(_)
         | ApiError::Unauthenticated
+        | ApiError::InvalidJwt(_)
         | ApiError::Forbidden(_)
         | ApiError::FromPage(_)
         | ApiError::NotFound(_)
@@ -174,7 +177,7 @@ fn numbers(error: &ApiError) -> (Option<u64>, Option<u64>) {
 
 /// The header that RFC 9110 (11.6.1, 15.5.17) and RFC 5789 (3.1) require for this rejection.
 fn own_header(error: &ApiError) -> Option<(HeaderName, HeaderValue)> {
-    if matches!(error, ApiError::Unauthenticated) {
+    if matches!(error, ApiError::Unauthenticated | ApiError::InvalidJwt(_)) {
         let scheme = HeaderValue::from_static("Bearer realm=\"mmapd\"");
         return Some((header::WWW_AUTHENTICATE, scheme));
     }

@@ -64,8 +64,14 @@ impl WaitingState {
         let is_own = |host: &str| authenticate::is_host_of(&self.advertise, host);
         let audience = if verb == Verb::Peer { Audience::Peers } else { Audience::Clients };
         authenticate::validate(request, &Policy::of(audience).on_peer_port(), &access, is_own)?;
-        let caller =
-            authenticate::identify(&access, request).map_err(|()| ApiError::Unauthenticated)?;
+        let caller = authenticate::identify(&access, request).map_err(|()| {
+            if verb == Verb::Peer || !access.is_empty() {
+                return ApiError::Unauthenticated;
+            }
+            let why =
+                "this node has no accounts yet; use the peer secret or a member's certificate";
+            ApiError::NoCluster(why.into())
+        })?;
         auth::check(&access, &caller, &[Permission::all(verb)])
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audit::Grants;
 use crate::auth::describe;
+use credentials::auth::jwt::{Binding, Issuer};
 use credentials::auth::{Account, Accounts, Kind, Right, Role, Verb};
 
 /// The difference in the one record that a change is about. Roles are compared first, because
@@ -13,6 +14,8 @@ pub(super) fn between(before: &Accounts, after: &Accounts) -> Grants {
     compare(&before.roles, &after.roles, permissions)
         .or_else(|| compare(&before.users, &after.users, roles))
         .or_else(|| compare(&before.tokens, &after.tokens, roles))
+        .or_else(|| compare(&before.bindings, &after.bindings, roles_and_claims))
+        .or_else(|| compare(&before.issuers, &after.issuers, trust))
         .unwrap_or_default()
 }
 
@@ -42,4 +45,15 @@ fn permissions(role: &Role) -> BTreeSet<String> {
 
 fn roles(account: &Account) -> BTreeSet<String> {
     account.roles.iter().map(|role| Kind::Role.describe(role)).collect()
+}
+
+fn roles_and_claims(binding: &Binding) -> BTreeSet<String> {
+    let roles = binding.roles.iter().map(|role| Kind::Role.describe(role));
+    let claims = binding.claims.iter().map(|(pointer, value)| format!("claim {pointer}={value:?}"));
+    roles.chain(claims).chain([Kind::Issuer.describe(&binding.issuer)]).collect()
+}
+
+fn trust(Issuer { iss, audience, source, .. }: &Issuer) -> BTreeSet<String> {
+    let keys = source.as_ref().map_or("fixed", |it| it.url.as_deref().unwrap_or("discovery"));
+    [format!("iss {iss:?}"), format!("audience {audience:?}"), format!("keys {keys:?}")].into()
 }

@@ -10,12 +10,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
+use super::authenticate_jwt;
 use crate::audit::{self, ClaimedUser};
 use crate::catalog::{self, Rows};
 use crate::{ApiError, RequestContext, admission};
+use credentials::auth::jwt::is_jwt;
 use credentials::auth::{
-    AccountError, AuthStore, Caller, Hash, Kind, PasswordHash, Permission, Verb, is_account_token,
-    is_secret, new_account_token,
+    AccountError, AuthStore, Caller, Hash, Kind, PASSWORD_MAX, PasswordHash, Permission,
+    SECRET_MIN, Verb, is_account_token, is_secret, new_account_token,
 };
 use replica::node::{Consistency, wall_ms};
 use state::{Table, View};
@@ -31,8 +33,8 @@ struct Login {
     expires_ms: u64,
 }
 
-/// Returns the token, or `None` if authentication is disabled. A token is a valid password for any
-/// name, and is returned unchanged.
+/// Returns the token, or `None` if authentication is disabled. A token or JWT is a valid password
+/// for any name, and is returned unchanged.
 ///
 /// `timeout` is the client's deadline, or `limits.max_timeout` if it gave none. A login may wait that
 /// long for other logins, but a node without a quorum fails after `limits.request_timeout`.
@@ -45,10 +47,15 @@ pub async fn log_in(
     context.allow(&[Permission::all(Verb::Probe)])?;
     let deadline = Instant::now() + timeout;
     let token = password.trim();
-    if token_name(&context.access.current(), token).is_none() {
+    let is_jwt = token.len() > PASSWORD_MAX && is_jwt(token);
+    let is_seeding = context.administrator_obstacle.get().is_some();
+    // A JWT with a known key needs no quorum.
+    let is_local = is_jwt && context.access.current().is_enabled();
+    if !is_local && token_name(&context.access.current(), token).is_none() {
         // Without accounts, a node needs no quorum to respond.
         let needs_quorum = is_account_token(token)
             || context.access.current().accounts_version() > 0
+            || (context.access.current().is_enabled() && !context.handle.is_initialized())
             || context.lacks_accounts_for(&context.access.current(), &Caller::Anonymous);
         if needs_quorum || context.handle.status().leader.is_some() {
             catch_up(context, timeout.min(context.config.limits.request_timeout)).await?;
@@ -64,7 +71,15 @@ pub async fn log_in(
     }
     // A waiting login must not keep this version of the accounts in memory.
     drop(access);
-    let user = verify(context, name, password, left(deadline)).await?;
+    if is_jwt {
+        let caller = authenticate_jwt(context, context.origin.address, token).await;
+        audit::jwt_login(context, caller.as_ref());
+        return caller.map(|_| Some(token.into()));
+    }
+    let user = match verify(context, name, password, left(deadline)).await {
+        Err(ApiError::Unauthenticated) if is_seeding => Err(ApiError::ACCOUNTS_BEHIND),
+        verified => verified,
+    }?;
     let issued = issue(context, user, deadline).await;
     audit::logged_in(context, Kind::User, name, issued.as_ref().err());
     issued.map(Some)
@@ -181,12 +196,35 @@ fn prune(rows: &mut Rows, now_ms: u64, limit: usize) {
     }
 }
 
+/// Whether a token that this node does not know may be valid nevertheless. `needs_accounts`: a node
+/// that has not received the cluster's state cannot serve the request anyway.
+pub fn may_lack_token(
+    context: &RequestContext,
+    access: &AuthStore,
+    token: &str,
+    needs_accounts: bool,
+) -> bool {
+    let may_be_from_file = || {
+        if !access.is_enabled() {
+            return needs_accounts && context.lacks_accounts_for(access, &Caller::Anonymous);
+        }
+        access.accounts().seeds.has_token()
+            || !context.handle.is_initialized()
+            || context.administrator_obstacle.get().is_some()
+    };
+    is_account_token(token) || (token.len() >= SECRET_MIN && may_be_from_file())
+}
+
 /// Makes this node know a token that another node may just have issued. If the node still does not
 /// know it afterwards, the token is invalid.
 pub async fn look_up(context: &RequestContext, token: &Hash) -> Result<(), ApiError> {
+    let is_seeding = context.administrator_obstacle.get().is_some();
     let local = context.handle.local_view().ok().filter(|_| context.handle.is_initialized());
     if !local.map_or(Ok(false), |view| adopt(context, &view, token))? {
         adopt(context, &catch_up(context, context.config.limits.request_timeout).await?, token)?;
+    }
+    if is_seeding && context.access.current().account_of(token, wall_ms()).is_none() {
+        return Err(ApiError::ACCOUNTS_BEHIND);
     }
     Ok(())
 }
@@ -202,7 +240,10 @@ fn adopt(context: &RequestContext, view: &View, token: &Hash) -> Result<bool, Ap
     Ok(access.account_of(token, now_ms).is_some())
 }
 
-async fn catch_up(context: &RequestContext, timeout: Duration) -> Result<View, ApiError> {
+pub(super) async fn catch_up(
+    context: &RequestContext,
+    timeout: Duration,
+) -> Result<View, ApiError> {
     let view = context.handle.view(Consistency::Linearizable, timeout).await;
     view.map_err(|_| ApiError::ACCOUNTS_BEHIND)
 }

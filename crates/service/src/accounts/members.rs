@@ -1,13 +1,17 @@
-//! Compares this node's accounts and tokens file with those of the other members.
+//! What the other members know: their accounts, tokens files, settings, and the last uses of tokens.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
+use super::FetchReport;
 use crate::RequestContext;
-use crate::peer_requests::{AuthStatusRequest, ask_others};
+use crate::peer_requests::{AuthStatusRequest, PeerRequest, ask_others};
 use api::accounts::AuthStatus;
+use credentials::auth::{LastUses, Requirement};
 
 /// How long a change waits for the other members to apply it.
 const SPREAD_WAIT: Duration = Duration::from_millis(300);
@@ -25,6 +29,60 @@ pub fn status(context: &RequestContext) -> AuthStatus {
         version: access.accounts_version(),
         tokens_file: access.file_digest().map(|it| it.to_string()[..DIGEST_DIGITS].to_owned()),
     }
+}
+
+/// What a member has only in its settings and memory.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct MemberAuth {
+    node: u64,
+    cluster_id: String,
+    pub(super) requirement: Requirement,
+    #[serde(flatten)]
+    activity: AuthActivity,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct AuthActivity {
+    pub last_uses: LastUses,
+    /// By issuer name.
+    pub fetches: BTreeMap<String, FetchReport>,
+}
+
+pub fn member_auth(context: &RequestContext) -> MemberAuth {
+    let access = context.access.current();
+    MemberAuth {
+        node: context.handle.id(),
+        cluster_id: context.handle.status().cluster_id.clone(),
+        requirement: access.requirement(),
+        activity: AuthActivity {
+            last_uses: access.last_uses(),
+            fetches: context.key_fetches.reports(),
+        },
+    }
+}
+
+pub(super) struct MemberAuthRequest;
+
+impl PeerRequest for MemberAuthRequest {
+    type Response = MemberAuth;
+
+    fn path(&self) -> String {
+        "/v1/raft/auth".into()
+    }
+
+    fn is_from(response: &MemberAuth, id: u64, cluster_id: &str) -> bool {
+        response.node == id && response.cluster_id == cluster_id
+    }
+}
+
+/// The activity on all members that respond.
+pub async fn activity(context: &RequestContext) -> AuthActivity {
+    let mut all = member_auth(context).activity;
+    for MemberAuth { activity, .. } in ask_others(context, MemberAuthRequest).await.responses {
+        all.last_uses.merge(activity.last_uses);
+        all.fetches.extend(activity.fetches);
+    }
+    all
 }
 
 /// Leaves out members that are unreachable or run an older release.
@@ -46,14 +104,14 @@ pub(super) async fn wait_for_others(context: &RequestContext) {
 
 /// Maintains the alarm `tokens-differ`, periodically and after each reload. Only nodes with a tokens
 /// file raise it.
-pub async fn compare_tokens_files(context: RequestContext) {
+pub(super) async fn compare_tokens_files(context: &RequestContext) {
     let mut reloads = context.access.changes();
     loop {
         drop(timeout(COMPARE_INTERVAL, reloads.changed()).await);
-        let (own, mut members) = (status(&context).tokens_file, Vec::new());
+        let (own, mut members) = (status(context).tokens_file, Vec::new());
         if own.is_some() {
             members.extend(
-                others(&context).await.iter().filter(|it| it.tokens_file != own).map(|it| it.node),
+                others(context).await.iter().filter(|it| it.tokens_file != own).map(|it| it.node),
             );
         }
         let differ = !members.is_empty();

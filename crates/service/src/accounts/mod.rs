@@ -1,15 +1,22 @@
-//! Reads and changes the replicated users, roles and tokens.
+//! Reads and changes the replicated users, roles, tokens, issuers and bindings.
 
 mod grants;
+mod issuer_keys;
+mod jwks;
+mod jwt;
 mod logins;
 mod members;
+mod requirement;
 mod seeds;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use logins::{log_in, look_up};
-pub use members::{compare_tokens_files, status};
+pub(crate) use issuer_keys::KeyFetches;
+pub use issuer_keys::{FetchReport, FetchRequest, FetchResponse, fetch_for_peer};
+pub use jwt::authenticate_jwt;
+pub use logins::{log_in, look_up, may_lack_token};
+pub use members::{AuthActivity, MemberAuth, activity, member_auth, status};
 pub use seeds::seed;
 
 use super::catalog::{self, Rows};
@@ -19,6 +26,7 @@ use super::reads::{ReadOptions, Reader};
 use super::writes::wait_for_rules;
 use super::{admission, audit, enrollment};
 use credentials::auth::{AccountError, Accounts, AuthStore, PasswordHash, Permission, Verb};
+use raft::types::Rules;
 use replica::node::{Consistency, Handle, wall_ms};
 use state::{Table, rules};
 
@@ -59,11 +67,16 @@ impl<'a> Administration<'a> {
         Ok(Some(admission::hash_password(self.context, self.timeout, hash).await??))
     }
 
+    /// Waits for the feature version that a change needs.
+    pub async fn wait_for(&self, rules: Rules) -> Result<(), ApiError> {
+        wait_for_rules(&self.context.handle, rules, self.timeout).await
+    }
+
     /// Checks that all nodes accept the certificates of tokens, and returns the CA certificates that
     /// their holders should trust.
     pub async fn prepare_certificate(&self) -> Result<String, ApiError> {
         let records = enrollment::read(self.context, &Reader::without_permissions()).await?;
-        wait_for_rules(&self.context.handle, rules::TOKEN_CERTIFICATES, self.timeout).await?;
+        self.wait_for(rules::TOKEN_CERTIFICATES).await?;
         Ok(records.roster.trusted())
     }
 
@@ -139,7 +152,8 @@ impl<'a> Administration<'a> {
                 || by_certificate
                     && accounts.users.values().any(|it| it.roles.contains(credentials::auth::ROOT))
         };
-        let is_only_way_in = (after.enabled || access.is_required()) && access.is_empty();
+        let is_only_way_in =
+            (after.enabled || after.required || access.is_required()) && access.is_empty();
         if is_only_way_in && !has_administrator(after) && (enables || has_administrator(before)) {
             return Err(AccountError::NoAdministrator.into());
         }
@@ -149,10 +163,12 @@ impl<'a> Administration<'a> {
     pub async fn disable(&self) -> Result<(), ApiError> {
         self.change("disable", "authentication".into(), |accounts| {
             if self.context.access.current().is_required() {
-                let why = "cannot disable authentication: auth.required or auth.tokens is set on this node";
+                let why = "cannot disable authentication: this node has auth.required, auth.tokens, \
+                           auth.admin_token or auth.root_password; remove them from all members first";
                 return Err(ApiError::Unprocessable(why.into()));
             }
             accounts.enabled = false;
+            accounts.required = false;
             Ok(())
         }).await
     }
@@ -160,13 +176,43 @@ impl<'a> Administration<'a> {
 
 /// Creates or replaces the token `admin` of a new cluster, and returns its secret.
 pub async fn create_administrator(handle: &Handle, timeout: Duration) -> Result<String, ApiError> {
-    catalog::update(handle, Table::Accounts, timeout, |rows| {
-        let mut accounts = decode(rows)?;
-        let secret = accounts.add_administrator()?;
-        *rows = accounts.encode();
-        Ok(secret)
+    update(handle, timeout, |accounts| {
+        require_if_supported(handle, accounts);
+        Ok(accounts.add_administrator()?)
     })
     .await
+}
+
+/// Stores the requirement to authenticate together with the first administrator.
+fn require_if_supported(handle: &Handle, accounts: &mut Accounts) {
+    accounts.required |= handle.stale_view().rules() >= rules::STORED_REQUIREMENT;
+}
+
+/// Runs the background work of authentication. It never returns.
+pub async fn maintain(context: RequestContext) {
+    tokio::join!(
+        members::compare_tokens_files(&context),
+        requirement::maintain(&context),
+        issuer_keys::maintain(&context),
+    );
+}
+
+/// Commits a change that the node makes on its own behalf. `change` may run more than once.
+async fn update<T>(
+    handle: &Handle,
+    timeout: Duration,
+    mut change: impl FnMut(&mut Accounts) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let updated = catalog::update(handle, Table::Accounts, timeout, |rows| {
+        let mut accounts = decode(rows)?;
+        let result = change(&mut accounts)?;
+        *rows = accounts.encode();
+        Ok(result)
+    });
+    let result = updated.await?;
+    // A view brings this node's accounts up to date.
+    handle.local_view()?;
+    Ok(result)
 }
 
 fn decode(rows: &Rows) -> Result<Accounts, ApiError> {
@@ -178,7 +224,7 @@ impl From<AccountError> for ApiError {
         use AccountError as E;
         let variant = match error {
             E::NotFound(..) | E::RoleNotGranted(_) | E::PermissionNotGranted => Self::NotFound,
-            E::Exists(..) | E::KeyInUse(_) => Self::Conflict,
+            E::Exists(..) | E::KeyInUse(_) | E::Conflict(_) => Self::Conflict,
             E::EmptyName(_) | E::Invalid(_) => Self::BadRequest,
             E::NoAdministrator => Self::Unprocessable,
         };

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use super::decode;
-use crate::catalog;
+use super::{decode, require_if_supported, update};
 use crate::error::ApiError;
 use crate::resources::Resources;
-use credentials::auth::AdminSecrets;
+use credentials::auth::{AdminSecrets, AppliedSecrets};
 use replica::node::{Consistency, Handle};
 use replica::tasks;
 use state::{Table, View, rules};
@@ -17,15 +16,31 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const NEEDS_UPGRADE: &str = "auth.admin_token and auth.root_password need feature version 7; \
                              upgrade all members, without cluster.hold_upgrade";
 
+/// Applies the secret files at startup and after each reload. The node is not ready until those
+/// from its startup work on it.
+pub async fn seed(handle: Handle, resources: Resources) {
+    let mut reloads = resources.admin_secrets.subscribe();
+    loop {
+        let secrets = reloads.borrow_and_update().clone();
+        if !secrets.is_empty() {
+            tokio::select! {
+                () = apply_with_retries(&handle, &secrets, &resources) => {}
+                _ = reloads.changed() => continue,
+            }
+        }
+        resources.administrator_obstacle.set(None);
+        drop(reloads.changed().await);
+    }
+}
+
 /// Applies the secrets that the cluster has not applied yet, and retries until there is a quorum.
-/// Until they work on this node, it is not ready.
-pub async fn seed(handle: Handle, secrets: AdminSecrets, resources: Resources) {
+async fn apply_with_retries(handle: &Handle, secrets: &AdminSecrets, resources: &Resources) {
     let obstacle = &resources.administrator_obstacle;
     let has_seeds = |view: &View| view.rules() >= rules::ACCOUNT_SEEDS;
     let mut logged = String::new();
     loop {
-        let why = match apply(&handle, &secrets).await {
-            Ok(true) => return obstacle.set(None),
+        let why = match apply(handle, secrets).await {
+            Ok(true) => return,
             Ok(false) => {
                 // A cluster that has other credentials must be able to finish its rolling upgrade.
                 let access = resources.credentials.access.current();
@@ -68,21 +83,20 @@ async fn apply(handle: &Handle, secrets: &AdminSecrets) -> Result<bool, ApiError
         });
         let pending = hashed.await.map_err(|_| ApiError::shutting_down())??;
         if !pending.new.is_empty() {
-            let is_stored = catalog::update(handle, Table::Accounts, TIMEOUT, |rows| {
-                let mut accounts = decode(rows)?;
+            let is_stored = update(handle, TIMEOUT, |accounts| {
                 // Another node may have been faster.
                 let is_first = accounts.seeds == applied;
                 if is_first {
+                    if applied == AppliedSecrets::default() {
+                        require_if_supported(handle, accounts);
+                    }
                     accounts.apply_seeds(&pending);
-                    *rows = accounts.encode();
                 }
                 Ok(is_first)
             });
             if !is_stored.await? {
                 continue;
             }
-            // A view brings this node's accounts up to date.
-            handle.local_view()?;
         }
         for setting in &pending.new {
             telemetry::log!(INFO, %setting, "stored an administrator's secret from its file");

@@ -6,19 +6,21 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::checks::{self, Facts, ListedNode, Report, StoredFacts, Token};
+use super::checks::{self, Facts, FailedFetch, ListedNode, Report, StoredFacts, Token};
 use super::observe::{millis, observations};
+use crate::accounts::{self, AuthActivity};
 use crate::peer_requests::{
     ClusterRequest, Failure, ObservationsRequest, StatusRequest, ask_within,
 };
 use crate::{ApiError, RequestContext, cluster, member_names};
 use api::answers::{ClusterBody, Role};
 use api::health::Health;
-use credentials::auth::{Permission, Verb};
+use credentials::auth::{Expiring, LastUses, Permission, Verb};
 use replica::node::bootstrap::recovery_hint;
 use replica::node::{NodeId, wall_ms};
 use settings::cluster::{decode, is_usable};
 use state::Table;
+use telemetry::metrics;
 
 /// How long a member has to respond.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -29,7 +31,12 @@ const PROBES: usize = 4;
 /// Runs all checks. The caller must have `observe`.
 pub async fn report(context: &RequestContext) -> Health {
     let began = Instant::now();
-    let health = checks::judge(&facts(context).await);
+    let facts = facts(context).await;
+    if let Ok(stored) = &facts.stored {
+        let expiring = stored.tokens.iter().filter(|it| it.needs_alert(facts.now_ms)).count();
+        metrics::install().expiring_tokens.set(metrics::lossy(expiring as u64));
+    }
+    let health = checks::judge(&facts);
     context.health.record(began, &health);
     health
 }
@@ -38,8 +45,12 @@ async fn facts(context: &RequestContext) -> Facts {
     let local = cluster::local(context);
     let others = local.members.iter().map(|it| it.id).filter(|id| *id != local.node);
     let others = join_all(others.map(|id| async move { (id, ask_member(context, id).await) }));
-    let (observed, others, listed) =
-        tokio::join!(observations(context), others, listed_nodes(context, &local));
+    let (observed, others, listed, activity) = tokio::join!(
+        observations(context),
+        others,
+        listed_nodes(context, &local),
+        auth_activity(context)
+    );
     let own = Report {
         status: cluster::own_status(context),
         cluster: Some(local.clone()),
@@ -60,9 +71,18 @@ async fn facts(context: &RequestContext) -> Facts {
             }
         }
     }
-    let stored = stored_facts(context).map_err(|error| error.detail());
+    let stored = stored_facts(context, activity).map_err(|error| error.detail());
     let recovery_hint = recovery_hint(&context.handle, &context.config);
     Facts { local, reports, failures, listed, recovery_hint, stored, now_ms: wall_ms() }
+}
+
+/// Asks the members only if a check needs their response.
+async fn auth_activity(context: &RequestContext) -> AuthActivity {
+    let access = context.access.current();
+    let soon_ms = wall_ms() + checks::TOKEN_WARNING_MS;
+    let is_needed = !access.accounts().issuers.is_empty()
+        || access.expiring_tokens(&LastUses::default()).any(|it| it.expires_ms <= soon_ms);
+    if is_needed { accounts::activity(context).await } else { AuthActivity::default() }
 }
 
 async fn listed_nodes(context: &RequestContext, local: &ClusterBody) -> Vec<ListedNode> {
@@ -137,7 +157,7 @@ async fn round_trip(context: &RequestContext, id: u64, first: Duration) -> Durat
 }
 
 /// The local state may be outdated, but then the checks of the members report that.
-fn stored_facts(context: &RequestContext) -> Result<StoredFacts, ApiError> {
+fn stored_facts(context: &RequestContext, activity: AuthActivity) -> Result<StoredFacts, ApiError> {
     if !context.handle.is_initialized() {
         return Err(ApiError::Rebuilding);
     }
@@ -148,11 +168,17 @@ fn stored_facts(context: &RequestContext) -> Result<StoredFacts, ApiError> {
     let access = context.access.current();
     // Listing tokens needs this permission.
     let may_name = context.has(&Permission::all(Verb::Operate));
-    let token = |(name, expires_ms, is_in_file): (&str, u64, bool)| Token {
+    let token = |Expiring { name, kind, expires_ms, used_ms }: Expiring| Token {
         name: may_name.then(|| name.to_owned()),
+        kind,
         expires_ms,
-        is_in_file,
+        used_ms,
     };
+    let failed_fetches = activity.fetches.into_iter().filter_map(|(issuer, report)| {
+        let stored = access.accounts().issuers.get(&issuer).filter(|it| it.source.is_some())?;
+        let has_keys = !stored.keys.is_empty();
+        Some(FailedFetch { issuer, error: report.error?, at_ms: report.at_ms, has_keys })
+    });
     let needs_account =
         access.is_enabled() && access.is_empty() && !access.allows_certificate_login();
     let soon_ms = wall_ms() + checks::TOKEN_WARNING_MS;
@@ -168,7 +194,8 @@ fn stored_facts(context: &RequestContext) -> Result<StoredFacts, ApiError> {
         history_age: storage.history_age,
         quotas: view.quotas()?,
         open_incidents: view.open_incidents(wall_ms())?,
-        tokens: access.expiring_tokens().map(token).collect(),
+        tokens: access.expiring_tokens(&activity.last_uses).map(token).collect(),
+        failed_fetches: failed_fetches.collect(),
         is_locked_out_soon,
     })
 }

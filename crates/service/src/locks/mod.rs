@@ -134,7 +134,8 @@ async fn wait_in_queue(
         }
         Err(wait_error) => wait_error,
     };
-    let stays = queued.is_claimed() && !matches!(wait_error, WaitError::Revoked(_));
+    let is_revoked = matches!(wait_error, WaitError::Revoked(_)) && !context.is_superseded();
+    let stays = queued.is_claimed() && !is_revoked;
     let why = match wait_error {
         WaitError::Unreadable(error) | WaitError::Revoked(error) => error,
         WaitError::Draining => ApiError::shutting_down(),

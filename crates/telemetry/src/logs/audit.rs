@@ -34,6 +34,9 @@ pub struct Line {
     pub request_id: String,
     pub trace_id: String,
     pub caller: String,
+    /// The subject of the caller's JWT.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sub: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote: Option<SocketAddr>,
     pub method: String,

@@ -147,6 +147,7 @@ pub struct Metrics {
     pub watch: WatchMetrics,
     pub config_reloads: ReloadMetrics,
     pub certificate_end: Gauge,
+    pub expiring_tokens: Gauge,
     pub refused_connections: Counter,
     pub evicted_connections: Counter,
     pub client_memory: Gauge,
@@ -369,6 +370,10 @@ impl Metrics {
             certificate_end: gauge(
                 "mmapd_certificate_end_time_seconds",
                 "Expiry of the node's certificate as Unix time; 0 without TLS",
+            ),
+            expiring_tokens: gauge(
+                "mmapd_expiring_tokens",
+                "Tokens in use that expire within 7 days, or have expired",
             ),
             refused_connections: counter(
                 "mmapd_http_refused_connections_total",

@@ -22,6 +22,7 @@
 -}}
 {{- if eq .Values.etcd.service "open" -}}
   {{- $_ := set $own "auth.open" true -}}
+  {{- $_ := set $own "auth.optional" true -}}
 {{- else -}}
   {{- $_ := set $own "auth.required" true -}}
   {{- $_ := set $own "auth.admin_token" "/etc/mmapd/auth/token" -}}

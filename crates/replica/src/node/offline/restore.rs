@@ -24,15 +24,17 @@ use crate::node::clock::wall_ms;
 use crate::node::options::{cluster_settings, db_options, lock, open_options};
 use crate::node::random::{draw_cluster, random_u64};
 use crate::node::restore_note::RestoreNote;
+use credentials::auth::Accounts;
 use engine::bootstrap::{InitialMember, Source};
 use engine::data_dir::{Beginning, DataDir, DraftKind, checkpoint};
 use engine::node_ids;
 use raft::types::{Index, LogId, Membership, NodeId, Rules, Term};
 use settings::Config;
-use state::View;
 use state::backup::{
-    Ancestor, WITHOUT_HISTORY, drop_archive, drop_history, record_ancestors, restart_archive,
+    Ancestor, WITHOUT_HISTORY, drop_archive, drop_history, drop_row, record_ancestors,
+    restart_archive,
 };
+use state::{Table, View};
 use store::disk::LinuxDisk;
 use store::{
     Db, DbOptions, Disk, Identity, LogOptions, PairHeader, PairReceiver, Receiver, StoreError,
@@ -55,6 +57,8 @@ pub struct Restored {
     pub members: usize,
     /// Whether the backup had a stored `backup.url`, which the new cluster does not have.
     pub dropped_backup_url: bool,
+    /// Set if the original cluster required authentication, and this node will not.
+    pub access_warning: Option<&'static str>,
     /// The feature version of the restored data.
     pub rules: Rules,
     /// The directory to which a recovery has moved the old database.
@@ -268,6 +272,10 @@ fn complete(
             (false, [(config.node.id, config.node.advertise.clone())].into())
         }
     };
+    let access_warning = match purpose {
+        Purpose::Restore => drop_requirement(&mut db, config)?,
+        Purpose::Recovery => None,
+    };
     if draft.source != 0 {
         record_ancestors(&mut db, &ancestors)?;
     }
@@ -298,10 +306,27 @@ fn complete(
         cluster: beginning.identity.cluster,
         members: members.len(),
         dropped_backup_url,
+        access_warning,
         rules,
         quarantine: None,
     };
     Ok((restored, bootstrap_state(config, &reached, &beginning, draft.archive.clone())))
+}
+
+/// Removes the requirement to authenticate, so that a backup stays readable without the original's
+/// files. All nodes must restore the same state, so only the warning depends on `config`.
+fn drop_requirement(db: &mut Db, config: &Config) -> Result<Option<&'static str>, StoreError> {
+    const WARNING: &str = "the original cluster required authentication, but this node's settings \
+                           do not, so every client has full access; set auth.required to prevent that";
+    if !drop_row(db, Table::Accounts, Accounts::REQUIRED_ROW)? || config.auth.is_required() {
+        return Ok(None);
+    }
+    let rows = View::new(db.published().snapshot()).catalog(Table::Accounts)?.rows;
+    if Accounts::decode(&rows).is_none_or(|accounts| accounts.enabled) {
+        return Ok(None);
+    }
+    telemetry::log!(WARN, "{WARNING}");
+    Ok(Some(WARNING))
 }
 
 /// The command or setting that the restore's event names.

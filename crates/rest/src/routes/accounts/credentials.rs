@@ -10,14 +10,14 @@ use crate::routes::keys::envelope::format_time;
 use crate::routes::write::ttl_ms;
 use api::accounts::{
     AccountChange, AccountInfo, IssuedCertificate, IssuedToken, NewCertificate, NewToken, NewUser,
-    Secret, TokenList, UserList,
+    Secret, TokenInfo, TokenList, UserList,
 };
 use credentials::auth::{Account, AccountError, Kind};
 use credentials::pki::ClientKey;
 use mmapd_http::request::parameters::Waiting;
 use mmapd_http::request::problem::HttpError;
 use replica::node::wall_ms;
-use service::{ApiError, RequestContext};
+use service::{ApiError, RequestContext, accounts};
 
 pub(super) fn routes() -> Vec<Declared> {
     vec![
@@ -48,12 +48,12 @@ async fn create_token(
     request: Request,
 ) -> Result<(StatusCode, Json<IssuedToken>), HttpError> {
     let (admin, NewToken { name, roles, owner, ttl }) = read_change(&context, request).await?;
-    let expires_ms = expiry(ttl.as_deref())?;
+    let ttl_ms = ttl.as_deref().map(ttl_ms).transpose()?;
     admin
         .change("create", describe(Kind::Token, &name, &roles, &[]), |accounts| {
             let token = Secret(accounts.add_token(&name)?);
             let account = accounts.account(Kind::Token, &name)?;
-            account.expires_ms = expires_ms;
+            account.set_lifetime(ttl_ms, wall_ms());
             assign(account, &roles, owner.as_deref())?;
             Ok((StatusCode::CREATED, Json(IssuedToken { token })))
         })
@@ -87,7 +87,7 @@ async fn create_certificate(
                 .into(),
         )
     })?;
-    let expires_ms = expiry(ttl.as_deref())?;
+    let expires_ms = ttl.as_deref().map(ttl_ms).transpose()?.map(|ttl_ms| wall_ms() + ttl_ms);
     let ca = admin.prepare_certificate().await?;
     let object = describe(Kind::Token, &name, &roles, &[]) + ", with a certificate";
     let certificate = admin
@@ -99,11 +99,6 @@ async fn create_certificate(
         })
         .await?;
     Ok((StatusCode::CREATED, Json(IssuedCertificate { certificate, ca })))
-}
-
-/// When a token that is created now expires, in milliseconds since 1970.
-fn expiry(ttl: Option<&str>) -> Result<Option<u64>, ApiError> {
-    Ok(ttl.map(ttl_ms).transpose()?.map(|ttl| wall_ms() + ttl))
 }
 
 /// List the tokens
@@ -119,9 +114,14 @@ async fn list_tokens(
     request: Request,
 ) -> Result<Json<TokenList>, HttpError> {
     let access = read_all(&context, request).await?;
-    Ok(Json(TokenList {
-        tokens: access.accounts().tokens.iter().map(|(name, it)| info(name, it)).collect(),
-    }))
+    let last_uses = accounts::activity(&context).await.last_uses;
+    let tokens = access.accounts().tokens.iter().map(|(name, token)| {
+        let mut listed = TokenInfo::from(info(name, token));
+        listed.last_used_at = last_uses.of_token(token).and_then(format_time);
+        listed.overlap_ends_at = token.overlap_end(wall_ms()).and_then(format_time);
+        listed
+    });
+    Ok(Json(TokenList { tokens: tokens.collect() }))
 }
 
 /// Change a token
@@ -248,7 +248,7 @@ async fn change(
     let (admin, AccountChange { revoke, grant, owner, password }) =
         read_change(context, request).await?;
     if kind == Kind::Token && password.is_some() {
-        return Err(ApiError::BadRequest("a token has no password; create a new token".into()));
+        return Err(ApiError::BadRequest("a token has no password; rotate it instead".into()));
     }
     let password = admin.hash(password.map(|it| it.0)).await?;
     let object =
@@ -282,7 +282,7 @@ fn describe(kind: Kind, name: &str, granted: &[String], revoked: &[String]) -> S
     [kind.describe(name)].into_iter().chain(granted).chain(revoked).collect()
 }
 
-fn info(name: &str, account: &Account) -> AccountInfo {
+pub(super) fn info(name: &str, account: &Account) -> AccountInfo {
     AccountInfo {
         name: name.into(),
         roles: account.roles.iter().cloned().collect(),

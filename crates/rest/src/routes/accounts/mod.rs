@@ -1,8 +1,11 @@
 //! `/v1/auth`: whether clients must authenticate, logging in, and what the routes for accounts share.
 
 mod credentials;
+mod jwt;
+mod peers;
 pub(super) mod rights;
 mod roles;
+mod rotation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +34,14 @@ pub(crate) fn routes() -> Vec<Declared> {
         Declared::accounts(routes!(status, switch)).on_peer_port(PeerPort::Reads),
         Declared::accounts(routes!(log_in)).serving(Audience::Logins),
     ];
-    own.into_iter().chain(roles::routes()).chain(credentials::routes()).collect()
+    let others = [
+        roles::routes(),
+        credentials::routes(),
+        rotation::routes(),
+        jwt::routes(),
+        peers::routes(),
+    ];
+    own.into_iter().chain(others.into_iter().flatten()).collect()
 }
 
 /// Get the state of authentication
@@ -50,7 +60,7 @@ async fn status(context: RequestContext, request: Request) -> Result<Json<AuthSt
 /// Enable or disable authentication
 ///
 /// Enabling needs a user or token with all permissions. Nodes with `auth.required` or `auth.tokens`
-/// always require authentication.
+/// always require authentication. Disabling also clears the requirement that they have stored.
 #[utoipa::path(
     put, path = "/v1/auth", operation_id = "setAuth", tag = "accounts",
     params(Waiting),
@@ -103,9 +113,9 @@ fn timeout(context: &RequestContext, uri: &Uri) -> Result<Duration, ApiError> {
     context.timeout(timeout)
 }
 
-/// The last segment of the path.
+/// The name in `/v1/auth/COLLECTION/NAME`.
 fn name(uri: &Uri) -> Result<String, ApiError> {
-    let name = extract::percent_decode(uri.path().rsplit('/').next().unwrap_or_default(), false)?;
+    let name = extract::percent_decode(uri.path().split('/').nth(4).unwrap_or_default(), false)?;
     String::from_utf8(name.into_owned())
         .map_err(|_| ApiError::BadRequest("the name is not valid UTF-8".into()))
 }

@@ -56,6 +56,7 @@ kinds! {
     CERTIFICATE_EXPIRES "certificate-expires" "mmapdcertificateends",
     TOKEN_EXPIRES "token-expires" "expiring-tokens",
     TOKEN_EXPIRED "token-expired" "expiring-tokens",
+    ISSUER_KEYS "issuer-keys" "jwt-issuer-keys",
     ADMINISTRATOR_EXPIRES "administrator-expires" "expiring-tokens",
 }
 

@@ -11,6 +11,7 @@ mod restore;
 #[cfg(test)]
 mod tests;
 mod timing;
+mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -24,8 +25,8 @@ use replica::node::Alarm;
 use state::Quota;
 use state::events::StoredEvent;
 
-pub(super) use protection::TOKEN_WARNING_MS;
 pub(super) use timing::round_trip_limit_ms;
+pub(super) use tokens::{FailedFetch, TOKEN_WARNING_MS, Token};
 
 /// Everything that the checks know.
 #[derive(Debug)]
@@ -83,14 +84,7 @@ pub(super) struct StoredFacts {
     pub(super) tokens: Vec<Token>,
     /// All credentials of administrators expire within [`TOKEN_WARNING_MS`].
     pub(super) is_locked_out_soon: bool,
-}
-
-#[derive(Debug)]
-pub(super) struct Token {
-    /// `None` if the caller may not list tokens.
-    pub(super) name: Option<String>,
-    pub(super) expires_ms: u64,
-    pub(super) is_in_file: bool,
+    pub(super) failed_fetches: Vec<FailedFetch>,
 }
 
 impl Report {

@@ -1,21 +1,16 @@
-//! Checks backups, authentication, and the expiry of certificates and tokens.
+//! Checks backups, authentication, and the expiry of certificates.
 
 use super::findings::{self, Findings, about};
-use super::{Facts, StoredFacts, Token};
-use crate::auth::quoted;
+use super::{Facts, tokens};
 use api::health::Severity::{Advice, Failure, Unknown};
 use api::health::Validity;
-use files::printable_shell_word;
 use replica::node::Alarm;
 
 const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
-pub(crate) const TOKEN_WARNING_MS: u64 = 7 * DAY_MS;
+pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 /// Renewal usually begins 30 days before expiry.
 const CERTIFICATE_ADVICE_MS: u64 = 21 * DAY_MS;
 const CERTIFICATE_FAILURE_MS: u64 = 7 * DAY_MS;
-/// Further tokens are only counted.
-const TOKENS_NAMED: usize = 5;
 
 pub(super) fn check(facts: &Facts, found: &mut Findings) {
     check_backups(facts, found);
@@ -25,8 +20,11 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         found.add(Advice, findings::NO_AUTHENTICATION, None, observed);
     } else {
         for (id, _) in open {
-            let observed = format!("Node {id} accepts clients without authentication.");
-            found.add(Advice, findings::NO_AUTHENTICATION, Some(id), observed);
+            let observed = format!(
+                "Node {id} gives every client full access, although other members require \
+                 authentication. Set auth.required on it."
+            );
+            found.add(Failure, findings::NO_AUTHENTICATION, Some(id), observed);
         }
     }
     for (id, observed) in facts.observed() {
@@ -35,7 +33,7 @@ pub(super) fn check(facts: &Facts, found: &mut Findings) {
         }
     }
     if let Ok(stored) = &facts.stored {
-        check_tokens(stored, facts.now_ms, found);
+        tokens::check(stored, facts.now_ms, found);
     }
 }
 
@@ -103,49 +101,10 @@ fn check_certificate(id: u64, validity: Validity, now_ms: u64, found: &mut Findi
     found.add(severity, findings::CERTIFICATE_EXPIRES, Some(id), observed);
 }
 
-fn expiry(end_ms: u64, now_ms: u64) -> String {
+pub(super) fn expiry(end_ms: u64, now_ms: u64) -> String {
     if end_ms > now_ms {
         format!("expires in {}", about(end_ms - now_ms))
     } else {
         format!("expired {} ago", about(now_ms - end_ms))
-    }
-}
-
-fn check_tokens(stored: &StoredFacts, now_ms: u64, found: &mut Findings) {
-    if stored.is_locked_out_soon {
-        let observed = "All tokens with the role \"root\" expire within 7 days. After that, nobody \
-                        can create a new one.";
-        found.add(Failure, findings::ADMINISTRATOR_EXPIRES, None, observed);
-    }
-    let is_due = |it: &&Token| it.expires_ms <= now_ms.saturating_add(TOKEN_WARNING_MS);
-    let mut due: Vec<_> = stored.tokens.iter().filter(is_due).collect();
-    due.sort_by_key(|it| it.expires_ms.abs_diff(now_ms));
-    let (expired, expiring): (Vec<_>, Vec<_>) =
-        due.into_iter().partition(|it| it.expires_ms <= now_ms);
-    for (kind, tokens, state) in [
-        (findings::TOKEN_EXPIRES, expiring, "expire within 7 days"),
-        (findings::TOKEN_EXPIRED, expired, "have expired"),
-    ] {
-        let named = tokens.iter().filter_map(|it| Some((it.name.as_ref()?.as_bytes(), it)));
-        let named: Vec<_> = named.take(TOKENS_NAMED).collect();
-        for (name, token) in &named {
-            let place = if token.is_in_file { " in the tokens file" } else { "" };
-            let observed =
-                format!("Token {}{place} {}.", quoted(name), expiry(token.expires_ms, now_ms));
-            let finding = found.add(Advice, kind, None, observed);
-            if token.expires_ms <= now_ms && !token.is_in_file {
-                let separator = if name.starts_with(b"-") { "-- " } else { "" };
-                finding.command = printable_shell_word(name)
-                    .map(|name| format!("mmapctl token revoke {separator}{name}"));
-            }
-        }
-        if tokens.len() > named.len() {
-            let observed = format!(
-                "Tokens that {state}: {} in all. `mmapctl token ls` lists them, and needs the \
-                 operate permission.",
-                tokens.len()
-            );
-            found.add(Advice, kind, None, observed);
-        }
     }
 }

@@ -109,7 +109,8 @@ impl Facts {
         self.state().tokens.push(Token {
             name: name.map(Into::into),
             expires_ms,
-            is_in_file: false,
+            kind: credentials::auth::ExpiringKind::Secret { has_lifetime: true },
+            used_ms: None,
         });
     }
 }
@@ -303,7 +304,7 @@ fn backups_certificates_and_tokens_age() {
     expect(&["advice backup-unverified@1"], |it| {
         it.of(1).backups.as_mut().unwrap().verified_ms = Some(NOW - 3 * DAY);
     });
-    expect(&["advice no-authentication@3"], |it| it.of(3).authenticates = false);
+    expect(&["failure no-authentication@3"], |it| it.of(3).authenticates = false);
     let valid = |before, after| {
         move |it: &mut Facts| {
             it.of(3).certificate =
@@ -314,11 +315,17 @@ fn backups_certificates_and_tokens_age() {
     expect(&["failure certificate-expires@3"], valid(85 * DAY, 5 * DAY));
     expect(&["failure certificate-expires@3"], valid(DAY, 0));
     expect(&[], valid(DAY, DAY));
-    expect(&["advice token-expires", "advice token-expired: mmapctl token revoke -- -x"], |it| {
-        it.token(Some("-x"), NOW);
-        it.token(Some("soon"), NOW + DAY);
-        it.token(Some("later"), NOW + 8 * DAY);
-    });
+    expect(
+        &[
+            "advice token-expires: mmapctl token rotate soon",
+            "advice token-expired: mmapctl token revoke -- -x",
+        ],
+        |it| {
+            it.token(Some("-x"), NOW);
+            it.token(Some("soon"), NOW + DAY);
+            it.token(Some("later"), NOW + 8 * DAY);
+        },
+    );
     expect(&["advice token-expired"], |it| (0..100).for_each(|_| it.token(None, NOW)));
     let many = after(|it| (0..100).for_each(|_| it.token(Some("a"), NOW)));
     assert_eq!(many.findings.len(), 6);

@@ -1,0 +1,122 @@
+//! JWT login: authenticates a token that is not cached, and changes issuers and bindings.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::issuer_keys::{FetchReport, FetchRequest, ask_leader};
+use super::logins::catch_up;
+use super::{Administration, jwks};
+use crate::admission::{self, Class, Tenant};
+use crate::{ApiError, RequestContext};
+use api::jwt::{BindingSpec, IssuerSpec};
+use credentials::auth::jwt::{Binding, Issuer, Jwt, JwtError, KeySource, parse_keys};
+use credentials::auth::{Caller, Hash, Kind};
+use replica::node::wall_ms;
+use state::rules;
+
+/// Identifies the holder of a JWT. Before it rejects a token for a reason that depends on the
+/// accounts, the node catches up with the cluster.
+pub async fn authenticate_jwt(
+    context: &RequestContext,
+    address: Option<IpAddr>,
+    token: &str,
+) -> Result<Caller, ApiError> {
+    let jwt = Arc::new(Jwt::parse(token, wall_ms())?);
+    let tenant = Tenant::at(address);
+    let verify = || {
+        let (access, jwt) = (context.access.clone(), Arc::clone(&jwt));
+        admission::verify_signature(context, &tenant, move || {
+            access.current().verify_jwt(&jwt, wall_ms())
+        })
+    };
+    if context.handle.is_initialized() {
+        let verified = verify().await?;
+        if verified.is_ok() || !context.access.current().is_enabled() {
+            return Ok(verified?);
+        }
+    }
+    let _permit = admission::admit(context, &tenant, Class::Control)?;
+    let timeout = context.config.limits.request_timeout;
+    catch_up(context, timeout).await?;
+    let verified = verify().await?;
+    let (Err(JwtError::UnknownKey), Some(request)) = (&verified, fetch_request(context, &jwt))
+    else {
+        return Ok(verified?);
+    };
+    let tried = ask_leader(context, &request).await;
+    catch_up(context, timeout).await?;
+    match verify().await? {
+        Err(JwtError::UnknownKey) if tried.is_none() => Err(ApiError::Draining(
+            "the JWT's signing key (kid) is not known yet; the issuer's keys will be fetched \
+             within a minute"
+                .into(),
+        )),
+        verified => Ok(verified?),
+    }
+}
+
+/// `None` if the token's issuer has fixed keys.
+fn fetch_request(context: &RequestContext, jwt: &Jwt) -> Option<FetchRequest> {
+    let access = context.access.current();
+    let (name, _) = access.accounts().issuer_of(jwt).filter(|(_, it)| it.source.is_some())?;
+    let key = Hash::of(jwt.key_id().unwrap_or_default().as_bytes());
+    Some(FetchRequest { issuer: name.clone(), key: Some(key) })
+}
+
+impl From<JwtError> for ApiError {
+    fn from(error: JwtError) -> Self {
+        Self::InvalidJwt(error)
+    }
+}
+
+impl Administration<'_> {
+    /// Creates or replaces an issuer, and waits briefly for its keys. An unreachable issuer is stored
+    /// too, because it may depend on this cluster to start.
+    pub async fn set_issuer(
+        &self,
+        name: &str,
+        spec: IssuerSpec,
+    ) -> Result<(Issuer, Option<FetchReport>), ApiError> {
+        let issuer = parse_issuer(spec).map_err(ApiError::BadRequest)?;
+        self.wait_for(rules::JWT_LOGIN).await?;
+        let set = self.change("set", Kind::Issuer.describe(name), |accounts| {
+            accounts.set_issuer(name, issuer.clone()).map_err(ApiError::from)
+        });
+        set.await?;
+        let mut report = None;
+        if issuer.source.is_some() {
+            report =
+                ask_leader(self.context, &FetchRequest { issuer: name.into(), key: None }).await;
+            // The change is committed, so a failure only leaves the keys out of the response.
+            drop(catch_up(self.context, self.timeout).await);
+        }
+        let stored = self.context.access.current().accounts().issuers.get(name).cloned();
+        Ok((stored.unwrap_or(issuer), report))
+    }
+
+    pub async fn set_binding(&self, name: &str, spec: BindingSpec) -> Result<Binding, ApiError> {
+        let BindingSpec { issuer, claims, roles, owner, .. } = spec;
+        let owner = owner.unwrap_or_else(|| name.into());
+        let binding = Binding { issuer, claims, roles: roles.into_iter().collect(), owner };
+        self.wait_for(rules::JWT_LOGIN).await?;
+        let set = self.change("set", Kind::Binding.describe(name), |accounts| {
+            accounts.set_binding(name, binding.clone())?;
+            Ok(accounts.bindings[name].clone())
+        });
+        set.await
+    }
+}
+
+fn parse_issuer(spec: IssuerSpec) -> Result<Issuer, String> {
+    let IssuerSpec { iss, audience, keys, keys_url, ca, .. } = spec;
+    let source = KeySource { url: keys_url, ca };
+    let Some(keys) = keys else {
+        jwks::check(&iss, &source)?;
+        return Ok(Issuer { iss, audience, source: Some(source), keys: Vec::new() });
+    };
+    if source != KeySource::default() {
+        return Err("fixed keys are never fetched; omit the URL and the CA".into());
+    }
+    let keys = parse_keys(&keys).map_err(|why| format!("the keys are invalid: {why}"))?;
+    Ok(Issuer { iss, audience, source: None, keys })
+}

@@ -1,0 +1,136 @@
+//! Checks the expiry of tokens, and the keys of JWT issuers.
+
+use super::StoredFacts;
+use super::findings::{self, Findings, about};
+use super::protection::{DAY_MS, expiry};
+use crate::auth::quoted;
+use api::health::Severity::{Advice, Failure};
+use credentials::auth::ExpiringKind;
+use files::printable_shell_word;
+
+pub(crate) const TOKEN_WARNING_MS: u64 = 7 * DAY_MS;
+/// A token is in use for this long after a request, which covers monthly jobs.
+const IN_USE_MS: u64 = 35 * DAY_MS;
+/// The same for a secret that is replaced or expired, so that the alert ends soon after the fix.
+const STILL_IN_USE_MS: u64 = 600_000;
+/// Further tokens are only counted.
+const TOKENS_NAMED: usize = 5;
+
+#[derive(Debug)]
+pub(crate) struct Token {
+    /// `None` if the caller may not list tokens.
+    pub(crate) name: Option<String>,
+    pub(crate) kind: ExpiringKind,
+    pub(crate) expires_ms: u64,
+    pub(crate) used_ms: Option<u64>,
+}
+
+/// An issuer whose keys the leader could not fetch.
+#[derive(Debug)]
+pub(crate) struct FailedFetch {
+    pub(crate) issuer: String,
+    pub(crate) error: String,
+    pub(crate) at_ms: u64,
+    pub(crate) has_keys: bool,
+}
+
+impl Token {
+    fn was_used_within(&self, period_ms: u64, now_ms: u64) -> bool {
+        self.used_ms.is_some_and(|used_ms| now_ms.saturating_sub(used_ms) < period_ms)
+    }
+
+    /// A previous secret is meant to expire, so it matters only while a client uses it.
+    fn is_due(&self, now_ms: u64) -> bool {
+        self.expires_ms <= now_ms.saturating_add(TOKEN_WARNING_MS)
+            && (self.kind != ExpiringKind::PreviousSecret
+                || self.was_used_within(STILL_IN_USE_MS, now_ms))
+    }
+
+    /// Whether a client will be rejected within a week, or is being rejected.
+    pub(crate) fn needs_alert(&self, now_ms: u64) -> bool {
+        let period_ms = if now_ms < self.expires_ms { IN_USE_MS } else { STILL_IN_USE_MS };
+        self.is_due(now_ms) && self.was_used_within(period_ms, now_ms)
+    }
+
+    fn describe(&self, name: &str, now_ms: u64) -> String {
+        let (subject, place, remedy) = match self.kind {
+            ExpiringKind::InFile => ("Token", " in the tokens file", ""),
+            ExpiringKind::Secret { .. } => ("Token", "", ""),
+            ExpiringKind::Certificate => {
+                ("Token", "", " Create a new certificate with the same owner.")
+            }
+            ExpiringKind::PreviousSecret => {
+                ("A previous secret of token", "", " Give its clients the new secret.")
+            }
+        };
+        let usage =
+            self.used_ms.map_or("No running member has seen it in use.".into(), |used_ms| {
+                format!("It was last used {} ago.", about(now_ms.saturating_sub(used_ms)))
+            });
+        let (name, expiry) = (quoted(name.as_bytes()), expiry(self.expires_ms, now_ms));
+        format!("{subject} {name}{place} {expiry}. {usage}{remedy}")
+    }
+
+    fn command(&self, name: &str, now_ms: u64) -> Option<String> {
+        let is_abandoned = self.expires_ms <= now_ms && !self.was_used_within(IN_USE_MS, now_ms);
+        let action = match self.kind {
+            ExpiringKind::Secret { .. } | ExpiringKind::Certificate if is_abandoned => "revoke",
+            ExpiringKind::Secret { has_lifetime: true } => "rotate",
+            ExpiringKind::Secret { has_lifetime: false } => "rotate --ttl 720h",
+            ExpiringKind::InFile | ExpiringKind::Certificate | ExpiringKind::PreviousSecret => {
+                return None;
+            }
+        };
+        let separator = if name.starts_with('-') { "-- " } else { "" };
+        Some(format!(
+            "mmapctl token {action} {separator}{}",
+            printable_shell_word(name.as_bytes())?
+        ))
+    }
+}
+
+pub(super) fn check(stored: &StoredFacts, now_ms: u64, found: &mut Findings) {
+    if stored.is_locked_out_soon {
+        let observed = "All tokens with the role \"root\" expire within 7 days. After that, nobody \
+                        can create a new one.";
+        found.add(Failure, findings::ADMINISTRATOR_EXPIRES, None, observed);
+    }
+    check_expiry(&stored.tokens, now_ms, found);
+    for FailedFetch { issuer, error, at_ms, has_keys } in &stored.failed_fetches {
+        let (severity, effect) = if *has_keys {
+            (Advice, "Tokens with a known key still work.")
+        } else {
+            (Failure, "None of its tokens works yet.")
+        };
+        let (issuer, age) = (quoted(issuer.as_bytes()), about(now_ms.saturating_sub(*at_ms)));
+        let observed =
+            format!("Fetching the keys of issuer {issuer} failed {age} ago: {error}. {effect}");
+        found.add(severity, findings::ISSUER_KEYS, None, observed);
+    }
+}
+
+fn check_expiry(tokens: &[Token], now_ms: u64, found: &mut Findings) {
+    let mut due: Vec<_> = tokens.iter().filter(|it| it.is_due(now_ms)).collect();
+    due.sort_by_key(|it| (!it.needs_alert(now_ms), it.expires_ms.abs_diff(now_ms)));
+    let (expired, expiring): (Vec<_>, Vec<_>) =
+        due.into_iter().partition(|it| it.expires_ms <= now_ms);
+    for (kind, tokens, state) in [
+        (findings::TOKEN_EXPIRES, expiring, "expire within 7 days"),
+        (findings::TOKEN_EXPIRED, expired, "have expired"),
+    ] {
+        let named = tokens.iter().filter_map(|it| Some((it.name.as_ref()?, it)));
+        let named: Vec<_> = named.take(TOKENS_NAMED).collect();
+        for (name, token) in &named {
+            found.add(Advice, kind, None, token.describe(name, now_ms)).command =
+                token.command(name, now_ms);
+        }
+        if tokens.len() > named.len() {
+            let observed = format!(
+                "Tokens that {state}: {} in all. `mmapctl token ls` lists them, and needs the \
+                 operate permission.",
+                tokens.len()
+            );
+            found.add(Advice, kind, None, observed);
+        }
+    }
+}
