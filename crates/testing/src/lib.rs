@@ -1,11 +1,12 @@
 //! Test support: a simulated disk that can lose power, a disk that intercepts each operation, an
-//! empty database, seeded random numbers, and values of critical lengths.
+//! empty database, seeded random numbers, signed JWTs, and values of critical lengths.
 //!
 //! This is a dev-dependency and not a feature of the store, because a feature would make
 //! `cargo build` recompile the workspace after `cargo test`.
 
 mod empty_db;
 mod hooked;
+pub mod jwt;
 mod memory_pool;
 mod rng;
 mod sim_disk;
