@@ -6,6 +6,8 @@
 
 mod empty_db;
 mod hooked;
+// The unit tests of the store include this file by its path, without the dependencies.
+#[cfg(not(test))]
 pub mod jwt;
 mod memory_pool;
 mod rng;
