@@ -114,7 +114,8 @@ fn lock_options(request: LockRequest, most: Duration) -> Result<LockOptions, Api
     if stay_queued && (lease == 0 || request.wait.is_none()) {
         return refused("stay_queued requires lease and wait".into());
     }
-    let options = LockOptions { lease, ttl_ms, owner, wait: None, stay_queued };
+    let options =
+        LockOptions { lease, ttl_ms, owner, wait: None, stay_queued, has_idempotency_key: false };
     let Some(text) = request.wait else { return Ok(options) };
     match parse_duration(&text) {
         Some(wait) if wait <= most || stay_queued => {
@@ -184,8 +185,9 @@ pub(crate) async fn take(context: RequestContext, request: Request) -> Result<Re
     let waiter = admission::rest_stream_permit(&context)?;
     let _shutdown = admission::shutdown_permit(&context)?;
     let body = extract::body(&head.headers, body, BODY_MAX, &context.config.http).await?;
-    let options = lock_options(json_body::json(&body)?, context.config.limits.max_timeout)?;
+    let mut options = lock_options(json_body::json(&body)?, context.config.limits.max_timeout)?;
     let write = write_options(&head.headers, timeout)?;
+    options.has_idempotency_key = write.idempotency_key.is_some();
     let attempt = locks::request(&context, write, &name, &options).await?.result;
     InFlightPermit::exchange(&head.extensions, waiter);
     let disconnect = head.extensions.remove::<Arrival>().map(|arrival| arrival.disconnect);

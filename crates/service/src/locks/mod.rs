@@ -28,6 +28,8 @@ pub struct LockOptions {
     pub wait: Option<Duration>,
     /// The place in the queue outlives the request.
     pub stay_queued: bool,
+    /// A retry finds the same lease and the same place in the queue.
+    pub has_idempotency_key: bool,
 }
 
 /// The leader's result for a lock request.
@@ -102,8 +104,7 @@ pub async fn claim(
                 release_timeout,
                 options.stay_queued,
             );
-            let new_lease_ttl = (options.lease == 0).then(|| Duration::from_millis(options.ttl_ms));
-            wait_in_queue(context, queued, name, new_lease_ttl, disconnected).await
+            wait_in_queue(context, queued, name, &options, disconnected).await
         }
     }
 }
@@ -112,9 +113,10 @@ async fn wait_in_queue(
     context: &RequestContext,
     queued: QueuedLock,
     name: &[u8],
-    new_lease_ttl: Option<Duration>,
+    options: &LockOptions,
     disconnected: impl Future<Output = ()>,
 ) -> Result<Claim, ApiError> {
+    let new_lease_ttl = (options.lease == 0).then(|| Duration::from_millis(options.ttl_ms));
     let permissions = vec![Permission::new(Verb::Lock, KeyRange::key(name))];
     let waited = tokio::select! {
         biased;
@@ -134,8 +136,13 @@ async fn wait_in_queue(
         }
         Err(wait_error) => wait_error,
     };
-    let is_revoked = matches!(wait_error, WaitError::Revoked(_)) && !context.is_superseded();
-    let stays = queued.is_claimed() && !is_revoked;
+    let stays = if matches!(wait_error, WaitError::Revoked(_)) {
+        // The client retries with its next token. If not, nothing renews a new lease any more.
+        let can_retry = new_lease_ttl.is_some() && options.has_idempotency_key;
+        context.is_superseded() && (options.stay_queued || can_retry)
+    } else {
+        options.stay_queued
+    };
     let why = match wait_error {
         WaitError::Unreadable(error) | WaitError::Revoked(error) => error,
         WaitError::Draining => ApiError::shutting_down(),
@@ -145,6 +152,7 @@ async fn wait_in_queue(
         }
     };
     if stays {
+        queued.claim();
         return Err(why);
     }
     queued.leave().await.map_err(|_| {

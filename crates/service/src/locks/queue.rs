@@ -39,6 +39,7 @@ pub(crate) struct QueuedLock {
     deadline: Instant,
     /// How long releasing the place may take.
     release_timeout: Duration,
+    /// The client is responsible for the place, so it is not released on drop.
     is_claimed: bool,
 }
 
@@ -67,11 +68,6 @@ impl QueuedLock {
         is_claimed: bool,
     ) -> Self {
         Self { handle, name, ticket, lease, deadline, release_timeout, is_claimed }
-    }
-
-    /// Whether the client is responsible for the place, so that it is not released on drop.
-    pub(crate) fn is_claimed(&self) -> bool {
-        self.is_claimed
     }
 
     fn is_late(&self) -> bool {
