@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
-use super::accounts::KeyFetches;
 use super::activity::Activity;
 use super::admission::{self, Budgets};
 use super::audit::AuditRecord;
 use super::cluster_settings::Disagreements;
 use super::error::ApiError;
+use super::key_fetches::KeyFetches;
 use super::monitor::Monitor;
 use super::pending_logins::PendingLogins;
 use super::rates::RateLimiter;

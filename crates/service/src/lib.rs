@@ -21,6 +21,7 @@ pub mod enrollment;
 mod error;
 pub mod events;
 pub mod health;
+mod key_fetches;
 pub mod keys;
 mod lease_access;
 pub mod leases;

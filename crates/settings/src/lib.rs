@@ -699,6 +699,11 @@ pub struct Auth {
 }
 
 impl Auth {
+    /// Reads a file in `auth.kubernetes_credentials`. Kubernetes replaces these regularly.
+    pub fn read_kubernetes_credential(&self, name: &str) -> std::io::Result<Vec<u8>> {
+        std::fs::read(self.kubernetes_credentials.join(name))
+    }
+
     /// Whether these settings require clients to authenticate.
     #[must_use]
     pub fn is_required(&self) -> bool {

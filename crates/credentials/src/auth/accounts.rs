@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::jwt::{Binding, Issuer};
+use super::bindings::{Binding, Issuer};
 use super::password::PasswordHash;
 use super::secret::{is_secret, redacted};
 use super::token::{Hash, new_account_token};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::file::FileCredentials;
-use super::jwt::Verifier;
 use super::last_use::LastUse;
+use super::verifier::Verifier;
 use super::{Account, Accounts, AuthStore, Caller, Hash, Right, Verb};
 
 /// A token, user, binding or client certificate, with the permissions of its roles.

@@ -16,6 +16,7 @@
 //! they change.
 
 mod accounts;
+mod bindings;
 mod certificate;
 mod file;
 mod hosts;
@@ -31,15 +32,16 @@ mod secret;
 mod seeds;
 mod store;
 mod token;
+mod verifier;
 
 use std::sync::Arc;
 
 pub use accounts::{Account, AccountError, Accounts, Kind, NAME_MAX, ROOT, Role};
+pub use bindings::{Binding, Issuer, KeySource};
 pub use certificate::Certificate;
 pub use file::{AuthError, SECRET_MIN, read_name, read_owner, read_secrets};
 pub use hosts::is_same_host;
 use index::{Principal, PrincipalId};
-use jwt::JwtLogin;
 pub use last_use::{Expiring, ExpiringKind, LastUses};
 pub use password::{PASSWORD_MAX, PasswordHash};
 pub use port::Port;
@@ -52,6 +54,7 @@ pub use store::{AuthStore, SharedAuthStore};
 pub use token::{
     Bearer, Hash, LastBearer, bearer_token, is_account_token, new_account_token, new_token,
 };
+pub use verifier::JwtLogin;
 
 use keyrange::KeyRange;
 

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::auth::jwt::JwtLogin;
-use crate::auth::{AuthStore, Caller, Hash, Permission};
+use crate::auth::{AuthStore, Caller, Hash, JwtLogin, Permission};
 use crate::pki::{PublicKey, Roster};
 
 /// Identifies a credential and not a name, so a new account with the same name is another creator.

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audit::Grants;
 use crate::auth::describe;
-use credentials::auth::jwt::{Binding, Issuer};
-use credentials::auth::{Account, Accounts, Kind, Right, Role, Verb};
+use credentials::auth::{Account, Accounts, Binding, Issuer, Kind, Right, Role, Verb};
 
 /// The difference in the one record that a change is about. Roles are compared first, because
 /// deleting a role also changes its holders.

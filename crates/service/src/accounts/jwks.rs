@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,8 @@ use serde::Deserialize;
 
 use crate::auth::quoted;
 use api::text::{read_pem, read_text};
-use credentials::auth::jwt::{KeySource, PublicKey, parse_keys};
+use credentials::auth::KeySource;
+use credentials::auth::jwt::{PublicKey, parse_keys};
 use replica::tasks;
 use settings::Auth;
 
@@ -49,7 +49,7 @@ pub(super) async fn fetch(
     }
     // No issuer can direct the node's own token to another URL, or choose the CA for it.
     let access = if Some(&url) == kubernetes.as_ref() {
-        Access::ServiceAccount(settings.kubernetes_credentials.clone())
+        Access::ServiceAccount(Box::new(settings.clone()))
     } else {
         Access::Anonymous { ca: source.ca.clone() }
     };
@@ -112,21 +112,27 @@ enum Access {
     Anonymous {
         ca: Option<String>,
     },
-    /// The directory with the files `token` and `ca.crt`, which Kubernetes replaces regularly.
-    ServiceAccount(PathBuf),
+    /// With the node's own token and CA.
+    ServiceAccount(Box<Auth>),
 }
 
 async fn get(url: &Url, access: Access) -> Result<String, String> {
     let url = url.clone();
+    let if_denied = match access {
+        Access::Anonymous { .. } => {
+            "; a Kubernetes API server needs auth.kubernetes_url on every node"
+        }
+        Access::ServiceAccount(_) => {
+            "; the token in auth.kubernetes_credentials needs the API server's default audience"
+        }
+    };
     let request = tasks::spawn_blocking(move || prepare(url, &access)).await;
     let request = request.map_err(|error| root_cause(&error))??;
     let mut response = request.send().await.map_err(|error| root_cause(&error))?;
     let status = response.status();
     if status != StatusCode::OK {
         let remedy = match status {
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                "; a Kubernetes API server needs auth.kubernetes_url on every node"
-            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => if_denied,
             _ if status.is_redirection() => "; redirects are not followed, so give the final URL",
             _ => "",
         };
@@ -149,10 +155,11 @@ fn prepare(url: Url, access: &Access) -> Result<reqwest::RequestBuilder, String>
         // Plain HTTP must work on a machine without CA certificates.
         Access::Anonymous { .. } if url.scheme() == "http" => (client::tls_config(&[]).ok(), None),
         Access::Anonymous { .. } => (None, None),
-        Access::ServiceAccount(directory) => {
+        Access::ServiceAccount(settings) => {
             let failed =
                 |name, why: &dyn Error| format!("{name} in auth.kubernetes_credentials: {why}");
-            let read = |name| std::fs::read(directory.join(name)).map_err(|why| failed(name, &why));
+            let read =
+                |name| settings.read_kubernetes_credential(name).map_err(|why| failed(name, &why));
             let token =
                 client::parse_token_file(&read("token")?).map_err(|why| failed("token", &why))?;
             (Some(trusting(&read("ca.crt")?)?), Some(token))

@@ -3,14 +3,14 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::issuer_keys::{FetchReport, FetchRequest, ask_leader};
+use super::issuer_keys::ask_leader;
 use super::logins::catch_up;
-use super::{Administration, jwks};
+use super::{Administration, FetchReport, FetchRequest, jwks};
 use crate::admission::{self, Class, Tenant};
 use crate::{ApiError, RequestContext};
 use api::jwt::{BindingSpec, IssuerSpec};
-use credentials::auth::jwt::{Binding, Issuer, Jwt, JwtError, KeySource, parse_keys};
-use credentials::auth::{Caller, Hash, Kind};
+use credentials::auth::jwt::{Jwt, JwtError, parse_keys};
+use credentials::auth::{Binding, Caller, Hash, Issuer, KeySource, Kind};
 use replica::node::wall_ms;
 use state::rules;
 
@@ -31,7 +31,10 @@ pub async fn authenticate_jwt(
     };
     if context.handle.is_initialized() {
         let verified = verify().await?;
-        if verified.is_ok() || !context.access.current().is_enabled() {
+        // An open cluster ignores the tokens that were meant for a proxy in front of it.
+        let is_ignored = matches!(verified, Err(JwtError::UnknownIssuer))
+            && !context.access.current().is_enabled();
+        if verified.is_ok() || is_ignored {
             return Ok(verified?);
         }
     }
@@ -55,12 +58,12 @@ pub async fn authenticate_jwt(
     }
 }
 
-/// `None` if the token's issuer has fixed keys.
+/// `None` if the token's issuer has fixed keys, or the request needs no token.
 fn fetch_request(context: &RequestContext, jwt: &Jwt) -> Option<FetchRequest> {
     let access = context.access.current();
     let (name, _) = access.accounts().issuer_of(jwt).filter(|(_, it)| it.source.is_some())?;
     let key = Hash::of(jwt.key_id().unwrap_or_default().as_bytes());
-    Some(FetchRequest { issuer: name.clone(), key: Some(key) })
+    access.is_enabled().then(|| FetchRequest { issuer: name.clone(), key: Some(key) })
 }
 
 impl From<JwtError> for ApiError {

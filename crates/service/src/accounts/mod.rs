@@ -12,8 +12,8 @@ mod seeds;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use issuer_keys::KeyFetches;
-pub use issuer_keys::{FetchReport, FetchRequest, FetchResponse, fetch_for_peer};
+pub use crate::key_fetches::{FetchReport, FetchRequest, FetchResponse};
+pub use issuer_keys::fetch_for_peer;
 pub use jwt::authenticate_jwt;
 pub use logins::{log_in, look_up, may_lack_token};
 pub use members::{AuthActivity, MemberAuth, activity, member_auth, status};

@@ -20,13 +20,13 @@ const COORDINATE_BYTES: usize = 32;
 const UNCOMPRESSED: u8 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Algorithm {
+pub(in crate::auth) enum Algorithm {
     Rs256,
     Es256,
 }
 
 impl Algorithm {
-    pub(super) fn parse(name: &Value) -> Option<Self> {
+    pub(in crate::auth) fn parse(name: &Value) -> Option<Self> {
         match name.as_str()? {
             "RS256" => Some(Self::Rs256),
             "ES256" => Some(Self::Es256),
@@ -40,13 +40,13 @@ pub struct PublicKey {
     /// A key without an ID is tried for every token.
     pub kid: Option<String>,
     #[serde(flatten)]
-    pub(super) material: Material,
+    pub(in crate::auth) material: Material,
 }
 
 /// The numbers are big-endian, in base64url.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(tag = "alg", rename_all = "UPPERCASE")]
-pub(super) enum Material {
+pub(in crate::auth) enum Material {
     Rs256 { n: String, e: String },
     Es256 { point: String },
 }
@@ -72,7 +72,7 @@ impl Material {
         Some(Self::Es256 { point: URL_SAFE_NO_PAD.encode(point) })
     }
 
-    pub(super) fn algorithm(&self) -> Algorithm {
+    pub(in crate::auth) fn algorithm(&self) -> Algorithm {
         match self {
             Self::Rs256 { .. } => Algorithm::Rs256,
             Self::Es256 { .. } => Algorithm::Es256,
@@ -80,7 +80,7 @@ impl Material {
     }
 
     /// `ring` also checks that a point is on the curve.
-    pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub(in crate::auth) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
         let bytes = |text| URL_SAFE_NO_PAD.decode(text).unwrap_or_default();
         let verified = match self {
             Self::Rs256 { n, e } => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::auth::Hash;
+use crate::auth::token::Hash;
 
 const REFRESH_MS: u64 = 3_600_000;
 /// The pause after a failure, and between two fetches that tokens cause.

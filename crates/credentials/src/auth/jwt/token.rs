@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
 use super::keys::{Algorithm, PublicKey};
-use crate::auth::Hash;
+use crate::auth::token::Hash;
 
 const TOKEN_MAX: usize = 16 << 10;
 /// How far the clocks of an issuer and a node may differ.
@@ -79,11 +79,11 @@ pub fn is_jwt(text: &str) -> bool {
 
 /// A token that is well-formed and current. Its signature has not been verified.
 pub struct Jwt {
-    pub(super) hash: Hash,
-    pub(super) algorithm: Algorithm,
-    pub(super) claims: Value,
+    pub(in crate::auth) hash: Hash,
+    pub(in crate::auth) algorithm: Algorithm,
+    pub(in crate::auth) claims: Value,
     /// Includes the allowed clock skew.
-    pub(super) expires_ms: u64,
+    pub(in crate::auth) expires_ms: u64,
     key_id: Option<String>,
     message: String,
     signature: Vec<u8>,
@@ -133,12 +133,12 @@ impl Jwt {
         self.key_id.as_deref()
     }
 
-    pub(super) fn is_signed_by(&self, key: &PublicKey) -> bool {
+    pub(in crate::auth) fn is_signed_by(&self, key: &PublicKey) -> bool {
         key.material.algorithm() == self.algorithm
             && key.material.verifies(self.message.as_bytes(), &self.signature)
     }
 
-    pub(super) fn has_audience(&self, audience: &str) -> bool {
+    pub(in crate::auth) fn has_audience(&self, audience: &str) -> bool {
         let given = &self.claims["aud"];
         given == audience || given.as_array().is_some_and(|all| all.iter().any(|it| it == audience))
     }

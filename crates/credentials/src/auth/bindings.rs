@@ -1,13 +1,14 @@
-//! Issuers and bindings, and the rules for changing them.
+//! An [`Issuer`] says whose JWTs are trusted, and a [`Binding`] gives roles to those that have certain
+//! claims. Both are rows of the accounts, and so are the issuer's public keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Jwt, PublicKey};
-use crate::auth::accounts::ADMIN;
-use crate::auth::{Account, AccountError, Accounts, Kind, ROOT, is_secret};
+use super::accounts::ADMIN;
+use super::jwt::{Jwt, PublicKey};
+use super::{Account, AccountError, Accounts, Kind, ROOT, is_secret};
 
 /// The leader fetches the keys of all issuers at the same time.
 const ISSUERS_MAX: usize = 100;
@@ -60,7 +61,7 @@ impl Binding {
             && self.claims.iter().all(|(pointer, value)| other.claims.get(pointer) == Some(value))
     }
 
-    pub(in crate::auth) fn account(&self) -> Account {
+    pub(super) fn account(&self) -> Account {
         Account { roles: self.roles.clone(), owner: self.owner.clone(), ..Account::default() }
     }
 
@@ -153,7 +154,7 @@ impl Accounts {
     }
 
     /// Fails if a binding refers to the issuer.
-    pub(in crate::auth) fn check_unbound(&self, issuer: &str) -> Result<(), AccountError> {
+    pub(super) fn check_unbound(&self, issuer: &str) -> Result<(), AccountError> {
         self.bindings.iter().find(|(_, it)| it.issuer == issuer).map_or(Ok(()), |(name, _)| {
             let binding = Kind::Binding.describe(name);
             Err(AccountError::Conflict(format!("{binding} uses this issuer; delete it first")))

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 
-use super::{Binding, Issuer, Jwt, JwtError, PublicKey};
-use crate::auth::{Accounts, AuthStore, Caller, Hash};
+use super::jwt::{Jwt, JwtError, PublicKey};
+use super::{Accounts, AuthStore, Binding, Caller, Hash, Issuer};
 
 /// The most entries of each cache.
 const CACHED_MAX: usize = 16_384;
@@ -29,7 +29,7 @@ pub struct JwtLogin {
 
 /// Belongs to one version of the accounts, so a change empties the caches.
 #[derive(Debug, Default)]
-pub(in crate::auth) struct Verifier {
+pub(super) struct Verifier {
     /// The [`key_id`] of every key.
     keys: BTreeSet<Hash>,
     accepted: Cache<Arc<JwtLogin>>,
@@ -38,13 +38,13 @@ pub(in crate::auth) struct Verifier {
 }
 
 impl Verifier {
-    pub(in crate::auth) fn new(accounts: &Accounts) -> Self {
+    pub(super) fn new(accounts: &Accounts) -> Self {
         let issuers = accounts.issuers.values();
         let keys = issuers.flat_map(|issuer| issuer.keys.iter().map(|key| key_id(issuer, key)));
         Self { keys: keys.collect(), ..Self::default() }
     }
 
-    pub(in crate::auth) fn has_key_of(&self, login: &JwtLogin) -> bool {
+    pub(super) fn has_key_of(&self, login: &JwtLogin) -> bool {
         self.keys.contains(&login.key)
     }
 }
@@ -59,7 +59,7 @@ fn key_id(issuer: &Issuer, key: &PublicKey) -> Hash {
 
 impl Binding {
     /// Changes with everything that a token must match, which ends the requests of older tokens.
-    pub(in crate::auth) fn id(&self, name: &str, issuer: &Issuer) -> Hash {
+    pub(super) fn id(&self, name: &str, issuer: &Issuer) -> Hash {
         digest(&(name, &issuer.iss, &issuer.audience, &self.claims))
     }
 }
@@ -84,7 +84,7 @@ impl AuthStore {
     }
 
     /// The holder of the cached token with this hash.
-    pub(in crate::auth) fn verified_jwt(&self, hash: &Hash, now_ms: u64) -> Option<Caller> {
+    pub(super) fn verified_jwt(&self, hash: &Hash, now_ms: u64) -> Option<Caller> {
         let caller = Caller::Jwt(self.accounts.verifier.accepted.get(hash, now_ms)?);
         self.record_use(&caller, now_ms);
         Some(caller)
