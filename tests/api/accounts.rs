@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use testing::Rng;
 
 use super::auth::{ask, guarded};
-use crate::support::http::Server;
+use crate::support::http::{Connection, Server};
+use crate::support::jwt;
 use crate::support::process::{stays, wait};
 
 /// A caller of the REST API and of etcd's gateway.
@@ -22,7 +23,7 @@ impl Caller<'_> {
         (reply.status(), serde_json::from_slice(&reply.body).unwrap_or_default())
     }
 
-    fn status(&self, line: &str) -> u16 {
+    pub(crate) fn status(&self, line: &str) -> u16 {
         self.send(line, &Value::Null).0
     }
 
@@ -33,7 +34,7 @@ impl Caller<'_> {
         response
     }
 
-    fn with(&self, issued: &Value) -> Self {
+    pub(crate) fn with(&self, issued: &Value) -> Self {
         Self(self.0, issued["token"].as_str().expect("a token").into())
     }
 
@@ -47,9 +48,16 @@ impl Caller<'_> {
         self.with(&self.ok("POST /v1/auth/login", json!({"name": name, "password": password})))
     }
 
-    fn accounts(&self) -> [Value; 4] {
-        ["", "/roles", "/users", "/tokens"]
-            .map(|it| self.ok(&format!("GET /v1/auth{it}"), Value::Null))
+    /// All listings, without the times of last use.
+    pub(crate) fn accounts(&self) -> [Value; 6] {
+        ["", "/roles", "/users", "/tokens", "/issuers", "/bindings"].map(|path| {
+            let mut listing = self.ok(&format!("GET /v1/auth{path}"), Value::Null);
+            let fields = listing.as_object_mut().expect("an object").values_mut();
+            for record in fields.filter_map(Value::as_array_mut).flatten() {
+                record["last_used_at"].take();
+            }
+            listing
+        })
     }
 }
 
@@ -61,6 +69,15 @@ pub(crate) fn secure(server: &Server) -> Caller<'_> {
     anyone.ok("PUT /v1/auth", json!({"enabled": true}));
     assert_eq!(anyone.status("GET /v1/keys"), 401);
     anyone.with(&issued)
+}
+
+/// Starts a watch of `app/`.
+pub(crate) fn watch(server: &Server, token: &str) -> Connection {
+    let mut connection = server.connect();
+    let head = "GET /v1/watch?prefix=app/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer";
+    connection.send(format!("{head} {token}\r\n\r\n").as_bytes());
+    assert_eq!(connection.messages(1).status(), 200);
+    connection
 }
 
 #[test]
@@ -105,17 +122,10 @@ fn invalid_changes_are_rejected_and_change_nothing() {
 #[test]
 fn a_watch_ends_before_the_first_change_after_its_revocation() {
     let server = Server::start(Config::default());
-    let watch = |token: &str| {
-        let mut connection = server.connect();
-        let head = "GET /v1/watch?prefix=app/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer";
-        connection.send(format!("{head} {token}\r\n\r\n").as_bytes());
-        assert_eq!(connection.messages(1).status(), 200);
-        connection
-    };
-    let anonymous = watch("ignored");
+    let anonymous = watch(&server, "ignored");
     let admin = secure(&server);
-    let [one, two] =
-        ["one", "two"].map(|name| watch(&admin.team(name, json!([{"verbs": ["read"]}])).1));
+    let [one, two] = ["one", "two"]
+        .map(|name| watch(&server, &admin.team(name, json!([{"verbs": ["read"]}])).1));
     admin.ok("DELETE /v1/auth/tokens/one", Value::Null);
     admin.ok("DELETE /v1/auth/roles/two", Value::Null);
     admin.ok("PUT /v1/keys/app/later", json!(1));
@@ -197,7 +207,8 @@ fn a_login_lasts_while_it_is_used_and_ends_with_its_password() {
 
 /// One of all the calls for accounts, with random names.
 fn random_call(rng: &mut Rng) -> (String, Value) {
-    let names = ["red", "blue", "root", "admin", "new"];
+    let names = ["red", "blue", "root", "admin", "new", "ci", "job"];
+    let kinds = ["roles", "users", "tokens", "issuers", "bindings"];
     let (name, role) = (*pick(rng, &names), *pick(rng, &names));
     let rights = json!([{"verbs": ["read", "write", "operate"]}]);
     let rest = [
@@ -208,11 +219,12 @@ fn random_call(rng: &mut Rng) -> (String, Value) {
         (format!("PATCH /v1/auth/roles/{role}"), json!({"grant": rights})),
         (format!("PATCH /v1/auth/tokens/{name}"), json!({"grant": [role], "owner": role})),
         (format!("PATCH /v1/auth/users/{name}"), json!({"grant": [role], "password": "p"})),
-        (
-            format!("DELETE /v1/auth/{}/{name}", pick(rng, &["roles", "users", "tokens"])),
-            Value::Null,
-        ),
-        (format!("GET /v1/auth/{}", pick(rng, &["roles", "users", "tokens"])), Value::Null),
+        (format!("POST /v1/auth/tokens/{name}/rotate"), Value::Null),
+        (format!("POST /v1/auth/tokens/{name}/extend"), json!({"ttl": "1h"})),
+        (format!("PUT /v1/auth/issuers/{name}"), jwt::fixed_issuer()),
+        (format!("PUT /v1/auth/bindings/{name}"), jwt::binding(name, role)),
+        (format!("DELETE /v1/auth/{}/{name}", pick(rng, &kinds)), Value::Null),
+        (format!("GET /v1/auth/{}", pick(rng, &kinds)), Value::Null),
     ];
     let perm = json!({"permType": "READWRITE", "key": "AA==", "range_end": "AA=="});
     let fields = json!({"name": name, "user": name, "role": role, "password": "p", "perm": perm});
@@ -236,9 +248,21 @@ fn random_calls_of_two_teams_gain_no_permission_and_reveal_no_secret() {
     admin.ok("POST /v3/auth/user/grant", json!({"user": "blue", "role": "blue"}));
     let user = admin.log_in("blue", "correct horse");
     let operator = admin.team("operator", json!([{"verbs": ["operate", "observe", "backup"]}]));
-    let callers = [("red", &red), ("blue", &blue), ("blue", &user), ("operator", &operator)];
+    admin.ok("PUT /v1/auth/issuers/ci", jwt::fixed_issuer());
+    let [job, robot] = [("job", "red"), ("robot", "operator")].map(|(name, role)| {
+        admin.ok(&format!("PUT /v1/auth/bindings/{name}"), jwt::binding(name, role));
+        Caller(&server, jwt::token(json!({"sub": name})))
+    });
+    let callers = [
+        ("red", &red),
+        ("red", &job),
+        ("operator", &robot),
+        ("blue", &blue),
+        ("blue", &user),
+        ("operator", &operator),
+    ];
     let (before, mut rng) = (admin.accounts(), Rng::new(53));
-    for _ in 0..600 {
+    for _ in 0..1000 {
         let ((team, caller), (line, body)) = (*pick(&mut rng, &callers), random_call(&mut rng));
         let (status, response) = caller.send(&line, &body);
         let is_read = line.starts_with("GET") || line.ends_with("/get") || line.ends_with("/list");
@@ -256,5 +280,8 @@ fn random_calls_of_two_teams_gain_no_permission_and_reveal_no_secret() {
     }
     assert_eq!(admin.accounts(), before);
     red.ok("POST /v1/leases", json!({"id": 7, "ttl": "1h"}));
-    assert_eq!([&red, &blue, &user].map(|it| it.status("GET /v1/leases/7")), [200, 404, 404]);
+    assert_eq!(
+        [&red, &blue, &user, &job].map(|it| it.status("GET /v1/leases/7")),
+        [200, 404, 404, 404]
+    );
 }

@@ -489,8 +489,11 @@ fn only_nodes_take_part_in_the_protocol() {
         }
         // A node is let in, and then told that this is nothing.
         let reply = ask(&server, SECRET, method, target, "\0\0\0\x01garbage");
-        let expected: &[u16] =
-            if target == "/v1/raft/recovery" { &[200] } else { &[400, 404, 413, 421, 422] };
+        let expected: &[u16] = if ["/v1/raft/recovery", "/v1/raft/auth"].contains(&target) {
+            &[200]
+        } else {
+            &[400, 404, 413, 421, 422]
+        };
         assert!(expected.contains(&reply.status()), "{route}: {}", reply.line);
     }
     assert_eq!(term(), before);

@@ -118,7 +118,11 @@ fn operations_succeed_as_they_are_filled_in() {
     let mut operations = operations(&document);
     // What is written is there for the others.
     let order = ["put", "post", "patch", "get", "head", "delete"];
-    operations.sort_by_key(|(_, method, _)| order.iter().position(|it| it == method));
+    operations.sort_by_key(|(path, method, _)| {
+        // A binding is created after its issuer and its role.
+        let is_late = path.contains("/bindings/") && method == "put";
+        (order.iter().position(|it| it == method), is_late)
+    });
     for (path, method, operation) in operations {
         // It has no end.
         if path == "/v1/watch" {

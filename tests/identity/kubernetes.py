@@ -73,7 +73,7 @@ def fetch_with_own_token(server: ApiServer, nodes: Nodes, credentials: Path) -> 
 
     (credentials / "token").write_text(server.issue("store"))
     nodes.set_issuer(server.url)
-    wait_for_finding(nodes, "status 401")
+    wait_for_finding(nodes, "status 401; the token in auth.kubernetes_credentials")
 
     # The node sends its token to one URL only.
     (credentials / "token").write_text(server.issue("store", audience=server.url))

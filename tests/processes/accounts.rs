@@ -9,9 +9,11 @@ use etcd::messages::RangeResponse;
 use mmapd::auth::Hash;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use testing::jwt::SIGNERS;
 
 use crate::gate::{Gate, Held};
 use crate::support::etcd::Http2;
+use crate::support::jwt;
 use crate::support::process::{
     Client, Cluster, Node, PATIENCE, Reply, wait, wait_for_newest_rules,
 };
@@ -104,6 +106,12 @@ fn a_lagging_follower_honours_revocations_and_new_credentials() {
     );
     ok(current, "", "POST /v1/leases", json!({"id": 7, "ttl": "1h"}));
     ok(current, "", "PUT /v1/keys/a", json!(1));
+    ok(current, "", "PUT /v1/auth/issuers/ci", jwt::fixed_issuer());
+    let bind = |name: &str| {
+        ok(current, &admin, &format!("PUT /v1/auth/bindings/{name}"), jwt::binding(name, "root"));
+        jwt::token(json!({"sub": name}))
+    };
+    let unbound = bind("unbound");
     let requests = [
         ("PUT /v1/keys/a", json!(2)),
         ("GET /v1/keys/a", Value::Null),
@@ -115,11 +123,12 @@ fn a_lagging_follower_honours_revocations_and_new_credentials() {
         ("POST /v1/auth/tokens", json!({"name": "mine", "roles": ["root"]})),
         ("DELETE /v1/cluster/members/2", Value::Null),
     ];
-    for (token, change, body, status) in [
+    for (round, (token, change, body, status)) in (0..).zip([
         ("", "PUT /v1/auth", json!({"enabled": true}), 401),
         (&revoked, "DELETE /v1/auth/tokens/revoked", Value::Null, 401),
         (&reduced, "PATCH /v1/auth/tokens/reduced", json!({"revoke": ["root"]}), 403),
-    ] {
+        (&unbound, "DELETE /v1/auth/bindings/unbound", Value::Null, 401),
+    ]) {
         assert_eq!(ask(lagging, token, "GET /v1/keys/a").status, 200);
         let mut grpc = Http2::to(lagging.addr);
         grpc.headers.extend((!token.is_empty()).then(|| ("token", token.into())));
@@ -128,11 +137,12 @@ fn a_lagging_follower_honours_revocations_and_new_credentials() {
         gate.hold(Held::Everything);
         ok(current, &admin, change, body);
         let new = root_token(current, &admin, change);
+        let bound = bind(&format!("job{round}"));
         let login = ok(current, "", "POST /v1/auth/login", json!({"name": "a", "password": "p"}));
         let denied = requests.clone().map(|(line, body)| (line, begin(lagging, token, line, body)));
         let mut batched = range();
         let allowed =
-            [&admin, &new, &login].map(|it| begin(lagging, it, "PUT /v1/keys/b", json!(1)));
+            [&admin, &new, &bound, &login].map(|it| begin(lagging, it, "PUT /v1/keys/b", json!(1)));
         assert!(ask(lagging, token, "DELETE /v1/keys/a?timeout=300ms").status >= 503);
         let stale = || ask(lagging, token, "GET /v1/keys/a?consistency=stale").status;
         assert_eq!(stale(), 200, "the follower has not applied {change}");
@@ -238,6 +248,7 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     let admin = run("", "token create admin --role root", 0);
+    fs::write(node.dir.join("keys"), format!("\u{feff}{}\r\n", jwt::key_set(&SIGNERS))).unwrap();
     for (line, code, want) in [
         ("auth enable", 0, "authentication is enabled"),
         ("role set app", 2, "no keys given"),
@@ -253,6 +264,14 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
         ("user passwd alice < second horse\n", 0, "alice"),
         ("user login alice < first horse", 1, "wrong user name or password"),
         ("user ls -o json", 0, r#""roles":["app"]"#),
+        (
+            &format!("auth issuer set ci --iss {} --audience mmapd --keys keys", jwt::ISS),
+            0,
+            "fixed 3",
+        ),
+        ("auth binding set deploy --issuer ci --claim /sub", 2, "expected a claim"),
+        ("auth binding set deploy --issuer ci --claim /sub=job --role app", 0, "deploy ci app"),
+        ("auth binding ls", 0, "/sub=job"),
         ("token ls", 0, "admin root admin -"),
         (&format!("token revoke {admin}"), 2, "not shown"),
     ] {
@@ -264,8 +283,20 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
     assert!(run(&alice, "put motd 1", 1).contains(r#"user "alice" has no write permission"#));
     let nightly = run(&admin, "token create nightly --ttl 1h", 0);
     run(&admin, "token update nightly --grant nightly", 0);
+    let rotated = run(&admin, "token rotate nightly", 0);
+    run(&admin, "token extend nightly --ttl 2h", 0);
     run(&nightly, "backup nightly.backup", 0);
-    for line in ["token revoke nightly", "user del alice", "role del app"] {
+    run(&rotated, "backup rotated.backup", 0);
+    let [job, misdirected] = ["mmapd", "other"].map(|it| jwt::token(json!({"aud": it})));
+    run(&job, "put app/b 1", 0);
+    assert!(run(&misdirected, "put app/b 1", 1).contains("(aud)"));
+    for line in [
+        "token revoke nightly",
+        "user del alice",
+        "role del app",
+        "auth binding del deploy",
+        "auth issuer del ci",
+    ] {
         run(&admin, line, 0);
         run(&admin, line, 3);
     }
@@ -277,7 +308,9 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
         fs::read_to_string(&audit).ok().filter(|it| it.contains("disable"))
     });
     assert!(lines.contains(r#"token \"admin\", with role \"root\""#), "{lines}");
+    assert!(lines.contains(r#""caller":"deploy","sub":"job""#), "{lines}");
     let mut grep = Command::new("grep");
+    grep.args(["-e", &rotated, "-e", &job, "-e", &misdirected]);
     grep.args(["-rlF", "-e", "horse", "-e", &admin, "-e", &alice, "-e", &nightly]).arg(&node.dir);
     assert_eq!(grep.status().unwrap().code(), Some(1));
 }

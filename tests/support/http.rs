@@ -102,7 +102,8 @@ async fn run(
     // The requests of the tests address it by this name.
     let named = access.current().as_ref().clone().with_hosts(vec!["x".into()], false);
     access.replace_with(&SharedAuthStore::new(named));
-    let resources = Resources::new(&config, Credentials { access, ..Credentials::default() });
+    let credentials = Credentials { access: access.clone(), ..Credentials::default() };
+    let resources = Resources::new(&config, credentials);
     let node = Node::start(&config, &resources.credentials, NUMBERS.get_or_init(metrics::install))
         .expect("a node");
     let handle = node.handle();
@@ -116,6 +117,10 @@ async fn run(
     while handle.view(Consistency::Linearizable, PATIENCE).await.is_err() {}
     // The picture that probes show is published a little later.
     while !handle.status().caught_up {
+        tokio::task::yield_now().await;
+    }
+    // Otherwise the write that stores the requirement would race with the test.
+    while access.current().is_required() && !access.current().accounts().required {
         tokio::task::yield_now().await;
     }
     tell.send((address, handle)).expect("the test waits");

@@ -2,4 +2,5 @@
 
 pub(crate) mod etcd;
 pub(crate) mod http;
+pub(crate) mod jwt;
 pub(crate) mod process;

@@ -11,6 +11,7 @@ use super::scene::{Caller, Outdated, Scene};
 use crate::accounts::{ask, ok};
 use crate::routes::{Field, Input, Target, grpc_body};
 use crate::support::etcd::{Exchange, Http2};
+use crate::support::jwt;
 
 /// The value of each key before and after the follower became outdated, and what requests write.
 pub(super) const OLD: &str = "the old value";
@@ -247,7 +248,9 @@ impl<'a> Case<'a> {
                 add(&format!("case{number:04}"), text.into());
             }
         }
-        for list in ["auth/roles", "auth/users", "auth/tokens", "quotas"] {
+        for list in
+            ["auth/roles", "auth/users", "auth/tokens", "auth/issuers", "auth/bindings", "quotas"]
+        {
             for record in records(&scene.admin, list) {
                 add(&record.to_string(), format!(" {record}"));
             }
@@ -351,6 +354,11 @@ impl<'a> Case<'a> {
             (_, "/v1/auth/login") => json!({"name": "nobody", "password": self.caller.token}),
             (_, "/v1/auth/users") => json!({"name": self.name, "password": "p"}),
             (_, "/v1/auth/tokens") => json!({"name": self.name}),
+            (_, "/v1/auth/tokens/{account}/rotate") => json!({"overlap": "0"}),
+            (_, "/v1/auth/issuers/{issuer}") => {
+                json!({"iss": self.name, "audience": "a", "keys": jwt::fixed_issuer()["keys"]})
+            }
+            (_, "/v1/auth/bindings/{binding}") => jwt::binding(&self.name, "app"),
             (_, "/v1/auth/certificates") => {
                 let key = rcgen::KeyPair::generate().unwrap();
                 json!({"name": self.name, "public_key": key.public_key_pem()})

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::accounts::{ask, ok, set_file, set_secret};
 use crate::gate::{Gate, Held};
 use crate::lost_databases::damage;
+use crate::support::jwt;
 use crate::support::process::{Cluster, Node, free_port, wait};
 
 /// The log is so short that a node without a database needs a snapshot.
@@ -103,6 +104,8 @@ impl Scene {
         let revoked = token("revoked", "root");
         let team = token("team", "app");
         let stranger = token("stranger", "app");
+        ok(leader, first, "PUT /v1/auth/issuers/ci", jwt::fixed_issuer());
+        ok(leader, first, "PUT /v1/auth/bindings/unbound", jwt::binding("job", "root"));
         Self { cluster, auth, gate, admin, revoked, team, stranger }
     }
 
@@ -124,16 +127,18 @@ impl Scene {
             Auth::Accounts => vec![
                 caller("anonymous", "", false),
                 caller("revoked", &self.revoked, false),
+                caller("unbound", &jwt::token(json!({})), false),
                 caller("team", &self.team, true),
             ],
             Auth::TokensFile => vec![caller("admin", &self.admin, true)],
         }
     }
 
-    /// Enables authentication, and revokes a token.
+    /// Enables authentication, revokes a token, and removes a binding.
     pub(super) fn restrict_access(&self) {
         ok(self.leader(), &self.admin, "PUT /v1/auth", json!({"enabled": true}));
         ok(self.leader(), &self.admin, "DELETE /v1/auth/tokens/revoked", Value::Null);
+        ok(self.leader(), &self.admin, "DELETE /v1/auth/bindings/unbound", Value::Null);
     }
 
     /// Starts the follower, such that it misses `change` until the gate opens.
