@@ -239,6 +239,8 @@ ROWS = {
               (metric("mmapd_rules_version"), "{{instance}}")),
         graph("Time to certificate expiry", "s", "0 for nodes without TLS.",
               (f"clamp_min({metric('mmapd_certificate_end_time_seconds')} - time(), 0)", "{{instance}}")),
+        graph("Expiring tokens", "none", "Tokens in use that expire within 7 days. `mmapctl health` names them.",
+              (metric("mmapd_expiring_tokens"), "{{instance}}")),
         graph("Stored outcomes", "bytes",
               "Of requests with an Idempotency-Key. At the limit they are kept for less than the configured time.",
               (metric("mmapd_idempotency_bytes"), "{{instance}}"),

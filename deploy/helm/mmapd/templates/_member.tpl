@@ -8,7 +8,7 @@
 {{- if include "mmapd.hasMonitorToken" . }}{{ $_ := set $secrets "monitor" (printf "%s-monitor" $name) }}{{ end -}}
 {{- with .Values.backup.identitySecret }}{{ $_ := set $secrets "identity" . }}{{ end -}}
 {{- $checksums := dict -}}
-{{- /* Nodes read the password at startup. The checksum is too short to identify it. */ -}}
+{{- /* A restart makes a new password work when the upgrade ends. The checksum is too short to identify it. */ -}}
 {{- with .Values.etcd.rootPassword }}{{ $_ := set $checksums "checksum/password" (sha256sum . | trunc 4) }}{{ end -}}
 metadata:
   labels: {{ merge (include "mmapd.memberLabels" . | fromYaml) .Values.podLabels | toJson }}
