@@ -25,7 +25,8 @@ pub struct FetchReport {
 #[derive(Debug, Deserialize, Serialize)]
 pub struct FetchRequest {
     pub(crate) issuer: String,
-    /// The hash of a token's unknown `kid`. `None`: an administrator has set the issuer.
+    /// The hash of a token's unknown `kid`, or of a token that has none. `None`: an administrator has
+    /// set the issuer.
     pub(crate) key: Option<Hash>,
 }
 

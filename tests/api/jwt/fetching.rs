@@ -39,6 +39,11 @@ fn known_keys_survive_every_failure_and_health_reports_it() {
         assert_accepted(&server, &issuer.token(SIGNERS[0]));
     }
     assert_eq!(issuer.requests("/moved"), 0);
+    wait("an unknown key was tried", || {
+        let (status, problem) = list_keys(&server, &issuer.token(SIGNERS[1]));
+        assert_eq!(status, 503, "{problem}");
+        problem.to_string().contains("cannot be fetched").then_some(())
+    });
     let health = admin.send("GET /v1/cluster/health", &Value::Null).1.to_string();
     assert!(health.contains("differs from iss. Tokens with a known key still work"), "{health}");
 }
@@ -59,4 +64,15 @@ fn unknown_keys_cause_one_fetch_and_get_503_until_they_were_tried() {
     assert_eq!(issuer.requests("/keys"), fetches);
     fetch(&admin, &issuer, "key-2");
     assert_accepted(&server, &unpublished);
+}
+
+#[test]
+fn a_new_key_with_a_known_id_is_fetched() {
+    let server = Server::start(Config::default());
+    let (admin, issuer) = (with_binding(&server), Issuer::start());
+    issuer.respond("/keys", "200 OK", &key_set(&SIGNERS[..1]).replace("key-1", "key-2"));
+    fetch(&admin, &issuer, "key-2");
+    issuer.publish(&SIGNERS[1..2]);
+    let token = issuer.token(SIGNERS[1]);
+    wait("a fetch", || (list_keys(&server, &token).0 == 200).then_some(()));
 }

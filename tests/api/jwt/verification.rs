@@ -159,4 +159,7 @@ fn an_rsa_key_is_no_hmac_secret_and_weak_keys_are_rejected() {
     }
     assert_accepted(&server, &sign("RS256", "-sign", "key"));
     assert_rejected(&server, &sign("HS256", "-hmac", &public), "(alg)");
+    let pkcs1 = String::from_utf8(openssl(&["rsa", "-in", "key", "-RSAPublicKey_out"])).unwrap();
+    admin.ok("PUT /v1/auth/issuers/ci", issuer_with(&pkcs1));
+    assert_accepted(&server, &sign("RS256", "-sign", "key"));
 }

@@ -134,7 +134,8 @@ const CONFIGURATION: &[Fault] = &[
     .cured_by(|it| fs::create_dir(it.path("audit")).unwrap()),
     fault("advice token-expired", None, "expired", |it| {
         it.run("mmapctl token create --ttl 1ms --role root -- '-a b;c'");
-    }),
+    })
+    .cured_by(|it| drop(it.run("mmapctl token extend --ttl 30d -- '-a b;c'"))),
     fault("advice token-expires", None, "\"ci\" expires in", |it| {
         it.run("mmapctl token create ci --ttl 1d --role root");
     })

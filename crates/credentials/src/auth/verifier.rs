@@ -69,11 +69,8 @@ impl AuthStore {
     /// slow for an async task. Afterwards [`Self::identify`] knows the token too.
     pub fn verify_jwt(&self, jwt: &Jwt, now_ms: u64) -> Result<Caller, JwtError> {
         let Verifier { accepted, rejected, .. } = &self.accounts.verifier;
-        if let Some(caller) = self.verified_jwt(&jwt.hash, now_ms) {
-            return Ok(caller);
-        }
-        if let Some(error) = rejected.get(&jwt.hash, now_ms) {
-            return Err(error);
+        if let Some(cached) = self.cached_jwt(jwt, now_ms) {
+            return cached;
         }
         let verified = verify(self.accounts(), jwt);
         let login = Arc::new(verified.inspect_err(|error| rejected.insert(jwt, *error, now_ms))?);
@@ -81,6 +78,13 @@ impl AuthStore {
         let caller = Caller::Jwt(login);
         self.record_use(&caller, now_ms);
         Ok(caller)
+    }
+
+    /// The result of an earlier [`Self::verify_jwt`] with the same accounts.
+    #[must_use]
+    pub fn cached_jwt(&self, jwt: &Jwt, now_ms: u64) -> Option<Result<Caller, JwtError>> {
+        let rejection = || self.accounts.verifier.rejected.get(&jwt.hash, now_ms).map(Err);
+        self.verified_jwt(&jwt.hash, now_ms).map(Ok).or_else(rejection)
     }
 
     /// The holder of the cached token with this hash.

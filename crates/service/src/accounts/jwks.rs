@@ -120,7 +120,7 @@ async fn get(url: &Url, access: Access) -> Result<String, String> {
     let url = url.clone();
     let if_denied = match access {
         Access::Anonymous { .. } => {
-            "; a Kubernetes API server needs auth.kubernetes_url on every node"
+            "; a Kubernetes API server needs auth.kubernetes_url, with this host, on every node"
         }
         Access::ServiceAccount(_) => {
             "; the token in auth.kubernetes_credentials needs the API server's default audience"

@@ -23,12 +23,7 @@ pub async fn authenticate_jwt(
 ) -> Result<Caller, ApiError> {
     let jwt = Arc::new(Jwt::parse(token, wall_ms())?);
     let tenant = Tenant::at(address);
-    let verify = || {
-        let (access, jwt) = (context.access.clone(), Arc::clone(&jwt));
-        admission::verify_signature(context, &tenant, move || {
-            access.current().verify_jwt(&jwt, wall_ms())
-        })
-    };
+    let verify = || verify(context, &tenant, &jwt);
     if context.handle.is_initialized() {
         let verified = verify().await?;
         // An open cluster ignores the tokens that were meant for a proxy in front of it.
@@ -42,27 +37,44 @@ pub async fn authenticate_jwt(
     let timeout = context.config.limits.request_timeout;
     catch_up(context, timeout).await?;
     let verified = verify().await?;
-    let (Err(JwtError::UnknownKey), Some(request)) = (&verified, fetch_request(context, &jwt))
-    else {
+    // An issuer may also replace a key without changing its ID.
+    let may_lack_key = matches!(verified, Err(JwtError::UnknownKey | JwtError::Signature));
+    let Some(request) = fetch_request(context, &jwt, token).filter(|_| may_lack_key) else {
         return Ok(verified?);
     };
     let tried = ask_leader(context, &request).await;
     catch_up(context, timeout).await?;
-    match verify().await? {
-        Err(JwtError::UnknownKey) if tried.is_none() => Err(ApiError::Draining(
-            "the JWT's signing key (kid) is not known yet; the issuer's keys will be fetched \
-             within a minute"
-                .into(),
-        )),
-        verified => Ok(verified?),
+    let verified = verify().await?;
+    let why = match (&verified, tried) {
+        (Err(JwtError::UnknownKey), None) => "will be fetched within a minute",
+        (Err(JwtError::UnknownKey), Some(FetchReport { error: Some(_), .. })) => {
+            "cannot be fetched; see `mmapctl auth issuer ls`"
+        }
+        _ => return Ok(verified?),
+    };
+    let detail = format!("the JWT's signing key (kid) is not known yet; the issuer's keys {why}");
+    Err(ApiError::Draining(detail))
+}
+
+/// Checks a token against this node's accounts. Only a token without a cached result has to queue.
+async fn verify(
+    context: &RequestContext,
+    tenant: &Tenant,
+    jwt: &Arc<Jwt>,
+) -> Result<Result<Caller, JwtError>, ApiError> {
+    if let Some(cached) = context.access.current().cached_jwt(jwt, wall_ms()) {
+        return Ok(cached);
     }
+    let (access, jwt) = (context.access.clone(), Arc::clone(jwt));
+    let check = move || access.current().verify_jwt(&jwt, wall_ms());
+    admission::verify_signature(context, tenant, check).await
 }
 
 /// `None` if the token's issuer has fixed keys, or the request needs no token.
-fn fetch_request(context: &RequestContext, jwt: &Jwt) -> Option<FetchRequest> {
+fn fetch_request(context: &RequestContext, jwt: &Jwt, token: &str) -> Option<FetchRequest> {
     let access = context.access.current();
     let (name, _) = access.accounts().issuer_of(jwt).filter(|(_, it)| it.source.is_some())?;
-    let key = Hash::of(jwt.key_id().unwrap_or_default().as_bytes());
+    let key = Hash::of(jwt.key_id().unwrap_or(token).as_bytes());
     access.is_enabled().then(|| FetchRequest { issuer: name.clone(), key: Some(key) })
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use x509_parser::oid_registry::OID_EC_P256;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
-use x509_parser::public_key::PublicKey as ParsedKey;
+use x509_parser::public_key::{PublicKey as ParsedKey, RSAPublicKey};
 
 /// A token without a key ID is checked against every key.
 const KEYS_MAX: usize = 64;
@@ -20,13 +20,13 @@ const COORDINATE_BYTES: usize = 32;
 const UNCOMPRESSED: u8 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::auth) enum Algorithm {
+pub(crate) enum Algorithm {
     Rs256,
     Es256,
 }
 
 impl Algorithm {
-    pub(in crate::auth) fn parse(name: &Value) -> Option<Self> {
+    pub(crate) fn parse(name: &Value) -> Option<Self> {
         match name.as_str()? {
             "RS256" => Some(Self::Rs256),
             "ES256" => Some(Self::Es256),
@@ -40,13 +40,13 @@ pub struct PublicKey {
     /// A key without an ID is tried for every token.
     pub kid: Option<String>,
     #[serde(flatten)]
-    pub(in crate::auth) material: Material,
+    pub(crate) material: Material,
 }
 
 /// The numbers are big-endian, in base64url.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(tag = "alg", rename_all = "UPPERCASE")]
-pub(in crate::auth) enum Material {
+pub(crate) enum Material {
     Rs256 { n: String, e: String },
     Es256 { point: String },
 }
@@ -72,7 +72,7 @@ impl Material {
         Some(Self::Es256 { point: URL_SAFE_NO_PAD.encode(point) })
     }
 
-    pub(in crate::auth) fn algorithm(&self) -> Algorithm {
+    pub(crate) fn algorithm(&self) -> Algorithm {
         match self {
             Self::Rs256 { .. } => Algorithm::Rs256,
             Self::Es256 { .. } => Algorithm::Es256,
@@ -80,7 +80,7 @@ impl Material {
     }
 
     /// `ring` also checks that a point is on the curve.
-    pub(in crate::auth) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
         let bytes = |text| URL_SAFE_NO_PAD.decode(text).unwrap_or_default();
         let verified = match self {
             Self::Rs256 { n, e } => {
@@ -148,6 +148,13 @@ fn from_jwk(jwk: &Value) -> Option<PublicKey> {
 fn from_pem(block: &Pem) -> Option<PublicKey> {
     let info = match &*block.label {
         "PUBLIC KEY" => SubjectPublicKeyInfo::from_der(&block.contents).ok()?.1,
+        "RSA PUBLIC KEY" => {
+            let key = RSAPublicKey::from_der(&block.contents).ok()?.1;
+            return Some(PublicKey {
+                kid: None,
+                material: Material::rsa(key.modulus, key.exponent)?,
+            });
+        }
         "CERTIFICATE" => block.parse_x509().ok()?.tbs_certificate.subject_pki,
         _ => return None,
     };

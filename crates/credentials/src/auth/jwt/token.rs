@@ -61,7 +61,9 @@ impl JwtError {
             Self::Audience => {
                 "the JWT's audience (aud) does not include the one in `mmapctl auth issuer ls`"
             }
-            Self::NoBinding => "the JWT's claims match no binding; see `mmapctl auth binding ls`",
+            Self::NoBinding => {
+                "the JWT's claims match no binding (lists never match); see `mmapctl auth binding ls`"
+            }
             Self::SeveralBindings => {
                 "the JWT's claims match several bindings; add claims that tell them apart"
             }
@@ -79,11 +81,11 @@ pub fn is_jwt(text: &str) -> bool {
 
 /// A token that is well-formed and current. Its signature has not been verified.
 pub struct Jwt {
-    pub(in crate::auth) hash: Hash,
-    pub(in crate::auth) algorithm: Algorithm,
-    pub(in crate::auth) claims: Value,
+    pub(crate) hash: Hash,
+    pub(crate) algorithm: Algorithm,
+    pub(crate) claims: Value,
     /// Includes the allowed clock skew.
-    pub(in crate::auth) expires_ms: u64,
+    pub(crate) expires_ms: u64,
     key_id: Option<String>,
     message: String,
     signature: Vec<u8>,
@@ -133,12 +135,12 @@ impl Jwt {
         self.key_id.as_deref()
     }
 
-    pub(in crate::auth) fn is_signed_by(&self, key: &PublicKey) -> bool {
+    pub(crate) fn is_signed_by(&self, key: &PublicKey) -> bool {
         key.material.algorithm() == self.algorithm
             && key.material.verifies(self.message.as_bytes(), &self.signature)
     }
 
-    pub(in crate::auth) fn has_audience(&self, audience: &str) -> bool {
+    pub(crate) fn has_audience(&self, audience: &str) -> bool {
         let given = &self.claims["aud"];
         given == audience || given.as_array().is_some_and(|all| all.iter().any(|it| it == audience))
     }

@@ -318,10 +318,12 @@ fn backups_certificates_and_tokens_age() {
     expect(
         &[
             "advice token-expires: mmapctl token rotate soon",
-            "advice token-expired: mmapctl token revoke -- -x",
+            "advice token-expired: mmapctl token rotate -- '-a b;c'",
+            "advice token-expired: mmapctl token revoke old",
         ],
         |it| {
-            it.token(Some("-x"), NOW);
+            it.token(Some("-a b;c"), NOW);
+            it.token(Some("old"), NOW - 35 * DAY);
             it.token(Some("soon"), NOW + DAY);
             it.token(Some("later"), NOW + 8 * DAY);
         },

@@ -72,7 +72,9 @@ impl Token {
     }
 
     fn command(&self, name: &str, now_ms: u64) -> Option<String> {
-        let is_abandoned = self.expires_ms <= now_ms && !self.was_used_within(IN_USE_MS, now_ms);
+        // A restart loses the last use, so a token may have been in use until it expired.
+        let last_ms = self.expires_ms.max(self.used_ms.unwrap_or(0));
+        let is_abandoned = now_ms.saturating_sub(last_ms) >= IN_USE_MS;
         let action = match self.kind {
             ExpiringKind::Secret { .. } | ExpiringKind::Certificate if is_abandoned => "revoke",
             ExpiringKind::Secret { has_lifetime: true } => "rotate",
@@ -91,8 +93,8 @@ impl Token {
 
 pub(super) fn check(stored: &StoredFacts, now_ms: u64, found: &mut Findings) {
     if stored.is_locked_out_soon {
-        let observed = "All tokens with the role \"root\" expire within 7 days. After that, nobody \
-                        can create a new one.";
+        let observed = "All tokens with the role \"root\" expire within 7 days. After that, \
+                        creating one needs access to a member's files.";
         found.add(Failure, findings::ADMINISTRATOR_EXPIRES, None, observed);
     }
     check_expiry(&stored.tokens, now_ms, found);
