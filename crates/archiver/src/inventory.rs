@@ -168,12 +168,12 @@ impl Inventory {
             && self.corrupt.is_empty()
     }
 
-    /// Whether the newest data is encrypted.
+    /// Whether any data is encrypted. The newest objects do not tell: if the archive's volume is
+    /// mounted late, it receives clear text until the next check.
     pub(crate) fn is_encrypted(&self) -> bool {
-        let segment = self.segments.last().map(|segment| &segment.name);
-        let mut names = segment.into_iter().chain(self.parts.keys().next_back());
-        names.any(|name| name.ends_with(ENCRYPTED))
-            || self.fulls.last().is_some_and(|full| full.manifest.is_encrypted())
+        let segments = self.segments.iter().map(|segment| &segment.name);
+        segments.chain(self.parts.keys()).any(|name| name.ends_with(ENCRYPTED))
+            || self.fulls.iter().any(|full| full.manifest.is_encrypted())
     }
 
     /// Why the state after entry `index` may be that of a copy of the cluster, if it may.
@@ -291,6 +291,17 @@ pub(crate) mod tests {
         inventory.exclude(&[part_name(40)].into());
         assert_eq!(points(&inventory), (5..=25).collect());
         assert_eq!(inventory.corrupt, BTreeSet::from([full_name(40), retried]));
+    }
+
+    #[test]
+    fn newer_clear_text_does_not_hide_encrypted_objects() {
+        let mut inventory = example(&[], &[]);
+        assert!(!inventory.is_encrypted());
+        inventory.fulls[0].manifest.parts[0] += ENCRYPTED;
+        assert!(inventory.is_encrypted());
+        for name in [part_name(1), segment_name(1, 2)] {
+            assert!(example(&[], &[name + ENCRYPTED]).is_encrypted());
+        }
     }
 
     #[test]
