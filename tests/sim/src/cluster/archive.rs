@@ -15,6 +15,7 @@ mod oracle;
 mod settle;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use archiver::Timing;
 use testing::Rng;
@@ -165,6 +166,8 @@ pub(super) struct Archive {
     copy: Option<copy::ClusterCopy>,
     /// When an object was last sent to a destination.
     uploaded_us: u64,
+    /// The entries that an uploader skipped, because its node had dropped the log.
+    skipped: Vec<RangeInclusive<u64>>,
 }
 
 impl Archive {
@@ -212,15 +215,25 @@ impl Sim {
         }
     }
 
-    /// An intact archive must cause no incident.
-    pub(super) fn check_loss_event(&mut self) -> Result<(), Violation> {
+    fn note_dropped_log(&mut self, entries: RangeInclusive<u64>) {
+        self.count("logs dropped before their upload");
+        self.archive.skipped.push(entries);
+    }
+
+    /// An intact archive must cause no incident. Skipped entries leave a real gap, which a new leader
+    /// cannot tell from a lost segment.
+    pub(super) fn check_loss_event(&mut self, detail: &str) -> Result<(), Violation> {
         self.count("loss events");
         let plan = self.archive_plan();
+        let first =
+            detail.strip_prefix("revisions ").and_then(|it| it.split(' ').next()?.parse().ok());
+        let is_gap = first
+            .is_some_and(|first: u64| self.archive.skipped.iter().any(|it| it.contains(&first)));
         // Objects on another volume are missing from the mounted one.
-        if !plan.losses && !plan.wrong_mounts && self.archive.copy.is_none() {
-            return Err(Violation(
-                "an event reports lost restore points, but no object was lost".into(),
-            ));
+        if !is_gap && !plan.losses && !plan.wrong_mounts && self.archive.copy.is_none() {
+            return Err(Violation(format!(
+                "an event reports that {detail}, but no object was lost"
+            )));
         }
         Ok(())
     }
@@ -231,5 +244,17 @@ impl Sim {
 
     fn count(&mut self, situation: &'static str) {
         *self.report.archive.0.entry(situation).or_default() += 1;
+    }
+}
+
+#[test]
+fn a_dropped_log_explains_only_a_loss_that_begins_in_its_gap() {
+    let mut plan = Plan::with_archive(1);
+    plan.archive = plan.archive.map(|it| ArchivePlan { losses: false, wrong_mounts: false, ..it });
+    let mut sim = Sim::new(plan);
+    sim.note_dropped_log(29..=29);
+    for first in 28..=30 {
+        let detail = format!("revisions {first} to 43 can no longer be restored");
+        assert_eq!(sim.check_loss_event(&detail).is_ok(), first == 29, "{detail}");
     }
 }

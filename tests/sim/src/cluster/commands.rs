@@ -218,9 +218,9 @@ impl Sim {
         }
         for entry in &entries {
             self.model.apply(entry);
-            let kind = self.model.events.apply(entry).map_err(Violation)?;
-            if kind == Some(state::EventKind::RestorePointsLost) {
-                self.check_loss_event()?;
+            let event = self.model.events.apply(entry).map_err(Violation)?;
+            if let Some(loss) = event.filter(|it| it.kind == state::EventKind::RestorePointsLost) {
+                self.check_loss_event(&loss.detail)?;
             }
         }
         self.record_history(&entries);

@@ -2,7 +2,7 @@
 //! those of the entries that it has applied, whatever crashes and snapshots came between.
 
 use raft::types::{EntryKind, NodeId, Rules};
-use state::{ClusterEvent, Command, EventKind, Request, Table, View, rules};
+use state::{ClusterEvent, Command, Request, Table, View, rules};
 use store::Entry;
 
 #[derive(Debug, Default)]
@@ -16,8 +16,8 @@ pub(super) struct EventModel {
 }
 
 impl EventModel {
-    /// Returns the kind of the entry's event, if it records one.
-    pub(super) fn apply(&mut self, entry: &Entry) -> Result<Option<EventKind>, String> {
+    /// Returns the entry's event, if it records one.
+    pub(super) fn apply(&mut self, entry: &Entry) -> Result<Option<ClusterEvent>, String> {
         let event = match entry.kind {
             EntryKind::Config => self.apply_config(entry)?,
             EntryKind::Command => self.apply_command(entry),
@@ -31,9 +31,8 @@ impl EventModel {
         if self.rules < rules::EVENTS {
             return Err(format!("entry {} has an event, which older nodes cannot read", entry.id));
         }
-        let kind = event.kind;
-        self.events.push((entry.id.index.0, event));
-        Ok(Some(kind))
+        self.events.push((entry.id.index.0, event.clone()));
+        Ok(Some(event))
     }
 
     fn apply_config(&mut self, entry: &Entry) -> Result<Option<ClusterEvent>, String> {

@@ -310,7 +310,7 @@ impl Host for SimHost {
         };
         let frames = log.read(first, last, SEGMENT_BYTES);
         if frames.is_empty() {
-            self.task.with(|sim| sim.count("logs dropped before their upload")).await;
+            self.task.with(move |sim| sim.note_dropped_log(first..=last)).await;
         }
         frames
     }
