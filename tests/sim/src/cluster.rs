@@ -24,6 +24,7 @@ mod commands;
 mod copies;
 mod events;
 mod faults;
+mod issuer;
 mod keepers;
 mod managed;
 mod members;
@@ -279,10 +280,12 @@ pub(crate) struct Report {
     /// Writes that were sent on to the leader, and those that newer accounts allowed again.
     pub(crate) forwarded: u64,
     pub(crate) reauthorized: u64,
-    /// Acknowledged revocations; requests that valid tokens completed; rejections of revoked ones.
+    pub(crate) reauthorized_jwts: u64,
+    /// Acknowledged revocations.
     pub(crate) revocations: u64,
-    pub(crate) token_uses: u64,
-    pub(crate) revoked_rejections: u64,
+    pub(crate) holders: accounts::RevocationReport,
+    /// Fetches of an issuer's keys that ended after newer keys were stored.
+    pub(crate) outdated_fetches: u64,
     /// Leases that were granted, and how often those that are kept alive were renewed.
     pub(crate) leases: u64,
     pub(crate) renewals: u64,
@@ -349,9 +352,10 @@ impl Report {
         self.named_changes += other.named_changes;
         self.forwarded += other.forwarded;
         self.reauthorized += other.reauthorized;
+        self.reauthorized_jwts += other.reauthorized_jwts;
         self.revocations += other.revocations;
-        self.token_uses += other.token_uses;
-        self.revoked_rejections += other.revoked_rejections;
+        self.holders.add(&other.holders);
+        self.outdated_fetches += other.outdated_fetches;
         self.leases += other.leases;
         self.renewals += other.renewals;
         self.upgrades += other.upgrades;
@@ -693,6 +697,9 @@ impl Sim {
         self.start_copies();
         self.start_managed();
         self.start_archive();
+        if self.plan.has_jwts() {
+            self.spawn(None, issuer::schedule_fetches);
+        }
         self.run_until(self.plan.chaos_us)?;
         self.heal_all()?;
         self.run_until(self.now + 1_000_000)?;

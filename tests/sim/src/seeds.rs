@@ -120,9 +120,11 @@ fn no_seed_loses_an_acknowledged_write() {
     assert!(total.retries > seeds && total.replays > 0, "writes were asked for again");
     assert!(total.named_changes > 10 * seeds, "idempotent writes were found in the history");
     assert!(total.forwarded > 10 * seeds, "followers forwarded writes");
-    assert!(total.revocations > seeds && total.token_uses > seeds, "tokens were used and revoked");
-    assert!(total.revoked_rejections > seeds, "revoked tokens were rejected");
+    assert!(total.revocations > seeds, "tokens were revoked");
+    total.holders.assert_exercised(seeds);
+    assert!(total.outdated_fetches > seeds / 50, "slow fetches of keys were overtaken");
     assert!(total.reauthorized > seeds / 4, "writes met newer accounts");
+    assert!(total.reauthorized_jwts > seeds / 10, "also those with a JWT");
     assert!(total.leases > seeds / 4, "leases were granted");
     assert!(total.renewals > 5 * seeds, "and kept alive");
     assert!(total.upgrades > seeds && total.switched > seeds / 5, "clusters were upgraded");
@@ -253,6 +255,8 @@ const BUGS: &[&str] = &[
     "forget_vote",
     "index_only_up_to_date",
     "joined_key_replaced",
+    "jwt_outlives_key",
+    "jwt_write_unguarded",
     "lost_segment_reported",
     "mount_point_filled",
     "needed_segment_pruned",
@@ -260,6 +264,7 @@ const BUGS: &[&str] = &[
     "next_key_deleted_early",
     "next_key_used_early",
     "old_recipients_used",
+    "outdated_keys_stored",
     "outdated_roster_adopted",
     "pruned_by_one_clock",
     "quorum_half",
@@ -311,8 +316,17 @@ fn plan_for(bug: &str, seed: u64) -> Plan {
         | "nested_txn_takes_outer_branch" => {
             (plan.commands, plan.limits, plan.upgrades) = (true, cluster::SMALL, false);
         }
-        "revoked_renewal_batched" | "revoked_write_retried" | "view_with_old_accounts" => {
+        "jwt_outlives_key"
+        | "jwt_write_unguarded"
+        | "revoked_renewal_batched"
+        | "revoked_write_retried"
+        | "view_with_old_accounts" => {
             (plan.revocations, plan.upgrades) = (true, false);
+        }
+        // Few crashes, so that slow fetches finish.
+        "outdated_keys_stored" => {
+            (plan.revocations, plan.transfers, plan.upgrades) = (true, true, false);
+            (plan.faults.biased, plan.faults.every_us, plan.clients) = (0, 3_000_000, 1);
         }
         // Lost replies, and followers that are behind with their accounts.
         "retry_without_owner" => {

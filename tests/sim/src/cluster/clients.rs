@@ -59,7 +59,10 @@ impl Sim {
 
     fn token(&mut self) -> &'static str {
         match self.rng.below(3) {
-            0 if self.revocations.has_accounts() => ACCOUNT_TOKEN,
+            0 if self.revocations.has_accounts() => {
+                let is_jwt = self.plan.has_jwts() && self.rng.below(2) == 0;
+                if is_jwt { issuer::CLIENT_JWT.as_str() } else { ACCOUNT_TOKEN }
+            }
             // Idempotency keys have no owner in older feature versions. A retry with an owner
             // would not find the outcome of an attempt that preceded the upgrade.
             0 | 1 if self.model.rules >= TIME_AND_OWNER => FILE_TOKEN,

@@ -162,14 +162,10 @@ impl Sim {
             return Ok(());
         }
         let call = self.call(node, origin, DEADLINE_US);
-        let header = format!("Bearer {token}");
-        match self.frontend(node).access.current().identify(Some(&header), None, 0) {
-            Ok(caller) => self.execute(Call { caller, ..call }, operation),
-            Err(_) => {
-                let deadline_us = call.deadline_us;
-                self.read(node, deadline_us, AfterRead::Authenticate(call, header, operation))
-            }
+        if let Some(caller) = accounts::authenticate(&self.frontend(node).access.current(), token) {
+            return self.execute(Call { caller, ..call }, operation);
         }
+        self.read(node, call.deadline_us, AfterRead::Authenticate(call, token.into(), operation))
     }
 
     fn call(&self, node: usize, origin: Origin, timeout_us: u64) -> Call {
@@ -247,8 +243,8 @@ impl Sim {
     ) -> Result<(), Violation> {
         let access = self.frontend(node).access.current();
         match (then, view) {
-            (AfterRead::Authenticate(call, header, operation), Some(_))
-                if let Ok(caller) = access.identify(Some(&header), None, 0) =>
+            (AfterRead::Authenticate(call, token, operation), Some(_))
+                if let Some(caller) = accounts::authenticate(&access, &token) =>
             {
                 self.execute(Call { caller, ..call }, operation)
             }
@@ -544,6 +540,7 @@ impl Sim {
                     return self.end_write(call, write, Ok((rejection, receipt)));
                 };
                 self.report.reauthorized += 1;
+                self.report.reauthorized_jwts += u64::from(matches!(call.caller, Caller::Jwt(_)));
                 write.replace(request, rules);
                 self.propose(call, write)
             }
