@@ -100,6 +100,15 @@ fn no_seed_breaks_a_promise_of_the_archive() {
     }
 }
 
+/// The first seed mounts an encrypted archive late. In the others, a new leader finds the gap of a
+/// dropped log. Changes of the simulator can shift seeds, so both cases also have unit tests.
+#[test]
+fn late_mounts_and_dropped_logs_break_no_promise_of_the_archive() {
+    for seed in [1_001_042, 1_001_880, 1_002_183] {
+        run(Plan::with_archive(seed));
+    }
+}
+
 #[test]
 fn no_seed_loses_an_acknowledged_write() {
     let Some((seeds, total)) = run_selected("simulation", Plan::of, SEEDS) else { return };
