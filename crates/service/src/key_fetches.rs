@@ -101,7 +101,7 @@ impl KeyFetches {
             let error = match refreshed {
                 Ok(()) => None,
                 Err(RefreshError::Failed(why)) => Some(why),
-                Err(RefreshError::IssuerChanged) => return fetch.schedule.restart(),
+                Err(RefreshError::Outdated) => return fetch.schedule.restart(),
             };
             let previous = fetch.report.as_ref().and_then(|it| it.error.as_ref());
             if let Some(error) = error.as_ref().filter(|it| Some(*it) != previous) {
@@ -140,5 +140,5 @@ impl KeyFetches {
 
 pub(crate) enum RefreshError {
     Failed(String),
-    IssuerChanged,
+    Outdated,
 }

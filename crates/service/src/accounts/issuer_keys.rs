@@ -43,17 +43,22 @@ impl From<ApiError> for RefreshError {
 
 async fn refresh(context: &RequestContext, name: &str) -> Result<(), RefreshError> {
     let timeout = context.config.limits.request_timeout;
+    let term = context.handle.status().term;
     // A new leader may not have applied its predecessor's keys yet.
     context.handle.view(Consistency::Linearizable, timeout).await.map_err(ApiError::from)?;
     let issuer = context.access.current().accounts().issuers.get(name).cloned();
     let Some(issuer @ Issuer { iss, source: Some(source), .. }) = &issuer else {
-        return Err(RefreshError::IssuerChanged);
+        return Err(RefreshError::Outdated);
     };
     let keys =
         jwks::fetch(&context.config.auth, iss, source).await.map_err(RefreshError::Failed)?;
     if keys != issuer.keys {
-        if !update(&context.handle, timeout, |all| Ok(all.store_keys(name, issuer, &keys))).await? {
-            return Err(RefreshError::IssuerChanged);
+        let is_stored = update(&context.handle, timeout, |all| {
+            // A successor may have seen one of these keys come and go, which leaves the row unchanged.
+            Ok(context.handle.status().term == term && all.store_keys(name, issuer, &keys))
+        });
+        if !is_stored.await? {
+            return Err(RefreshError::Outdated);
         }
         telemetry::log!(INFO, issuer = name, keys = keys.len(), "stored a JWT issuer's keys");
     }

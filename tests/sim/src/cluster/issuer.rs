@@ -4,8 +4,8 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use credentials::auth::Accounts;
-use credentials::auth::jwt::{Binding, Issuer, KeySource, PublicKey, parse_keys};
+use credentials::auth::jwt::{PublicKey, parse_keys};
+use credentials::auth::{Accounts, Binding, Issuer, KeySource};
 use serde_json::json;
 use state::{Catalog, Table};
 use testing::jwt::{SIGNERS, Signer};
