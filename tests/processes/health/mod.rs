@@ -64,6 +64,11 @@ fn break_and_cure(scene: &mut Scene, fault: &Fault, patience: Duration) {
     match (fault.cure, &finding.command) {
         (Some(cure), None) => cure(scene),
         (None, Some(command)) => drop(scene.run(command)),
+        // A rotated token keeps its short lifetime, so it is due again at once.
+        (Some(cure), Some(command)) if command.contains("token rotate") => {
+            scene.run(command);
+            cure(scene);
+        }
         (_, command) => panic!("{} has the command {command:?}", fault.finding),
     }
     until_healthy(scene, &format!("the cure of {}", fault.finding));
