@@ -71,8 +71,7 @@ fn a_killed_leader_costs_no_acknowledged_write() {
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = Load::default();
     thread::scope(|scope| {
-        load.run(scope, &ports, 6);
-        let _stop = StopOnDrop(&load);
+        let _clients = load.run(scope, &ports, 6);
         for round in 1..=3 {
             let (old, term) = cluster.leader_after(0);
             acknowledge_more(&load, 100);
@@ -104,15 +103,6 @@ fn a_killed_leader_costs_no_acknowledged_write() {
     load.judge("leader killed three times", &cluster);
 }
 
-/// Ends the load also when the test fails, so that its scope can.
-struct StopOnDrop<'l>(&'l Load);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
-}
-
 fn acknowledge_more(load: &Load, count: u64) {
     let goal = load.acknowledged() + count;
     wait("writes are acknowledged", || (load.acknowledged() >= goal).then_some(()));
@@ -124,8 +114,7 @@ fn all_killed_at_once_hold_everything_acknowledged() {
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = Load::default();
     thread::scope(|scope| {
-        load.run(scope, &ports, 4);
-        let _stop = StopOnDrop(&load);
+        let _clients = load.run(scope, &ports, 4);
         for round in 1..=3 {
             acknowledge_more(&load, 300);
             for node in &mut cluster.nodes {
@@ -257,8 +246,7 @@ fn terminated_nodes_leave_in_order() {
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let load = Load::default();
     thread::scope(|scope| {
-        load.run(scope, &ports, 4);
-        let _stop = StopOnDrop(&load);
+        let _clients = load.run(scope, &ports, 4);
         for _ in 0..3 {
             let (leader, _) = cluster.leader_after(0);
             acknowledge_more(&load, 50);

@@ -388,8 +388,8 @@ fn what_others_see_is_linearizable_whatever_greedy_clients_do() {
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let operations = 3_000;
     thread::scope(|scope| {
-        load.run(scope, &ports, 6);
-        let is_over = || load.ended() >= operations;
+        let _clients = load.run(scope, &ports, 6);
+        let is_over = || load.ended() >= operations || load.is_stopped();
         for node in &cluster.nodes {
             for _ in 0..10 {
                 scope.spawn(move || read_slowly(node, is_over));
@@ -412,7 +412,6 @@ fn what_others_see_is_linearizable_whatever_greedy_clients_do() {
             });
         }
         wait_at_most(Duration::from_secs(120), "the others get on", || is_over().then_some(()));
-        load.stop();
     });
     load.judge("beside greedy clients", &cluster);
 }

@@ -35,6 +35,16 @@ pub(crate) struct Load {
     kept: Mutex<BTreeMap<String, String>>,
 }
 
+/// Stops the load on drop, so that its scope also ends when the test fails.
+#[must_use]
+pub(crate) struct Clients<'l>(&'l Load);
+
+impl Drop for Clients<'_> {
+    fn drop(&mut self) {
+        self.0.stop.store(true, Ordering::Relaxed);
+    }
+}
+
 impl Load {
     /// For long runs: goes to fresh keys after so many operations, and gives the server one of
     /// these times for each.
@@ -42,15 +52,21 @@ impl Load {
         Self { fresh_after: Some(fresh_after), timeouts, ..Self::default() }
     }
 
-    /// Starts `clients` threads that go on until [`Load::stop`]; client `n` begins at node
+    /// Starts `clients` threads that run until the result is dropped; client `n` begins at node
     /// `n % ports.len()` and goes to the next when one does not answer.
-    pub(crate) fn run<'s>(&'s self, scope: &'s Scope<'s, '_>, ports: &[u16], clients: u64) {
+    pub(crate) fn run<'s>(
+        &'s self,
+        scope: &'s Scope<'s, '_>,
+        ports: &[u16],
+        clients: u64,
+    ) -> Clients<'s> {
         let local = |&port: &u16| SocketAddr::from(([127, 0, 0, 1], port));
         let addrs: Vec<SocketAddr> = ports.iter().map(local).collect();
         for client in 0..clients {
             let addrs = addrs.clone();
             scope.spawn(move || Worker::new(self, client, addrs).run());
         }
+        Clients(self)
     }
 
     /// The same with `clients` threads for every node, which stay there whatever happens.
@@ -59,16 +75,16 @@ impl Load {
         scope: &'s Scope<'s, '_>,
         addrs: &[SocketAddr],
         clients: u64,
-    ) {
+    ) -> Clients<'s> {
         let each = addrs.iter().flat_map(|&addr| (0..clients).map(move |_| addr));
         for (client, addr) in (0..).zip(each) {
             scope.spawn(move || Worker::new(self, client, vec![addr]).run());
         }
+        Clients(self)
     }
 
-    /// Lets the clients finish what they are at.
-    pub(crate) fn stop(&self) {
-        self.stop.store(true, Ordering::Relaxed);
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
     }
 
     /// Writes acknowledged so far.
@@ -153,7 +169,7 @@ impl<'l> Worker<'l> {
 
     fn run(mut self) {
         let mut count = 0;
-        while !self.load.stop.load(Ordering::Relaxed) {
+        while !self.load.is_stopped() {
             count += 1;
             let key = self.any_key();
             let value = format!("{}-{count}", self.id);

@@ -171,8 +171,7 @@ fn a_dead_machine_is_replaced_under_load() {
     let dir = tempfile::tempdir().expect("a directory");
     let load = Load::default();
     thread::scope(|scope| {
-        load.run(scope, &ports[..2], 4);
-        let _stop = StopOnDrop(&load);
+        let _clients = load.run(scope, &ports[..2], 4);
         more(&load, 100);
         cluster.nodes[2].kill();
         let mut client = cluster.nodes[0].client();
@@ -194,14 +193,6 @@ fn a_dead_machine_is_replaced_under_load() {
     });
     cluster.settle();
     load.judge("a machine replaced", &cluster);
-}
-
-struct StopOnDrop<'l>(&'l Load);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
 }
 
 fn more(load: &Load, count: u64) {

@@ -41,15 +41,6 @@ fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, number)
 }
 
-/// Ends a load also when the test fails, so that its scope can.
-struct StopOnDrop<'l>(&'l Load);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
-}
-
 #[test]
 fn what_clients_see_is_linearizable_whatever_happens() {
     let ops = env_or("TORTURE_OPS", 20_000);
@@ -77,8 +68,7 @@ fn what_clients_see_is_linearizable_whatever_happens() {
     let mut nemesis = Nemesis::new(cluster, net, &load, seed);
     let start = Instant::now();
     thread::scope(|scope| {
-        load.run_pinned(scope, &addrs, 2);
-        let _stop = StopOnDrop(&load);
+        let _clients = load.run_pinned(scope, &addrs, 2);
         nemesis.rage(ops);
     });
     nemesis.cluster.settle();
@@ -154,8 +144,7 @@ fn one_stale_read_and_one_lost_write_among_thousands_are_found() {
     let addrs: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.addr).collect();
     let load = Load::default();
     thread::scope(|scope| {
-        load.run_pinned(scope, &addrs, 2);
-        let _stop = StopOnDrop(&load);
+        let _clients = load.run_pinned(scope, &addrs, 2);
         wait("some operations", || (load.ended() > 2_000).then_some(()));
     });
     load.judge("before anything is planted", &cluster);
@@ -215,8 +204,7 @@ fn twenty_killed_leaders_cost_time_and_no_write() {
     let load = Load::long(2_000, &[]);
     let mut times = Vec::new();
     thread::scope(|scope| {
-        load.run_pinned(scope, &addrs, 1);
-        let _stop = StopOnDrop(&load);
+        let _clients = load.run_pinned(scope, &addrs, 1);
         for kill in 0..KILLS {
             let (leader, _) = cluster.leader_after(0);
             let goal = load.acknowledged() + 50;

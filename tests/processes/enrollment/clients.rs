@@ -101,7 +101,7 @@ fn a_certificate_works_like_a_token_until_it_is_revoked() {
     let admin = &site.printed(0, "mmapd_")[0];
     assert_eq!(site.json(&format!("{app} --token {admin} whoami"))["name"], "admin");
     site.fails(&format!("{app} --token wrong whoami"), "valid token");
-    let list = site.ok("mmapctl token list | tr -s ' '");
+    let list = site.ok("mmapctl token list | tr -s ' ' | cut -d' ' -f1-5");
     assert!(list.ends_with("admin root admin - secret\napp app team - certificate"), "{list}");
 
     // Leases belong to the token's owner.
