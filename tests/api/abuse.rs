@@ -314,13 +314,31 @@ fn an_address_has_so_many_connections_and_no_more() {
     wait("the place that was given back", || node.client().get("/livez").ok());
 }
 
+/// A write that needs some of the budget, and waits only briefly.
+fn other_put(node: &Node) -> Option<process::Reply> {
+    node.client().ask("PUT", "/v1/keys/other?timeout=400ms", &[], &[b'y'; 10_000]).ok()
+}
+
+/// Sends `head` and 1 MB of its body twice: to fill the budget, and as the one body that may exceed it.
+fn fill_the_budget(node: &Node, head: &str, copies: f64) -> [TcpStream; 2] {
+    let held = || process::metric(node.addr, "mmapd_client_memory_bytes");
+    wait("few connections", || held().filter(|held| *held < 2e5));
+    [1e6, 1.7e6].map(|total| {
+        let mut stream = connect(node.addr);
+        stream.write_all(head.as_bytes()).expect("it listens");
+        stream.write_all(&vec![b' '; 1_000_000]).expect("it is read");
+        wait("what is held counts", || held().filter(|held| *held >= total * copies));
+        stream
+    })
+}
+
 #[test]
 fn bodies_in_flight_have_a_limit_of_bytes_that_announcing_does_not_fill() {
     let tuning = "[limits]\nvalue = \"1MiB\"\ntxn_bytes = \"1MiB\"\nin_flight_bytes = \"1MiB\"\n";
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
-    let head = "PUT /v1/keys/large HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1048576\r\n\
-                Connection: close\r\n\r\n";
+    let head = "PUT /v1/keys/large?timeout=60s HTTP/1.1\r\nHost: localhost\r\n\
+                Content-Length: 1048576\r\nConnection: close\r\n\r\n";
     let announce = || {
         let mut stream = connect(node.addr);
         stream.write_all(head.as_bytes()).expect("it listens");
@@ -330,23 +348,10 @@ fn bodies_in_flight_have_a_limit_of_bytes_that_announcing_does_not_fill() {
     let silent: Vec<TcpStream> = (0..10).map(|_| announce()).collect();
     let mut client = node.client();
     write_soon(&mut client, 0);
-    let begin = || {
-        let mut stream = announce();
-        stream.write_all(&vec![b'x'; 1_000_000]).expect("it is read");
-        stream.set_nonblocking(true).expect("a socket");
-        stream
-    };
-    let (mut large, mut in_a_row) = (begin(), 0);
-    // While it is still being read, it may lose against the other: then it is sent again.
-    let refusal = wait("what is held counts", || {
-        let reply = node.client().put("other", vec![b'y'; 100_000]).ok()?;
-        in_a_row = if reply.status == 429 { in_a_row + 1 } else { 0 };
-        if large.peek(&mut [0]).is_ok() {
-            (large, in_a_row) = (begin(), 0);
-        }
-        (in_a_row == 3).then_some(reply)
-    });
-    large.set_nonblocking(false).expect("a socket");
+    wait("a write", || other_put(node).filter(|reply| reply.status < 300));
+    drop(silent);
+    let large = fill_the_budget(node, head, 1.0);
+    let refusal = wait("a rejection", || other_put(node).filter(|reply| reply.status == 429));
     let problem = refusal.json();
     assert_eq!(
         (&problem["code"], &problem["outcome"]),
@@ -357,10 +362,14 @@ fn bodies_in_flight_have_a_limit_of_bytes_that_announcing_does_not_fill() {
     assert_eq!(problem["retryable"], true);
     // What is small still fits, also in chunks.
     write_soon(&mut client, 1);
-    large.write_all(&vec![b'x'; 48_576]).expect("it is read");
-    assert_eq!(status(&rest(&mut large)), 201);
+    let large = large.map(|mut stream| {
+        stream.write_all(&vec![b'x'; 48_576]).expect("it is read");
+        stream
+    });
+    for mut stream in large {
+        assert_eq!(status(&rest(&mut stream)) / 100, 2);
+    }
     assert_eq!(node.client().put("other", vec![b'y'; 100_000]).expect("an answer").status / 100, 2);
-    drop(silent);
 }
 
 #[test]
@@ -369,39 +378,22 @@ fn a_batch_counts_what_it_has_not_written() {
     let cluster = Cluster::start(1, tuning);
     let node = &cluster.nodes[0];
     let head = "POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3000000\r\n\r\n";
-    let begin = |bytes: usize| {
-        let mut stream = connect(node.addr);
-        stream.write_all(head.as_bytes()).expect("it listens");
-        stream.write_all(&vec![b' '; bytes]).expect("it is read");
-        stream
-    };
-    // No line of it has an end. A write that comes before it was read takes room from it, which
-    // ends it: then another one is tried.
-    let refused = || {
-        let batch = begin(1_000_000);
-        let reply = node.client().put("other", vec![b'y'; 100_000]).ok()?;
-        (reply.status == 429).then_some(batch)
-    };
-    let batch = wait("what it holds counts", refused);
-    drop(batch);
-    let taken = || {
-        let reply = node.client().put("other", vec![b'y'; 100_000]).ok()?;
-        (reply.status / 100 == 2).then_some(())
-    };
-    wait("it is given back", taken);
-    // More than there may be ends the batch. It may be refused before all is sent.
+    // Their lines have no end.
+    let batches = fill_the_budget(node, head, 3.0);
+    wait("a rejection", || other_put(node).filter(|reply| reply.status == 429));
+    // Another batch ends when its wait does.
     let mut large = connect(node.addr);
-    large.write_all(head.as_bytes()).expect("it listens");
-    let _ = large.write_all(&vec![b' '; 1_500_000]);
+    let impatient = head.replace("batch", "batch?timeout=400ms") + &" ".repeat(10_000);
+    large.write_all(impatient.as_bytes()).expect("it listens");
     let mut answer = String::new();
-    while !answer.contains("\"end\":true") && !answer.contains("HTTP/1.1 429") {
+    while !answer.contains("overloaded") {
         let mut bytes = [0; 4096];
         let count = large.read(&mut bytes).expect("an answer");
         assert!(count > 0, "it ended: {answer}");
         answer.push_str(&String::from_utf8_lossy(&bytes[..count]));
     }
-    assert!(answer.contains("overloaded"), "{answer}");
-    wait("it is given back again", taken);
+    drop(batches);
+    wait("it is given back", || other_put(node).filter(|reply| reply.status < 300));
     // What is written is not held any longer: in all it may be any amount.
     let mut line = format!("{{\"put\":{{\"key\":\"a\",\"value\":\"{}\"}}}}", "x".repeat(299_000));
     line.push_str(&" ".repeat(299_999 - line.len()));

@@ -4,7 +4,7 @@ use crate::support::process;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use process::{Cluster, wait};
+use process::{Cluster, PATIENCE, wait};
 
 /// In JSON each of these bytes takes six, which no connection holds on its way.
 static LARGE: [u8; 4 << 20] = [1; 4 << 20];
@@ -51,14 +51,21 @@ fn an_answer_that_is_not_read_counts_and_a_write_is_refused_before_it_happens() 
         reply.header("mmapd-revision").expect("a revision").to_owned()
     };
     let before = revision();
-    for (method, path, body) in [
+    let requests = [
         ("GET", "/v1/keys/large", &b""[..]),
         ("GET", "/v1/keys", b""),
         ("PUT", "/v1/keys/large?prev=true", b"new"),
         ("DELETE", "/v1/keys/large?prev=true", b""),
         ("POST", "/v1/txn", both),
-    ] {
-        let reply = client.ask(method, path, &[JSON], body).expect("an answer");
+    ];
+    // Each waits for three quarters of its timeout.
+    let waiting = requests.map(|(method, path, body)| {
+        let mut client = node.client().with_timeout(PATIENCE);
+        client.send(method, path, &[JSON], body).expect("it reads");
+        (method, path, client)
+    });
+    for (method, path, mut client) in waiting {
+        let reply = client.receive().expect("an answer");
         assert_eq!(reply.status, 429, "{method} {path}");
         let problem = reply.json();
         assert_eq!(problem["outcome"], "not_applied", "{problem}");

@@ -16,10 +16,10 @@ use etcd::{Codec, Message};
 use mmapd_http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams, Unanswered};
 use replica::node::{Consistency, ReadError};
 use service::admission::{ByteShare, Slice, limit_reached};
-use service::reads::{ReadOptions, Reader, sliced_read};
+use service::reads::{ReadOptions, Reader};
 use service::timings::Phase;
 use service::{ApiError, RequestContext, WriteOptions, admission, rates, reads};
-use state::{Command, Cost, Meter, Stopped, View};
+use state::{Command, Cost, Meter, View};
 
 pub(super) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -153,23 +153,40 @@ impl Call {
         self.view(reader, true).await
     }
 
-    /// Runs `read` as a long read, within the time of the call and `etcd.answer_bytes`. `finish`
-    /// gets its result on the same thread, with the share that counts it.
+    /// Runs `read` within the time of the call and `etcd.answer_bytes`, perhaps repeatedly: see
+    /// [`Reader::charged_read`]. `finish` gets its result on the same thread, with the share that
+    /// counts it.
     pub(super) async fn metered<T, R: Send + 'static>(
         &self,
-        read: impl FnOnce(&mut Meter<'_>) -> std::result::Result<T, Stopped> + Send + 'static,
-        finish: impl FnOnce(&Self, T, ByteShare) -> Result<R> + Send + 'static,
+        reader: &Reader,
+        view: View,
+        read: impl Fn(&Self, &View, &mut Meter<'_>) -> Result<T> + Send + 'static,
+        finish: impl Fn(&Self, T, &mut ByteShare) -> Result<R> + Send + 'static,
     ) -> Result<R> {
         let (call, until) = (self.clone(), Instant::now() + self.local_timeout);
-        let run = move |slice: &mut Slice| {
-            let (mut share, mut fits) = (call.answer_share(), Ok(()));
-            let found = read(&mut Meter::new(&mut |cost: Cost| {
-                fits = call.reserve(&mut share, cost.bytes);
+        let run = move |view: &View, share: &mut ByteShare, slice: &mut Slice| {
+            let mut fits = Ok(());
+            let mut allows = |cost: Cost| {
+                fits = call.reserve(share, cost.bytes);
                 fits.is_ok() && slice.proceed()
-            }));
-            Ok(fits.and_then(|()| finish(&call, found?, share)))
+            };
+            let found = read(&call, view, &mut Meter::new(&mut allows));
+            fits.and_then(|()| finish(&call, found?, share))
         };
-        sliced_read(self, until, run).await?
+        reader.charged_read(self, view, self.answer_share(), until, run).await
+    }
+
+    /// Like [`Self::metered`], for a `read` that returns the response.
+    pub(super) async fn metered_reply<A: Message>(
+        &self,
+        reader: &Reader,
+        view: View,
+        read: impl Fn(&Self, &View, &mut Meter<'_>) -> Result<A> + Send + 'static,
+    ) -> Result<Reply<A>> {
+        self.metered(reader, view, read, |call, answer, share| {
+            Ok(call.reply(&answer).held(share.take()))
+        })
+        .await
     }
 
     /// An empty share of `etcd.answer_bytes`.

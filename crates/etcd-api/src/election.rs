@@ -62,7 +62,7 @@ pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply<L
     let reader = Reader::of_keys(&call, queue(&request.name))?;
     let view = call.view(&reader, false).await?;
     let revision = view.revision();
-    let found = first(&call, view, revision, oldest(&request.name)).await?;
+    let found = first(&call, &reader, view, revision, oldest(&request.name)).await?;
     let kv = key_value(found.ok_or(NOBODY_ELECTED)?);
     Ok(call.reply(&LeaderResponse { header: call.header(revision), kv }).held(call.answer_share()))
 }
@@ -79,7 +79,8 @@ pub(super) async fn observe(
     loop {
         let view = call.view(&reader, true).await?;
         revision = revision.max(view.compact_revision());
-        if let Some(kv) = first(&call, view, revision, oldest(&request.name)).await?.map(key_value)
+        if let Some(kv) =
+            first(&call, &reader, view, revision, oldest(&request.name)).await?.map(key_value)
         {
             let now = (kv.key.clone(), kv.mod_revision);
             if last_sent.replace(now.clone()) != Some(now) {
@@ -87,7 +88,8 @@ pub(super) async fn observe(
                 replies.send_held(&message, Some(call.answer_share())).await;
             }
         }
-        let watcher = Watcher::new(&call, &reader, vec![queue(&request.name)], revision)?;
+        replies.ready().await;
+        let watcher = Watcher::new(&call, &reader, vec![queue(&request.name)], revision).await?;
         revision = watcher.changed(&call).await?;
     }
 }

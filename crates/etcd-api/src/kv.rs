@@ -27,11 +27,23 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply<Ran
     {
         return Ok(reply);
     }
-    let header = call.header(view.revision());
-    let reply =
-        |call: &Call, found, share| Ok(call.reply(&range_response(header, found)).held(share));
+    let read = move |call: &Call, view: &View, meter: &mut Meter<'_>| {
+        read_range(call, view, &query, request.revision, meter)
+    };
     // Boxed, so that reads of one key do not pay for its size.
-    Box::pin(call.metered(move |meter| view.query(&query, revision, meter), reply)).await
+    Box::pin(call.metered_reply(&reader, view, read)).await
+}
+
+/// The response to a range request that names `revision`.
+pub(super) fn read_range(
+    call: &Call,
+    view: &View,
+    query: &Query,
+    revision: i64,
+    meter: &mut Meter<'_>,
+) -> Result<RangeResponse> {
+    let found = view.query(query, readable(view, revision)?, meter)?;
+    Ok(range_response(call.header(view.revision()), found))
 }
 
 /// Reads one key on the calling thread. Returns `None` for a long value, and on errors.

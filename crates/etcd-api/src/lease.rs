@@ -14,7 +14,7 @@ use etcd::messages::{
 };
 use replica::node::{RENEWALS_MAX, random_u64};
 use service::{ApiError, audit, leases};
-use state::{LeaseView, Meter, Stopped};
+use state::{LeaseView, Meter, Stopped, View};
 use store::StoreError;
 
 /// The TTL limits of etcd with default settings, in seconds. A shorter TTL is raised to the
@@ -102,21 +102,20 @@ pub(super) async fn time_to_live(
     call: Call,
     request: LeaseTimeToLiveRequest,
 ) -> Result<Reply<LeaseTimeToLiveResponse>> {
-    let view = call.view(&leases::reader(&call)?, false).await?;
+    let reader = leases::reader(&call)?;
+    let view = call.view(&reader, false).await?;
     if request.keys {
         leases::check_readable(&call, &view, request.id.cast_unsigned(), call.local_timeout)
             .await?;
     }
-    let caller = call.clone();
-    let (header, id) = (call.header(view.revision()), request.id);
-    let read = move |meter: &mut Meter<'_>| {
-        let Some(LeaseView { lease, .. }) = leases::find(&caller, &view, id.cast_unsigned())?
-        else {
+    let read = move |call: &Call, view: &View, meter: &mut Meter<'_>| {
+        let (header, id) = (call.header(view.revision()), request.id);
+        let Some(LeaseView { lease, .. }) = leases::find(call, view, id.cast_unsigned())? else {
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
         };
         let (mut keys, mut fits) = (Vec::new(), Ok(()));
         if request.keys {
-            leases::readable_keys(&caller, &view, id.cast_unsigned(), |key| {
+            leases::readable_keys(call, view, id.cast_unsigned(), |key| {
                 fits = meter.hold(size_of::<Bytes>() + key.len());
                 keys.push(Bytes::copy_from_slice(key));
                 fits.is_ok()
@@ -124,27 +123,22 @@ pub(super) async fn time_to_live(
         }
         // Round down: part of the current millisecond has passed.
         let ttl = seconds(lease.left_ms(view.time_ms()).saturating_sub(1));
-        fits.map(|()| LeaseTimeToLiveResponse {
-            header,
-            id,
-            ttl,
-            granted_ttl: seconds(lease.ttl_ms),
-            keys,
-        })
+        fits?;
+        Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: seconds(lease.ttl_ms), keys })
     };
-    call.metered(read, |call, answer, share| Ok(call.reply(&answer).held(share))).await
+    call.metered_reply(&reader, view, read).await
 }
 
 pub(super) async fn list(call: Call, _: LeaseLeasesRequest) -> Result<Reply<LeaseLeasesResponse>> {
-    let view = call.view(&leases::reader(&call)?, false).await?;
-    let caller = call.clone();
-    let header = call.header(view.revision());
-    let read = move |meter: &mut Meter<'_>| {
-        let leases = all(|after| leases::list(&caller, &view, after, PAGE), meter)?.into_iter();
+    let reader = leases::reader(&call)?;
+    let view = call.view(&reader, false).await?;
+    let read = move |call: &Call, view: &View, meter: &mut Meter<'_>| {
+        let header = call.header(view.revision());
+        let leases = all(|after| leases::list(call, view, after, PAGE), meter)?.into_iter();
         let leases = leases.map(|it| LeaseStatus { id: it.id.cast_signed() }).collect();
         Ok(LeaseLeasesResponse { header, leases })
     };
-    call.metered(read, |call, answer, share| Ok(call.reply(&answer).held(share))).await
+    call.metered_reply(&reader, view, read).await
 }
 
 /// Collects leases in the order of their ids. `page` returns up to [`PAGE`] of them after an id.

@@ -44,15 +44,20 @@ pub(super) fn oldest(name: &[u8]) -> Query {
     Query { limit: 1, order: Order::CreateRevision, ..Query::all(queue(name)) }
 }
 
-/// The first key that a query finds after `revision`.
+/// The first key that a query finds after `revision`, or after the oldest one that is left.
 pub(super) async fn first(
     call: &Call,
+    reader: &Reader,
     view: View,
     revision: u64,
     query: Query,
 ) -> Result<Option<(Bytes, OwnedRecord)>> {
     call.metered(
-        move |meter| view.query(&query, revision, meter),
+        reader,
+        view,
+        move |_, view, meter| {
+            Ok(view.query(&query, revision.max(view.compact_revision()), meter)?)
+        },
         |_, mut found, _| Ok(found.items.pop()),
     )
     .await
@@ -96,7 +101,7 @@ async fn wait_for_turn(call: &Call, reader: &Reader, own: &LeaderKey) -> Result<
             return Err(SESSION_EXPIRED.into());
         }
         let revision = view.revision();
-        let Some((other, _)) = first(call, view, revision, before.clone()).await? else {
+        let Some((other, _)) = first(call, reader, view, revision, before.clone()).await? else {
             return Ok(());
         };
         let watcher = Watcher::new(
@@ -104,7 +109,8 @@ async fn wait_for_turn(call: &Call, reader: &Reader, own: &LeaderKey) -> Result<
             reader,
             vec![KeyRange::key(&other), KeyRange::key(&own.key)],
             revision,
-        )?;
+        )
+        .await?;
         // The call now counts as a watch instead of a request in flight.
         call.permit.iter().for_each(|permit| permit.give_away());
         watcher.changed(call).await?;

@@ -14,7 +14,7 @@ use etcd::messages::{
 use replica::node::{Alarm, RoleName};
 use service::peer_requests::{self, ask_others};
 use service::{Operation, Reader, RequestContext, cluster, maintenance};
-use state::{ChangedKeys, Meter, Range};
+use state::{ChangedKeys, Meter, Range, View};
 
 /// etcd's tools take a member with an entry in `errors` for unhealthy, and RKE2 does not start on
 /// one. These alarms are advice or concern another member, and this one serves as usual.
@@ -123,9 +123,9 @@ pub(super) async fn hash(call: Call, _: HashRequest) -> Result<Reply<HashRespons
 pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Reply<HashKVResponse>> {
     let reader = Reader::authorize(&call, [Verb::Read, Verb::Operate].map(Permission::all))?;
     let view = call.own_view(&reader).await?;
-    let (revision, header) = (readable(&view, request.revision)?, call.header(view.revision()));
-    let compact_revision = oldest(&view)?.map_or(-1, u64::cast_signed);
-    let read = move |meter: &mut Meter<'_>| {
+    let read = move |call: &Call, view: &View, meter: &mut Meter<'_>| {
+        let (revision, header) = (readable(view, request.revision)?, call.header(view.revision()));
+        let compact_revision = oldest(view)?.map_or(-1, u64::cast_signed);
         let (mut hash, mut time) = (crc32c(&revision.to_le_bytes()), Ok(()));
         view.scan_at(&Range::prefix(b""), revision, &mut ChangedKeys::default(), |item| {
             let parts = [item.key, &item.record.mod_revision.to_le_bytes(), item.record.value];
@@ -133,7 +133,8 @@ pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Repl
             time = meter.look(&item.record);
             time.is_ok()
         })?;
-        time.map(|()| HashKVResponse { header, hash, compact_revision })
+        time?;
+        Ok(HashKVResponse { header, hash, compact_revision })
     };
-    call.metered(read, |call, answer, _| Ok(call.reply(&answer))).await
+    call.metered_reply(&reader, view, read).await
 }

@@ -21,7 +21,7 @@ use credentials::auth::Verb;
 use etcd::reflection::Method;
 use etcd::{Codec, Message};
 use mmapd_http::connection::Endpoint;
-use mmapd_http::request::counted_body::{WhenFull, read_body_into};
+use mmapd_http::request::counted_body::{read_body_of, wait_to_receive};
 use mmapd_http::request::json_body;
 use mmapd_http::request::layer::{Protocol, RouteLayer, UNMATCHED, Waited};
 use mmapd_http::request::policy::{Audience, Policy};
@@ -279,14 +279,18 @@ async fn read(
     if kind == Kind::Write {
         most = request_max(limits) / 3 * if call.codec == Codec::Json { 4 } else { 3 };
     }
-    // Clients of etcd do not retry a write that was rejected.
-    let (mut share, when_full) =
-        (admission::share(call), WhenFull::Wait(call.local_timeout, call.streams.as_deref()));
-    let mut body = read_body_into(call, &mut share, &headers, body, most, when_full).await?;
+    let (streams, mut timeout) = (|| call.streams.as_deref(), call.local_timeout);
+    let (mut body, mut share) =
+        read_body_of(call, &headers, streams, body, most, &mut timeout).await?;
     let most = usize::try_from(most).unwrap_or(usize::MAX);
-    if let Some(plain) = call.codec.decompress(&body, most).map_err(Error::malformed)? {
-        share.grow_to(plain.len() as u64)?;
-        body = plain;
+    while let Some(plain) = call.codec.decompress(&body, most).map_err(Error::malformed)? {
+        if share.receive(plain.len() as u64, true).is_ok() {
+            body = plain;
+            break;
+        }
+        drop(plain);
+        Box::pin(wait_to_receive(call, &mut share, None, admission::wait_deadline(timeout)))
+            .await?;
     }
     if call.codec == Codec::Json
         && let std::borrow::Cow::Owned(text) = json_body::text(&body)?

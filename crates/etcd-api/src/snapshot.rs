@@ -32,7 +32,8 @@ pub(super) async fn snapshot(
 ) -> Result<()> {
     let reader = backups::authorize(&call)?;
     let mut file = send_database(&call, &reader, replies).await?;
-    let options = ReadOptions::new(Consistency::Stale, call.timeout);
+    file.replies.ready().await;
+    let options = ReadOptions::new(Consistency::Stale, call.local_timeout);
     let mut backup = backups::begin(&call, &reader, options).await?;
     let end = file.len + backup.estimated_bytes;
     // After Unavailable the client retries, and then learns of corruption before the first byte.
@@ -82,8 +83,15 @@ async fn send_database(
     let (mut file, first) = (File { replies, header, hash: Sha256::new(), len: 0 }, view.clone());
     let omits_accounts = call.access.current().is_enabled();
     let listed = call.metered(
-        move |meter| Ok(Database { omits_accounts, ..Database::list(&first(), meter)? }),
-        |_, mut database, share| Ok((database.count_pages()?, database, share)),
+        reader,
+        reader.newest_view(call)?,
+        move |_, _, meter| Ok(Database { omits_accounts, ..Database::list(&first(), meter)? }),
+        |_, mut database, share| {
+            // The writer keeps a piece and the pair that did not fit into it.
+            let longest = database.keys.iter().map(|key| key.stored_len).max().unwrap_or(0);
+            share.reserve((CHUNK_MAX + longest) as u64)?;
+            Ok((database.count_pages()?, database, share.take()))
+        },
     );
     let (pages, mut database, _share) = listed.await?;
     let total = pages * bolt::PAGE as u64 + call.node().status().db_live_bytes;

@@ -131,6 +131,7 @@ impl<A: Message> Replies<A> {
     }
 
     /// Waits until the connection has taken the previous message, so that the next is not built early.
+    /// Call it before waiting for memory: a handler that is not polled would hold up its queue.
     pub(super) async fn ready(&self) {
         drop(self.sender.reserve().await);
     }

@@ -7,71 +7,89 @@ use super::kv::{
     delete_response, delete_step, key_range, put_response, put_step, query, range_response,
 };
 use super::rpc::request_max;
-use etcd::messages;
 use etcd::messages::{
     CompareResult, CompareTarget, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
+use etcd::{Codec, messages};
 use mmapd_http::request::extract;
-use service::admission::ByteShare;
+use service::admission::Charge;
 use service::auth::required_by_txn;
 use service::keys::TxnResult;
 use service::{ApiError, Reader, admission, keys};
-use state::{BadTxn, Compare, Found, Op, OpResult, Query, Relation, Subject, Txn};
+use state::{BadTxn, Compare, Found, Meter, Op, OpResult, Query, Relation, Subject, Txn, View};
 
 /// The results of the steps that name a revision.
 type Past = Vec<(RangeRequest, Found)>;
 
-pub(super) async fn transact(call: Call, request: TxnRequest) -> Result<Reply<TxnResponse>> {
+pub(super) async fn transact(call: Call, mut request: TxnRequest) -> Result<Reply<TxnResponse>> {
+    let parts = parts(&request);
+    // A transaction with too many parts is rejected below, without a wait.
+    let charged = if parts > call.config.limits.txn_operations as usize { 0 } else { parts };
+    let _charge = match admission::txn_charge(&call, charged) {
+        Ok(charge) => charge,
+        Err(bytes) => Some(Box::pin(wait_encoded(&call, &mut request, bytes)).await?),
+    };
     let mut survey = Survey::default();
     let txn = survey.txn(&call, &request)?;
-    survey.check(&call, &txn)?;
-    let _charge = admission::txn_charge(&call, &txn)?;
-    let serializable = txn.is_read_only() && survey.serializable == Some(true);
-    let (mut past, mut past_share) = (Past::new(), None);
-    if !survey.past.is_empty() {
-        let reader = Reader::for_step(&call, required_by_txn(&txn))?;
-        (past, past_share) = Box::pin(read_past(&call, &reader, survey.past, serializable)).await?;
-    }
-    let reply = move |call: &Call, TxnResult { succeeded, revision, results }, share| {
-        let answer = response(call.header(revision), &request, succeeded, results, &past);
-        // What was read from the past stays counted until the response is sent.
-        Ok(call.reply(&answer).held(past_share.unwrap_or(share)))
-    };
+    survey.check(&call, &txn, parts)?;
+    let ranges = survey.past;
     if txn.is_read_only() {
         let reader = Reader::authorize(&call, required_by_txn(&txn))?;
-        let view = call.view(&reader, serializable).await?;
+        let view = call.view(&reader, survey.serializable == Some(true)).await?;
+        let read = move |call: &Call, view: &View, meter: &mut Meter<'_>| {
+            let past = read_past(view, &ranges, meter)?;
+            let TxnResult { succeeded, revision, results } =
+                state::read(view, &txn, meter)?.try_into()?;
+            Ok(response(call.header(revision), &request, succeeded, results, &past))
+        };
         // Boxed, so that writes do not pay for its size.
-        return Box::pin(call.metered(
-            move |meter| state::read(&view, &txn, meter),
-            move |call, read, share| reply(call, read.try_into()?, share),
+        return Box::pin(call.metered_reply(&reader, view, read)).await;
+    }
+    let (mut past, mut past_share) = (Past::new(), None);
+    if !ranges.is_empty() {
+        let reader = Reader::for_step(&call, required_by_txn(&txn))?;
+        let view = call.view(&reader, false).await?;
+        (past, past_share) = Box::pin(call.metered(
+            &reader,
+            view,
+            move |_, view, meter| read_past(view, &ranges, meter),
+            |_, past, share| Ok((past, Some(share.take()))),
         ))
-        .await;
+        .await?;
     }
     let done = keys::transact(&call, call.write_options(), txn).await?;
-    reply(&call, done.result, done.share)
+    let TxnResult { succeeded, revision, results } = done.result;
+    let answer = response(call.header(revision), &request, succeeded, results, &past);
+    // What was read from the past stays counted until the response is sent.
+    Ok(call.reply(&answer).held(past_share.unwrap_or(done.share)))
 }
 
-async fn read_past(
-    call: &Call,
-    reader: &Reader,
-    ranges: Vec<RangeRequest>,
-    serializable: bool,
-) -> Result<(Past, Option<ByteShare>)> {
-    let view = call.view(reader, serializable).await?;
-    let checked = |range: &RangeRequest| Ok((query(range)?, readable(&view, range.revision)?));
-    let queries = ranges.iter().map(checked).collect::<Result<Vec<_>>>()?;
-    call.metered(
-        move |meter| queries.iter().map(|(query, at)| view.query(query, *at, meter)).collect(),
-        |_, found: Vec<Found>, share| Ok((ranges.into_iter().zip(found).collect(), Some(share))),
-    )
-    .await
+/// The number of comparisons and steps, including nested ones.
+fn parts(request: &TxnRequest) -> usize {
+    let steps = request.success.iter().chain(&request.failure);
+    let of_step = |step: &RequestOp| 1 + step.request_txn.as_ref().map_or(0, parts);
+    request.compare.len() + steps.map(of_step).sum::<usize>()
+}
+
+/// Waits for the request's charge. Meanwhile the request takes only the memory of its body.
+async fn wait_encoded(call: &Call, request: &mut TxnRequest, bytes: u64) -> Result<Charge> {
+    let (encoded, mut timeout) = (Codec::Grpc.encode(&std::mem::take(request)), call.local_timeout);
+    let charge = admission::charge(call, bytes, &mut timeout).await?;
+    Codec::Grpc.decode(encoded, usize::MAX, request).map_err(Error::malformed)?;
+    Ok(charge)
+}
+
+fn read_past(view: &View, ranges: &[RangeRequest], meter: &mut Meter<'_>) -> Result<Past> {
+    let read = |range: &RangeRequest| {
+        Ok((range.clone(), view.query(&query(range)?, readable(view, range.revision)?, meter)?))
+    };
+    ranges.iter().map(read).collect()
 }
 
 /// Translates a request, and collects totals over its nested transactions.
 #[derive(Default)]
 struct Survey {
-    operations: usize,
     /// The size of the command's keys and values.
     bytes: usize,
     /// Whether all ranges are serializable, or `None` if there is no range.
@@ -82,7 +100,6 @@ struct Survey {
 impl Survey {
     fn txn(&mut self, call: &Call, request: &TxnRequest) -> Result<Txn> {
         let TxnRequest { compare: compares, success, failure } = request;
-        self.operations += compares.len() + success.len() + failure.len();
         let weight = |it: &messages::Compare| it.key.len() + it.range_end.len() + it.value.len();
         self.bytes += compares.iter().map(weight).sum::<usize>();
         Ok(Txn {
@@ -122,9 +139,9 @@ impl Survey {
         }
     }
 
-    fn check(&self, call: &Call, txn: &Txn) -> Result<()> {
+    fn check(&self, call: &Call, txn: &Txn, parts: usize) -> Result<()> {
         let limits = &call.config.limits;
-        extract::check_operations(self.operations, limits.txn_operations)
+        extract::check_operations(parts, limits.txn_operations)
             .map_err(|error| Error::from(error).with_status(TOO_MANY_OPS))?;
         extract::check_size(self.bytes, request_max(limits))?;
         txn.check().map_err(|why| {

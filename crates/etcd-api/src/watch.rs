@@ -104,6 +104,7 @@ impl Stream {
 
     async fn answer(&mut self, request: WatchRequest) -> Result<()> {
         if let Some(create) = request.create_request {
+            self.replies.ready().await;
             let answer = match self.create(create).await? {
                 Ok((id, revision)) => self.message(id, revision),
                 Err(cancel_reason) => WatchResponse { cancel_reason, ..self.cancel(NO_WATCH) },
@@ -151,7 +152,7 @@ impl Stream {
         let revision = self.reader.view(call, local).await?.revision();
         let revision = revision.max(call.node().known_revision());
         let start = first.map_or(revision, |first| first - 1);
-        let watcher = match Watcher::new(call, &reader, vec![range], start) {
+        let watcher = match Watcher::new(call, &reader, vec![range], start).await {
             Ok(watcher) => watcher,
             Err(error) => return Ok(Err(reason(error))),
         };

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::task::{Poll, Waker, ready};
 
 use super::call::{Call, SHORT};
-use super::error::{Code, Result};
+use super::error::{Code, Error, Result};
 use etcd::Message as _;
 use etcd::messages::Event;
 use replica::node::ReadError;
@@ -35,14 +35,15 @@ pub(super) enum Next {
 
 impl Watcher {
     /// Starts after `position`. `reader` must cover these keys.
-    pub(super) fn new(
+    pub(super) async fn new(
         call: &Call,
         reader: &Reader,
         ranges: Vec<KeyRange>,
         position: u64,
     ) -> Result<Self> {
         let selectors: Vec<_> = ranges.into_iter().map(Into::into).collect();
-        let permit = admission::watch_permit(call, &selectors)?;
+        let mut timeout = call.timeout;
+        let permit = admission::watch_permit(call, &selectors, &mut timeout).await?;
         Ok(Self {
             cursor: Cursor::new(permit, reader.clone(), selectors, position),
             gone: reader.newest_view(call).ok().and_then(|view| view.kept(position).err()),
@@ -91,9 +92,18 @@ impl Watcher {
             if call.check_size(bytes).is_err() {
                 return Ok(Next::Gone(last));
             }
-            // This code makes the client reconnect and resume.
-            call.reserve(&mut share, bytes).map_err(|error| error.with_code(Code::Unavailable))?;
-            if is_complete {
+            if call.reserve(&mut share, bytes).is_err() {
+                // The changes are read again after the wait.
+                self.cursor.return_to(events[0].kv.mod_revision.cast_unsigned());
+                drop(revisions);
+                (events, bytes) = (Vec::new(), 0);
+                share.shrink_to(0);
+                let deadline = admission::wait_deadline(call.local_timeout);
+                let waited = admission::wait_for_share(call, &mut share, deadline).await;
+                // This code makes the client reconnect and resume.
+                waited.map_err(|error| Error::from(error).with_code(Code::Unavailable))?;
+            } else if is_complete {
+                share.leave_queue();
                 self.cursor.sent(events.len() as u64);
                 return Ok(Next::Events(events, share));
             }

@@ -1,6 +1,6 @@
 //! Admission control: every scarce resource of a request is acquired here, for both APIs, and is
-//! shared fairly among [`Tenant`]s. What a request holds comes from a `Pool`, which rejects. What
-//! it passes through has a `Queue`, where it waits.
+//! shared fairly among [`Tenant`]s. What a request holds comes from a `Pool`. At a limit on counts
+//! the request is rejected, and for memory it waits. What it passes through has a `Queue`.
 
 mod byte_budget;
 mod limit_log;
@@ -10,6 +10,8 @@ mod passwords;
 mod pool;
 mod queue;
 mod tenant;
+mod waiters;
+mod waiting;
 mod write_cost;
 mod write_turn;
 
@@ -31,7 +33,7 @@ use queue::{Cost, Queue, Turn};
 use replica::node::watch::{HISTORY_READERS, Selector, WatchAdmission, WatchPermit};
 use replica::node::{RENEWALS_MAX, WriteError};
 use settings::Config;
-use state::{Allowance, Command, KeyRange, Op, Txn};
+use state::{Allowance, Command, KeyRange};
 use write_turn::WriteTurn;
 
 pub use byte_budget::{ByteBudget, ByteShare};
@@ -40,6 +42,7 @@ pub use long_reads::{SLICE, Slice};
 pub use memory::{Charge, Memory, Purpose};
 pub use pool::Permit;
 pub use tenant::{Tenant, TenantId, address_group};
+pub use waiting::{charge, wait_deadline, wait_for_share};
 
 /// The least capacity for each [`Class`] other than data.
 const RESERVE: u64 = 64;
@@ -216,21 +219,19 @@ pub fn empty_charge(context: &RequestContext) -> Charge {
     context.budgets.memory.charge(caller(context))
 }
 
-/// Charges `bytes` to `limits.memory`, or rejects the request.
-pub fn charge(context: &RequestContext, bytes: u64) -> Result<Charge, ApiError> {
-    let mut charge = empty_charge(context);
-    charge.try_resize(bytes, Purpose::Bulk)?;
-    Ok(charge)
-}
-
-/// Charges a transaction with many parts, which takes far more memory than its body.
-pub fn txn_charge(context: &RequestContext, txn: &Txn) -> Result<Option<Charge>, ApiError> {
-    fn parts(txn: &Txn) -> u64 {
-        let of_step = |op: &Op| if let Op::Txn(inner) = op { 1 + parts(inner) } else { 1 };
-        txn.compares.len() as u64 + txn.then.iter().chain(&txn.otherwise).map(of_step).sum::<u64>()
+/// Charges a transaction with many comparisons and steps, which takes far more memory than its body.
+///
+/// # Errors
+/// The bytes that do not fit. Drop the decoded transaction, and pass them to [`charge`].
+#[inline]
+pub fn txn_charge(context: &RequestContext, parts: usize) -> Result<Option<Charge>, u64> {
+    let bytes = parts as u64 * TXN_PART_BYTES;
+    if bytes <= ByteShare::SMALL as u64 {
+        return Ok(None);
     }
-    let bytes = parts(txn) * TXN_PART_BYTES;
-    (bytes > ByteShare::SMALL as u64).then(|| charge(context, bytes)).transpose()
+    let mut charge = empty_charge(context);
+    charge.resize_if_free(bytes, Purpose::Bulk).map_err(|_| bytes)?;
+    Ok(Some(charge))
 }
 
 /// A write's place in a queue, and the cost with which it has joined.
@@ -276,7 +277,8 @@ pub(super) async fn wait_for_turn<'a>(
         drop(turn);
         Some((queue.turn_for(caller(context), current).await, current))
     };
-    let Ok(Some((turn, cost))) = tokio::time::timeout(*timeout * 3 / 4, waited).await else {
+    let Ok(Some((turn, cost))) = tokio::time::timeout_at(wait_deadline(*timeout), waited).await
+    else {
         context.handle.status().leader.ok_or(WriteError::NoLeader)?;
         return Err(overloaded(context, "limits.request_timeout"));
     };
@@ -391,10 +393,11 @@ impl WatchAdmission for AdmittedWatch {
     }
 }
 
-/// A permit for one more watch.
-pub fn watch_permit(
+/// A permit for one more watch. Any wait for its memory is deducted from `timeout`.
+pub async fn watch_permit(
     context: &RequestContext,
     selectors: &[Selector],
+    timeout: &mut Duration,
 ) -> Result<WatchPermit, ApiError> {
     let (caller, catch_ups) = (caller(context), Arc::clone(&context.budgets.catch_ups));
     let _permit = context.budgets.watches.acquire(caller).ok_or_else(|| {
@@ -404,7 +407,7 @@ pub fn watch_permit(
     // The request, the permission and the index of watches each have a copy of the keys.
     let key_bytes = |it: KeyRange| 3 * (it.start.len() + it.end.map_or(0, |end| end.len())) as u64;
     let bytes: u64 = selectors.iter().map(|it| SELECTOR_BYTES + key_bytes(it.range())).sum();
-    let _charge = charge(context, WATCH_BYTES + bytes)?;
+    let _charge = charge(context, WATCH_BYTES + bytes, timeout).await?;
     let memory = Arc::clone(&context.budgets.memory);
     let first = selectors.first().map(|it| it.range().start).unwrap_or_default();
     let _counted = context.activity.watch(&context.origin.tenant, &first);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use super::admission::{self, Charge};
 use super::context::RequestContext;
 use super::error::ApiError;
 use super::operation::Operation;
@@ -25,6 +26,7 @@ use replica::node::{BackupUnavailable, Consistency, Handle};
 use replica::tasks;
 use state::{Table, rules};
 use store::Frozen;
+use store::db::snapshot::CHUNK_MAX;
 
 /// Pieces that are read ahead of the connection. Each has up to 256 KiB.
 const READ_AHEAD: usize = 2;
@@ -67,14 +69,25 @@ pub struct Download {
     pub pieces: mpsc::Receiver<Piece>,
     /// The task that sends the pieces. If it is cancelled, they end early without an error.
     pub sender: JoinHandle<()>,
+    /// The memory of the download. Keep it as long as `pieces`.
+    pub charge: Charge,
+}
+
+/// What a paused download holds: the pieces that were read ahead, one that waits to join them, and
+/// a buffer with up to a piece and a value.
+fn download_bytes(context: &RequestContext) -> u64 {
+    let value = context.config.limits.value.min(context.handle.status().db_live_bytes);
+    // A backup must be possible with any limits.
+    (((READ_AHEAD + 2) * CHUNK_MAX) as u64 + value).min(admission::memory(context).limit() / 4)
 }
 
 /// Starts a backup after [`authorize`].
 pub async fn begin(
     context: &RequestContext,
     reader: &Reader,
-    options: ReadOptions,
+    mut options: ReadOptions,
 ) -> Result<Download, ApiError> {
+    let charge = admission::charge(context, download_bytes(context), &mut options.timeout).await?;
     drop(reader.view(context, options).await?);
     let mut backup = context.handle.backup().await?;
     // The checkpoint is newer than that view, and may contain the caller's revocation.
@@ -87,7 +100,7 @@ pub async fn begin(
     let (sender, pieces) = mpsc::channel(READ_AHEAD);
     let sender =
         tasks::spawn(send(backup, sender, context.handle.clone(), reader.until_revoked(context)));
-    Ok(Download { description, estimated_bytes, pieces, sender })
+    Ok(Download { description, estimated_bytes, pieces, sender, charge })
 }
 
 /// Sends the backup until it is complete, the client stalls or loses its permission, or the node

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::admission::{Slice, read_in_turn};
+use super::admission::{ByteShare, Slice, read_in_turn, wait_deadline, wait_for_share};
 use super::auth::required_by;
 use super::context::RequestContext;
 use super::error::ApiError;
@@ -143,6 +143,44 @@ impl Reader {
         self.view(context, ReadOptions::new(Consistency::Stale, timeout)).await
     }
 
+    /// Runs `read` as a long read that grows `share` before it takes memory. If it fails after the
+    /// share was refused, the request waits without its view, its thread and its partial result.
+    /// Then `read` runs again, on a view that may be newer.
+    pub async fn charged_read<T, E>(
+        &self,
+        context: &RequestContext,
+        mut view: View,
+        mut share: ByteShare,
+        until: Instant,
+        mut read: impl FnMut(&View, &mut ByteShare, &mut Slice) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<ApiError> + Send + 'static,
+    {
+        let left = || until.saturating_duration_since(Instant::now());
+        let (deadline, body_bytes) = (wait_deadline(left()), share.bytes());
+        loop {
+            let min_revision = Some(view.revision());
+            let attempt = move |slice: &mut Slice| {
+                share.shrink_to(body_bytes);
+                let result = read(&view, &mut share, slice);
+                share.shrink_to(body_bytes);
+                Ok((result, read, share))
+            };
+            match sliced_read(context, until, attempt).await? {
+                (Err(_), again, refused) if refused.was_refused() => {
+                    (read, share) = (again, refused);
+                }
+                (result, ..) => return result,
+            }
+            wait_for_share(context, &mut share, deadline).await?;
+            let options =
+                ReadOptions { consistency: Consistency::Stale, min_revision, timeout: left() };
+            view = Box::pin(self.view(context, options)).await?;
+        }
+    }
+
     /// The newest local state, for a request that continues after its first view.
     pub fn newest_view(&self, context: &RequestContext) -> Result<View, ApiError> {
         if !context.handle.is_initialized() {
@@ -154,15 +192,6 @@ impl Reader {
     }
 }
 
-/// Authorizes a read of these keys, and returns the state to read them from.
-pub async fn authorized_view(
-    context: &RequestContext,
-    range: KeyRange,
-    options: ReadOptions,
-) -> Result<View, ApiError> {
-    Reader::of_keys(context, range)?.view(context, options).await
-}
-
 /// Waits for all acknowledged writes, if a quorum confirms them within `timeout`.
 pub async fn try_catch_up(context: &RequestContext, timeout: Duration) {
     if context.handle.status().leader.is_some() {
@@ -170,22 +199,22 @@ pub async fn try_catch_up(context: &RequestContext, timeout: Duration) {
     }
 }
 
-/// Authorizes a read-only transaction, and returns a view in which its fence holds.
-pub async fn txn_view(
+/// Authorizes a read-only transaction.
+pub fn txn_reader(
     context: &RequestContext,
-    options: ReadOptions,
     txn: &Txn,
     fence: Option<Fence>,
-) -> Result<View, ApiError> {
-    let request = Request { fence, ..Command::Txn(txn.clone()).into() };
-    let view = Reader::authorize(context, required_by(&request))?.view(context, options).await?;
-    if let Some(fence) = &request.fence {
-        let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);
-        if current != Some(fence.token) {
-            return Err(ApiError::of(Applied::Fenced { current }));
-        }
+) -> Result<Reader, ApiError> {
+    Reader::authorize(context, required_by(&Request { fence, ..Command::Txn(txn.clone()).into() }))
+}
+
+/// Checks that the fence's lock is held with its token.
+pub fn check_fence(view: &View, fence: &Fence) -> Result<(), ApiError> {
+    let current = view.lock(&fence.name, 0)?.map(|lock| lock.holder.token);
+    if current != Some(fence.token) {
+        return Err(ApiError::of(Applied::Fenced { current }));
     }
-    Ok(view)
+    Ok(())
 }
 
 /// Runs `read` on the threads for long reads, and fails at `until`.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Phase {
-    /// Waiting behind the caller's other writes.
+    /// Waiting for memory, or behind the caller's other writes.
     Queue,
     /// Committing a write, or confirming a linearizable read.
     Raft,

@@ -222,6 +222,13 @@ impl Cursor {
         Poll::Ready(Ok(Some(Revisions { revisions, last, is_complete })))
     }
 
+    /// Makes [`Self::poll_whole`] return the changes from `revision` on again, and releases its view.
+    pub fn return_to(&mut self, revision: u64) {
+        self.view = None;
+        self.watch.restart_revision();
+        self.watch.rewind(revision - 1);
+    }
+
     /// The accounts are at least as new as the piece. If they deny it, the watch has not seen it.
     fn authorize(&mut self, context: &RequestContext, piece: &Piece) -> Result<(), CursorError> {
         self.reader.check(context).map_err(|error| {

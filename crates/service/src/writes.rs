@@ -94,16 +94,28 @@ async fn replicate(
         // Boxed, so that other writes do not pay for its size.
         Box::pin(lease_access::check_write(context, &request.command, &mut timeout)).await?;
     }
-    let mut turn = match admission::write_turn(context, &request.command) {
-        Ok(turn) => turn,
-        // Boxed, so that other writes do not pay for its size.
-        Err(later) => {
-            Box::pin(admission::wait_for_turn(context, &request.command, later, &mut timeout))
-                .await?
-        }
-    };
     let mut share = share.unwrap_or_else(|| admission::share(context));
-    share.reserve(ResponseSize::of(&request.command, context.handle.stale_view())?)?;
+    let body_bytes = share.bytes();
+    let mut turn = loop {
+        let turn = match admission::write_turn(context, &request.command) {
+            Ok(turn) => turn,
+            // Boxed, so that other writes do not pay for its size.
+            Err(later) => {
+                Box::pin(admission::wait_for_turn(context, &request.command, later, &mut timeout))
+                    .await?
+            }
+        };
+        let response = ResponseSize::of(&request.command, context.handle.stale_view())?;
+        if share.reserve_total(body_bytes + response).is_ok() {
+            break turn;
+        }
+        drop(turn);
+        share.shrink_to(body_bytes);
+        let start = Instant::now();
+        admission::wait_for_share(context, &mut share, admission::wait_deadline(timeout)).await?;
+        share.leave_queue();
+        timeout = timeout.saturating_sub(start.elapsed());
+    };
     let _timer = context.origin.timings.start(Phase::Raft);
     wait_for_rules(&context.handle, request.command.rules(), timeout).await?;
     turn.begin();

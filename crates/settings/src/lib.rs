@@ -413,7 +413,7 @@ pub struct Limits {
     /// Memory for the bodies of in-flight requests and responses.
     ///
     /// One caller may use three quarters of it, and request bodies up to 4KiB do not count. At the
-    /// limit, requests get 429 before anything is written. etcd API writes first wait for capacity.
+    /// limit, requests wait for three quarters of their timeout, and then get 429.
     #[serde(with = "units::size")]
     pub in_flight_bytes: u64,
     /// Memory that keeps a snapshot for [NDJSON streams](api.md#ranges) and watches. Raise it for

@@ -333,7 +333,18 @@ impl View {
         most: usize,
         bytes: usize,
     ) -> Result<(Vec<Change>, bool), StoreError> {
-        History::new(&self.snapshot)?.of(key, before, (most, bytes))
+        self.history_while(key, before, (most, bytes), |_| true)
+    }
+
+    /// Like [`Self::history`], and also stops if `admit` rejects the length of the next value.
+    pub fn history_while(
+        &self,
+        key: &[u8],
+        before: u64,
+        (most, bytes): (usize, usize),
+        admit: impl FnMut(usize) -> bool,
+    ) -> Result<(Vec<Change>, bool), StoreError> {
+        History::new(&self.snapshot)?.of(key, before, (most, bytes), admit)
     }
 
     pub fn lease(&self, id: u64) -> Result<Option<LeaseView>, StoreError> {

@@ -166,8 +166,16 @@ pub struct DisconnectSignal(Arc<Progress>);
 
 impl Disconnect for Progress {
     fn wait(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        /// Ends the peeking, during which the rest of a body would be read one byte at a time.
+        struct ClearOnDrop<'a>(&'a AtomicBool);
+        impl Drop for ClearOnDrop<'_> {
+            fn drop(&mut self) {
+                self.0.store(false, Ordering::Relaxed);
+            }
+        }
         Box::pin(async move {
             self.awaits_reset.store(true, Ordering::Relaxed);
+            let _clear = ClearOnDrop(&self.awaits_reset);
             self.reset.notified().await;
         })
     }

@@ -432,7 +432,11 @@ impl Connection {
             Place::Identified(_) => true,
             Place::Pending(_) => {
                 let mut trial = self.table.memory.charge(caller);
-                if trial.try_resize(bytes, Purpose::Connection).is_err() {
+                // A caller whose memory is taken by its requests may connect, and then waits.
+                let own = open.identified.groups.get(&caller).map_or(0, BTreeMap::len) as u64;
+                let has_many = own * self.table.connection_bytes > self.table.memory.limit() / 8;
+                let purpose = if has_many { Purpose::Connection } else { Purpose::Essential };
+                if trial.try_resize(bytes, purpose).is_err() {
                     open.evict_for(caller, |other| other == caller)
                 } else if open.identified.len >= self.table.limit {
                     limit_reached("limits.connections");

@@ -2,74 +2,78 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use hyper::body::{Frame, SizeHint};
+use tokio::time::Instant;
 
 use super::extract;
-use crate::connection::Streams;
+use crate::connection::{Arrival, Streams};
 use service::admission::{ByteShare, limit_reached};
 use service::{ApiError, RequestContext, admission};
 
-/// What happens to a request body when the budget cannot take its next bytes.
-#[derive(Clone, Copy, Debug)]
-pub enum WhenFull<'a> {
-    Reject,
-    /// Wait for at most this long in total, as one of these HTTP/2 streams.
-    Wait(Duration, Option<&'a Streams>),
-}
-
-/// Reads a body that may be large. Keep the share until the request is answered.
-pub async fn read_body(
-    context: &RequestContext,
-    headers: &HeaderMap,
+/// Reads a body that may be large. Keep the share until the request is answered. Any wait for memory
+/// is deducted from `timeout`.
+pub fn read_body<'a>(
+    context: &'a RequestContext,
+    head: &'a Parts,
     body: Body,
     limit: u64,
-) -> Result<(Bytes, ByteShare), ApiError> {
-    let mut share = admission::share(context);
-    let bytes = read_body_into(context, &mut share, headers, body, limit, WhenFull::Reject).await?;
-    Ok((bytes, share))
+    timeout: &'a mut Duration,
+) -> impl Future<Output = Result<(Bytes, ByteShare), ApiError>> {
+    let streams = || head.extensions.get::<Arrival>()?.client.streams.as_deref();
+    read_body_of(context, &head.headers, streams, body, limit, timeout)
 }
 
-/// Like [`read_body`], counting the body in an existing `share`.
-pub async fn read_body_into(
+/// Like [`read_body`]. `streams` finds those of the request's HTTP/2 connection.
+pub async fn read_body_of<'a>(
+    context: &RequestContext,
+    headers: &HeaderMap,
+    streams: impl Fn() -> Option<&'a Streams>,
+    body: Body,
+    limit: u64,
+    timeout: &mut Duration,
+) -> Result<(Bytes, ByteShare), ApiError> {
+    let mut reader = extract::BodyReader::new(headers, body, limit, &context.config.http);
+    let (mut share, mut waited) = (admission::share(context), Duration::ZERO);
+    loop {
+        let length = reader.next_length(waited).await.inspect_err(|error| {
+            if let ApiError::TooLarge { .. } = error {
+                let is_value = limit == context.config.limits.value;
+                limit_reached(if is_value { "limits.value" } else { "limits.txn_bytes" });
+            }
+        })?;
+        let is_complete = length.is_none();
+        if share.receive(length.unwrap_or(share.bytes()), is_complete).is_err() {
+            let (start, deadline) = (Instant::now(), admission::wait_deadline(*timeout) - waited);
+            // Boxed, so that other requests do not pay for its size.
+            Box::pin(wait_to_receive(context, &mut share, streams(), deadline)).await?;
+            waited += start.elapsed();
+        }
+        if is_complete {
+            *timeout = timeout.saturating_sub(waited);
+            return Ok((reader.finish(), share));
+        }
+    }
+}
+
+/// Waits after [`ByteShare::receive`] has failed. The connection's other `streams` continue.
+pub async fn wait_to_receive(
     context: &RequestContext,
     share: &mut ByteShare,
-    headers: &HeaderMap,
-    body: Body,
-    limit: u64,
-    when_full: WhenFull<'_>,
-) -> Result<Bytes, ApiError> {
-    let mut reader = extract::BodyReader::new(headers, body, limit, &context.config.http);
-    let mut waited = Duration::ZERO;
-    let read = async {
-        while let Some(bytes) = reader.next_length(waited).await? {
-            match (share.try_grow_to(bytes), when_full) {
-                (Ok(()), _) => {}
-                (Err(_), WhenFull::Reject) => share.grow_to(bytes)?,
-                (Err(_), WhenFull::Wait(timeout, streams)) => {
-                    let start = Instant::now();
-                    let pause = OptionFuture::from(streams.map(Streams::pause));
-                    Box::pin(share.wait_to_grow(bytes, pause, timeout.saturating_sub(waited)))
-                        .await?;
-                    waited += start.elapsed();
-                }
-            }
-        }
-        Ok(())
-    };
-    read.await.inspect_err(|error| {
-        if let ApiError::TooLarge { .. } = error {
-            let is_value = limit == context.config.limits.value;
-            limit_reached(if is_value { "limits.value" } else { "limits.txn_bytes" });
-        }
-    })?;
-    Ok(reader.finish())
+    streams: Option<&Streams>,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let _paused = OptionFuture::from(streams.map(Streams::pause)).await;
+    admission::wait_for_share(context, share, deadline).await?;
+    share.leave_queue();
+    Ok(())
 }
 
 /// Counts the response body in `share` until the connection has sent it.

@@ -40,7 +40,7 @@ pub fn response(
     key: &Bytes,
     record: &Record<'_>,
     part: Range<usize>,
-    mut share: ByteShare,
+    share: &mut ByteShare,
     newest: impl FnOnce() -> Newest,
 ) -> Result<Response, ApiError> {
     if part.len() > COPIED
@@ -53,7 +53,7 @@ pub fn response(
             key: key.clone(),
             revision: record.mod_revision,
             newest: newest(),
-            share,
+            share: share.take(),
             limit: PIN_LIMIT,
             move_at: Some(Instant::now() + PIN_LIMIT),
             is_slow: false,
@@ -62,7 +62,9 @@ pub fn response(
     }
     share.reserve(part.len() as u64)?;
     let copy = record.value.get(part).unwrap_or_default().to_vec();
-    Ok(counted_response(share, Response::new(Body::from(copy))))
+    let response = Response::new(Body::from(copy));
+    let is_counted = share.bytes() > ByteShare::SMALL as u64;
+    Ok(if is_counted { counted_response(share.take(), response) } else { response })
 }
 
 /// Bytes of the memory map, which pin a snapshot.
@@ -94,6 +96,7 @@ impl MappedBody {
             self.move_at = Some(Instant::now() + self.limit);
             return Ok(());
         }
+        self.share.skip_queue();
         self.share.reserve(self.rest.len() as u64)?;
         self.rest = Bytes::copy_from_slice(&self.rest);
         self.move_at = None;
@@ -155,7 +158,7 @@ mod tests {
 
     fn body(view: &View, record: &Record<'_>, part: Range<usize>) -> Body {
         let newest = || -> Newest { Box::new(|| panic!("it does not take long")) };
-        response(view, &KEY, record, part, share(), newest).expect("intact").into_body()
+        response(view, &KEY, record, part, &mut share(), newest).expect("intact").into_body()
     }
 
     /// The whole value from `view`. The body moves on after each `limit`.

@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 
 use super::keys::RawValue;
@@ -74,15 +75,19 @@ pub(crate) async fn backup(
     let BackupParameters { consistency, timeout } = query(request.uri())?;
     let reader = backups::authorize(&context)?;
     let options = ReadOptions::new(consistency.unwrap_or_default(), context.timeout(timeout)?);
-    let backups::Download { description: Description { revision, digest, .. }, pieces, .. } =
-        backups::begin(&context, &reader, options).await?;
+    let backups::Download {
+        description: Description { revision, digest, .. }, pieces, charge, ..
+    } = backups::begin(&context, &reader, options).await?;
     let headers = [
         (HeaderName::from_static("mmapd-revision"), revision.to_string()),
         (HeaderName::from_static("mmapd-digest"), format!("{digest:032x}")),
         (header::CONTENT_TYPE, "application/vnd.mmapd.backup".to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"mmapd-{revision}.backup\"")),
     ];
-    Ok((headers, Body::from_stream(Pieces(pieces))).into_response())
+    let pieces = Pieces(pieces).inspect(move |_| {
+        let _held = &charge;
+    });
+    Ok((headers, Body::from_stream(pieces)).into_response())
 }
 
 /// Status of continuous backups

@@ -22,6 +22,7 @@ use mmapd_http::request::extract;
 use mmapd_http::request::parameters::{Forwarding, Reading, parameters, query};
 use mmapd_http::request::problem::HttpError;
 use replica::node::Consistency;
+use service::admission::ByteShare;
 use service::reads::{ReadOptions, Reader};
 use service::{ApiError, RequestContext, maintenance};
 use state::{Change, KeyRange, Kind, RevisionSummary, View};
@@ -133,27 +134,34 @@ pub(crate) async fn history(
     let (paging, reading) = query::<(HistoryParameters, Reading)>(uri)?;
     let limit = paging.page_size(&context)?;
     let reader = Reader::of_keys(&context, KeyRange::key(&key))?;
-    let value_max = context.config.limits.value;
     let before = paging.end(&context, &reader, &reading).await?;
     read_page(&context, &reader, uri, &reading, move |view, share| {
-        // The first value may be larger than a page.
-        share.reserve(value_max.max(PAGE_BYTES as u64))?;
-        page(view, &key, before, limit)
+        page(view, &key, before, limit, share)
     })
     .await
     .map_err(HttpError)
 }
 
-fn page(view: &View, key: &[u8], before: Option<u64>, most: usize) -> Result<Past, ApiError> {
+fn page(
+    view: &View,
+    key: &[u8],
+    before: Option<u64>,
+    most: usize,
+    share: &mut ByteShare,
+) -> Result<Past, ApiError> {
     let oldest = view.oldest_revision()?;
     if before.is_some_and(|before| before <= view.compact_revision()) {
         return Err(ApiError::Compacted { oldest });
     }
-    let changes = |before: Option<u64>, most: usize| {
-        view.history(key, before.unwrap_or(u64::MAX), most, PAGE_BYTES)
+    let mut reserved = Ok(());
+    let admit = |value_len| {
+        reserved = share.reserve((size_of::<PastChange>() + key.len() + value_len) as u64);
+        reserved.is_ok()
     };
-    let (found, more) = changes(before, most)?;
-    if found.is_empty() && view.get(key)?.is_none() && changes(None, 1)?.0.is_empty() {
+    let (found, more) =
+        view.history_while(key, before.unwrap_or(u64::MAX), (most, PAGE_BYTES), admit)?;
+    reserved?;
+    if found.is_empty() && view.get(key)?.is_none() && !view.history(key, u64::MAX, 0, 0)?.1 {
         return Err(ApiError::NotFound("the key does not exist and has no history".into()));
     }
     let next_before = found.last().filter(|_| more).map(|change| change.revision);

@@ -6,6 +6,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::write::write_options;
@@ -17,10 +18,11 @@ use mmapd_http::request::parameters::query;
 use mmapd_http::request::policy::Audience;
 use mmapd_http::request::problem::HttpError;
 use replica::node::{Consistency, RoleName};
+use service::admission::ByteShare;
 use service::keys::Put;
-use service::reads::{ReadOptions, authorized_view};
+use service::reads::{ReadOptions, Reader};
 use service::{ApiError, Committed, RequestContext, admission, keys};
-use state::{Conditions, Content, KeyRange, Lifetime};
+use state::{Conditions, Content, KeyRange, Lifetime, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![
@@ -81,7 +83,8 @@ pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Res
     let limits = &context.config.limits;
     // Percent-encoding takes up to three bytes for each byte of the value.
     let limit = limits.value * 3 + FORM_EXTRA;
-    let (form, share) = read_body(&context, &head.headers, body, limit).await?;
+    let mut timeout = limits.request_timeout;
+    let (form, share) = read_body(&context, &head, body, limit, &mut timeout).await?;
     let value = Bytes::from(extract::form_field(&form, "value")?);
     extract::check_size(value.len(), limits.value)?;
     let content = Content {
@@ -90,7 +93,7 @@ pub(crate) async fn set(context: RequestContext, request: Request) -> Result<Res
         lifetime: Lifetime::Endless,
     };
     let put = Put { key, content, conditions: Conditions::default(), prev: false };
-    let options = write_options(&head.headers, limits.request_timeout)?.with_share(share);
+    let options = write_options(&head.headers, timeout)?.with_share(share);
     let Committed { share, .. } = keys::put(&context, options, put).await?;
     Ok(counted_response(share, text(value)))
 }
@@ -110,11 +113,21 @@ pub(crate) async fn get(context: RequestContext, request: Request) -> Result<Res
     query::<()>(request.uri())?;
     let options =
         ReadOptions::new(Consistency::Linearizable, context.config.limits.request_timeout);
-    let view = authorized_view(&context, KeyRange::key(&key), options).await?;
-    let record = view.get(&key)?.ok_or(ApiError::NoKey)?;
-    let mut share = admission::share(&context);
-    share.reserve(record.value.len() as u64)?;
-    Ok(counted_response(share, text(Bytes::copy_from_slice(record.value))))
+    let reader = Reader::of_keys(&context, KeyRange::key(&key))?;
+    let view = reader.view(&context, options).await?;
+    let answer = move |view: &View, share: &mut ByteShare| {
+        let record = view.get(&key)?.ok_or(ApiError::NoKey)?;
+        share.reserve(record.value.len() as u64)?;
+        Ok(counted_response(share.take(), text(Bytes::copy_from_slice(record.value))))
+    };
+    match answer(&view, &mut admission::share(&context)) {
+        Err(ApiError::TooManyBytes { .. }) => {}
+        answered => return Ok(answered?),
+    }
+    let (share, until) = (admission::share(&context), Instant::now() + options.timeout);
+    let read = reader
+        .charged_read(&context, view, share, until, move |view, share, _| answer(view, share));
+    Ok(Box::pin(read).await?)
 }
 
 /// Get the status (legacy)

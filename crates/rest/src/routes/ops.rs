@@ -137,6 +137,7 @@ pub(crate) async fn scrape(
     let raised: Vec<&str> = alarms.iter().map(|alarm| alarm.as_str()).collect();
     metrics::install().alarms.set(&raised);
     metrics::install().client_memory.set(metrics::lossy(admission::memory(&context).held()));
+    metrics::install().memory_waiters.set(metrics::lossy(admission::memory(&context).waiting()));
     let mut text = metrics::render();
     if context.config.etcd.metrics {
         let status = context.node().status();

@@ -10,8 +10,7 @@ use tokio::time::Instant;
 use super::redirect::leader_redirect;
 use mmapd_http::request::counted_body::counted_response;
 use mmapd_http::request::parameters::Reading;
-use service::admission::ByteShare;
-use service::reads::long_read;
+use service::admission::{ByteShare, Slice};
 use service::{ApiError, Reader, RequestContext, admission};
 use state::View;
 
@@ -31,19 +30,18 @@ pub(crate) async fn read_page<P: Serialize>(
     reader: &Reader,
     uri: &Uri,
     reading: &Reading,
-    read: impl FnOnce(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
+    read: impl Fn(&View, &mut ByteShare) -> Result<P, ApiError> + Send + 'static,
 ) -> Result<Response, ApiError> {
     if let Some(redirect) = leader_redirect(context, reading.redirect, uri)? {
         return Ok(redirect);
     }
     let until = Instant::now() + context.timeout(reading.timeout)?;
     let view = reader.view(context, reading.options(context)?).await?;
-    let mut share = admission::share(context);
-    let answer = move || {
-        let page = read(&view, &mut share)?;
-        Ok(counted_response(share, Json(page).into_response()))
+    let answer = move |view: &View, share: &mut ByteShare, _: &mut Slice| {
+        let page = read(view, share)?;
+        Ok(counted_response(share.take(), Json(page).into_response()))
     };
-    long_read(context, until, answer).await
+    reader.charged_read(context, view, admission::share(context), until, answer).await
 }
 
 /// Encodes a key or a name for the query of the next page.

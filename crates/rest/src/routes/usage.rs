@@ -12,7 +12,7 @@ use credentials::auth::Verb;
 use mmapd_http::request::counted_body::counted_response;
 use mmapd_http::request::parameters::{Reading, parameters, query};
 use mmapd_http::request::problem::HttpError;
-use service::{ApiError, RequestContext, admission, usage};
+use service::{ApiError, RequestContext, usage};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(measure))]
@@ -63,10 +63,7 @@ pub(crate) async fn measure(
     }
     let (prefix, limit) = (prefix.unwrap_or_default(), row_limit(limit.unwrap_or(100))?);
     let delimiter = delimiter.as_deref().filter(|it| !it.is_empty()).unwrap_or(b"/");
-    let report =
+    let (report, share) =
         usage::measure(&context, reading.options(&context)?, &prefix, delimiter, limit).await?;
-    let names = report.folders.iter().flat_map(|it| it.prefix.iter().chain(&it.prefix_b64));
-    let mut share = admission::share(&context);
-    share.reserve(names.map(|name| name.len() as u64).sum())?;
     Ok(counted_response(share, Json(report).into_response()))
 }

@@ -234,8 +234,8 @@ async fn start(
     let cut_off = Box::pin(watches::cut_off(&context, &reader));
     let (values, prev) = (given.keys_only != Some(true), given.prev == Some(true));
     let fields = EventFields { values, prev, longest: LONG };
-    let timeout = context.timeout(given.timeout)?;
-    let permit = admission::watch_permit(&context, &selectors)?;
+    let mut timeout = context.timeout(given.timeout)?;
+    let permit = admission::watch_permit(&context, &selectors, &mut timeout).await?;
     let position = watches::start_position(&context, &reader, after, timeout).await?;
     let settings = &context.config.watch;
     let watch = Cursor::new(permit, reader, selectors, position).omitting_values_over(LONG);

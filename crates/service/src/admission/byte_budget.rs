@@ -4,27 +4,29 @@
 //! could announce much, send nothing and block all others. A response counts from before it is
 //! built until the connection has sent it. Requests of nodes are not counted.
 //!
-//! A body may wait for capacity instead of being rejected. Partly received bodies could then
-//! deadlock, so one of them at a time may exceed the limit, though not `limits.memory`.
+//! A share that is refused remembers the size, and can wait for it. Requests cannot give back their
+//! bodies meanwhile and could deadlock, so one of them at a time may exceed the limit, though not
+//! `limits.memory`.
 //!
 //! Until its response is built, a share is also charged to `limits.memory`, once for each copy that
 //! the node makes. From then on the connection charges the response.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::limit_log::limit_reached;
 use super::memory::{Memory, Purpose};
-use super::pool::{Pool, counter};
+use super::pool::{Exhausted, Pool, counter};
 use super::tenant::TenantId;
+use super::waiters::{Place, Waiters};
 use crate::error::ApiError;
 
 /// A waiting body has about this many unread bytes in its connection.
 const UNREAD: u64 = 128 << 10;
+/// A response up to this size may pass the requests that wait. Larger ones could starve them.
+const MAY_PASS: u64 = 128 << 10;
 
 /// The bytes in memory for all requests, and their limit.
 #[derive(Debug)]
@@ -32,8 +34,12 @@ pub struct ByteBudget {
     pool: Pool,
     /// The setting with the limit.
     name: &'static str,
-    /// Permits to wait for capacity.
-    waiting: Arc<Pool>,
+    /// Permits for bodies to wait.
+    waiting_bodies: Arc<Pool>,
+    /// Waiting requests that hold nothing.
+    newcomers: Waiters,
+    /// Waiting requests that hold a body or a part of one. The newcomers may need them to finish.
+    holders: Waiters,
     /// The one permit to exceed the limit.
     excess: Arc<Semaphore>,
     memory: Arc<Memory>,
@@ -51,8 +57,16 @@ impl ByteBudget {
         copies: u64,
     ) -> Arc<Self> {
         let limit = memory.fit(limit, copies);
-        let (pool, waiting) = (Pool::new(limit, 4), counter(limit / UNREAD));
-        Arc::new(Self { pool, name, waiting, excess: Arc::new(Semaphore::new(1)), memory, copies })
+        Arc::new(Self {
+            pool: Pool::new(limit, 4),
+            name,
+            waiting_bodies: counter(limit / UNREAD),
+            newcomers: Waiters::default(),
+            holders: Waiters::default(),
+            excess: Arc::new(Semaphore::new(1)),
+            memory,
+            copies,
+        })
     }
 
     /// A budget without a memory limit, for tests.
@@ -67,7 +81,7 @@ impl ByteBudget {
     /// An empty share for one request of this caller.
     #[inline]
     pub(super) fn share(self: &Arc<Self>, caller: TenantId) -> ByteShare {
-        ByteShare { of: self.clone(), caller, bytes: 0, copies: self.copies, excess: None }
+        ByteShare { of: self.clone(), caller, bytes: 0, copies: 0, has_body: false, wait: None }
     }
 
     /// An empty share without a caller, for tests.
@@ -88,7 +102,28 @@ pub struct ByteShare {
     caller: TenantId,
     bytes: u64,
     copies: u64,
+    has_body: bool,
+    wait: Option<Box<Wait>>,
+}
+
+/// The state of a share that was refused.
+#[derive(Debug, Default)]
+struct Wait {
+    /// The bytes and copies that it has yet to get.
+    wanted: Option<(u64, u64)>,
+    lacks: Lacks,
+    /// Kept after the wait, so that a read that turns out to need more is still the first.
+    place: Option<Place>,
+    skips_queue: bool,
     excess: Option<OwnedSemaphorePermit>,
+}
+
+/// Which limit has refused a share.
+#[derive(Clone, Copy, Debug, Default)]
+enum Lacks {
+    #[default]
+    Budget,
+    Memory,
 }
 
 impl ByteShare {
@@ -102,64 +137,151 @@ impl ByteShare {
     /// `TooManyBytes`: the budget is too small. The share stays as it was.
     #[inline]
     pub fn grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
-        self.try_grow_to(bytes).inspect_err(|_| limit_reached(self.of.name))
+        self.grow(bytes, self.of.copies)
     }
 
-    /// Like [`Self::grow_to`], but waits for capacity for at most `timeout`. The output of
-    /// `on_wait` is held while it waits.
-    pub async fn wait_to_grow(
-        &mut self,
-        bytes: u64,
-        on_wait: impl Future,
-        timeout: Duration,
-    ) -> Result<(), ApiError> {
-        if self.excess.is_none() && self.try_grow_to(bytes).is_err() {
-            // Boxed, so that other requests do not pay for its size.
-            drop(
-                Box::pin(tokio::time::timeout(timeout, self.wait_for_capacity(bytes, on_wait)))
-                    .await,
-            );
-        }
-        let before = counted(self.bytes);
-        if self.excess.is_some() && counted(bytes) > before {
-            let ByteBudget { pool, memory, .. } = &*self.of;
-            memory.grow(self.caller, before * self.copies, bytes * self.copies, Purpose::Bulk)?;
-            pool.set(self.caller, before, bytes);
-            self.bytes = bytes;
-        }
-        self.grow_to(bytes)
+    /// Like [`Self::grow_to`], for a request body. It has only one copy until it `is_complete`.
+    #[inline]
+    pub fn receive(&mut self, bytes: u64, is_complete: bool) -> Result<(), ApiError> {
+        self.has_body |= counted(bytes) > 0;
+        self.grow(bytes, if is_complete { self.of.copies } else { 1 })
     }
 
-    async fn wait_for_capacity(&mut self, bytes: u64, on_wait: impl Future) {
-        let budget = Arc::clone(&self.of);
-        let Some(_waiting) = budget.waiting.acquire(self.caller) else { return };
-        let _paused = on_wait.await;
-        let mut excess = pin!(Arc::clone(&budget.excess).acquire_owned());
-        loop {
-            let freed = budget.pool.freed();
-            if self.try_grow_to(bytes).is_ok() {
+    #[inline]
+    fn grow(&mut self, bytes: u64, copies: u64) -> Result<(), ApiError> {
+        let bytes = bytes.max(self.bytes);
+        if counted(bytes) > 0 && (bytes, copies) != (self.bytes, self.copies) {
+            self.acquire(bytes, copies).map_err(|(lacks, exhausted)| {
+                self.wait().wanted = Some((bytes, copies));
+                self.wait().lacks = lacks;
+                exhausted
+            })?;
+        }
+        (self.bytes, self.copies) = (bytes, copies);
+        Ok(())
+    }
+
+    fn acquire(&self, bytes: u64, copies: u64) -> Result<(), (Lacks, Exhausted)> {
+        let ByteBudget { pool, memory, .. } = &*self.of;
+        let (caller, before) = (self.caller, counted(self.bytes));
+        if self.must_queue(bytes) {
+            return Err((Lacks::Budget, Exhausted { limit: before, actual: bytes }));
+        }
+        let exceeds = self.wait.as_ref().is_some_and(|wait| wait.excess.is_some());
+        if !exceeds && bytes > before {
+            pool.grow(caller, before, bytes).map_err(|it| (Lacks::Budget, it))?;
+        }
+        let charged = memory.grow(caller, before * self.copies, bytes * copies, Purpose::Bulk);
+        match (&charged, exceeds) {
+            (Ok(()), true) => _ = pool.set(caller, before, bytes),
+            (Err(_), false) => _ = pool.set(caller, bytes, before),
+            _ => {}
+        }
+        charged.map_err(|it| (Lacks::Memory, it))
+    }
+
+    /// Whether growing to `bytes` would pass the caller's waiting requests.
+    fn must_queue(&self, bytes: u64) -> bool {
+        let free = if self.has_body { Self::SMALL as u64 } else { MAY_PASS };
+        (self.bytes..bytes).contains(&free)
+            && !self.wait.as_ref().is_some_and(|wait| wait.skips_queue)
+            && self.of.newcomers.has(self.caller)
+    }
+
+    #[cold]
+    fn wait(&mut self) -> &mut Wait {
+        self.wait.get_or_insert_default()
+    }
+
+    /// Lets the share pass waiting requests, for a response that has begun and cannot wait.
+    pub fn skip_queue(&mut self) {
+        self.wait().skips_queue = true;
+    }
+
+    /// Lets the caller's next waiting request try.
+    pub fn leave_queue(&mut self) {
+        if let Some(wait) = &mut self.wait {
+            (wait.place, wait.skips_queue) = (None, false);
+        }
+    }
+
+    /// Whether the share was refused since it last waited.
+    pub(crate) fn was_refused(&self) -> bool {
+        self.wait.as_ref().is_some_and(|wait| wait.wanted.is_some())
+    }
+
+    /// Waits until the share has what it was refused. Returns at once if that can never fit, or if
+    /// too many bodies wait. Call [`Self::end_wait`] afterwards, also if this is cancelled.
+    pub(super) async fn until_granted(&mut self) {
+        let (budget, has_body) = (Arc::clone(&self.of), self.has_body);
+        let Some((bytes, copies)) = self.wait().wanted else { return };
+        if !budget.memory.can_fit(bytes * copies) || !has_body && bytes > budget.limit() {
+            return;
+        }
+        self.skip_queue();
+        if self.wait().excess.is_none() {
+            let permit = has_body.then(|| budget.waiting_bodies.acquire(self.caller));
+            if matches!(permit, Some(None)) {
                 return;
             }
-            tokio::select! {
-                permit = &mut excess => return self.excess = permit.ok(),
-                () = freed => {}
+            let excess = tokio::select! {
+                biased;
+                () = self.grow_in_turn(bytes, copies) => return,
+                excess = Arc::clone(&budget.excess).acquire_owned(), if has_body => excess,
+            };
+            self.wait().excess = excess.ok();
+        }
+        self.grow_when_freed(bytes, copies).await;
+    }
+
+    async fn grow_in_turn(&mut self, bytes: u64, copies: u64) {
+        if self.wait().place.is_none() {
+            let ByteBudget { newcomers, holders, .. } = &*self.of;
+            let queue = if counted(self.bytes) == 0 { newcomers } else { holders };
+            let place = queue.until_first(self.caller).await;
+            self.wait().place = Some(place);
+        }
+        self.grow_when_freed(bytes, copies).await;
+    }
+
+    async fn grow_when_freed(&mut self, bytes: u64, copies: u64) {
+        let budget = Arc::clone(&self.of);
+        loop {
+            let (in_budget, in_memory) = (budget.pool.freed(), budget.memory.freed());
+            if self.grow(bytes, copies).is_ok() {
+                return;
+            }
+            match self.wait().lacks {
+                Lacks::Budget => in_budget.await,
+                Lacks::Memory => in_memory.await,
             }
         }
     }
 
-    pub fn try_grow_to(&mut self, bytes: u64) -> Result<(), ApiError> {
-        if counted(bytes) <= counted(self.bytes) {
-            self.bytes = self.bytes.max(bytes);
-            return Ok(());
-        }
-        let ByteBudget { pool, memory, .. } = &*self.of;
-        let before = counted(self.bytes);
-        pool.grow(self.caller, before, bytes)?;
-        memory
-            .grow(self.caller, before * self.copies, bytes * self.copies, Purpose::Bulk)
-            .inspect_err(|_| _ = pool.set(self.caller, bytes, before))?;
-        self.bytes = bytes;
-        Ok(())
+    /// Makes a last attempt, unless the share already has what it waited for.
+    pub(super) fn end_wait(&mut self) -> Result<(), ApiError> {
+        let Some((bytes, copies)) = self.wait().wanted.take() else { return Ok(()) };
+        self.skip_queue();
+        self.grow(bytes, copies).inspect_err(|_| {
+            self.leave_queue();
+            limit_reached(match self.wait().lacks {
+                Lacks::Budget => self.of.name,
+                Lacks::Memory => "limits.memory",
+            });
+        })
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Moves everything into a new share, which is in no queue.
+    #[must_use]
+    pub fn take(&mut self) -> Self {
+        self.leave_queue();
+        let empty = self.of.share(self.caller);
+        std::mem::replace(self, empty)
     }
 
     /// Grows the share by the `bytes` of a response, capped at the whole budget, so that an
@@ -168,7 +290,19 @@ impl ByteShare {
     /// # Errors
     /// As [`Self::grow_to`].
     pub fn reserve(&mut self, bytes: u64) -> Result<(), ApiError> {
-        self.grow_to(self.bytes.saturating_add(bytes).min(self.of.pool.limit))
+        self.reserve_total(self.bytes.saturating_add(bytes))
+    }
+
+    /// Like [`Self::reserve`], with the share's new size.
+    #[inline]
+    pub fn reserve_total(&mut self, bytes: u64) -> Result<(), ApiError> {
+        self.grow_to(bytes.min(self.of.pool.limit))
+    }
+
+    /// Keeps `bytes` for the next part of a streamed body, which competes like a new request.
+    pub fn restart(&mut self, bytes: u64) {
+        self.shrink_to(bytes);
+        self.wait = None;
     }
 
     /// Returns what is above `bytes` to the budget.
@@ -231,6 +365,7 @@ impl AsRef<[u8]> for CountedBytes {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
 
     use super::*;
 
@@ -255,14 +390,34 @@ mod tests {
         assert_eq!(of.total(), 0);
     }
 
-    #[tokio::test]
-    async fn a_waiting_body_may_exceed_the_budget_but_not_the_memory() {
+    #[test]
+    fn a_waiting_body_may_exceed_the_budget_but_not_the_memory() {
         let memory = Memory::with_limit(4 << 20);
         let of = ByteBudget::within(Arc::clone(&memory), "test", 1 << 20, 1);
         let mut share = of.share(TenantId(1));
-        assert_eq!(share.wait_to_grow(2 << 20, async {}, Duration::from_mins(1)).await, Ok(()));
-        assert!(share.wait_to_grow(4 << 20, async {}, Duration::from_mins(1)).await.is_err());
+        for (bytes, fits) in [(2 << 20, true), (4 << 20, false)] {
+            assert!(share.receive(bytes, true).is_err());
+            assert_eq!(share.until_granted().now_or_never(), Some(()));
+            assert_eq!(share.end_wait().is_ok(), fits);
+        }
         assert_eq!(memory.held(), 2 << 20);
+    }
+
+    #[test]
+    fn only_short_responses_and_other_callers_pass_a_waiting_request() {
+        let of = ByteBudget::new("test", 8 << 20);
+        let (mut held, mut large) = (of.test_share(), of.test_share());
+        held.grow_to(2 << 20).unwrap();
+        assert!(large.grow_to(5 << 20).is_err());
+        let mut waiting = Box::pin(large.until_granted());
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        assert!(of.test_share().grow_to(MAY_PASS + 1).is_err());
+        assert_eq!(of.test_share().grow_to(MAY_PASS), Ok(()));
+        assert_eq!(of.share(TenantId(1)).grow_to(1 << 20), Ok(()));
+        drop(held);
+        assert_eq!(waiting.now_or_never(), Some(()));
+        large.leave_queue();
+        assert_eq!((of.total(), of.test_share().grow_to(1 << 20)), (5 << 20, Ok(())));
     }
 
     #[test]

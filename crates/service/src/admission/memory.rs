@@ -3,18 +3,21 @@
 //! Connections, HTTP/2 streams, watches, bodies and unsent responses each hold a [`Charge`]. The
 //! amounts are estimates, and the node's own needs are set aside first.
 //!
-//! A caller that reaches its part of the pool is rejected. A caller that holds much less than
-//! another one may overdraw the pool instead. The accept loop then disconnects the largest holder.
+//! A caller that reaches its part of the pool waits or is rejected. A caller that holds much less
+//! than another one may overdraw the pool instead. The accept loop then disconnects the largest
+//! holder.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use super::limit_log::limit_reached;
-use super::pool::{Exhausted, Pool};
+use super::pool::{Exhausted, Permit, Pool, counter};
 use super::tenant::TenantId;
+use super::waiters::Waiters;
 use crate::error::ApiError;
 use settings::Config;
 
@@ -41,7 +44,7 @@ const CONGESTION_POLL: Duration = Duration::from_millis(10);
 pub enum Purpose {
     /// Half: connections without a caller, and requests that wait for their turn.
     Waiting,
-    /// Two thirds: new connections.
+    /// Two thirds: new connections of a caller that has many.
     Connection,
     /// Three quarters: bodies, listings and watches.
     Bulk,
@@ -67,6 +70,9 @@ pub struct Memory {
     /// The events that watches have produced and not sent. They also count in `pool`.
     events: Pool,
     overdrawn: Notify,
+    waiters: Waiters,
+    /// Counts the requests that wait for a charge or a share.
+    waiting: Arc<Pool>,
 }
 
 /// What the node reserves for itself, if that is at most half of the limit.
@@ -109,6 +115,8 @@ impl Memory {
             pool: Pool::new(limit, Purpose::Essential.spare()),
             events: Pool::new(limit / 2, 4),
             overdrawn: Notify::new(),
+            waiters: Waiters::default(),
+            waiting: counter(u64::MAX),
         })
     }
 
@@ -139,6 +147,25 @@ impl Memory {
     /// What all callers hold.
     pub fn held(&self) -> u64 {
         self.pool.held()
+    }
+
+    /// How many requests wait for memory.
+    pub fn waiting(&self) -> u64 {
+        self.waiting.held()
+    }
+
+    pub(super) fn count_waiter(&self) -> Option<Permit> {
+        self.waiting.acquire(TenantId::NODE)
+    }
+
+    /// Whether an otherwise idle node grants this much for [`Purpose::Bulk`].
+    pub(super) fn can_fit(&self, bytes: u64) -> bool {
+        bytes <= self.limit() - self.limit() / Purpose::Bulk.spare()
+    }
+
+    /// See [`Pool::freed`].
+    pub(super) fn freed(&self) -> Notified<'_> {
+        self.pool.freed()
     }
 
     /// An empty charge.
@@ -182,7 +209,7 @@ impl Memory {
         purpose: Purpose,
     ) -> Result<(), Exhausted> {
         let held = self.pool.grow_or_overdraw(caller, from, to, purpose.spare());
-        self.note(held.inspect_err(|_| limit_reached("limits.memory"))?);
+        self.note(held?);
         Ok(())
     }
 
@@ -238,6 +265,12 @@ impl Charge {
     /// # Errors
     /// `TooManyBytes`: the caller may not hold that much. The charge stays as it was.
     pub fn try_resize(&mut self, bytes: u64, purpose: Purpose) -> Result<(), ApiError> {
+        self.resize_if_free(bytes, purpose).inspect_err(|_| limit_reached("limits.memory"))
+    }
+
+    /// Like [`Self::try_resize`], but does not log a failure as a rejection.
+    #[inline]
+    pub fn resize_if_free(&mut self, bytes: u64, purpose: Purpose) -> Result<(), ApiError> {
         if bytes <= self.bytes {
             self.resize(bytes);
             return Ok(());
@@ -245,6 +278,22 @@ impl Charge {
         self.of.grow(self.caller, self.bytes, bytes, purpose)?;
         self.record(bytes);
         Ok(())
+    }
+
+    /// Waits until the charge has grown for [`Purpose::Bulk`]. Returns at once if it never can.
+    pub(super) async fn until_resized(&mut self, bytes: u64) {
+        let memory = Arc::clone(&self.of);
+        if !memory.can_fit(bytes) {
+            return;
+        }
+        let _place = memory.waiters.until_first(self.caller).await;
+        loop {
+            let freed = memory.freed();
+            if self.resize_if_free(bytes, Purpose::Bulk).is_ok() {
+                return;
+            }
+            freed.await;
+        }
     }
 
     /// Changes the amount, regardless of the limit.

@@ -117,6 +117,7 @@ impl Pool {
                 && state.largest().is_some_and(|(_, held)| held / 2 >= actual)
         };
         if actual > limit && caller != TenantId::NODE && !may_overdraw() {
+            state.is_awaited = true;
             return Err(Exhausted { limit, actual });
         }
         self.record(&mut state, caller, from, to);
@@ -151,7 +152,7 @@ impl Pool {
         available - available / self.spare
     }
 
-    /// Completes at the first release after a failed [`Self::grow`]. Create it before that call.
+    /// Completes at the first release after a failed attempt to grow. Create it before that attempt.
     pub(super) fn freed(&self) -> Notified<'_> {
         self.freed.notified()
     }

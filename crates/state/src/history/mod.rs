@@ -793,13 +793,13 @@ impl<'a> History<'a> {
         self.snapshot.scan(Tree::History, Bound::Included(&start), Bound::Unbounded, false)
     }
 
-    /// Returns the changes of a key before the revision `before`, newest first, and whether there
-    /// are more. It stops after `most` changes, or once they take `bytes`.
+    /// See [`crate::View::history_while`].
     pub(crate) fn of(
         &self,
         key: &[u8],
         before: u64,
         (most, bytes): (usize, usize),
+        mut admit: impl FnMut(usize) -> bool,
     ) -> Result<(Vec<Change>, bool), StoreError> {
         let (mut changes, mut weight) = (Vec::new(), 0);
         let arena = &Arena::default();
@@ -824,7 +824,8 @@ impl<'a> History<'a> {
             if event.key != key || back >= at {
                 return Err(corrupt("event"));
             }
-            if changes.len() >= most || weight >= bytes {
+            let value_len = after.as_ref().map_or(0, |record| record.value.len());
+            if changes.len() >= most || weight >= bytes || !admit(value_len) {
                 return Ok((changes, true));
             }
             let change = self.change(at, &event, after.as_ref())?;

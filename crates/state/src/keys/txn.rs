@@ -95,11 +95,13 @@ impl<S: Source> Keys<'_, S> {
         range: &KeyRange,
         limit: u64,
         answers: &mut Answers,
+        meter: &mut Meter<'_>,
     ) -> Result<OpResult, Stopped> {
         let (mut items, mut more) = (Vec::new(), false);
         self.visit(range, |key, record| {
             more = items.len() as u64 >= limit || !answers.fits(key, record.encoded_len());
             if !more {
+                meter.hold(weight(key, record.value.len()))?;
                 items.push((Bytes::copy_from_slice(key), record.to_owned()));
             }
             Ok(!more)
@@ -303,7 +305,9 @@ impl<'d> State<'_, 'd> {
                 let (deleted, prev) = self.delete_keys(range, prev.then_some(answers))?;
                 OpResult::Deleted { deleted, prev }
             }
-            Op::Get { range, limit } => self.keys().get(range, *limit, answers)?,
+            Op::Get { range, limit } => {
+                self.keys().get(range, *limit, answers, &mut Meter::new(&mut |_| true))?
+            }
             Op::Query(query) => {
                 // `measure` has already charged for this query, and earlier operations cannot be
                 // undone.
@@ -331,7 +335,7 @@ pub fn read(view: &View, txn: &Txn, meter: &mut Meter<'_>) -> Result<Applied, St
     plan.add(txn, &mut keys, meter)?;
     let results = plan.steps.iter().map(|op| match op {
         Op::Get { range, limit } => {
-            meter.hold(0).and_then(|()| keys.get(range, *limit, &mut answers))
+            meter.hold(0).and_then(|()| keys.get(range, *limit, &mut answers, meter))
         }
         Op::Query(query) => view.query(query, view.revision(), meter).map(OpResult::Found),
         Op::Put { .. } | Op::Delete { .. } | Op::Grant { .. } | Op::Txn(_) => {

@@ -151,6 +151,7 @@ pub struct Metrics {
     pub refused_connections: Counter,
     pub evicted_connections: Counter,
     pub client_memory: Gauge,
+    pub memory_waiters: Gauge,
     pub batched_reads: Counter,
     pub dropped_log_lines: Counter,
     pub dropped_audit_lines: Counter,
@@ -384,6 +385,7 @@ impl Metrics {
                 "Connections closed to make room at limits.connections or limits.memory",
             ),
             client_memory: gauge("mmapd_client_memory_bytes", "Memory that is charged to clients"),
+            memory_waiters: gauge("mmapd_memory_waiters", "Requests waiting for memory"),
             batched_reads: counter(
                 "mmapd_http_batched_reads_total",
                 "Single-key gRPC Range calls that were answered in a batch",

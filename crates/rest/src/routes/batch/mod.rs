@@ -12,6 +12,7 @@
 mod line;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -31,7 +32,8 @@ use api::answers::BatchAnswer;
 use api::requests::BatchLine;
 use credentials::auth::Verb;
 use line::{line_refused, line_result, read, weight};
-use mmapd_http::connection::InFlightPermit;
+use mmapd_http::connection::{Arrival, InFlightPermit, Streams};
+use mmapd_http::request::counted_body::wait_to_receive;
 use mmapd_http::request::extract::BODY_RATE;
 use mmapd_http::request::lazy_body::Step;
 use mmapd_http::request::parameters::{parameters, query};
@@ -132,10 +134,11 @@ pub(crate) async fn batch(
         share: admission::share(&context),
         entry_bytes: 0,
         pending: None,
+        streams: head.extensions.get::<Arrival>().and_then(|it| it.client.streams.clone()),
     };
     // The response begins only after a part of the body arrived. So a client that sent `Expect:
     // 100-continue` gets its 100 first.
-    input.fill().await?;
+    input.fill_or_wait(&context, timeout).await?;
     // From here on each entry takes its own permit. A batch may last as long as its client likes,
     // and the body budget counts the bytes it holds.
     InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(&context)?);
@@ -166,6 +169,8 @@ struct Input {
     entry_bytes: usize,
     /// Bytes that arrived while the body budget was used up.
     pending: Option<Bytes>,
+    /// The streams of its HTTP/2 connection.
+    streams: Option<Arc<Streams>>,
 }
 
 impl Input {
@@ -180,12 +185,28 @@ impl Input {
             },
         };
         let total = self.buffer.len() + self.entry_bytes + data.len();
-        if let Err(error) = self.share.grow_to(total as u64) {
+        if let Err(error) = self.share.receive(total as u64, true) {
             self.pending = Some(data);
             return Err(error);
         }
         self.buffer.extend_from_slice(&data);
         Ok(())
+    }
+
+    /// Like [`Self::fill`], but also waits for the body budget.
+    async fn fill_or_wait(
+        &mut self,
+        context: &RequestContext,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
+        match self.fill().await {
+            Err(ApiError::TooManyBytes { .. }) => {}
+            filled => return filled,
+        }
+        let (start, deadline) = (Instant::now(), admission::wait_deadline(timeout));
+        wait_to_receive(context, &mut self.share, self.streams.as_deref(), deadline).await?;
+        self.since += start.elapsed();
+        self.fill().await
     }
 
     /// The next bytes of the body. `None`: its end, or a frame without data.
@@ -219,7 +240,7 @@ impl Input {
     fn begin_entry(&mut self, kept: usize) {
         self.since = Instant::now();
         self.entry_bytes = kept;
-        self.share.shrink_to((self.buffer.len() + kept) as u64);
+        self.share.restart((self.buffer.len() + kept) as u64);
     }
 
     /// The next complete line that is not empty, with its number.
@@ -388,7 +409,7 @@ impl Batch {
             };
         }
         tokio::select! {
-            filled = self.input.fill() => filled.map(|()| true),
+            filled = self.input.fill_or_wait(&self.context, self.timeout) => filled.map(|()| true),
             () = self.context.node().stopped() => Err(ApiError::shutting_down()),
             error = self.context.until_revoked(Vec::new()) => Err(error),
         }

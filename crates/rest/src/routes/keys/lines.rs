@@ -24,7 +24,7 @@ use mmapd_http::request::lazy_body::Step;
 use mmapd_http::request::problem::ToProblem;
 use mmapd_http::request::{accept, lazy_body};
 use mmapd_http::response::pieces::{LONG, LongValue, Pieces};
-use service::admission::{Charge, SLICE, charge, read_in_turn};
+use service::admission::{Charge, SLICE, read_in_turn};
 use service::{ApiError, PinnedView, Reader, RequestContext, log_late};
 use state::{ChangedKeys, Item, View};
 
@@ -34,6 +34,8 @@ pub(crate) const NDJSON: &str = "application/x-ndjson";
 const PIECE_BYTES: usize = 128 << 10;
 /// Most items of one piece.
 const PIECE_ITEMS: u64 = 1000;
+/// The charge for a response.
+pub(crate) const MEMORY: u64 = (CHANGED_BYTES + PIECE_BYTES) as u64;
 
 /// Appends one line of JSON.
 pub(crate) fn write_line(out: &mut Vec<u8>, line: &impl Serialize) {
@@ -55,8 +57,8 @@ pub(crate) fn response(
     wanted: Listing,
     revision: u64,
     count: u64,
-) -> Result<Response, ApiError> {
-    let _charge = charge(&context, (CHANGED_BYTES + PIECE_BYTES) as u64)?;
+    charge: Charge,
+) -> Response {
     let pinned = PinnedView::new(view, Some(revision), &context);
     let (rest, changed) = (Pieces::default(), ChangedKeys::with_capacity(CHANGED_BYTES));
     let lines = Lines {
@@ -69,9 +71,9 @@ pub(crate) fn response(
         rest,
         pinned,
         changed,
-        _charge,
+        _charge: charge,
     };
-    Ok(([(header::CONTENT_TYPE, NDJSON)], lazy_body::body(lines, step)).into_response())
+    ([(header::CONTENT_TYPE, NDJSON)], lazy_body::body(lines, step)).into_response()
 }
 
 struct Lines {

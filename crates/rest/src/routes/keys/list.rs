@@ -1,5 +1,7 @@
 //! `GET /v1/keys`: lists a range of keys page by page. All pages show the same revision.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::Request;
 use axum::http::header;
@@ -16,9 +18,8 @@ use mmapd_http::connection::InFlightPermit;
 use mmapd_http::request::counted_body::counted_response;
 use mmapd_http::request::parameters::{Reading, query};
 use mmapd_http::request::problem::HttpError;
-use service::admission::ByteShare;
-use service::reads::long_read;
-use service::reads::while_wanted;
+use service::admission::{ByteShare, Slice};
+use service::reads::{check_kept, while_wanted};
 use service::{ApiError, Reader, RequestContext, admission};
 use state::{ChangedKeys, Item, KeyRange, View};
 
@@ -60,7 +61,13 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     if let Some(redirect) = leader_redirect(&context, reading.redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let until = start + context.timeout(reading.timeout)?;
+    let mut timeout = context.timeout(reading.timeout)?;
+    let until = start + timeout;
+    let lines_charge = if lines::wanted(&head.headers) {
+        Some(admission::charge(&context, lines::MEMORY, &mut timeout).await?)
+    } else {
+        None
+    };
     let (view, revision) = list_view(&context, &reader, &reading, &wanted).await?;
     let vary = [(header::VARY, "Accept")];
     let count = if wanted.count_only {
@@ -69,9 +76,9 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     } else {
         0
     };
-    if lines::wanted(&head.headers) {
+    if let Some(charge) = lines_charge {
         InFlightPermit::exchange(&head.extensions, admission::rest_stream_permit(&context)?);
-        return Ok((vary, lines::response(context, reader, view, wanted, revision, count)?)
+        return Ok((vary, lines::response(context, reader, view, wanted, revision, count, charge))
             .into_response());
     }
     if wanted.count_only {
@@ -81,14 +88,21 @@ pub(crate) async fn list(context: RequestContext, request: Request) -> Result<Re
     }
     let most = u64::from(context.config.limits.list_items);
     let limit = wanted.limit.unwrap_or(most).min(most);
-    let mut share = admission::share(&context);
-    let read_page = move || {
+    let (origin, is_present) = (Arc::clone(&context.origin), wanted.is_of_present());
+    let read_page = move |view: &View, share: &mut ByteShare, _: &mut Slice| {
+        // After a wait for memory, the view is a newer one.
+        let revision = if is_present { view.revision() } else { revision };
+        if !is_present {
+            check_kept(view, revision)?;
+            origin.viewed.set(revision);
+        }
         // Leave half of the time for sending the response.
         let now = Instant::now();
         let until = now + until.saturating_duration_since(now) / 2;
-        Ok((page(&view, &wanted, revision, until, limit, &mut share)?, share))
+        page(view, &wanted, revision, until, limit, share).map(|page| (page, share.take()))
     };
-    let (page, share) = long_read(&context, until, read_page).await?;
+    let (page, share) =
+        reader.charged_read(&context, view, admission::share(&context), until, read_page).await?;
     let link = page.next.as_ref().map(|next| {
         let kept = head.uri.query().unwrap_or_default().split('&');
         let mut kept: Vec<&str> =

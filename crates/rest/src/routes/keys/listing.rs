@@ -99,6 +99,11 @@ pub(crate) enum ListEntry<'a> {
 }
 
 impl Listing {
+    /// Whether the request names no revision, time or cursor.
+    pub(crate) fn is_of_present(&self) -> bool {
+        self.pinned.or(self.revision).is_none() && self.at.is_none()
+    }
+
     pub(crate) fn read(given: ListParameters) -> Result<Self, ApiError> {
         let mut range = range(&given)?;
         let whole = key_range(&range);

@@ -110,7 +110,7 @@ pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Res
     let (head, body) = request.into_parts();
     let key = extract::key(&head.uri, PREFIX)?;
     let (own, Forwarding { timeout, redirect }) = query::<(PutParameters, _)>(&head.uri)?;
-    let timeout = context.timeout(timeout)?;
+    let mut timeout = context.timeout(timeout)?;
     let (lifetime, prev) = (lifetime(own.ttl.as_deref(), own.lease)?, own.prev == Some(true));
     let conditions = extract::conditions(&head.headers)?;
     let content_type = given_type(&head.headers)?;
@@ -119,7 +119,7 @@ pub(crate) async fn put(context: RequestContext, request: Request) -> Result<Res
         return Ok(redirect);
     }
     let limits = &context.config.limits;
-    let (value, share) = read_body(&context, &head.headers, body, limits.value).await?;
+    let (value, share) = read_body(&context, &head, body, limits.value, &mut timeout).await?;
     let content = Content { value, content_type, lifetime };
     let put = Put { key: key.clone(), content, conditions, prev };
     let options = write_options(&head.headers, timeout)?.with_share(share);

@@ -22,7 +22,8 @@ use mmapd_http::request::parameters::{Reading, parameters, query};
 use mmapd_http::request::problem::{HttpError, etag};
 use mmapd_http::request::{accept, extract};
 use mmapd_http::response::value;
-use service::reads::{check_kept, long_read};
+use service::admission::{ByteShare, Slice};
+use service::reads::check_kept;
 use service::{ApiError, Reader, RequestContext, admission};
 use state::{Conditions, KeyRange, Record, Tags, View};
 
@@ -125,7 +126,8 @@ struct KeyLookup {
 
 impl KeyLookup {
     /// The response from `view`, or from the state as of `revision` if that is given. The work for
-    /// a past state or for a long value in JSON is done on the threads for long reads.
+    /// a past state or for a long value in JSON is done on the threads for long reads, as is a
+    /// read that has to wait for memory.
     async fn answer_in_turn(
         self,
         view: View,
@@ -137,21 +139,34 @@ impl KeyLookup {
             let is_long =
                 |it: &Record<'_>| it.value.len() > value::COPIED && self.wants_envelope(it);
             if !record.as_ref().is_some_and(is_long) {
-                return self.answer(&view, record);
+                match self.answer(&view, record, &mut admission::share(&self.context)) {
+                    Err(ApiError::TooManyBytes { .. }) => {}
+                    answered => return answered,
+                }
             }
         }
-        let context = self.context.clone();
-        let read = move || {
-            let Some(revision) = revision else { return self.answer(&view, view.get(&self.key)?) };
-            check_kept(&view, revision)?;
-            self.answer(&view, view.get_at(&self.key, revision)?)
+        let (context, reader) = (self.context.clone(), self.reader.clone());
+        let read = move |view: &View, share: &mut ByteShare, _: &mut Slice| {
+            let Some(revision) = revision else {
+                return self.answer(view, view.get(&self.key)?, share);
+            };
+            check_kept(view, revision)?;
+            self.answer(view, view.get_at(&self.key, revision)?, share)
         };
         // Boxed, so that all other reads do not pay for its size.
-        Box::pin(long_read(&context, until, read)).await
+        Box::pin(async move {
+            reader.charged_read(&context, view, admission::share(&context), until, read).await
+        })
+        .await
     }
 
     /// The response for a record that was found in `view`.
-    fn answer(&self, view: &View, record: Option<Record<'_>>) -> Result<Response, ApiError> {
+    fn answer(
+        &self,
+        view: &View,
+        record: Option<Record<'_>>,
+        share: &mut ByteShare,
+    ) -> Result<Response, ApiError> {
         self.check_if_match(record.as_ref())?;
         let headers = &self.head.headers;
         let Some(record) = record else { return wait::missing_key(headers) };
@@ -166,10 +181,9 @@ impl KeyLookup {
             return Ok((StatusCode::NOT_MODIFIED, tag).into_response());
         }
         if self.wants_envelope(&record) {
-            let mut share = admission::share(&self.context);
             share.reserve(record.value.len() as u64)?;
             let envelope = entry_json(&self.key, &record, view.time_ms(), true);
-            return Ok(counted_response(share, (tag, Json(envelope)).into_response()));
+            return Ok(counted_response(share.take(), (tag, Json(envelope)).into_response()));
         }
         // Only GET has ranges (RFC 9110, 14.2).
         let size = record.value.len();
@@ -177,7 +191,7 @@ impl KeyLookup {
             Method::GET => byte_range::wanted(headers, record.mod_revision, size)?,
             _ => None,
         };
-        let mut response = self.raw(view, &record, part)?;
+        let mut response = self.raw(view, &record, part, share)?;
         for (name, value) in tag {
             response.headers_mut().insert(name, value);
         }
@@ -190,6 +204,7 @@ impl KeyLookup {
         view: &View,
         record: &Record<'_>,
         part: Option<Range<usize>>,
+        share: &mut ByteShare,
     ) -> Result<Response, ApiError> {
         let bytes = part.clone().unwrap_or(0..record.value.len());
         let newest = || -> value::Newest {
@@ -197,7 +212,6 @@ impl KeyLookup {
             let reader = self.reader.clone();
             Box::new(move || reader.newest_view(&context).ok())
         };
-        let share = admission::share(&self.context);
         let mut response = value::response(view, &self.key, record, bytes, share, newest)?;
         describe(&mut response, record, part);
         Ok(response)

@@ -17,6 +17,7 @@ use state::{
 
 /// Parses and checks the body.
 pub(crate) fn read(json: &[u8], limits: &Limits) -> Result<Txn, ApiError> {
+    super::size::check(json, limits.txn_operations)?;
     let TxnRequest { compares, then, otherwise } = json_body::json(json)?;
     let mut txn = Txn::default();
     for compare in compares {

@@ -1,6 +1,7 @@
 //! `POST /v1/txn`: several comparisons and steps, executed atomically.
 
 mod body;
+mod size;
 
 use axum::Json;
 use axum::extract::Request;
@@ -22,11 +23,11 @@ use mmapd_http::request::parameters::{Forwarding, Reading, parameters, query};
 use mmapd_http::request::problem::HttpError;
 use mmapd_http::request::schemas;
 use replica::node::Consistency;
-use service::admission::{ByteShare, Slice, txn_charge};
+use service::admission::{ByteShare, Slice, charge, txn_charge};
 use service::keys::TxnResult;
-use service::reads::sliced_read;
+use service::reads::ReadOptions;
 use service::{ApiError, Committed, RequestContext, keys, reads};
-use state::{ANSWER_MAX, Meter, Op, OpResult, OwnedRecord, Txn};
+use state::{Cost, Meter, Op, OpResult, OwnedRecord, Txn, View};
 
 pub(crate) fn routes() -> Vec<Declared> {
     vec![Declared::data(routes!(transact))]
@@ -82,19 +83,27 @@ pub(crate) async fn transact(
     extract::refuse_conditions(&head.headers)?;
     let (TxnParameters { consistency, min_revision }, Forwarding { timeout, redirect }) =
         query(&head.uri)?;
-    let (limits, wait) = (&context.config.limits, context.timeout(timeout)?);
+    let (limits, mut wait) = (&context.config.limits, context.timeout(timeout)?);
     // The keys are in the body. A caller without any permission need not send it.
     context.precheck_any(&[Verb::Read, Verb::Write, Verb::Lease])?;
     if let Some(redirect) = leader_redirect(&context, redirect, &head.uri)? {
         return Ok(redirect);
     }
-    let (body, share) = read_body(&context, &head.headers, body, limits.txn_bytes).await?;
+    let (body, share) = read_body(&context, &head, body, limits.txn_bytes, &mut wait).await?;
     let txn = body::read(&body, limits)?;
+    let parts = txn.compares.len() + txn.then.len() + txn.otherwise.len();
+    let (_charge, txn) = match txn_charge(&context, parts) {
+        Ok(charge) => (charge, txn),
+        Err(bytes) => {
+            drop(txn);
+            (Some(charge(&context, bytes, &mut wait).await?), body::read(&body, limits)?)
+        }
+    };
     drop(body);
-    let _charge = txn_charge(&context, &txn)?;
     if txn.is_read_only() {
         let reading = Reading { consistency, min_revision, timeout, redirect };
-        return read(&context, &head.headers, &reading, txn, share).await.map_err(HttpError);
+        let options = ReadOptions { timeout: wait, ..reading.options(&context)? };
+        return read(&context, &head.headers, options, txn, share).await.map_err(HttpError);
     }
     let given = [("consistency", consistency.is_some()), ("min_revision", min_revision.is_some())];
     if let Some((read, _)) = given.into_iter().find(|(_, is_given)| *is_given) {
@@ -112,19 +121,25 @@ pub(crate) async fn transact(
 async fn read(
     context: &RequestContext,
     headers: &HeaderMap,
-    reading: &Reading,
+    options: ReadOptions,
     txn: Txn,
-    mut share: ByteShare,
+    share: ByteShare,
 ) -> Result<Response, ApiError> {
-    let until = Instant::now() + context.timeout(reading.timeout)?;
-    let view = reads::txn_view(context, reading.options(context)?, &txn, fence(headers)?).await?;
-    let read = move |slice: &mut Slice| {
-        share.reserve(ANSWER_MAX as u64)?;
-        let read = state::read(&view, &txn, &mut Meter::new(&mut |_| slice.proceed()))?;
+    let (until, fence) = (Instant::now() + options.timeout, fence(headers)?);
+    let reader = reads::txn_reader(context, &txn, fence.clone())?;
+    let view = reader.view(context, options).await?;
+    let read = move |view: &View, share: &mut ByteShare, slice: &mut Slice| {
+        fence.iter().try_for_each(|fence| reads::check_fence(view, fence))?;
+        let body_bytes = share.bytes();
+        let mut allows = |cost: Cost| {
+            share.reserve_total(body_bytes + cost.bytes as u64).is_ok() && slice.proceed()
+        };
+        let read = state::read(view, &txn, &mut Meter::new(&mut allows))?;
         let answer = answer(&txn, read.try_into()?, view.time_ms());
-        Ok(counted_response(share, Json(answer).into_response()))
+        Ok(counted_response(share.take(), Json(answer).into_response()))
     };
-    sliced_read(context, until, read).await
+    // Boxed, so that writes do not pay for its size.
+    Box::pin(reader.charged_read(context, view, share, until, read)).await
 }
 
 /// `now_ms` is the clock of the log, which decides the remaining TTLs.
