@@ -8,7 +8,6 @@ use super::exit::{Exit, Fatal};
 use super::{environment, print, serve, warn};
 use crate::config::etcd::Options;
 use crate::config::{Flag, Loaded, load};
-use crate::http::ETCD_VERSION;
 use crate::metrics::VERSION;
 use crate::node::offline::stored_id;
 use crate::peers::find_member_id;
@@ -38,7 +37,9 @@ pub(super) fn run(args: &EtcdArgs, print_help: fn()) -> Result<(), Fatal> {
         return Ok(());
     }
     if flags.is_on("--version") {
-        return print(&format!("etcd Version: {ETCD_VERSION}\nmmapd Version: {VERSION}\n"));
+        let reported = std::env::var("MMAPD_ETCD__VERSION")
+            .unwrap_or_else(|_| crate::config::Etcd::default().version);
+        return print(&format!("etcd Version: {reported}\nmmapd Version: {VERSION}\n"));
     }
     let (only_prints, env) = (flags.is_on("--print-config"), environment());
     let mut options = flags.complete(&env)?;

@@ -20,7 +20,7 @@ use router::router;
 use service::RequestContext;
 use service::admission::Memory;
 
-pub(crate) use etcd_api::{VERSION as ETCD_VERSION, right_of as etcd_right};
+pub(crate) use etcd_api::right_of as etcd_right;
 pub(crate) use mmapd_http::connection::BEYOND_LIMIT;
 pub use mmapd_http::connection::Listeners;
 pub use probes::Probes;

@@ -174,7 +174,7 @@ pub(super) fn key_value((key, record): (Bytes, OwnedRecord)) -> KeyValue {
 
 pub(super) fn range_response(header: ResponseHeader, found: Found) -> RangeResponse {
     let kvs = found.items.into_iter().map(key_value).collect();
-    RangeResponse { header, kvs, more: found.more, count: found.count.cast_signed() }
+    RangeResponse { header: Some(header), kvs, more: found.more, count: found.count.cast_signed() }
 }
 
 pub(super) fn put_response(header: ResponseHeader, key: &Bytes, written: Written) -> PutResponse {

@@ -16,6 +16,7 @@ mod lock;
 mod maintenance;
 mod point_reads;
 mod probes;
+mod range_stream;
 mod rpc;
 mod snapshot;
 mod streams;
@@ -39,11 +40,6 @@ use rpc::{Rpc, post_to};
 use service::RequestContext;
 use streams::{Replies, Requests};
 
-/// The version of etcd whose API this is. Clients choose their features by it: Kubernetes sends
-/// progress requests from 3.5.13 on, and kubeadm rejects versions before 3.5.24.
-pub const VERSION: &str = "3.5.30";
-const CLUSTER_VERSION: &str = "3.5.0";
-
 fn range() -> Rpc {
     Rpc::unary("KV/Range", &["kv/range"], Read, kv::range)
 }
@@ -52,6 +48,7 @@ fn range() -> Rpc {
 fn calls() -> Vec<Rpc> {
     vec![
         range(),
+        Rpc::streaming("KV/RangeStream", &[], Read, range_stream::range_stream),
         Rpc::unary("KV/Put", &["kv/put"], Write, kv::put),
         Rpc::unary("KV/DeleteRange", &["kv/deleterange"], Write, kv::delete_range),
         Rpc::unary("KV/Txn", &["kv/txn"], Write, txn::transact),
@@ -94,7 +91,12 @@ fn calls() -> Vec<Rpc> {
         ),
         Rpc::unary("Maintenance/Hash", &["maintenance/hash"], Other, maintenance::hash),
         Rpc::unary("Maintenance/HashKV", &["maintenance/hashkv"], Other, maintenance::hash_keys),
-        Rpc::streaming("Maintenance/Snapshot", &["maintenance/snapshot"], snapshot::snapshot),
+        Rpc::streaming(
+            "Maintenance/Snapshot",
+            &["maintenance/snapshot"],
+            Other,
+            snapshot::snapshot,
+        ),
         Rpc::unary("Auth/Authenticate", &["auth/authenticate"], Other, auth::authenticate)
             .serving(Audience::Logins),
         Rpc::unary("Auth/AuthStatus", &["auth/status"], Other, auth::status),
@@ -133,7 +135,7 @@ fn calls() -> Vec<Rpc> {
         Rpc::unary("Election/Campaign", &["election/campaign"], Write, election::campaign),
         Rpc::unary("Election/Proclaim", &["election/proclaim"], Write, election::proclaim),
         Rpc::unary("Election/Leader", &["election/leader"], Read, election::leader),
-        Rpc::streaming("Election/Observe", &["election/observe"], election::observe),
+        Rpc::streaming("Election/Observe", &["election/observe"], Other, election::observe),
         Rpc::unary("Election/Resign", &["election/resign"], Release, election::resign),
         Rpc::unary("Health/Check", &[], Other, probes::check).serving(Audience::Probes),
     ]

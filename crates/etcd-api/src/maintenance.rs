@@ -2,14 +2,13 @@
 
 use crc32c::{crc32c, crc32c_append};
 
-use super::VERSION;
 use super::call::{Call, Reply, oldest, readable};
 use super::error::{Code, NO_LEADER, Result, Status};
 use credentials::auth::{Permission, Verb};
 use etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
-    DefragmentResponse, HashKVRequest, HashKVResponse, HashRequest, HashResponse, StatusRequest,
-    StatusResponse,
+    DefragmentResponse, DowngradeInfo, HashKVRequest, HashKVResponse, HashRequest, HashResponse,
+    StatusRequest, StatusResponse,
 };
 use replica::node::{Alarm, RoleName};
 use service::peer_requests::{self, ask_others};
@@ -38,7 +37,7 @@ pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusR
     let faults = cluster::alarms(&call).into_iter().filter(|it| !NOT_ERRORS.contains(it));
     Ok(call.reply(&StatusResponse {
         header: call.newest_header(),
-        version: VERSION.into(),
+        version: call.config.etcd.version.clone(),
         db_size: status.db_size_bytes.cast_signed(),
         leader: status.leader.unwrap_or(0),
         raft_index: status.commit_index,
@@ -47,6 +46,9 @@ pub(super) async fn status(call: Call, _: StatusRequest) -> Result<Reply<StatusR
         errors: leaderless.into_iter().chain(faults.map(|it| it.to_string())).collect(),
         db_size_in_use: status.db_live_bytes.cast_signed(),
         is_learner: status.role == RoleName::Learner,
+        storage_version: call.config.etcd.cluster_version(),
+        db_size_quota: call.node().quota().cast_signed(),
+        downgrade_info: DowngradeInfo::default(),
     }))
 }
 
@@ -134,7 +136,7 @@ pub(super) async fn hash_keys(call: Call, request: HashKVRequest) -> Result<Repl
             time.is_ok()
         })?;
         time?;
-        Ok(HashKVResponse { header, hash, compact_revision })
+        Ok(HashKVResponse { header, hash, compact_revision, hash_revision: revision.cast_signed() })
     };
     call.metered_reply(&reader, view, read).await
 }

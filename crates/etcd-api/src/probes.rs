@@ -8,8 +8,8 @@ use axum::{Json, Router};
 use serde_json::json;
 
 use super::call::{Call, Reply};
+use super::error;
 use super::maintenance::has_alarm;
-use super::{CLUSTER_VERSION, VERSION, error};
 use credentials::auth::{Permission, Verb};
 use etcd::messages::{AlarmType, HealthCheckRequest, HealthCheckResponse, ServingStatus};
 use mmapd_http::request::policy::{Audience, Policy};
@@ -36,7 +36,8 @@ pub(super) fn router(context: &RequestContext) -> Router {
 
 async fn version(context: RequestContext) -> Result<impl IntoResponse, HttpError> {
     context.allow(&[Permission::all(Verb::Probe)])?;
-    Ok(Json(json!({"etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION})))
+    let etcd = &context.config.etcd;
+    Ok(Json(json!({"etcdserver": etcd.version, "etcdcluster": etcd.cluster_version()})))
 }
 
 /// Probes for liveness ask with `serializable=true`, and get a response that needs no other node.

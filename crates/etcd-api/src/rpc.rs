@@ -106,6 +106,7 @@ impl Rpc {
     pub(super) fn streaming<Q, A, F>(
         name: &'static str,
         gateway: Paths,
+        kind: Kind,
         handler: fn(Call, Q, Replies<A>) -> F,
     ) -> Self
     where
@@ -116,7 +117,7 @@ impl Rpc {
         let answer = Arc::new(move |call: Call, headers, body| -> Answer {
             Box::pin(async move {
                 let mut request = Q::default();
-                read(&call, Kind::Other, headers, body, &mut request).await?;
+                read(&call, kind, headers, body, &mut request).await?;
                 streams::many(&call, Duration::MAX, |replies| {
                     handler(call.clone(), request, replies)
                 })
@@ -126,7 +127,7 @@ impl Rpc {
         Self {
             method: method::<Q, A>(name, [false, true]),
             gateway,
-            kind: Kind::Other,
+            kind,
             audience: Audience::Clients,
             answer,
         }

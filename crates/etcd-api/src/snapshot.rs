@@ -25,6 +25,9 @@ use service::{ApiError, backups};
 use state::{Item, Meter, Range, Record, Stopped, View};
 use store::db::snapshot::CHUNK_MAX;
 
+/// The format of the etcd database in the file, whatever `etcd.version` is.
+const STORAGE_VERSION: &str = "3.5.0";
+
 pub(super) async fn snapshot(
     call: Call,
     _: SnapshotRequest,
@@ -66,7 +69,8 @@ impl File {
             let blob = bytes.split_to(bytes.len().min(CHUNK_MAX));
             self.hash.update(&blob);
             let (header, remaining_bytes) = (self.header.clone(), left + bytes.len() as u64);
-            self.replies.send(&SnapshotResponse { header, remaining_bytes, blob }).await;
+            let version = STORAGE_VERSION.into();
+            self.replies.send(&SnapshotResponse { header, remaining_bytes, blob, version }).await;
         }
     }
 }

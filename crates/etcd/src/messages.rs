@@ -45,7 +45,10 @@ messages! { "etcdserverpb":
         10 min_mod_revision: i64, 11 max_mod_revision: i64, 12 min_create_revision: i64,
         13 max_create_revision: i64,
     }
-    RangeResponse { 1 header: ResponseHeader, 2 kvs: Vec<KeyValue>, 3 more: bool, 4 count: i64 }
+    RangeResponse {
+        1 header: Option<ResponseHeader>, 2 kvs: Vec<KeyValue>, 3 more: bool, 4 count: i64,
+    }
+    RangeStreamResponse { 1 range_response: RangeResponse }
     PutRequest {
         1 key: Bytes, 2 value: Bytes, 3 lease: i64, 4 prev_kv: bool, 5 ignore_value: bool,
         6 ignore_lease: bool,
@@ -126,15 +129,22 @@ messages! { "etcdserverpb":
         5 raft_index "raftIndex": u64, 6 raft_term "raftTerm": u64,
         7 raft_applied_index "raftAppliedIndex": u64, 8 errors: Vec<String>,
         9 db_size_in_use "dbSizeInUse": i64, 10 is_learner "isLearner": bool,
+        11 storage_version "storageVersion": String, 12 db_size_quota "dbSizeQuota": i64,
+        13 downgrade_info "downgradeInfo": DowngradeInfo,
     }
+    DowngradeInfo { 1 enabled: bool, 2 target_version "targetVersion": String }
     DefragmentRequest {}
     DefragmentResponse {}
     HashRequest {}
     HashResponse { 1 header: ResponseHeader, 2 hash: u32 }
     HashKVRequest { 1 revision: i64 }
-    HashKVResponse { 1 header: ResponseHeader, 2 hash: u32, 3 compact_revision: i64 }
+    HashKVResponse {
+        1 header: ResponseHeader, 2 hash: u32, 3 compact_revision: i64, 4 hash_revision: i64,
+    }
     SnapshotRequest {}
-    SnapshotResponse { 1 header: ResponseHeader, 2 remaining_bytes: u64, 3 blob: Bytes }
+    SnapshotResponse {
+        1 header: ResponseHeader, 2 remaining_bytes: u64, 3 blob: Bytes, 4 version: String,
+    }
     MoveLeaderRequest { 1 target_id "targetID": u64 }
     MoveLeaderResponse {}
 

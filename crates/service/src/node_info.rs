@@ -60,6 +60,10 @@ impl NodeInfo<'_> {
         self.0.status()
     }
 
+    pub fn quota(self) -> u64 {
+        self.0.quota()
+    }
+
     pub fn leader_url(self) -> Option<String> {
         self.0.leader_url()
     }

@@ -644,6 +644,12 @@ fn check_limits(loaded: &Loaded) -> Result<(), ConfigError> {
             show_size(etcd.answer_bytes)
         )
     })?;
+    let is_number = |text: &str| text.parse::<u32>().is_ok_and(|it| it.to_string() == text);
+    let numbers = etcd.version.strip_prefix("3.").and_then(|rest| rest.split_once('.'));
+    let is_version = numbers.is_some_and(|(minor, patch)| is_number(minor) && is_number(patch));
+    rule(loaded, is_version, &["etcd.version"], || {
+        format!("{:?} is not an etcd 3 version; use three numbers, such as 3.7.0", etcd.version)
+    })?;
     time(loaded, "watch.progress", loaded.config.watch.progress)?;
     time(loaded, "watch.patience", loaded.config.watch.patience)?;
     not_zero(loaded, "limits.headers", limits.headers.into())?;

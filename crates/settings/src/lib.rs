@@ -584,6 +584,11 @@ pub struct Etcd {
     /// watch.
     #[serde(with = "units::size")]
     pub answer_bytes: u64,
+    /// The etcd version to report.
+    ///
+    /// Clients select features by it: Kubernetes sends progress requests from 3.5.13 on, and kubeadm
+    /// rejects versions before 3.5.24. The node serves the same calls with any version.
+    pub version: String,
     /// Also export [etcd's metrics](replace-etcd.md#monitoring).
     #[serde(deserialize_with = "spelling::yes_or_no")]
     pub metrics: bool,
@@ -602,6 +607,14 @@ pub struct Etcd {
     /// The `[::]` addresses that `mmapd etcd` has added for `0.0.0.0`. This is no setting.
     #[serde(skip)]
     pub implied_ipv6: Vec<SocketAddr>,
+}
+
+impl Etcd {
+    /// `version` with a patch number of 0, as etcd reports its cluster and storage versions.
+    #[must_use]
+    pub fn cluster_version(&self) -> String {
+        format!("{}.0", self.version.rsplit_once('.').unwrap_or_default().0)
+    }
 }
 
 /// `[http]`
@@ -1120,6 +1133,7 @@ impl Default for Etcd {
             enabled: true,
             streams: 131_072,
             answer_bytes: 512 << 20,
+            version: "3.5.30".into(),
             metrics: false,
             access_rules: false,
             peer_urls: Vec::new(),

@@ -203,6 +203,12 @@ impl Handle {
         WriteReceipt::of(&self.stale_view(), steps)
     }
 
+    /// `storage.quota`, which may be stored in the cluster.
+    #[must_use]
+    pub fn quota(&self) -> u64 {
+        self.shared.settings.quota()
+    }
+
     /// The bytes that one caller's leases and locks may take: `storage.lease_bytes`.
     #[must_use]
     pub fn lease_allowance(&self) -> u64 {
