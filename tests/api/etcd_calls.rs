@@ -3,7 +3,7 @@
 
 use etcd::messages::{
     AuthenticateRequest, AuthenticateResponse, HealthCheckRequest, HealthCheckResponse, PutRequest,
-    PutResponse, ServingStatus,
+    PutResponse, ServingStatus, SnapshotRequest, SnapshotResponse,
 };
 use mmapd::config::Config;
 use serde_json::{Value, json};
@@ -243,4 +243,24 @@ fn all_of_it_can_be_turned_off() {
     );
     let http2 = Http2::to(server.address);
     assert!(http2.open("GET", "/livez").and_then(|mut it| it.head().map(drop)).is_err());
+}
+
+#[test]
+fn the_version_is_a_setting_and_responses_have_the_fields_of_3_6() {
+    let mut config = Config::default();
+    (config.etcd.version, config.storage.quota) = ("3.7.2".into(), 1 << 30);
+    let server = Server::start(config);
+    assert_eq!(server.json("/version"), json!({"etcdserver": "3.7.2", "etcdcluster": "3.7.0"}));
+    let status = call(&server, "maintenance/status", json!({}));
+    let fields =
+        ["version", "storageVersion", "dbSizeQuota", "downgradeInfo"].map(|it| &status[it]);
+    assert_eq!(json!(fields), json!(["3.7.2", "3.7.0", "1073741824", {}]));
+    let [old, new] = ["1", "2"].map(|value| put(&server, "a", value));
+    for (revision, hashed) in [(old, old), (0, new)] {
+        let hash = call(&server, "maintenance/hashkv", json!({"revision": revision}));
+        assert_eq!(number(&hash["hash_revision"]), hashed);
+    }
+    let grpc = Http2::to(server.address);
+    let mut snapshot = grpc.begin("Maintenance/Snapshot", &SnapshotRequest {}).expect("a call");
+    assert_eq!(snapshot.next::<SnapshotResponse>().expect("a piece").version, "3.5.0");
 }

@@ -31,6 +31,7 @@ mod full_disk;
 mod gate;
 mod greedy;
 mod health;
+mod heavy;
 mod hostile;
 mod hung_connection;
 mod hung_node;
