@@ -80,7 +80,9 @@ fn ask(node: &Node, method: &str, path: &str, body: &str) -> Reply {
 }
 
 fn connect(node: &Node) -> Http2 {
-    Http2::with_window(node.addr, 1 << 20).unwrap()
+    let mut grpc = Http2::with_window(node.addr, 1 << 20).unwrap();
+    grpc.patience = 3 * PATIENCE;
+    grpc
 }
 
 fn whole_app() -> RangeRequest {

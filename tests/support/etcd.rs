@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "each test binary uses its own part")]
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::http::{HeaderMap, Request, Response};
 use base64::Engine as _;
@@ -26,6 +27,8 @@ pub(crate) struct Http2 {
     sender: SendRequest<Bytes>,
     /// Sent with each request.
     pub(crate) headers: Vec<(&'static str, String)>,
+    /// How long each step may take.
+    pub(crate) patience: Duration,
 }
 
 impl Http2 {
@@ -56,11 +59,11 @@ impl Http2 {
                 .ok()
         })?;
         runtime.spawn(connection);
-        Some(Self { runtime, sender, headers: Vec::new() })
+        Some(Self { runtime, sender, headers: Vec::new(), patience: PATIENCE })
     }
 
     fn wait<T>(&self, work: impl Future<Output = Result<T, h2::Error>>) -> Result<T, String> {
-        let done = self.runtime.block_on(async { tokio::time::timeout(PATIENCE, work).await });
+        let done = self.runtime.block_on(async { tokio::time::timeout(self.patience, work).await });
         done.map_err(|late| late.to_string())?.map_err(|error| error.to_string())
     }
 

@@ -11,7 +11,6 @@ mod pool;
 mod queue;
 mod tenant;
 mod waiters;
-mod waiting;
 mod write_cost;
 mod write_turn;
 
@@ -36,13 +35,13 @@ use settings::Config;
 use state::{Allowance, Command, KeyRange};
 use write_turn::WriteTurn;
 
+pub use super::memory_waits::{charge, wait_deadline, wait_for_share};
 pub use byte_budget::{ByteBudget, ByteShare};
 pub use limit_log::{limit_reached, sample};
 pub use long_reads::{SLICE, Slice};
 pub use memory::{Charge, Memory, Purpose};
 pub use pool::Permit;
 pub use tenant::{Tenant, TenantId, address_group};
-pub use waiting::{charge, wait_deadline, wait_for_share};
 
 /// The least capacity for each [`Class`] other than data.
 const RESERVE: u64 = 64;
@@ -335,7 +334,7 @@ pub(super) async fn verify_signature<T: Send + 'static>(
 }
 
 /// Abandons queued work after `timeout`, when the client disconnects, or when this node stops serving clients.
-async fn within<T>(
+pub(super) async fn within<T>(
     context: &RequestContext,
     timeout: Duration,
     work: impl Future<Output = Result<T, ApiError>>,

@@ -29,6 +29,7 @@ pub mod locks;
 pub mod maintenance;
 pub mod member_names;
 pub mod members;
+mod memory_waits;
 pub mod monitor;
 mod node_info;
 mod operation;

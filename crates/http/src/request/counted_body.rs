@@ -51,6 +51,12 @@ pub async fn read_body_of<'a>(
         })?;
         let is_complete = length.is_none();
         if share.receive(length.unwrap_or(share.bytes()), is_complete).is_err() {
+            // Wait for all of it. Partial bodies would fill the budget, and finish only one by one.
+            if let Some(whole) =
+                reader.announced(headers).filter(|it| !is_complete && Some(*it) > length)
+            {
+                drop(share.receive(whole, false));
+            }
             let (start, deadline) = (Instant::now(), admission::wait_deadline(*timeout) - waited);
             // Boxed, so that other requests do not pay for its size.
             Box::pin(wait_to_receive(context, &mut share, streams(), deadline)).await?;

@@ -273,6 +273,18 @@ impl BodyReader {
         Ok(Some(after))
     }
 
+    /// The length that the client has announced: in `Content-Length`, or before a gRPC message.
+    #[expect(clippy::big_endian_bytes, reason = "gRPC has its lengths in that order")]
+    pub(crate) fn announced(&self, headers: &HeaderMap) -> Option<u64> {
+        self.length.or_else(|| {
+            let kind = headers.get(header::CONTENT_TYPE)?;
+            let first = if self.earlier.is_empty() { &self.last[..] } else { &self.earlier[..] };
+            let [_, length @ ..] = *first.first_chunk::<5>()?;
+            let length = self.limit.min(5 + u64::from(u32::from_be_bytes(length)));
+            kind.as_bytes().starts_with(b"application/grpc").then_some(length)
+        })
+    }
+
     fn keep_last(&mut self) {
         if !self.last.is_empty() {
             // Reserve the full length: untouched memory costs nothing, and growing would copy the

@@ -1,8 +1,8 @@
 //! Limits the bytes of request bodies and of responses that are in memory at the same time.
 //!
-//! A body counts as its bytes arrive. Its `Content-Length` does not count: otherwise a few clients
-//! could announce much, send nothing and block all others. A response counts from before it is
-//! built until the connection has sent it. Requests of nodes are not counted.
+//! A body counts as its bytes arrive. Its `Content-Length` counts only once it has to wait:
+//! otherwise a few clients could announce much, send nothing and block all others. A response counts
+//! from before it is built until the connection has sent it. Requests of nodes are not counted.
 //!
 //! A share that is refused remembers the size, and can wait for it. Requests cannot give back their
 //! bodies meanwhile and could deadlock, so one of them at a time may exceed the limit, though not
@@ -212,7 +212,7 @@ impl ByteShare {
 
     /// Waits until the share has what it was refused. Returns at once if that can never fit, or if
     /// too many bodies wait. Call [`Self::end_wait`] afterwards, also if this is cancelled.
-    pub(super) async fn until_granted(&mut self) {
+    pub(crate) async fn until_granted(&mut self) {
         let (budget, has_body) = (Arc::clone(&self.of), self.has_body);
         let Some((bytes, copies)) = self.wait().wanted else { return };
         if !budget.memory.can_fit(bytes * copies) || !has_body && bytes > budget.limit() {
@@ -259,7 +259,7 @@ impl ByteShare {
     }
 
     /// Makes a last attempt, unless the share already has what it waited for.
-    pub(super) fn end_wait(&mut self) -> Result<(), ApiError> {
+    pub(crate) fn end_wait(&mut self) -> Result<(), ApiError> {
         let Some((bytes, copies)) = self.wait().wanted.take() else { return Ok(()) };
         self.skip_queue();
         self.grow(bytes, copies).inspect_err(|_| {

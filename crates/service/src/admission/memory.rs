@@ -154,7 +154,7 @@ impl Memory {
         self.waiting.held()
     }
 
-    pub(super) fn count_waiter(&self) -> Option<Permit> {
+    pub(crate) fn count_waiter(&self) -> Option<Permit> {
         self.waiting.acquire(TenantId::NODE)
     }
 
@@ -281,7 +281,7 @@ impl Charge {
     }
 
     /// Waits until the charge has grown for [`Purpose::Bulk`]. Returns at once if it never can.
-    pub(super) async fn until_resized(&mut self, bytes: u64) {
+    pub(crate) async fn until_resized(&mut self, bytes: u64) {
         let memory = Arc::clone(&self.of);
         if !memory.can_fit(bytes) {
             return;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{ByteShare, Charge, Purpose, empty_charge, within};
-use crate::context::RequestContext;
-use crate::error::ApiError;
-use crate::timings::Phase;
+use super::admission::{ByteShare, Charge, Purpose, empty_charge, within};
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::timings::Phase;
 
 /// When a request with this much time left stops waiting. It needs the rest for its work.
 pub fn wait_deadline(timeout: Duration) -> Instant {
