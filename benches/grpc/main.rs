@@ -311,7 +311,7 @@ impl Load {
             left -= page.kvs.len() as u64;
             range.key = [&page.kvs.last().expect("a key").key[..], &[0]].concat().into();
             if range.revision == 0 {
-                range.revision = page.header.revision;
+                range.revision = page.header.as_ref().expect("a header").revision;
             }
         }
     }
