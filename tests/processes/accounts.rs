@@ -227,6 +227,7 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
     cluster.start_all();
     let node = &cluster.nodes[0];
     let run = |token: &str, line: &str, code: i32| {
+        let (wants_warning, line) = (line.ends_with(" 2>"), line.trim_end_matches(" 2>"));
         let (line, input) = line.split_once(" < ").unwrap_or((line, ""));
         let mut command = Command::new(env!("CARGO_BIN_EXE_mmapctl"));
         command.args(line.split(' ')).current_dir(&node.dir).env("MMAPD_TOKEN", token);
@@ -243,8 +244,8 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
-        let text =
-            String::from_utf8(if code == 0 { output.stdout } else { output.stderr }).unwrap();
+        let text = if code == 0 && !wants_warning { output.stdout } else { output.stderr };
+        let text = String::from_utf8(text).unwrap();
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
     let admin = run("", "token create admin --role root", 0);
@@ -270,6 +271,7 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
             "fixed 3",
         ),
         ("auth binding set deploy --issuer ci --claim /sub", 2, "expected a claim"),
+        ("auth binding set deploy --issuer ci --claim /a=1,/b=2 2>", 0, "its own --claim"),
         ("auth binding set deploy --issuer ci --claim /sub=job --role app", 0, "deploy ci app"),
         ("auth binding ls", 0, "/sub=job"),
         ("token ls", 0, "admin root admin -"),
@@ -284,7 +286,8 @@ fn mmapctl_manages_accounts_and_no_file_has_a_secret() {
     let nightly = run(&admin, "token create nightly --ttl 1h", 0);
     run(&admin, "token update nightly --grant nightly", 0);
     let rotated = run(&admin, "token rotate nightly", 0);
-    run(&admin, "token extend nightly --ttl 2h", 0);
+    assert!(!run(&admin, "token extend nightly --ttl 2h 2>", 0).contains("shortens"));
+    assert!(run(&admin, "token extend nightly --ttl 1h 2>", 0).contains("shortens"));
     run(&nightly, "backup nightly.backup", 0);
     run(&rotated, "backup rotated.backup", 0);
     let [job, misdirected] = ["mmapd", "other"].map(|it| jwt::token(json!({"aud": it})));

@@ -1,5 +1,7 @@
 //! JWTs and expiring tokens on clusters.
 
+use std::time::Instant;
+
 use serde_json::{Value, json};
 use testing::jwt::SIGNERS;
 
@@ -46,6 +48,23 @@ fn followers_learn_new_keys_and_restart_without_the_issuer() {
             text(node, "GET /v1/cluster/health").contains("status 503").then_some(())
         });
     }
+}
+
+#[test]
+fn unknown_keys_do_not_flood_the_log() {
+    let (cluster, issuer) = (start(1, ""), Issuer::start());
+    let node = &cluster.nodes[0];
+    issuer.respond("/keys", "500 Error", "");
+    ok(node, "admin", "PUT /v1/auth/issuers/ci", issuer.spec());
+    let (token, began) = (issuer.token(SIGNERS[0]), Instant::now());
+    for _ in 0..30 {
+        assert_eq!(ask(node, &token, "GET /v1/keys").status, 503);
+        let mut login =
+            begin(node, "", "POST /v1/auth/login", json!({"name": "a", "password": token}));
+        assert_eq!(login.receive().unwrap().status, 503);
+    }
+    let count = || Some(node.log_tail().matches("request completed").count()).filter(|it| *it > 0);
+    assert!(wait("a warning", count) as u64 <= 1 + began.elapsed().as_secs());
 }
 
 #[test]

@@ -265,7 +265,20 @@ impl Token {
                 show::aside(&format!("the new secret {new}; the old one {old}"));
                 return Ok(());
             }
-            Self::Extend(Renewal { name, ttl }) => vec![client.extend_token(&name, ttl).await?],
+            Self::Extend(Renewal { name, ttl }) => {
+                let before = client.token_details().await.map_err(Failure::of_read)?;
+                let before =
+                    before.into_iter().find(|it| it.name == name).and_then(|it| it.expires_at);
+                let token = client.extend_token(&name, ttl).await?;
+                // The server writes times in UTC, so they sort as text.
+                if let Some(before) = before.filter(|it| Some(it) > token.expires_at.as_ref()) {
+                    let before = cell(&before);
+                    show::aside(&format!(
+                        "warning: this shortens the token, which was valid until {before}"
+                    ));
+                }
+                vec![token]
+            }
             Self::Ls => {
                 let tokens = client.token_details().await.map_err(Failure::of_read)?;
                 return show_accounts(common, &TOKEN_COLUMNS, tokens);

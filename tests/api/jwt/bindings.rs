@@ -41,6 +41,7 @@ fn invalid_changes_are_rejected_and_change_nothing() {
         (("PUT /v1/auth/issuers/new", fixed_issuer()), 409, "already has this iss"),
         (issuer_with("audience", ""), 400, "empty"),
         (issuer_with("keys", "<html>"), 400, "expected a JWK set"),
+        (issuer_with("keys", r#"{"jwks_uri": ""}"#), 400, "discovery document"),
         (issuer_with("keys_url", "http://127.0.0.1:1"), 400, "never fetched"),
         (discovered("ftp://127.0.0.1:1"), 400, "https"),
         (discovered("http://user:password@127.0.0.1:1"), 400, "user name"),

@@ -69,6 +69,7 @@ fn a_rejection_names_the_failed_check() {
         // The times of RFC 7519.
         (token(json!({"exp": null})), "no valid expiry"),
         (token(json!({"exp": "9999999999"})), "no valid expiry"),
+        (token(json!({"exp": now() * 1000})), "in seconds"),
         (token(json!({"exp": 1e300})), "no valid expiry"),
         (token(json!({"exp": now() - 61})), "has expired"),
         (token(json!({"nbf": now() + 600})), "not valid yet"),

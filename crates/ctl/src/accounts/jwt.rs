@@ -67,7 +67,10 @@ impl Issuer {
         };
         for IssuerInfo { name, error, key_ids, .. } in &issuers {
             if let Some(error) = error.as_deref().map(cell) {
-                show::aside(&format!("warning: cannot fetch the keys of issuer {name:?}: {error}"));
+                let kept = if key_ids.is_empty() { "" } else { "; its earlier keys stay valid" };
+                show::aside(&format!(
+                    "warning: cannot fetch the keys of issuer {name:?}: {error}{kept}"
+                ));
             } else if key_ids.is_empty() {
                 show::aside(&format!("warning: the keys of issuer {name:?} are not fetched yet"));
             }
@@ -145,8 +148,14 @@ impl Binding {
                     }
                 }
                 let binding = client.set_binding(&name, &spec).await?;
-                if binding.claims.values().any(|value| value.contains('*')) {
-                    show::aside("warning: claims match exactly, and * is not a wildcard");
+                for (text, hint) in [
+                    ("*", "* is not a wildcard"),
+                    ("\"", "quotes are part of the value"),
+                    (",/", "each needs its own --claim"),
+                ] {
+                    if binding.claims.values().any(|value| value.contains(text)) {
+                        show::aside(&format!("warning: claims match exactly, and {hint}"));
+                    }
                 }
                 if binding.roles.is_empty() {
                     show::aside(

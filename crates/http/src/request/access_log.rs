@@ -85,8 +85,9 @@ impl RequestLog {
     }
 
     /// Logs the status. Server errors are logged as warnings, except those of probes: while a node
-    /// starts, its probes fail once a second, and the prober expects that.
-    pub(crate) fn end(&self, status: StatusCode) {
+    /// starts, its probes fail once a second, and the prober expects that. Those of unauthenticated
+    /// callers are sampled, because anyone can get a 503 with a JWT that names an unknown key.
+    pub(crate) fn end(&self, status: StatusCode, is_unauthenticated: impl FnOnce() -> bool) {
         macro_rules! log {
             ($level:ident) => {
                 tracing::$level!(
@@ -102,7 +103,10 @@ impl RequestLog {
                 )
             };
         }
-        if status.is_server_error() && !self.is_probe {
+        if status.is_server_error()
+            && !self.is_probe
+            && (!is_unauthenticated() || sample(ACCESS, Duration::from_secs(1)).is_some())
+        {
             log!(warn);
         } else {
             log!(debug);

@@ -355,7 +355,9 @@ impl Exchange {
         if route.protocol.meets_caches {
             headers.entry(header::CACHE_CONTROL).or_insert(caching);
         }
-        log.end(status);
+        log.end(status, || {
+            origin.is_none_or(|origin| context.access.current().has_no_rights(&origin.caller))
+        });
         response
     }
 }

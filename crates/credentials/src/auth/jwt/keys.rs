@@ -106,6 +106,9 @@ pub fn parse_keys(text: &str) -> Result<Vec<PublicKey>, String> {
         return Err("found a private key; give only the public keys".into());
     }
     let mut keys: Vec<_> = match serde_json::from_str::<Value>(text) {
+        Ok(document) if document["jwks_uri"].is_string() && document["keys"].is_null() => {
+            return Err("found a discovery document; give its jwks_uri instead".into());
+        }
         Ok(document) => {
             let set = document["keys"].as_array().map(Vec::as_slice);
             set.unwrap_or(std::slice::from_ref(&document)).iter().filter_map(from_jwk).collect()

@@ -13,6 +13,8 @@ use crate::auth::token::Hash;
 const TOKEN_MAX: usize = 16 << 10;
 /// How far the clocks of an issuer and a node may differ.
 const SKEW_MS: u64 = 60_000;
+/// The year 10000. A later expiry was given in milliseconds, and would never come.
+const EXPIRY_MAX_MS: u64 = 253_402_300_800_000;
 /// The values of `typ` for ID tokens, access tokens (RFC 9068) and SPIFFE's tokens.
 const TYPES: [&str; 3] = ["jwt", "at+jwt", "jose"];
 
@@ -47,7 +49,7 @@ impl JwtError {
             Self::Algorithm => "the JWT's algorithm (alg) must be RS256 or ES256, as its key says",
             Self::Extension => "the JWT uses an unsupported header: crit, cty, enc, zip or b64",
             Self::Type => "the JWT's type (typ or events) is not that of an ID or access token",
-            Self::NoExpiry => "the JWT has no valid expiry (exp)",
+            Self::NoExpiry => "the JWT has no valid expiry (exp), in seconds since 1970",
             Self::Expired => "the JWT has expired (exp)",
             Self::NotYetValid => "the JWT is not valid yet (nbf or iat); check the clocks",
             Self::UnknownIssuer => {
@@ -166,7 +168,8 @@ fn check_times(claims: &Value, now_ms: u64) -> Result<u64, JwtError> {
     let millis = |seconds: &Value| {
         u64::try_from(Duration::try_from_secs_f64(seconds.as_f64()?).ok()?.as_millis()).ok()
     };
-    let expires_ms = millis(&claims["exp"]).ok_or(JwtError::NoExpiry)?.saturating_add(SKEW_MS);
+    let expiry = millis(&claims["exp"]).filter(|it| *it < EXPIRY_MAX_MS);
+    let expires_ms = expiry.ok_or(JwtError::NoExpiry)? + SKEW_MS;
     if expires_ms <= now_ms {
         return Err(JwtError::Expired);
     }
