@@ -220,6 +220,8 @@ ROWS = {
               (rate("process_cpu_seconds_total", NODE), "{{instance}}")),
         graph("Memory", "bytes", "Includes reclaimable mapped pages.",
               (metric("process_resident_memory_bytes"), "{{instance}}")),
+        graph("Requests waiting for memory", "none", "They get 429 after three quarters of their timeout.",
+              (metric("mmapd_memory_waiters"), "{{instance}}")),
         graph("Memory of clients", "bytes", "What callers hold of their part of limits.memory.",
               (metric("mmapd_client_memory_bytes"), "{{instance}}"),
               (metric("mmapd_client_memory_limit_bytes"), "their limit, {{instance}}"),
