@@ -77,6 +77,10 @@ fn behind_proxies() -> (Cluster, Vec<Proxy>) {
         let advertise = format!("advertise = \"{}\nlisten", url(own.port));
         fs::write(path, text.replace("listen", &advertise)).unwrap();
     }
+    // A busy machine can delay heartbeats. These two then still reject node 3's pre-votes.
+    for node in &cluster.nodes[..2] {
+        node.tune("[raft]\nelection_timeout = '8s'\n");
+    }
     cluster.start_all();
     let moved = cluster.nodes[0].client().ask("POST", "/v1/cluster/leader", &[], br#"{"to":1}"#);
     assert_eq!(moved.unwrap().status, 200);
