@@ -61,6 +61,8 @@ pub async fn serve_apart(
         Arc::clone(&resources.memory),
     );
     acceptor.availability = handle.availability();
+    let node = handle.clone();
+    acceptor.members_use_alpn = Box::new(move || node.status().rules >= state::rules::NODE_ALPN.0);
     let refresh_task = tasks::spawn(acceptor.members.clone().refresh_forever(handle.clone()));
     let accounts_task = tasks::spawn(service::accounts::maintain(context.clone()));
     let settings_task = tasks::spawn(service::cluster_settings::compare_members(context.clone()));

@@ -274,6 +274,17 @@ impl Node {
         line.unwrap_or(0)
     }
 
+    /// The CPU time of its threads with this name, or `None` if it has none.
+    pub(crate) fn thread_time(&self, name: &str) -> Option<Duration> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).expect("it runs");
+        let times = threads.flatten().filter_map(|thread| {
+            let read = |file| fs::read_to_string(thread.path().join(file)).ok();
+            read("comm").filter(|comm| comm.trim() == name)?;
+            read("schedstat")?.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+        });
+        times.reduce(|sum, time| sum + time)
+    }
+
     fn log_path(&self) -> PathBuf {
         self.dir.join("stderr.log")
     }

@@ -30,6 +30,9 @@ use token_verifier::TokenVerifier;
 
 /// The protocol between nodes. Clients may be offered HTTP/2 too.
 const ALPN: &[u8] = b"http/1.1";
+/// Nodes also offer this name, which no server selects. It identifies their connections before the
+/// handshake, and grants no permission. The slash distinguishes it from a host name.
+pub const NODE_ALPN: &[u8] = b"mmapd/peer-1";
 
 /// Why the certificates are unusable. The message never contains key material.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -212,7 +215,7 @@ impl TlsIdentity {
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)
             .map_err(unfit)?;
-        client.alpn_protocols = vec![ALPN.to_vec()];
+        client.alpn_protocols = vec![ALPN.to_vec(), NODE_ALPN.to_vec()];
         let (knows_nodes, also_plain) = (files.ca.is_some(), files.also_plain);
         let mut both = server.clone();
         both.alpn_protocols.insert(0, b"h2".to_vec());

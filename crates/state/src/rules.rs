@@ -91,6 +91,8 @@ pub const STORED_REQUIREMENT: Rules = Rules(8);
 pub const TOKEN_ROTATION: Rules = Rules(8);
 /// The accounts have JWT issuers and bindings.
 pub const JWT_LOGIN: Rules = Rules(8);
+/// All members identify their TLS connections with an ALPN name.
+pub const NODE_ALPN: Rules = Rules(8);
 
 /// A hash of the replicated state, equal on all nodes after the same entry.
 #[must_use]

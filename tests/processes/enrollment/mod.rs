@@ -11,6 +11,7 @@ mod moves;
 mod recover;
 mod saved_files;
 mod site;
+mod threads;
 mod wrong_clocks;
 
 use api::enrollment::JoinToken;

@@ -18,14 +18,14 @@ use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulShutdown;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tower::ServiceExt;
 
 use super::arrival::{Arrival, Client};
 use super::deadlines::{InProgress, Progress, ResponseBody, TimedStream};
 use super::in_flight::InFlightPermit;
 use super::limits::{ConnectionPermit, MemberAddresses, PerAddress};
-use super::origin::is_from_node;
+use super::origin::{Origin, Source, UNKNOWN_NODES};
 use super::stream::{Stream, set_options};
 use super::table::{RESERVED, SPARE, Table};
 use super::{Listeners, Routes, forbid_embedding, http2};
@@ -81,6 +81,7 @@ async fn accept_loop(
         .half_close(true);
 
     let settings = Arc::new(config.clone());
+    let unknown_nodes = Arc::new(Semaphore::new(UNKNOWN_NODES));
     let graceful = GracefulShutdown::new();
     let mut reclaim = pin!(acceptor.table.reclaim_forever());
     loop {
@@ -167,16 +168,21 @@ async fn accept_loop(
             None => tasks::spawn(serve(stream)),
             Some(clients) => {
                 let (limit, connection) = (config.http.header_timeout, connection.clone());
-                let is_member = port != Port::Client && acceptor.members.contains(remote.ip());
+                let source = Source {
+                    port,
+                    has_member_address: acceptor.members.contains(remote.ip()),
+                    members_use_alpn: (acceptor.members_use_alpn)(),
+                    unknown_nodes: Arc::clone(&unknown_nodes),
+                };
                 let mut stopping = stopping.clone();
                 tasks::spawn(async move {
-                    let is_from_node = tokio::select! {
-                        is_from_node = is_from_node(&stream, is_member, limit) => is_from_node,
+                    let origin = tokio::select! {
+                        origin = source.origin(&stream, limit) => origin,
                         _ = stopping.wait_for(|stopping| *stopping) => return,
                     };
-                    match is_from_node {
-                        Ok(true) => serve(stream).await,
-                        Ok(false) => {
+                    match origin {
+                        Ok(Origin::Node(_permit)) => serve(stream).await,
+                        Ok(Origin::Client) => {
                             let Ok(stream) = stream.into_std() else { return };
                             connection.set_backlogged(true);
                             let own = Arc::clone(&connection);
@@ -224,6 +230,8 @@ pub struct ConnectionAcceptor {
     table: Arc<Table>,
     addresses: PerAddress,
     pub members: MemberAddresses,
+    /// Whether all members identify their TLS connections with an ALPN name.
+    pub members_use_alpn: Box<dyn Fn() -> bool + Send + Sync>,
     /// An unavailable node rejects HTTP/2, because gRPC clients keep using every node that accepts
     /// their connection, even if all calls fail.
     pub availability: watch::Receiver<Option<Unavailable>>,
@@ -238,6 +246,7 @@ impl ConnectionAcceptor {
         Self {
             table: Table::new(limits.connections, limits.header_bytes, memory),
             members: MemberAddresses::default(),
+            members_use_alpn: Box::new(|| false),
             availability: watch::channel(None).1,
             addresses: PerAddress::new(limits.connections_per_address),
             routes: routes.into(),
