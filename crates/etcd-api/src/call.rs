@@ -2,6 +2,7 @@
 
 use std::marker::PhantomData;
 use std::ops::Deref;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use etcd::messages::ResponseHeader;
 use etcd::{Codec, Message};
 use mmapd_http::connection::{Arrival, DisconnectSignal, InFlightPermit, Streams, Unanswered};
 use replica::node::{Consistency, ReadError};
+use replica::repoll::when_woken;
 use service::admission::{ByteShare, Slice, limit_reached};
 use service::reads::{ReadOptions, Reader};
 use service::timings::Phase;
@@ -216,11 +218,17 @@ impl Call {
 
     /// Runs open-ended work until the caller's credentials expire or this node becomes unavailable.
     pub(super) async fn while_served<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let interruption = pin!(async {
+            tokio::select! {
+                biased;
+                error = self.until_revoked(Vec::new()) => Error::from(error),
+                why = self.node().leaving() => why.into(),
+                () = self.leaderless(), if self.requires_leader => ReadError::NoLeader.into(),
+            }
+        });
         let served = tokio::select! {
             biased;
-            error = self.until_revoked(Vec::new()) => Err(error.into()),
-            why = self.node().leaving() => Err(why.into()),
-            () = self.leaderless(), if self.requires_leader => Err(ReadError::NoLeader.into()),
+            error = when_woken(interruption) => Err(error),
             done = work => done,
         };
         served.map_err(|error: Error| {

@@ -68,11 +68,10 @@ impl BatchRoute for RangeRoute {
         let call = Call::new(context, Codec::Grpc, &mut request.into_parts().0).ok()?;
         let mut batch = Box::new(PointReads {
             route: self,
-            head: head.clone(),
             exchange,
             call,
             serializable: first.serializable,
-            reads: Vec::with_capacity(BATCH_MAX),
+            reads: Vec::with_capacity(1),
         });
         batch.admit(first).then_some(batch)
     }
@@ -120,8 +119,6 @@ impl PointRead {
 
 struct PointReads {
     route: Arc<RangeRoute>,
-    /// The head of the first call, as it arrived.
-    head: Parts,
     exchange: BatchExchange,
     /// Has the shortest timeout of all calls.
     call: Call,
@@ -139,6 +136,10 @@ impl PointReads {
             return false;
         }
         self.call.timeout = self.call.timeout.min(read.timeout);
+        // Most batches have one call, and most others are full.
+        if self.reads.len() == 1 {
+            self.reads.reserve_exact(BATCH_MAX - 1);
+        }
         self.reads.push((read, permit));
         true
     }
@@ -168,8 +169,8 @@ impl PointReads {
 }
 
 impl Batch for PointReads {
-    fn add(&mut self, head: &Parts, body: &Bytes) -> bool {
-        is_same_but_for_timeout(&self.head, head)
+    fn add(&mut self, first: &Parts, head: &Parts, body: &Bytes) -> bool {
+        is_same_but_for_timeout(first, head)
             && PointRead::decode(head, body).is_some_and(|read| self.admit(read))
     }
 

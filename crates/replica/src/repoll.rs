@@ -64,6 +64,20 @@ pub async fn repolled<T>(mut future: Pin<&mut (dyn Future<Output = T> + Send)>) 
     .await
 }
 
+/// Runs `future`, but polls it only after its own waker was called. For a rare event that a busy task
+/// also waits for: polling a channel takes a lock that all its receivers share.
+pub async fn when_woken<T>(mut future: Pin<&mut (dyn Future<Output = T> + Send)>) -> T {
+    let signal = Arc::new(Signal { state: WOKEN.into(), task: AtomicWaker::new() });
+    poll_fn(|context| {
+        signal.task.register(context.waker());
+        if signal.state.load(Ordering::Acquire) == ASLEEP {
+            return Poll::Pending;
+        }
+        signal.poll(future.as_mut())
+    })
+    .await
+}
+
 type Slot = Option<Pin<Box<dyn Future<Output = ()> + Send>>>;
 
 /// A future that the waking thread may poll inline. A background task handles all other wake-ups.
@@ -154,6 +168,25 @@ mod tests {
             polls[0].wake_by_ref();
             assert_eq!(wakes(), turns, "a wake from outside reaches the task");
         }
+    }
+
+    #[test]
+    fn when_woken_skips_other_polls_and_wakes_the_latest_task() {
+        let (sender, polls) = mpsc::channel();
+        let future = pin!(poll_fn(|context| {
+            sender.send(context.waker().clone()).expect("the test listens");
+            Poll::<()>::Pending
+        }));
+        let (mut future, task) = (pin!(when_woken(future)), Arc::<Task>::default());
+        let mut poll = |waker: &Waker| {
+            assert!(future.as_mut().poll(&mut Context::from_waker(waker)).is_pending());
+            polls.try_recv().ok()
+        };
+        let own = poll(Waker::noop()).expect("the first poll");
+        assert!(poll(&task.clone().into()).is_none());
+        own.wake();
+        assert_eq!(task.0.load(Ordering::Relaxed), 1);
+        assert!(poll(Waker::noop()).is_some());
     }
 
     #[test]

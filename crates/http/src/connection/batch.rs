@@ -22,8 +22,8 @@ pub const BATCH_MAX: usize = 16;
 
 /// Read-only unary gRPC calls that share their work.
 pub trait Batch: Send {
-    /// Adds a request, unless it does not fit this batch.
-    fn add(&mut self, head: &Parts, body: &Bytes) -> bool;
+    /// Adds a request, unless it does not fit this batch. `first` is the head that started it.
+    fn add(&mut self, first: &Parts, head: &Parts, body: &Bytes) -> bool;
 
     /// Returns an outcome for each request, in order.
     fn run(self: Box<Self>) -> BoxFuture<'static, Vec<Outcome>>;
@@ -112,15 +112,14 @@ impl Batcher {
         {
             if let Some(open) = &mut self.0
                 && open.members.len() < BATCH_MAX
-                && open.batch.add(head, body)
+                && open.batch.add(&open.members[0].request.head, head, body)
             {
                 open.members.push(Member { request, slot });
                 return None;
             }
             let arrival = Arrival::new(&responder.client, None, DisconnectSignal::default());
             if let Some(batch) = Arc::clone(route).start(head, body, arrival) {
-                let mut members = Vec::with_capacity(BATCH_MAX);
-                members.push(Member { request, slot });
+                let members = vec![Member { request, slot }];
                 return self.0.replace(OpenBatch { batch, members }).map(Job::Batch);
             }
         }

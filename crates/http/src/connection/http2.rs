@@ -42,7 +42,7 @@ use super::responder::{RequestBody, Responder, SEND_BUFFER, StreamRequest};
 use super::stream::Stream;
 use super::streams::{CONNECTION_WINDOW, STREAM_WINDOW, Streams};
 use super::table::Connection;
-use replica::repoll::repolled;
+use replica::repoll::{repolled, when_woken};
 use service::admission::{Charge, Purpose};
 use settings::Config;
 
@@ -79,13 +79,12 @@ pub(super) async fn serve(
     let (stream, flusher) = cork(stream);
     let is_stopped = AtomicBool::new(false);
     let stop = async {
-        stopped.await;
+        when_woken(pin!(stopped)).await;
         is_stopped.store(true, Ordering::Relaxed);
         pending().await
     };
     let requests =
         pin!(take_requests(stream, &flusher, routes, client, config, permit, &is_stopped));
-    // `stopped` is polled once for each wake-up, not in each of the many iterations of the loop.
     tokio::select! {
         biased;
         never = stop => never,

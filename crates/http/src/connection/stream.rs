@@ -250,6 +250,10 @@ impl AsyncWrite for CountedStream {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // `send` bypasses the file system layer that `writev` goes through.
+        if let [only] = parts {
+            return self.poll_write(context, only);
+        }
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
         self.count(written)
     }
