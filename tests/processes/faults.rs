@@ -122,6 +122,7 @@ impl Alone {
             inflight_bytes: 16 << 20,
             checkpoint_log_bytes: log_bytes,
             checkpoint_dirty_bytes: 64 << 10,
+            checkpoint_ample_bytes: 0,
             checkpoint_ticks: 40,
             active_ticks: 80,
             snapshot_ticks: 1_000,

@@ -16,6 +16,7 @@ mod certificate_login;
 mod client_certificates;
 mod clocks;
 mod cluster;
+mod cold_cache;
 mod connections;
 mod copies;
 mod costly_writes;

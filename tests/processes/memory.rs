@@ -9,7 +9,7 @@ const AT_REST: u64 = 40_000_000;
 
 #[test]
 fn an_idle_node_gives_back_what_its_load_has_taken() {
-    let cluster = Cluster::start(1, "");
+    let cluster = Cluster::start(1, "limits.memory = '4GiB'");
     let (node, value) = (&cluster.nodes[0], "v".repeat(256));
     let (mut client, mut most) = (node.client().with_timeout(PATIENCE), 0);
     for first in (0..KEYS / LINES).map(|batch| batch * LINES) {
@@ -22,6 +22,8 @@ fn an_idle_node_gives_back_what_its_load_has_taken() {
         most = most.max(node.anonymous_bytes());
     }
     assert!(most > AT_REST * 3 / 2, "the load took only {most} bytes");
+    let reserve = || std::fs::metadata(node.dir.join("db.mmapd.reserve")).unwrap().len();
+    wait("the disk reserve covers larger checkpoints", || (reserve() > 96 << 20).then_some(()));
     let has_shrunk = || (node.anonymous_bytes() < AT_REST).then_some(());
     wait_at_most(4 * PATIENCE, "the node gives its memory back", has_shrunk);
     assert_eq!(node.client().read("000001").unwrap().text(), value);

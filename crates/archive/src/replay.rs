@@ -143,7 +143,10 @@ impl Replay {
         let steps = self.budget.dirty_bytes / DIRTY_BYTES_PER_STEP;
         let mut applied = 0;
         let mut txn = self.db.begin();
-        state::apply_some(&mut txn, entries, &Limits::PRODUCTION, steps, |_, _, _| applied += 1)?;
+        let is_enough = |work| work >= steps;
+        state::apply_some(&mut txn, entries, &Limits::PRODUCTION, is_enough, |_, _, _| {
+            applied += 1
+        })?;
         txn.commit()?;
         check_rules(self.db.state().rules)?;
         Ok(applied)

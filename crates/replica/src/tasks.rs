@@ -1,7 +1,7 @@
 //! Spawns type-erased tasks, to reduce compile time.
 //!
 //! tokio monomorphizes its task machinery up to four times per task type. Boxing costs one
-//! allocation, and no single-key request spawns a task.
+//! allocation, and single-key requests spawn at most one task for each batch.
 
 use std::any::Any;
 

@@ -931,7 +931,17 @@ pub enum Format {
     Json,
 }
 
+/// The lowest value of [`Config::dirty_bytes`].
+pub const DIRTY_MIN: u64 = 24 << 20;
+
 impl Config {
+    /// Bytes of modified pages after which scattered writes make a checkpoint due. With more, each
+    /// page is written less often.
+    #[must_use]
+    pub fn dirty_bytes(&self) -> u64 {
+        (self.limits.memory / 24).clamp(DIRTY_MIN, 4 * DIRTY_MIN)
+    }
+
     /// The initial members of the cluster by id. Without `cluster.peers`, that is this node.
     #[must_use]
     pub fn members(&self) -> BTreeMap<u64, String> {

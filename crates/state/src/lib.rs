@@ -109,11 +109,11 @@ pub fn apply_all(
     limits: &Limits,
 ) -> Result<Vec<Option<Applied>>, StoreError> {
     let mut outcomes = Vec::with_capacity(entries.len());
-    apply_some(txn, entries, limits, u64::MAX, |_, outcome, _| outcomes.push(outcome))?;
+    apply_some(txn, entries, limits, |_| false, |_, outcome, _| outcomes.push(outcome))?;
     Ok(outcomes)
 }
 
-/// Like [`apply_all`], but stops after the entry with which [`store::Txn::work`] reaches `budget`.
+/// Like [`apply_all`], but stops after an entry if `is_enough` holds for [`store::Txn::work`].
 /// Passes each applied entry to `done`, with its outcome and the steps that it took.
 ///
 /// # Errors
@@ -122,7 +122,7 @@ pub fn apply_some(
     txn: &mut store::Txn<'_>,
     entries: &[Entry],
     limits: &Limits,
-    budget: u64,
+    mut is_enough: impl FnMut(u64) -> bool,
     mut done: impl FnMut(&Entry, Option<Applied>, u64),
 ) -> Result<(), StoreError> {
     for group in entries.chunks(PREFETCH_KEYS) {
@@ -132,7 +132,7 @@ pub fn apply_some(
             let before = txn.work();
             let outcome = apply_decoded(txn, entry, request.as_ref(), limits)?;
             done(entry, outcome, txn.work() - before);
-            if txn.work() >= budget {
+            if is_enough(txn.work()) {
                 return Ok(());
             }
         }

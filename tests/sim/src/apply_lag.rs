@@ -1,7 +1,7 @@
 //! A node that applies entries later than the cluster commits them says so, until it has caught up.
-//! It applies costly entries in several steps.
+//! It applies costly or slow entries in several steps.
 
-use engine::{Alarm, Answer, Event};
+use engine::{Alarm, Answer, Event, Now, StepTimer};
 use state::{Applied, Command, KeyRange, Op, Order, Query, Txn};
 
 use super::scripted::{Files, Lab};
@@ -69,4 +69,25 @@ fn costly_entries_are_applied_in_separate_steps_with_heartbeats_between() {
         assert_eq!(lab.nodes[&id].core.applied(), lab.raft(1).last().index);
         assert!(after - before >= SCANS, "node {id} took {} steps", after - before);
     }
+}
+
+#[test]
+fn a_slow_step_ends_between_entries_and_sends_heartbeats() {
+    #[derive(Debug)]
+    struct Overdue;
+    impl StepTimer for Overdue {
+        fn is_overdue(&mut self, _: Now) -> bool {
+            true
+        }
+    }
+    let mut lab = Lab::settled(3, |_| Files::Lazy, 1);
+    lab.nodes.get_mut(&1).unwrap().core.set_step_timer(Box::new(Overdue));
+    let (cheap, before) = (Command::Txn(Txn::default()).encode(), lab.nodes[&1].count.steps);
+    lab.event(1, Event::Propose((1000..1100).map(|waiter| (waiter, cheap.clone())).collect()));
+    lab.deliver_until(&[1, 2, 3], |lab| lab.is_written(1000));
+    assert!(lab.raft(1).has_open_round(), "heartbeats are sent without a tick");
+    lab.deliver(&[1, 2, 3]);
+    assert!((1000..1100).all(|waiter| lab.is_written(waiter)));
+    assert!(lab.nodes[&1].count.steps - before >= 100);
+    assert_eq!(lab.nodes[&1].core.db().state(), lab.nodes[&2].core.db().state());
 }

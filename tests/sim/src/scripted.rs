@@ -274,6 +274,7 @@ impl Lab {
             inflight_bytes: 128 << 10,
             checkpoint_log_bytes: if tiny { 6 << 10 } else { u64::MAX },
             checkpoint_dirty_bytes: if tiny { 1 << 20 } else { 1 << 40 },
+            checkpoint_ample_bytes: 0,
             checkpoint_ticks: if tiny { 80 } else { u64::MAX >> 1 },
             active_ticks: 20,
             snapshot_ticks: 1_000,

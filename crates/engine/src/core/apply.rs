@@ -3,7 +3,7 @@
 use super::Core;
 use super::checkpoints::{AHEAD, LATE};
 use super::defrag_job::{APPLY_BATCH, APPLY_MAX, apply_batch, apply_budget};
-use crate::messages::{Actions, Answer};
+use crate::messages::{Actions, Answer, Now};
 use crate::write::WriteError;
 use raft::message::Input;
 use raft::types::{Index, LogId};
@@ -11,8 +11,16 @@ use store::StoreError;
 
 /// The smallest batch that is read from the log while entries are costly.
 const BATCH_MIN: u64 = 16;
-/// For this many ticks after a costly entry, threads that serve connections apply no entries.
+/// For this many ticks after a costly entry or a slow step, threads that serve connections apply no
+/// entries.
 const COSTLY_TICKS: u64 = 40;
+
+/// Tells the core, which reads no clock, that a step is taking too long. Waiting for a page counts
+/// as no work, so with a cold cache a few hundred entries could outlast the election timeout.
+pub trait StepTimer: Send + std::fmt::Debug {
+    /// Whether the step that began at `start` must yield. The result changes no replicated state.
+    fn is_overdue(&mut self, start: Now) -> bool;
+}
 
 /// The error for a committed entry that the log does not have.
 pub(super) fn unreadable(index: Index) -> StoreError {
@@ -25,8 +33,14 @@ pub(super) fn unreadable(index: Index) -> StoreError {
 }
 
 impl<W> Core<W> {
+    /// Limits the duration of steps. Without a timer, only their work is limited.
+    pub fn set_step_timer(&mut self, timer: Box<dyn StepTimer>) {
+        self.step_timer = Some(timer);
+    }
+
     /// Applies entries that are committed and locally durable, and responds to their clients. It
-    /// yields after a number of entries or an amount of work, so that ticks and packets get a turn.
+    /// yields after a number of entries, an amount of work or some time, so that ticks and packets
+    /// get a turn.
     pub(super) fn apply(&mut self, actions: &mut Actions<W>) -> Result<(), StoreError> {
         let end = Index(self.applied.0 + APPLY_MAX);
         let start = self.applied;
@@ -40,13 +54,21 @@ impl<W> Core<W> {
             let upto = self.damaged_ahead().map_or(upto, |first| upto.min(first.prev()));
             let upto = self.keep_unread_changes(upto);
             let limits = &self.options.limits;
-            let outcomes = match apply_batch(&mut self.db, &self.reader, upto, limits, budget) {
+            let mut is_overdue = false;
+            let is_enough = &mut |work| {
+                is_overdue = self.step_timer.as_mut().is_some_and(|it| it.is_overdue(self.now));
+                is_overdue || work >= budget
+            };
+            let outcomes = match apply_batch(&mut self.db, &self.reader, upto, limits, is_enough) {
                 Ok(outcomes) => outcomes.ok_or_else(|| unreadable(self.applied.next()))?,
                 Err(error @ StoreError::Corrupt { .. }) => {
                     return self.rebuild_database(error, actions);
                 }
                 Err(error) => return Err(error),
             };
+            if is_overdue {
+                (budget, self.costly_until_tick) = (0, self.ticks + COSTLY_TICKS);
+            }
             let upto = outcomes.last().map_or(upto, |(id, ..)| id.index);
             actions.measured.applied += upto.0 - self.applied.0;
             self.applied = upto;

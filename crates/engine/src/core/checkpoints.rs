@@ -14,8 +14,8 @@ const CALM_PART: u64 = 16;
 
 /// In a large store, nearly every entry changes pages of its own. The more entries a checkpoint
 /// covers, the more of them share one write of a page in the upper levels. So 1/`LARGE_PART` of the
-/// store may change before a checkpoint is due, but at most `LARGE_TIMES` times as much as in a
-/// small store.
+/// store may change before a checkpoint is due, but at most `LARGE_TIMES` times
+/// [`Triggers::dirty_bytes`].
 const LARGE_PART: u64 = 32;
 const LARGE_TIMES: u64 = 5;
 
@@ -24,32 +24,34 @@ const LARGE_TIMES: u64 = 5;
 /// puts, most pages change only once. With more, the checkpoint is already cheap.
 const HOT_PUTS: std::ops::Range<u64> = 1..4;
 
-/// Hot pages defer a checkpoint up to this multiple of [`Triggers::dirty_bytes`].
+/// Hot pages defer a checkpoint up to this multiple of the threshold of a small store.
 const HOT_TIMES: u64 = 3;
 
-/// Deferring needs free space for this many deferred checkpoints, because the disk's reserve is too
-/// small for one.
+/// Deferring, and [`Triggers::ample_bytes`], need free space for this many deferred checkpoints,
+/// because the disk's reserve is too small for one.
 const HOT_HEADROOM: u64 = 8;
 
 /// Memory limits while a checkpoint is being written, in thirds of the dirty-byte threshold.
 #[derive(Clone, Copy)]
 pub(super) struct Thirds {
     changed: u64,
-    /// The limit including replaced pages that readers still pin.
-    with_pinned: u64,
+    /// What replaced pages that readers still pin may add to that.
+    pinned: u64,
 }
 
 /// At this limit, applying pauses. It leaves headroom because a checkpoint computes checksums, and
 /// may have to grow the file, before it writes its first page.
-pub(super) const AHEAD: Thirds = Thirds { changed: 5, with_pinned: 15 };
+pub(super) const AHEAD: Thirds = Thirds { changed: 5, pinned: 10 };
 
 /// At this limit, the checkpoint is late and is no longer throttled.
-pub(super) const LATE: Thirds = Thirds { changed: 4, with_pinned: 12 };
+pub(super) const LATE: Thirds = Thirds { changed: 4, pinned: 8 };
 
 /// Each of these amounts since the last checkpoint makes the next one due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Triggers {
     pub(super) dirty_bytes: u64,
+    /// A higher threshold for when disk space is ample. It does not delay early checkpoints.
+    pub(super) ample_bytes: u64,
     pub(super) log_bytes: u64,
     pub(super) ticks: u64,
 }
@@ -88,6 +90,8 @@ pub(super) struct CheckpointScheduler {
     started_at_tick: u64,
     /// Bytes appended to the log since the last checkpoint started.
     log_bytes: u64,
+    /// The dirty bytes that make a checkpoint of a small store due.
+    min_threshold: u64,
     /// The next checkpoint may be deferred until this many bytes are dirty.
     defer_limit: u64,
     is_deferred: bool,
@@ -97,15 +101,17 @@ pub(super) struct CheckpointScheduler {
 
 impl CheckpointScheduler {
     pub(super) fn new(triggers: Triggers, free_bytes: Option<u64>) -> Self {
-        let limit = HOT_TIMES * triggers.dirty_bytes;
-        let has_space = free_bytes.is_none_or(|free| free / HOT_HEADROOM >= limit);
+        let fits = |bytes| free_bytes.is_none_or(|free| free / HOT_HEADROOM >= HOT_TIMES * bytes);
+        let ample = triggers.ample_bytes.max(triggers.dirty_bytes);
+        let min_threshold = if fits(ample) { ample } else { triggers.dirty_bytes };
         Self {
             triggers,
             phase: Phase::Idle,
             is_requested: false,
             started_at_tick: 0,
             log_bytes: 0,
-            defer_limit: if has_space { limit } else { 0 },
+            min_threshold,
+            defer_limit: if fits(min_threshold) { HOT_TIMES * min_threshold } else { 0 },
             is_deferred: false,
             deferred_bytes: 0,
         }
@@ -166,13 +172,17 @@ impl CheckpointScheduler {
         }
         let due = self.dirty_threshold(db.into()).max(self.deferred_bytes);
         let changed = db.dirty_bytes() + db.writing_bytes();
-        let with_pinned = changed + db.held_bytes();
-        changed >= due * limit.changed / 3 || with_pinned >= due * limit.with_pinned / 3
+        let changed_max = due * limit.changed / 3;
+        let pinned_max = due.min(self.large_threshold()) * limit.pinned / 3;
+        changed >= changed_max || changed + db.held_bytes() >= changed_max + pinned_max
     }
 
     fn dirty_threshold(&self, usage: Usage) -> u64 {
-        let least = self.triggers.dirty_bytes;
-        (usage.live_bytes / LARGE_PART).clamp(least, LARGE_TIMES * least)
+        (usage.live_bytes / LARGE_PART).min(self.large_threshold()).max(self.min_threshold)
+    }
+
+    fn large_threshold(&self) -> u64 {
+        LARGE_TIMES * self.triggers.dirty_bytes
     }
 
     fn has_hot_pages(&self, usage: Usage) -> bool {
@@ -202,7 +212,8 @@ mod tests {
     use super::*;
 
     const DIRTY: u64 = 64 * PAGE as u64;
-    const TRIGGERS: Triggers = Triggers { dirty_bytes: DIRTY, log_bytes: 1 << 30, ticks: 160 };
+    const TRIGGERS: Triggers =
+        Triggers { dirty_bytes: DIRTY, ample_bytes: 0, log_bytes: 1 << 30, ticks: 160 };
 
     fn dirty(dirty_bytes: u64) -> Usage {
         Usage { live_bytes: 0, dirty_bytes, dirty_puts: 0 }
@@ -215,6 +226,24 @@ mod tests {
             let is_due = |bytes| scheduler.is_due(Usage { live_bytes, ..dirty(bytes) }, 0, 0);
             assert!(is_due(threshold) && !is_due(threshold - 1), "{live_bytes}");
         }
+    }
+
+    #[test]
+    fn the_ample_threshold_needs_disk_space_and_keeps_the_cap_and_early_checkpoints() {
+        let triggers = Triggers { ample_bytes: 4 * DIRTY, ..TRIGGERS };
+        assert!(CheckpointScheduler::new(triggers, Some(96 * DIRTY - 1)).is_due(
+            dirty(DIRTY),
+            0,
+            0
+        ));
+        let mut scheduler = CheckpointScheduler::new(triggers, Some(96 * DIRTY));
+        for (live_bytes, threshold) in [(0, 4 * DIRTY), (1 << 40, 5 * DIRTY)] {
+            let is_due = |bytes| scheduler.is_due(Usage { live_bytes, ..dirty(bytes) }, 0, 0);
+            assert!(is_due(threshold) && !is_due(threshold - 1), "{live_bytes}");
+        }
+        assert!(scheduler.is_due(dirty(DIRTY / 16), 20, 11), "idle");
+        scheduler.log_written(DIRTY / 8);
+        assert!(scheduler.is_due(dirty(DIRTY / 4), 0, 0), "cheap");
     }
 
     #[test]

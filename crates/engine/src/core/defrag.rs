@@ -158,10 +158,12 @@ impl<W> Core<W> {
             while copy.state().applied.index.0 < upto && budget > 0 {
                 let next = upto.min(copy.state().applied.index.0 + APPLY_BATCH);
                 let limits = &self.options.limits;
-                let outcomes = apply_batch(&mut copy, &self.reader, Index(next), limits, budget)?
-                    .ok_or_else(|| {
-                    super::apply::unreadable(copy.state().applied.index.next())
-                })?;
+                let is_enough = &mut |work| work >= budget;
+                let outcomes =
+                    apply_batch(&mut copy, &self.reader, Index(next), limits, is_enough)?
+                        .ok_or_else(|| {
+                            super::apply::unreadable(copy.state().applied.index.next())
+                        })?;
                 budget = budget.saturating_sub(outcomes.iter().map(|(.., steps)| steps).sum());
             }
             if budget == 0 {

@@ -33,21 +33,21 @@ pub(crate) fn apply_budget(limits: &Limits) -> u64 {
 /// Each entry with the result of its command, and the steps that it took.
 type Outcomes = Vec<(LogId, Option<state::Applied>, u64)>;
 
-/// Applies the entries after the last applied one as one change, up to `upto` or until their work
-/// reaches `budget`. Returns `None` if the log does not have them; then nothing has changed.
+/// Applies the entries after the last applied one as one change, up to `upto` or until `is_enough`
+/// holds for their work. Returns `None` if the log does not have them; then nothing has changed.
 pub(crate) fn apply_batch(
     db: &mut Db,
     log: &LogReader,
     upto: Index,
     limits: &Limits,
-    budget: u64,
+    is_enough: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<Outcomes>, StoreError> {
     let indexes = db.state().applied.index.0 + 1..=upto.0;
     let entries: Option<Vec<Entry>> = indexes.map(|index| log.entry(Index(index))).collect();
     let Some(entries) = entries else { return Ok(None) };
     let mut txn = db.begin();
     let mut outcomes = Vec::with_capacity(entries.len());
-    state::apply_some(&mut txn, &entries, limits, budget, |entry, outcome, steps| {
+    state::apply_some(&mut txn, &entries, limits, is_enough, |entry, outcome, steps| {
         outcomes.push((entry.id, outcome, steps));
     })?;
     txn.commit()?;
@@ -171,7 +171,7 @@ fn catch_up(
         return Err(StoreError::Ended);
     }
     let upto = copy.state().applied.index.0 + missing.min(APPLY_BATCH);
-    Ok(apply_batch(copy, log, Index(upto), limits, u64::MAX)?.is_some())
+    Ok(apply_batch(copy, log, Index(upto), limits, &mut |_| false)?.is_some())
 }
 
 fn checkpoint(copy: &mut Db, throttle: &dyn Throttle) -> Result<(), StoreError> {

@@ -64,6 +64,7 @@ use std::sync::atomic::AtomicU64;
 use bytes::Bytes;
 
 use super::backlog::Backlog;
+pub use apply::StepTimer;
 use checkpoints::{CheckpointScheduler, Triggers};
 use clock::ReplicatedClock;
 use learners::Learners;
@@ -101,6 +102,8 @@ pub struct CoreOptions {
     pub checkpoint_log_bytes: u64,
     /// Bytes of changed pages in memory after which a checkpoint is due.
     pub checkpoint_dirty_bytes: u64,
+    /// Replaces `checkpoint_dirty_bytes` for scattered writes, if it is larger and disk space is ample.
+    pub checkpoint_ample_bytes: u64,
     /// Ticks after which a checkpoint is due even if little has changed.
     pub checkpoint_ticks: u64,
     /// Ticks without an answer after which the log no longer keeps entries for a follower.
@@ -170,7 +173,8 @@ pub struct Core<W> {
     /// The last entry that is committed and durable here.
     commit: Index,
     applied: Index,
-    /// How many entries the last step applied, if they used up its budget of work.
+    step_timer: Option<Box<dyn StepTimer>>,
+    /// How many entries the last step applied, if they used up its budget of work or time.
     yielded_after: Option<u64>,
     /// Until this tick, clients are expected to send more costly entries.
     costly_until_tick: u64,
@@ -231,6 +235,7 @@ impl<W> Core<W> {
         db.published().withhold(rebuild_to.is_some());
         let triggers = Triggers {
             dirty_bytes: options.checkpoint_dirty_bytes,
+            ample_bytes: options.checkpoint_ample_bytes,
             log_bytes: options.checkpoint_log_bytes,
             ticks: options.checkpoint_ticks,
         };
@@ -277,6 +282,7 @@ impl<W> Core<W> {
             defrag: None,
             commit: applied,
             applied,
+            step_timer: None,
             yielded_after: None,
             costly_until_tick: 0,
             orders: Vec::new(),

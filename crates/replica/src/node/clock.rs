@@ -1,11 +1,11 @@
-//! The only clock of the node. It is read once per step, and the core gets the time from there.
+//! The only clock of the node. The core gets its time once per step.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use rustix::time::{Timespec, clock_gettime};
 
 use crate::platform::SINCE_BOOT;
-use engine::Now;
+use engine::{Now, StepTimer};
 
 /// Wall time, and monotonic time since the node started.
 #[derive(Clone, Copy, Debug)]
@@ -39,12 +39,30 @@ impl Clock {
     /// Reads both clocks.
     #[must_use]
     pub(super) fn now(&self) -> Now {
-        Now { wall_ms: wall_ms(), mono_us: boot_us().saturating_sub(self.start_us) }
+        Now { wall_ms: wall_ms(), mono_us: self.mono_us() }
+    }
+
+    fn mono_us(self) -> u64 {
+        boot_us().saturating_sub(self.start_us)
     }
 }
 
 impl Default for Clock {
     fn default() -> Self {
         Self::new()
+    }
+}
+
+/// Ends a step after `limit`.
+#[derive(Debug)]
+pub(super) struct StepLimit {
+    /// The clock from which the core gets its time.
+    pub(super) clock: Clock,
+    pub(super) limit: Duration,
+}
+
+impl StepTimer for StepLimit {
+    fn is_overdue(&mut self, start: Now) -> bool {
+        Duration::from_micros(self.clock.mono_us().saturating_sub(start.mono_us)) >= self.limit
     }
 }

@@ -60,6 +60,7 @@ use telemetry::metrics::Metrics;
 
 use credentials::Credentials;
 use handle::Shared;
+use handle::read_batches::ReadBatches;
 use handle::renewals::Renewals;
 use handle::snapshot_receiver::SnapshotReceiver;
 use options::{
@@ -226,13 +227,17 @@ impl Node {
                 scrubbing: Arc::clone(&scrubber.busy),
                 changes,
                 time_ms: core.time_ms(),
+                read_batches: ReadBatches::default(),
                 renewals: Renewals::default(),
                 accounts: Arc::clone(&accounts),
             }),
             trace: None,
         };
         let stopping = handle.shared.stopping.subscribe();
-        tasks::spawn_on(&runtime, Arc::clone(&scrubber.throttle).keep_reserve(stopping));
+        let (status, dirty_bytes) = (handle.shared.status.clone(), config.dirty_bytes());
+        let checkpoint_bytes = move || status.borrow().db_live_bytes.min(dirty_bytes);
+        let throttle = Arc::clone(&scrubber.throttle);
+        tasks::spawn_on(&runtime, throttle.keep_reserve(checkpoint_bytes, stopping));
         tasks::spawn_on(&runtime, handle.clone().salvage_when_needed(db_options(config)));
         tasks::spawn_on(&runtime, handle.clone().handle_refusals(refusals));
         tasks::spawn_on(&runtime, handle.clone().monitor_paths());
@@ -241,6 +246,9 @@ impl Node {
             tasks,
             inbox,
             tick: config.raft.tick,
+            step_limit: config.raft.heartbeat,
+            // Half of the machine's or container's memory, if the limit is automatic.
+            preload_max: config.limits.memory / 4 * 3,
             status: status_sender,
             term: Arc::clone(&handle.shared.term),
             is_initialized: Arc::clone(&handle.shared.is_initialized),

@@ -21,8 +21,12 @@ use super::waiters::Waiters;
 use crate::error::ApiError;
 use settings::Config;
 
-/// What the process, its modified pages and its traffic with other nodes need in a large store.
-const PROCESS: u64 = 350 << 20;
+/// What the process and its traffic with other nodes need.
+const PROCESS: u64 = 150 << 20;
+/// The modified pages of a large store.
+const PAGES_MIN: u64 = 200 << 20;
+/// The most modified pages while a deferred checkpoint is written, in [`Config::dirty_bytes`].
+const PAGES_TIMES: u64 = 5;
 /// The copies of a request body: as received, as a command, and as a log entry.
 pub(super) const BODY_COPIES: u64 = 3;
 /// The copies of an etcd response: as read, and as encoded.
@@ -77,7 +81,20 @@ pub struct Memory {
 
 /// What the node reserves for itself, if that is at most half of the limit.
 fn own_bytes(config: &Config) -> u64 {
-    PROCESS.saturating_add(config.limits.pinned_bytes).saturating_add(config.watch.recent)
+    let pages = PAGES_MIN.max(PAGES_TIMES * config.dirty_bytes());
+    (PROCESS + pages).saturating_add(config.limits.pinned_bytes).saturating_add(config.watch.recent)
+}
+
+/// The lowest `limits.memory` that leaves `pool` to clients. The node's own part grows with the
+/// limit, but more slowly, so the iteration converges.
+fn limit_for_pool(mut config: Config, pool: u64) -> u64 {
+    config.limits.memory = 0;
+    loop {
+        let limit = (pool + own_bytes(&config).min(pool)).next_multiple_of(1 << 20);
+        if std::mem::replace(&mut config.limits.memory, limit) == limit {
+            return limit;
+        }
+    }
 }
 
 impl Memory {
@@ -104,9 +121,9 @@ impl Memory {
             ("etcd.streams", raised(etcd.streams, defaults.etcd.streams), PER_STREAM),
         ]
         .map(|(setting, amount, factor)| {
-            // The inverse of `fit`, and then of `new`.
+            // The inverse of `fit`.
             let pool = amount.saturating_mul(factor).min(UNLIMITED).div_ceil(2) * 3;
-            (setting, (pool + own_bytes(config).min(pool)).next_multiple_of(1 << 20))
+            (setting, limit_for_pool(config.clone(), pool))
         })
     }
 
@@ -373,7 +390,7 @@ mod tests {
 
     #[test]
     fn the_required_limit_is_the_lowest_that_keeps_a_budget() {
-        for bytes in [(8 << 20) + 1, 95 << 20, 96 << 20, 1 << 40] {
+        for bytes in [(8 << 20) + 1, 95 << 20, 96 << 20, 250 << 20, 1 << 40] {
             let mut config = Config::default();
             config.limits.in_flight_bytes = bytes;
             let [(_, required), ..] = Memory::required_limits(&config);

@@ -30,6 +30,7 @@ mod patch_writer;
 pub(crate) mod pinned;
 mod pool;
 pub(crate) mod prefetch;
+pub mod preload;
 mod promise;
 pub mod quarantine;
 mod rebalance;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{Disk, parent};
 use crate::error::{StoreError, is_no_space};
 
-/// The largest reserve.
+/// The largest initial reserve, and the step in which it is extended.
 const MOST: u64 = 32 << 20;
 /// The reserve takes at most 1/`PART` of the disk.
 const PART: u64 = 8;
@@ -58,6 +58,19 @@ impl Reserve {
             }
             occupied => occupied.map(|()| true),
         }
+    }
+
+    /// The size to which a reserve should be extended for checkpoints of `checkpoint_bytes`, or 0.
+    #[must_use]
+    pub fn extension_for(checkpoint_bytes: u64) -> u64 {
+        let len = (checkpoint_bytes / 3 * 4).next_multiple_of(MOST);
+        if len > MOST { len } else { 0 }
+    }
+
+    /// Extends a held reserve to `len`. Returns `false` unless that is a small part of the free space.
+    pub fn extend(&self, len: u64) -> bool {
+        self.disk.free_bytes(&parent(&self.path)).is_some_and(|free| len <= free / PART)
+            && self.disk.occupy(&self.path, len).is_ok()
     }
 
     /// Releases the reserve. Returns `false` if there was none.

@@ -12,6 +12,16 @@ enum Half {
     Both,
 }
 
+/// Ends steps after random entries, as page faults do.
+#[derive(Debug)]
+struct ColdCache(Rng);
+
+impl engine::StepTimer for ColdCache {
+    fn is_overdue(&mut self, _: Now) -> bool {
+        self.0.below(32) == 0
+    }
+}
+
 impl Sim {
     pub(super) fn open_options(&self, node: usize) -> OpenOptions {
         let it = &self.nodes[node];
@@ -41,6 +51,7 @@ impl Sim {
             inflight_bytes: 2 * self.plan.batch_bytes,
             checkpoint_log_bytes: self.plan.checkpoint_log_bytes,
             checkpoint_dirty_bytes: 1 << 20,
+            checkpoint_ample_bytes: 0,
             checkpoint_ticks: 80,
             active_ticks: if self.plan.long_downs { 20 } else { 80 },
             snapshot_ticks: 1_000,
@@ -124,6 +135,10 @@ impl Sim {
         it.met.clear();
         it.processes = engine::ProcessTable::default();
         let mut core = Core::new(parts, core_options);
+        // After a restart, the cache is cold.
+        if it.lifetime > 1 {
+            core.set_step_timer(Box::new(ColdCache(Rng::new(self.now))));
+        }
         if self.plan.moves {
             core.locate(it.id, it.incarnation, members::url(it.id, it.place));
         }

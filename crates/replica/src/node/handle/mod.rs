@@ -9,6 +9,7 @@ mod leader_probe;
 mod maintenance;
 mod members;
 mod peer_streams;
+pub(super) mod read_batches;
 mod reads;
 pub(super) mod renewals;
 mod salvage;
@@ -44,6 +45,7 @@ use duplicates::Duplicates;
 use engine::bootstrap::InitialMember;
 use engine::{AccountsMirror, Process, Refusal, Unavailable};
 use raft::types::NodeId;
+use read_batches::ReadBatches;
 use renewals::Renewals;
 use snapshot_receiver::SnapshotReceiver;
 use store::{Disk, Published};
@@ -103,6 +105,7 @@ pub(super) struct Shared {
     pub(super) changes: Arc<Changes>,
     /// The replicated clock in milliseconds.
     pub(super) time_ms: Arc<AtomicU64>,
+    pub(super) read_batches: ReadBatches,
     pub(super) renewals: Renewals,
     pub(super) accounts: Arc<AccountsMirror>,
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Handle, wait_for_leader};
 use crate::node::runtime::executor::SubmitError;
-use crate::node::runtime::task::{Readable, Task, Waiter};
+use crate::node::runtime::task::{Readable, Task};
 use engine::{Unavailable, WriteError, proven_rules};
 use raft::types::Rules;
 use state::View;
@@ -77,17 +77,7 @@ impl Handle {
         let mut status = self.shared.status.clone();
         loop {
             status.mark_unchanged();
-            let (waiter, answer) = Waiter::new(Waiter::Read);
-            let task = if consistency == Consistency::Lease {
-                Task::LeaseRead(waiter)
-            } else {
-                Task::Read(waiter)
-            };
-            self.shared.inbox.submit(task).await.map_err(|error| match error {
-                SubmitError::Full => ReadError::Overloaded,
-                SubmitError::Stopped => ReadError::Draining,
-            })?;
-            match timeout_at(deadline, answer).await {
+            match timeout_at(deadline, self.confirm_read(consistency)).await {
                 Ok(Ok(Readable::Yes)) => {
                     let view = self.local_view()?;
                     if !self.is_initialized() {
@@ -96,7 +86,8 @@ impl Handle {
                     return Ok(view);
                 }
                 Ok(Ok(Readable::No)) => {}
-                Ok(Err(_)) => return Err(ReadError::Draining),
+                Ok(Err(SubmitError::Full)) => return Err(ReadError::Overloaded),
+                Ok(Err(SubmitError::Stopped)) => return Err(ReadError::Draining),
                 Err(_) if status.borrow().leader.is_none() => return Err(ReadError::NoLeader),
                 Err(_) => return Err(ReadError::TimedOut),
             }

@@ -94,7 +94,7 @@ impl<T> Clone for Inbox<T> {
 }
 
 /// Why a task was rejected.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SubmitError {
     Full,
     Stopped,

@@ -7,6 +7,7 @@
 //! | `checkpoint` | runs checkpoint jobs | they take longer than a sync |
 //! | `compact` | makes spare segments, defragments the database, drops large objects | checkpoints must go on meanwhile, or memory would fill |
 //! | `scrub` | reads the disk for corruption | it takes hours |
+//! | `preload` | reads the database into the page cache at startup | the node serves meanwhile |
 //! | `nodes` | connections to and from other nodes | work for clients must not delay heartbeats |
 //! | `clients` | connections of clients | |
 //!
@@ -32,7 +33,7 @@ use super::status::{MetricsRecorder, Status, role_name};
 use super::task::{Task, Waiter};
 use super::throttle::{CheckpointThrottle, DiskThrottle};
 use super::ticks::Ticks;
-use crate::node::clock::Clock;
+use crate::node::clock::{Clock, StepLimit};
 use crate::peers::{Peers, SnapshotOutcome};
 use crate::tasks;
 use engine::{
@@ -99,6 +100,10 @@ pub(crate) struct Context {
     pub(crate) inbox: Inbox,
     /// The length of a tick, the unit of logical time.
     pub(crate) tick: Duration,
+    /// The time after which a step applies no further entry.
+    pub(crate) step_limit: Duration,
+    /// The largest database file that is read into the page cache at startup.
+    pub(crate) preload_max: u64,
     pub(crate) status: watch::Sender<Arc<Status>>,
     pub(crate) term: Arc<AtomicU64>,
     pub(crate) is_initialized: Arc<AtomicBool>,
@@ -130,7 +135,7 @@ impl Context {
 
 /// Starts the threads of a node. Join the returned handle after sending [`Task::Stop`].
 pub(crate) fn start(
-    core: Core<Waiter>,
+    mut core: Core<Waiter>,
     context: Context,
     scrubber: Scrubber,
 ) -> Result<thread::JoinHandle<()>, StoreError> {
@@ -142,6 +147,15 @@ pub(crate) fn start(
         scrubber.run();
         Ok(())
     })?;
+    if core.db().size_bytes() <= context.preload_max {
+        let (preload, throttle) = (core.db().preload(), Arc::clone(&context.throttle));
+        spawn("preload", &context.fatal, move || {
+            preload.run(&*throttle);
+            Ok(())
+        })?;
+    }
+    let clock = Clock::new();
+    core.set_step_timer(Box::new(StepLimit { clock, limit: context.step_limit }));
     let (fatal, inbox, tick) = (context.fatal.clone(), context.inbox.clone(), context.tick);
     let mut node = NodeLoop {
         core,
@@ -152,7 +166,7 @@ pub(crate) fn start(
         background,
         hook: None,
         members: BTreeMap::new(),
-        clock: Clock::new(),
+        clock,
         tasks: Vec::with_capacity(STEP_TASKS),
         actions: None,
         ticks: Ticks::new(tick, Instant::now()),

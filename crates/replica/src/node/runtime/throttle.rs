@@ -145,18 +145,30 @@ impl DiskThrottle {
         }
     }
 
-    /// Recreates the reserve whenever it is missing and there is space. Runs until shutdown.
-    pub(crate) async fn keep_reserve(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+    /// Recreates the reserve whenever it is missing and there is space, and extends it as checkpoints
+    /// grow. Runs until shutdown.
+    pub(crate) async fn keep_reserve(
+        self: Arc<Self>,
+        checkpoint_bytes: impl Fn() -> u64,
+        mut stopping: watch::Receiver<bool>,
+    ) {
         let mut due = tokio::time::interval(CHECK_INTERVAL);
+        let mut extended_to = 0;
         loop {
             tokio::select! {
                 _ = due.tick() => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
+            let (throttle, len) = (Arc::clone(&self), Reserve::extension_for(checkpoint_bytes()));
             if !self.has_reserve.load(Ordering::Relaxed) {
-                let throttle = Arc::clone(&self);
+                extended_to = 0;
                 if tasks::spawn_blocking(move || throttle.hold_reserve()).await.is_err() {
                     return;
+                }
+            } else if len > extended_to {
+                let extend = move || throttle.reserve.as_ref().is_some_and(|it| it.extend(len));
+                if tasks::spawn_blocking(extend).await.unwrap_or(false) {
+                    extended_to = len;
                 }
             }
         }

@@ -1,0 +1,83 @@
+//! A node whose database is not in the page cache, as after a reboot.
+
+use std::fs;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::support::process::{Client, Cluster, Node, PATIENCE, wait};
+
+/// Delays the first access to each page, which the store announces with `MADV_POPULATE_READ`.
+const SLOW_DISK: &str = r#"
+#include <sys/syscall.h>
+#include <unistd.h>
+int madvise(void *start, size_t len, int advice) {
+    if (advice == 22 && access("slow", F_OK) == 0) usleep(20000);
+    return syscall(SYS_madvise, start, len, advice);
+}"#;
+
+fn stop(node: &mut Node) {
+    node.signal(Signal::TERM);
+    assert_eq!(node.exit_code(), Some(0));
+}
+
+#[test]
+fn a_leader_keeps_leading_while_it_waits_for_pages() {
+    const WRITES: usize = 400;
+    let mut cluster = Cluster::start(3, "[raft]\nelection_timeout = '3s'\n");
+    let node = &mut cluster.nodes[0];
+    // Two values fill a page.
+    let value = "v".repeat(1500);
+    let line = |key| format!(r#"{{"put":{{"key":"{key:04}","value":"{value}"}}}}"#);
+    let lines: Vec<String> = (0..2 * WRITES).map(line).collect();
+    let mut client = node.client().with_timeout(PATIENCE);
+    assert_eq!(
+        client.ask("POST", "/v1/batch", &[], lines.join("\n").as_bytes()).unwrap().status,
+        200
+    );
+    assert_eq!(client.read("0799").unwrap().status, 200);
+    stop(node);
+    fs::write(node.dir.join("slow.c"), SLOW_DISK).unwrap();
+    let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
+    assert!(Command::new("cc").args(arguments).current_dir(&node.dir).status().unwrap().success());
+    node.env.push(("LD_PRELOAD".into(), "./slow.so".into()));
+    node.start();
+    let node = &cluster.nodes[0];
+    let leader = wait("node 1 leads", || {
+        node.client().ask("POST", "/v1/cluster/leader", &[], br#"{"to":1}"#).ok()?;
+        cluster.leader_now(0).filter(|(at, _)| *at == 0)
+    });
+
+    fs::write(node.dir.join("slow"), "").unwrap();
+    let start = std::time::Instant::now();
+    let mut clients: Vec<Client> =
+        (0..WRITES).map(|_| node.client().with_timeout(3 * PATIENCE)).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        client
+            .send("PUT", &format!("/v1/keys/{:04}?timeout=60s", 2 * number), &[], b"new")
+            .unwrap();
+    }
+    for client in &mut clients {
+        assert_eq!(client.receive().unwrap().status, 200);
+    }
+    assert!(start.elapsed().as_secs() >= 6, "the pages must take longer than an election");
+    assert_eq!(cluster.leader_after(0), leader);
+}
+
+#[test]
+fn the_database_is_preloaded_only_if_it_fits_in_memory() {
+    const SIZE: u64 = 128 << 20;
+    let mut cluster = Cluster::start(1, "");
+    let node = &mut cluster.nodes[0];
+    for (memory, fits) in [("1GiB", true), ("160MiB", false)] {
+        stop(node);
+        let file = fs::File::options().write(true).open(node.dir.join("db.mmapd")).unwrap();
+        file.set_len(SIZE).unwrap();
+        node.env.push(("MMAPD_LIMITS__MEMORY".into(), memory.into()));
+        node.start();
+        wait("the preload has ended", || node.thread_time("preload").is_none().then_some(()));
+        let io = fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
+        let read: u64 = io.lines().find_map(|it| it.strip_prefix("rchar: ")?.parse().ok()).unwrap();
+        assert_eq!(read >= SIZE, fits, "{read} bytes were read with {memory}");
+    }
+}
