@@ -1,6 +1,5 @@
-"""The main results on three nodes: with TLS and a token, without them, and with a large store."""
+"""The main results on three nodes: with a connection for each client, on a shared one, and with a large store."""
 
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -8,12 +7,14 @@ from typing import Any
 
 from figures import middle, three
 from load import Sample
-from over_grpc import LEASES, command, drive, grant_leases, with_baseline
+from over_grpc import LEASES, drive, grant_leases, with_baseline
+from restarts import restarts
 from secured import AuditedMmapd, SecuredEtcd, SecuredMmapd, verify_security
-from systems import EtcdGrpc, Mmapd, ask, await_that, its_turn
+from systems import EtcdGrpc, Mmapd, await_that, its_turn
 
-SUSTAINED_TIMES = 4
+SECURED = "with TLS between nodes and to clients, and a token that is limited to a prefix (etcd: a simple token)"
 OBJECT_SIZES = {"size": 1024, "max-size": 4096}
+RESTED_BYTES = 80_000_000
 # Puts in one Txn of the load generator's `fill`.
 BATCH = 100
 
@@ -30,7 +31,7 @@ class Comparison:
         self.kinds = with_baseline(setup, ours, theirs)
         self.services: list[Any] = []
         columns = ["workload", "mmapd to etcd: min / median / max", "calls/s", "p99 ms", "leader CPU us", "follower CPU us",
-                   "disk bytes", "network bytes", *(["mmapd to the baseline"] if setup.baseline else [])]
+                   "disk bytes", "network bytes", *(["mmapd to the baseline", "the baseline to etcd"] if setup.baseline else [])]
         names = "mmapd, etcd, the baseline" if setup.baseline else "mmapd, etcd"
         self.lines = ["", f"Cells list {names}. Costs are per call; bytes are those of all three nodes.", "",
                       f"| {' | '.join(columns)} |", "|---" * len(columns) + "|"]
@@ -76,8 +77,9 @@ class Comparison:
         self.add(title, self.interleave(self.services, work, **options))
 
     def add(self, title: str, samples: list[list[Sample]]) -> None:
-        ours, *others = samples
-        ratios = [three([own.rate / it.rate for own, it in zip(ours, other, strict=True)], 2) for other in others]
+        ours, etcd, *baseline = samples
+        pairs = [(ours, etcd), *([(ours, baseline[0]), (baseline[0], etcd)] if baseline else [])]
+        ratios = [three([one.rate / other.rate for one, other in zip(*pair, strict=True)], 2) for pair in pairs]
         cells = [", ".join(middle([getattr(it, field) for it in own], digits) for own in samples)
                  for field, digits in (("rate", 1), ("p99", 1), ("leader_cpu", 0), ("follower_cpu", 0), ("device", 0),
                                        ("network", 0))]
@@ -117,8 +119,28 @@ def common_calls(setup: Any, ours: Any, theirs: Any) -> list[str]:
 
 
 def headline(setup: Any) -> list[str]:
-    about = (f"{setup.objects} keys, with TLS between nodes and to clients, and a token that is limited to a prefix "
-             "(etcd: a simple token).")
+    table = Comparison(setup, SecuredMmapd, SecuredEtcd)
+
+    def row(title: str, work: str, clients: int, **options: int) -> None:
+        table.row(f"{title}, {clients} clients", work, clients=clients, connections=clients, **options)
+
+    table.load("load in random order (one run)", 1)
+    for title, work in (("Put", "put"), ("linearizable Range", "get")):
+        for clients in (64, 1000):
+            row(title, work, clients)
+    for service in table.services:
+        grant_leases(setup, service)
+    row("LeaseKeepAlive, one at a time", "keepalive", 1000, leases=LEASES)
+    row("LeaseKeepAlive, 100 at once", "keepalive", 64, leases=LEASES, together=100)
+    objects = {"keys": setup.objects // 10, **OBJECT_SIZES}
+    table.load(f"load {objects['keys']} objects of 1 to 4 KiB (one run)", 1, **objects)
+    row("guarded Txn among these objects", "txn", 64, **objects)
+    setup.stop_all()
+    return ["", f"{setup.objects} keys, {SECURED}. Except for loading, each client has its own connection.", *table.lines]
+
+
+def shared(setup: Any) -> list[str]:
+    about = f"{setup.objects} keys, {SECURED}. All clients share one connection."
     return ["", about, *common_calls(setup, SecuredMmapd, SecuredEtcd)]
 
 
@@ -126,41 +148,37 @@ def plaintext(setup: Any) -> list[str]:
     return ["", f"{setup.objects} keys, without TLS or authentication.", *common_calls(setup, Mmapd, EtcdGrpc)]
 
 
-def restart_under_load(setup: Any, service: Any) -> float:
-    """Seconds from the start of a follower that was killed right after writes to its first linearizable read."""
-    with its_turn(service):
-        load = command(setup, service, "put", keys=setup.many, clients=256, seconds=1, seed=next(setup.seeds))
-        subprocess.run(load, check=True, stdout=subprocess.DEVNULL)
-        node = service.follower()
-        service.kill(node)
-        start = time.monotonic()
-        service.launch(node)
-        url = f"{service.bases[node]}/v3/kv/range"
-        await_that("a read succeeds", lambda: ask(url, "POST", b'{"key":"YQ=="}')[0] == 200, pause=0.005)
-        return time.monotonic() - start
+def anonymous_bytes(service: Any) -> int:
+    return int(max(service.memory(node)["RssAnon"] for node in service.processes))
+
+
+def rest(service: Any) -> None:
+    """Records the memory after loading, and lets mmapd release it, so that it does not count for the next load."""
+    service.loaded_bytes = anonymous_bytes(service)
+    if isinstance(service, Mmapd):
+        with its_turn(service):
+            await_that("the nodes have released their memory", lambda: anonymous_bytes(service) < RESTED_BYTES)
 
 
 def large(setup: Any) -> list[str]:
     table = Comparison(setup, Mmapd, EtcdGrpc)
     table.load("load in random order (one run)", 1, keys=setup.many)
-    seconds = SUSTAINED_TIMES * setup.seconds
+    for service in table.services:
+        rest(service)
     peaks = dict.fromkeys(table.services, 0)
     with ThreadPoolExecutor() as pool:
-        running = pool.submit(table.row, f"Put for {seconds} s, 256 clients", "put", keys=setup.many, clients=256,
-                              seconds=seconds)
+        running = pool.submit(table.row, "Put, 256 clients", "put", keys=setup.many, clients=256)
         while not running.done():
             for service, peak in peaks.items():
-                peaks[service] = max(peak, *(service.memory(node)["RssAnon"] for node in service.processes))
+                peaks[service] = max(peak, anonymous_bytes(service))
             time.sleep(0.2)
     running.result()
     table.row("linearizable Range beside 64 writers, 64 clients", "get", keys=setup.many, writers=64)
     table.row(f"listing of about {setup.many // 4096} keys beside 64 writers, 4 clients", "prefix", keys=setup.many,
               writers=64, clients=4)
     lines = ["", f"{setup.many} keys, without TLS or authentication.", *table.lines, "",
-             ("| service | peak anonymous MB of a node during the Puts "
-              "| seconds to a follower's first read after kill -9: min / median / max |"), "|---|---|---|"]
-    for service, peak in peaks.items():
-        restarts = [restart_under_load(setup, service) for _ in range(setup.repetitions)]
-        lines.append(f"| {service.name} | {peak / 1e6:.0f} | {three(restarts, 2)} |")
+             "| service | anonymous MB of a node after loading | peak during the Puts |", "|---|---|---|",
+             *(f"| {it.name} | {it.loaded_bytes / 1e6:.0f} | {peak / 1e6:.0f} |" for it, peak in peaks.items()),
+             *restarts(setup, table.services)]
     setup.stop_all()
     return lines

@@ -2,7 +2,7 @@
 """mmapd beside etcd and Redis: one command, all in one run.
 
     cargo build --release
-    python3 benches/end_to_end/run.py target/release/mmapd              all parts, about an hour
+    python3 benches/end_to_end/run.py target/release/mmapd              all parts, about two hours
     python3 benches/end_to_end/run.py target/release/mmapd --quick      all parts, shortened
     python3 benches/end_to_end/run.py target/release/mmapd --parts throughput,failover
 
@@ -17,6 +17,7 @@ import itertools
 import json
 import os
 import pathlib
+import resource
 import shutil
 import signal
 import subprocess
@@ -27,7 +28,7 @@ import time
 import results
 from failover import failover
 from figures import device_of, machine, processor_ticks, stolen_since
-from headline import headline, large, plaintext
+from headline import headline, large, plaintext, shared
 from idle import idle
 from leases import leases
 from load import KEYS, SIZE
@@ -42,7 +43,7 @@ from watch import watch
 from writes import writes
 
 HERE = pathlib.Path(__file__).resolve().parent
-PARTS = {"headline": headline, "plaintext": plaintext, "large": large, "space": space,
+PARTS = {"headline": headline, "shared": shared, "plaintext": plaintext, "large": large, "space": space,
          "throughput": throughput, "failover": failover, "stalls": stalls, "idle": idle, "leases": leases, "watch": watch,
          "restart": restart, "values": values, "sizes": sizes, "grpc": calls, "objects": objects,
          "writes": writes, "neighbour": neighbour}
@@ -56,7 +57,7 @@ class Setup:
         quick, self.seeds = arguments.quick, itertools.count(1)
         self.connections = [int(number) for number in arguments.connections.split(",")]
         self.repetitions = arguments.repetitions or (2 if quick else 3)
-        self.seconds = arguments.seconds or (2 if quick else 5)
+        self.seconds = arguments.seconds or (2 if quick else 10)
         self.objects = arguments.keys or (10_000 if quick else 100_000)
         self.calls, self.separate = arguments.calls.split(","), arguments.separate
         self.baseline = arguments.baseline and arguments.baseline.resolve()
@@ -137,8 +138,8 @@ def main():
     parser.add_argument("--connections", default="1,16,64,256")
     parser.add_argument("--repetitions", type=int)
     parser.add_argument("--seconds", type=int, help="of one measure")
-    parser.add_argument("--keys", type=int, help="stored keys of headline, plaintext, space, grpc, objects and writes")
-    parser.add_argument("--baseline", type=pathlib.Path, help="a second mmapd for headline, plaintext, large and space")
+    parser.add_argument("--keys", type=int, help="stored keys of the gRPC parts except large, and of writes")
+    parser.add_argument("--baseline", type=pathlib.Path, help="a second mmapd for headline, shared, plaintext, large and space")
     parser.add_argument("--calls", default=",".join(WORK), help="those of grpc: %(default)s")
     parser.add_argument("--cases", default=",".join(CASES), help="those of stalls: %(default)s")
     parser.add_argument("--separate", action="store_true", help="each client of grpc has its own connection")
@@ -151,6 +152,8 @@ def main():
     parser.add_argument("--no-bare", action="store_true", help="throughput without it")
     arguments = parser.parse_args()
     os.environ["PATH"] = f"{installed_etcd().parent}:{os.environ['PATH']}"
+    # The load generator opens 1000 connections.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     parts = arguments.parts.split(",")
     for program in ("wrk", *(("redis-server", "redis-benchmark") if "throughput" in parts else ())):
         if shutil.which(program) is None:
@@ -168,7 +171,7 @@ def main():
     folder.mkdir(parents=True, exist_ok=True)
     arguments.out.mkdir(parents=True, exist_ok=True)
     setup = Setup(arguments, folder)
-    over_grpc = {"headline", "plaintext", "large", "space", "grpc", "objects", "neighbour"}
+    over_grpc = {"headline", "shared", "plaintext", "large", "space", "grpc", "objects", "neighbour"}
     setup.grpc = built("grpc", arguments.grpc) if over_grpc & set(parts) else None
     # Also then nothing is left running.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
@@ -178,6 +181,7 @@ def main():
             before, start = processor_ticks(), time.monotonic()
             measured = PARTS[part](setup)
             lines = [f"* `{command(part)}`", *machine(Mmapd.binary),
+                     *([f"* The baseline is `{'/'.join(setup.baseline.parts[-2:])}`."] if setup.baseline else []),
                      f"* The part ran for {time.monotonic() - start:.0f} s. The host took {stolen_since(before):.0%} of the cores' time.",
                      f"* Values of {SIZE} bytes, {KEYS} keys where not said otherwise, all nodes on one disk.",
                      *measured]

@@ -85,6 +85,9 @@ struct Load {
     /// Leases of `keepalive`
     #[arg(long, default_value_t = 20_000)]
     leases: u64,
+    /// Renewals that `keepalive` sends on a stream before it awaits their responses
+    #[arg(long, default_value_t = 1)]
+    together: u64,
     /// Another seed chooses the keys in another order
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -112,6 +115,8 @@ impl Channel {
     async fn open(load: &Arc<Load>) -> Self {
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(4 << 20).initial_connection_window_size(16 << 20);
+        // Each response to a renewal is a small frame.
+        builder.data_frame_budget(16 << 20);
         let (socket, flusher) = cork::cork(load.server.connect().await);
         let (sender, connection) = builder.handshake(socket).await.expect("HTTP/2");
         tokio::spawn(async move { flusher.run(connection).await });
@@ -176,11 +181,17 @@ impl Renewals {
         (Self(answers), exists)
     }
 
-    async fn renew(&mut self, id: i64) {
-        let request = Codec::Grpc.encode(&LeaseKeepAliveRequest { id });
-        self.0.2.send_data(request, false).expect("a stream");
-        let response: LeaseKeepAliveResponse = self.0.next().await;
-        assert!(response.id == id && response.ttl > 0, "{response:?}");
+    /// Renews the `nth` group of leases. As in etcd's Go client, each request is a frame.
+    async fn renew(&mut self, load: &Load, nth: u64) {
+        let ids = (0..load.together).map(|offset| load.lease(nth * load.together + offset));
+        for id in ids.clone() {
+            let request = Codec::Grpc.encode(&LeaseKeepAliveRequest { id });
+            self.0.2.send_data(request, false).expect("a stream");
+        }
+        for id in ids {
+            let response: LeaseKeepAliveResponse = self.0.next().await;
+            assert!(response.id == id && response.ttl > 0, "{response:?}");
+        }
     }
 }
 
@@ -413,7 +424,7 @@ async fn start_sessions(load: &Arc<Load>) -> Running {
             for nth in operations {
                 let at = Instant::now();
                 match &mut renewals {
-                    Some(renewals) => renewals.renew(load.lease(nth)).await,
+                    Some(renewals) => renewals.renew(&load, nth).await,
                     None if load.work == Work::Prefix => load.list_prefix(&mut channel, nth).await,
                     None => load.list(&mut channel).await,
                 }
@@ -449,6 +460,7 @@ async fn main() {
     let (operations, seconds) = (times.len(), start.elapsed().as_secs_f64());
     times.sort_unstable();
     let [p50, p99] = [50, 99].map(|percent| 1e3 * times[operations * percent / 100].as_secs_f64());
+    let operations = operations as u64 * load.together;
     println!(
         "{}",
         serde_json::json!({"operations": operations, "seconds": seconds, "p50": p50, "p99": p99})
