@@ -105,10 +105,15 @@ pub(super) fn warn_of_settings(warnings: &[String]) {
     }
 }
 
+/// How long an idle thread for blocking work lives. The allocator keeps a thread's freed responses
+/// for that thread until it ends, so many idle ones would exceed `limits.memory`.
+const BLOCKING_KEEP_ALIVE: Duration = Duration::from_millis(2);
+
 pub(super) fn start_threads(name: &str, workers: usize) -> Result<Runtime, Fatal> {
     tokio::runtime::Builder::new_multi_thread()
         .thread_name(name)
         .worker_threads(workers)
+        .thread_keep_alive(BLOCKING_KEEP_ALIVE)
         .enable_all()
         .build()
         .map_err(|error| Fatal::failure(format!("threads cannot be started: {error}")))

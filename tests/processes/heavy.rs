@@ -145,6 +145,22 @@ fn measured_heavy_clients_are_all_served_without_an_election() {
 }
 
 #[test]
+#[ignore = "loads the whole machine: `.ci/long heavy`"]
+fn measured_ranges_of_large_values_stay_within_the_limit() {
+    let _alone = whole_machine();
+    let cluster = Cluster::start(1, "[limits]\nmemory = '192MiB'\nrequest_timeout = '60s'\n");
+    fill(&cluster.nodes[0], 8, 1 << 20);
+    let ranges: [Work; 2] = [
+        |node| drop(connect(node).call::<RangeResponse>("KV/Range", &whole_app()).unwrap()),
+        |node| drop(ask(node, "POST", "/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#)),
+    ];
+    for range in ranges {
+        let (peak, _) = run(&cluster, &cluster.nodes[0], &[(45, range)]);
+        assert!(peak < 192 / 4 * 5, "{peak} MiB");
+    }
+}
+
+#[test]
 #[ignore = "writes 1 GiB: `.ci/long heavy`"]
 fn measured_a_range_of_1_gib_streams_within_256_mib() {
     let _alone = whole_machine();

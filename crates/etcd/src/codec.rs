@@ -154,7 +154,8 @@ impl Codec {
 }
 
 fn json(before: &str, message: &dyn Message, after: &str) -> Bytes {
-    let mut out = String::with_capacity(256 + message.size() / 3 * 4);
+    // Room for base64 and field names. Growing would copy a large response into twice its size.
+    let mut out = String::with_capacity(256 + message.size() / 2 * 3);
     out.push_str(before);
     message.write_object(&mut out);
     (out + after).into()
