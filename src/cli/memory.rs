@@ -36,6 +36,7 @@ pub(super) fn limit(loaded: &Loaded) -> (Config, Vec<String>) {
             config.limits.memory = config.limits.memory.max(required);
         }
     }
+    config.limits.memory_overcommit = config.limits.memory - limit;
     let raised = if config.limits.memory > limit {
         format!(" (raised to {})", show_size(config.limits.memory))
     } else {

@@ -35,7 +35,8 @@ fn a_leader_keeps_leading_while_it_waits_for_pages() {
         client.ask("POST", "/v1/batch", &[], lines.join("\n").as_bytes()).unwrap().status,
         200
     );
-    assert_eq!(client.read("0799").unwrap().status, 200);
+    // A backup forces a checkpoint. Replaying the log would put the pages in memory.
+    assert_eq!(client.get("/v1/backup").unwrap().status, 200);
     stop(node);
     fs::write(node.dir.join("slow.c"), SLOW_DISK).unwrap();
     let arguments = ["-shared", "-fPIC", "-o", "slow.so", "slow.c"];
@@ -75,9 +76,11 @@ fn the_database_is_preloaded_only_if_it_fits_in_memory() {
         file.set_len(SIZE).unwrap();
         node.env.push(("MMAPD_LIMITS__MEMORY".into(), memory.into()));
         node.start();
-        wait("the preload has ended", || node.thread_time("preload").is_none().then_some(()));
-        let io = fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
-        let read: u64 = io.lines().find_map(|it| it.strip_prefix("rchar: ")?.parse().ok()).unwrap();
-        assert_eq!(read >= SIZE, fits, "{read} bytes were read with {memory}");
+        wait(&format!("the file is read: {fits}"), || {
+            let is_over = node.thread_time("preload").is_none();
+            let io = fs::read_to_string(format!("/proc/{}/io", node.pid())).ok()?;
+            let read: u64 = io.lines().find_map(|it| it.strip_prefix("rchar: ")?.parse().ok())?;
+            (is_over && (read >= SIZE) == fits).then_some(())
+        });
     }
 }

@@ -389,6 +389,9 @@ pub struct Limits {
     /// The other limits apply within it. With `0B`, those that you set take precedence.
     #[serde(with = "units::size")]
     pub memory: u64,
+    /// By how much other settings have raised the automatic `memory`. This is no setting.
+    #[serde(skip)]
+    pub memory_overcommit: u64,
     /// Maximum value size, at most 16MiB minus 64KiB. Larger values get 413.
     #[serde(with = "units::size")]
     pub value: u64,
@@ -935,11 +938,17 @@ pub enum Format {
 pub const DIRTY_MIN: u64 = 24 << 20;
 
 impl Config {
+    /// The part of `limits.memory` that is known to exist. The node sizes its own use by it.
+    #[must_use]
+    pub fn available_memory(&self) -> u64 {
+        self.limits.memory.saturating_sub(self.limits.memory_overcommit)
+    }
+
     /// Bytes of modified pages after which scattered writes make a checkpoint due. With more, each
     /// page is written less often.
     #[must_use]
     pub fn dirty_bytes(&self) -> u64 {
-        (self.limits.memory / 24).clamp(DIRTY_MIN, 4 * DIRTY_MIN)
+        (self.available_memory() / 24).clamp(DIRTY_MIN, 4 * DIRTY_MIN)
     }
 
     /// The initial members of the cluster by id. Without `cluster.peers`, that is this node.
@@ -1108,6 +1117,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             memory: 0,
+            memory_overcommit: 0,
             value: 8 << 20,
             connections: 10_000,
             connections_per_address: 8000,

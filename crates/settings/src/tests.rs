@@ -226,6 +226,7 @@ fn impossible_values_name_the_variable_the_key_and_the_remedy() {
         (&[("MMAPD_HTTP__PROBE_LISTEN", "0.0.0.0:1")], "http.probe_listen", "set auth.tokens"),
         (&[("MMAPD_HTTP__PROBE_LISTEN", "127.0.0.1:3001")], "http.probe_listen", "another port"),
         (&[("MMAPD_HTTP__HOSTS", "a, http://b:1")], "http.hosts", "omit scheme and port"),
+        (&[("MMAPD_ETCD__VERSION", "v3.7")], "etcd.version", "three numbers"),
         (&[("MMAPD_LIMITS__MEMORY", "512KiB")], "limits.memory", "at least 160MiB"),
         (&[("MMAPD_LIMITS__CONNECTIONS", "0")], "limits.connections", "at least 1"),
     ] {

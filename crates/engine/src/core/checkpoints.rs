@@ -14,8 +14,8 @@ const CALM_PART: u64 = 16;
 
 /// In a large store, nearly every entry changes pages of its own. The more entries a checkpoint
 /// covers, the more of them share one write of a page in the upper levels. So 1/`LARGE_PART` of the
-/// store may change before a checkpoint is due, but at most `LARGE_TIMES` times
-/// [`Triggers::dirty_bytes`].
+/// store may change before a checkpoint is due, but at most `LARGE_TIMES` times as much as in a
+/// small store.
 const LARGE_PART: u64 = 32;
 const LARGE_TIMES: u64 = 5;
 
@@ -24,11 +24,16 @@ const LARGE_TIMES: u64 = 5;
 /// puts, most pages change only once. With more, the checkpoint is already cheap.
 const HOT_PUTS: std::ops::Range<u64> = 1..4;
 
-/// Hot pages defer a checkpoint up to this multiple of the threshold of a small store.
+/// Writes are scattered if there is a put for at most this many dirty pages. They defer a checkpoint
+/// up to [`Triggers::ample_bytes`]. Patches do not count as puts, because they would gain little.
+const SCATTERED_PAGES: u64 = 4;
+
+/// Hot pages defer a checkpoint up to this multiple of [`Triggers::ample_bytes`], or with less disk
+/// space, of [`Triggers::dirty_bytes`].
 const HOT_TIMES: u64 = 3;
 
-/// Deferring, and [`Triggers::ample_bytes`], need free space for this many deferred checkpoints,
-/// because the disk's reserve is too small for one.
+/// Deferring needs free space for this many deferred checkpoints, because the disk's reserve is too
+/// small for one.
 const HOT_HEADROOM: u64 = 8;
 
 /// Memory limits while a checkpoint is being written, in thirds of the dirty-byte threshold.
@@ -50,7 +55,7 @@ pub(super) const LATE: Thirds = Thirds { changed: 4, pinned: 8 };
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Triggers {
     pub(super) dirty_bytes: u64,
-    /// A higher threshold for when disk space is ample. It does not delay early checkpoints.
+    /// A higher threshold for scattered writes. It does not delay early checkpoints.
     pub(super) ample_bytes: u64,
     pub(super) log_bytes: u64,
     pub(super) ticks: u64,
@@ -90,8 +95,6 @@ pub(super) struct CheckpointScheduler {
     started_at_tick: u64,
     /// Bytes appended to the log since the last checkpoint started.
     log_bytes: u64,
-    /// The dirty bytes that make a checkpoint of a small store due.
-    min_threshold: u64,
     /// The next checkpoint may be deferred until this many bytes are dirty.
     defer_limit: u64,
     is_deferred: bool,
@@ -101,17 +104,15 @@ pub(super) struct CheckpointScheduler {
 
 impl CheckpointScheduler {
     pub(super) fn new(triggers: Triggers, free_bytes: Option<u64>) -> Self {
-        let fits = |bytes| free_bytes.is_none_or(|free| free / HOT_HEADROOM >= HOT_TIMES * bytes);
-        let ample = triggers.ample_bytes.max(triggers.dirty_bytes);
-        let min_threshold = if fits(ample) { ample } else { triggers.dirty_bytes };
+        let limits = [triggers.dirty_bytes, triggers.ample_bytes].map(|bytes| HOT_TIMES * bytes);
+        let fits = |limit: &u64| free_bytes.is_none_or(|free| free / HOT_HEADROOM >= *limit);
         Self {
             triggers,
             phase: Phase::Idle,
             is_requested: false,
             started_at_tick: 0,
             log_bytes: 0,
-            min_threshold,
-            defer_limit: if fits(min_threshold) { HOT_TIMES * min_threshold } else { 0 },
+            defer_limit: limits.into_iter().filter(fits).max().unwrap_or(0),
             is_deferred: false,
             deferred_bytes: 0,
         }
@@ -133,7 +134,7 @@ impl CheckpointScheduler {
     /// `idle_ticks` is the time since the last write to the log.
     pub(super) fn is_due(&self, usage: Usage, tick: u64, idle_ticks: u64) -> bool {
         let dirty = usage.dirty_bytes;
-        let is_triggered = (dirty >= self.dirty_threshold(usage) && !self.has_hot_pages(usage))
+        let is_triggered = (dirty >= self.dirty_threshold(usage) && !self.can_defer(usage))
             || self.is_cheap(dirty)
             || self.is_calm(dirty, idle_ticks)
             || self.is_requested
@@ -178,16 +179,22 @@ impl CheckpointScheduler {
     }
 
     fn dirty_threshold(&self, usage: Usage) -> u64 {
-        (usage.live_bytes / LARGE_PART).min(self.large_threshold()).max(self.min_threshold)
+        (usage.live_bytes / LARGE_PART).clamp(self.triggers.dirty_bytes, self.large_threshold())
     }
 
     fn large_threshold(&self) -> u64 {
         LARGE_TIMES * self.triggers.dirty_bytes
     }
 
-    fn has_hot_pages(&self, usage: Usage) -> bool {
-        let puts = usage.dirty_puts.checked_div(usage.dirty_bytes / PAGE as u64);
-        usage.dirty_bytes < self.defer_limit && puts.is_some_and(|puts| HOT_PUTS.contains(&puts))
+    fn can_defer(&self, usage: Usage) -> bool {
+        let pages = usage.dirty_bytes / PAGE as u64;
+        match usage.dirty_puts.checked_div(pages) {
+            Some(puts) if HOT_PUTS.contains(&puts) => usage.dirty_bytes < self.defer_limit,
+            _ => {
+                usage.dirty_puts >= pages / SCATTERED_PAGES
+                    && usage.dirty_bytes < self.defer_limit / HOT_TIMES
+            }
+        }
     }
 
     /// Does a checkpoint now cost little more than a later one? If many entries went into few
@@ -229,18 +236,20 @@ mod tests {
     }
 
     #[test]
-    fn the_ample_threshold_needs_disk_space_and_keeps_the_cap_and_early_checkpoints() {
+    fn the_ample_threshold_applies_to_scattered_writes_if_there_is_disk_space() {
         let triggers = Triggers { ample_bytes: 4 * DIRTY, ..TRIGGERS };
+        let scattered = |bytes| Usage { dirty_puts: bytes / PAGE as u64 / 2, ..dirty(bytes) };
         assert!(CheckpointScheduler::new(triggers, Some(96 * DIRTY - 1)).is_due(
-            dirty(DIRTY),
+            scattered(DIRTY),
             0,
             0
         ));
         let mut scheduler = CheckpointScheduler::new(triggers, Some(96 * DIRTY));
         for (live_bytes, threshold) in [(0, 4 * DIRTY), (1 << 40, 5 * DIRTY)] {
-            let is_due = |bytes| scheduler.is_due(Usage { live_bytes, ..dirty(bytes) }, 0, 0);
+            let is_due = |bytes| scheduler.is_due(Usage { live_bytes, ..scattered(bytes) }, 0, 0);
             assert!(is_due(threshold) && !is_due(threshold - 1), "{live_bytes}");
         }
+        assert!(scheduler.is_due(dirty(DIRTY), 0, 0), "patches");
         assert!(scheduler.is_due(dirty(DIRTY / 16), 20, 11), "idle");
         scheduler.log_written(DIRTY / 8);
         assert!(scheduler.is_due(dirty(DIRTY / 4), 0, 0), "cheap");

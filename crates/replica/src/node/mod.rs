@@ -248,7 +248,7 @@ impl Node {
             tick: config.raft.tick,
             step_limit: config.raft.heartbeat,
             // Half of the machine's or container's memory, if the limit is automatic.
-            preload_max: config.limits.memory / 4 * 3,
+            preload_max: config.available_memory() / 4 * 3,
             status: status_sender,
             term: Arc::clone(&handle.shared.term),
             is_initialized: Arc::clone(&handle.shared.is_initialized),

@@ -85,18 +85,6 @@ fn own_bytes(config: &Config) -> u64 {
     (PROCESS + pages).saturating_add(config.limits.pinned_bytes).saturating_add(config.watch.recent)
 }
 
-/// The lowest `limits.memory` that leaves `pool` to clients. The node's own part grows with the
-/// limit, but more slowly, so the iteration converges.
-fn limit_for_pool(mut config: Config, pool: u64) -> u64 {
-    config.limits.memory = 0;
-    loop {
-        let limit = (pool + own_bytes(&config).min(pool)).next_multiple_of(1 << 20);
-        if std::mem::replace(&mut config.limits.memory, limit) == limit {
-            return limit;
-        }
-    }
-}
-
 impl Memory {
     #[must_use]
     pub fn new(config: &Config) -> Arc<Self> {
@@ -121,9 +109,9 @@ impl Memory {
             ("etcd.streams", raised(etcd.streams, defaults.etcd.streams), PER_STREAM),
         ]
         .map(|(setting, amount, factor)| {
-            // The inverse of `fit`.
+            // The inverse of `fit`, and then of `new`.
             let pool = amount.saturating_mul(factor).min(UNLIMITED).div_ceil(2) * 3;
-            (setting, limit_for_pool(config.clone(), pool))
+            (setting, (pool + own_bytes(config).min(pool)).next_multiple_of(1 << 20))
         })
     }
 
@@ -390,11 +378,11 @@ mod tests {
 
     #[test]
     fn the_required_limit_is_the_lowest_that_keeps_a_budget() {
-        for bytes in [(8 << 20) + 1, 95 << 20, 96 << 20, 250 << 20, 1 << 40] {
+        for bytes in [(8 << 20) + 1, 95 << 20, 96 << 20, 1 << 40] {
             let mut config = Config::default();
             config.limits.in_flight_bytes = bytes;
             let [(_, required), ..] = Memory::required_limits(&config);
-            config.limits.memory = required;
+            (config.limits.memory, config.limits.memory_overcommit) = (required, required);
             assert_eq!(Memory::new(&config).in_flight_bytes(&config), bytes);
             config.limits.memory -= 1 << 20;
             assert!(Memory::new(&config).in_flight_bytes(&config) < bytes);

@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tokio::runtime;
 use tokio::sync::watch;
 
 use super::{Consistency, Handle, Shared};
@@ -18,43 +19,50 @@ use crate::tasks;
 
 type Outcome = Result<Readable, SubmitError>;
 
-/// The open batch of linearizable reads, and that of lease reads.
+/// Reads that can share a batch. Its task runs on their runtime, so that clients never wait for the
+/// thread of a backup.
+type Key = (runtime::Id, Consistency);
+type Batch = watch::Receiver<Outcome>;
+
+/// The batches that further reads can join.
 #[derive(Debug, Default)]
-pub(crate) struct ReadBatches([Mutex<Option<watch::Receiver<Outcome>>>; 2]);
+pub(crate) struct ReadBatches(Mutex<Vec<(Key, Batch)>>);
 
 impl ReadBatches {
-    fn open(&self, is_lease: bool) -> MutexGuard<'_, Option<watch::Receiver<Outcome>>> {
-        self.0[usize::from(is_lease)].lock().unwrap_or_else(PoisonError::into_inner)
+    fn open(&self) -> MutexGuard<'_, Vec<(Key, Batch)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Handle {
     /// Waits until the local state has all writes that were acknowledged before this call.
     pub(super) async fn confirm_read(&self, consistency: Consistency) -> Outcome {
-        let mut batch = self.join_batch(consistency == Consistency::Lease);
+        let mut batch = self.join_batch(consistency);
         batch.changed().await.map_err(|_| SubmitError::Stopped)?;
         batch.borrow().clone()
     }
 
-    fn join_batch(&self, is_lease: bool) -> watch::Receiver<Outcome> {
-        let mut open = self.shared.read_batches.open(is_lease);
-        // A runtime that shuts down drops the task of an open batch.
-        if let Some(batch) = open.as_ref().filter(|batch| batch.has_changed().is_ok()) {
+    fn join_batch(&self, consistency: Consistency) -> Batch {
+        let runtime = runtime::Handle::current();
+        let key = (runtime.id(), consistency);
+        let mut open = self.shared.read_batches.open();
+        if let Some((_, batch)) = open.iter().find(|(other, _)| *other == key) {
             return batch.clone();
         }
         let (outcome, batch) = watch::channel(Ok(Readable::No));
-        *open = Some(batch.clone());
+        open.push((key, batch.clone()));
         drop(open);
-        tasks::spawn(run(Arc::clone(&self.shared), is_lease, outcome));
+        tasks::spawn_on(&runtime, run(Arc::clone(&self.shared), key, outcome));
         batch
     }
 }
 
-async fn run(shared: Arc<Shared>, is_lease: bool, outcome: watch::Sender<Outcome>) {
+async fn run(shared: Arc<Shared>, key: Key, outcome: watch::Sender<Outcome>) {
     tokio::task::yield_now().await;
-    shared.read_batches.open(is_lease).take();
+    shared.read_batches.open().retain(|(other, _)| *other != key);
     let (waiter, answer) = Waiter::new(Waiter::Read);
-    let task = if is_lease { Task::LeaseRead(waiter) } else { Task::Read(waiter) };
+    let task =
+        if key.1 == Consistency::Lease { Task::LeaseRead(waiter) } else { Task::Read(waiter) };
     let result = match shared.inbox.try_send(task) {
         Ok(()) => answer.await.map_err(|_| SubmitError::Stopped),
         Err(error) => Err(error),
